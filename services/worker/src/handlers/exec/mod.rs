@@ -1,52 +1,51 @@
-//! The handler `exec`: runs a program, without a shell.
+//! The `exec` handler: runs a program without a shell.
 //!
 //! # Input
 //!
-//! - `command`: the program and its arguments; a program with a `/` that is not absolute is
-//!   looked up in the attempt's directory, one without on the `PATH`
-//! - `stdin`: what the program reads: a text as it is, any other JSON in its compact form;
-//!   absent: nothing
-//! - `env`: further variables; names that begin with `STANDFAST_` are refused
-//! - `expect_exit`: the exit codes of success; `[0]` if absent
-//! - `output`: `text` (the default): standard output as text; `json`: read as one JSON value;
-//!   `none`: kept in the log alone
+//! - `command`: the program and its arguments. A relative path is resolved in the attempt's
+//!   directory, and a bare name on the `PATH`
+//! - `stdin`: a string as it is, or any other value as compact JSON; empty by default
+//! - `env`: additional variables; names that start with `STANDFAST_` are rejected
+//! - `expect_exit`: the successful exit codes; `[0]` by default
+//! - `output`: how to store standard output: as `text` (the default), as one `json` value, or
+//!   `none` to only log it
 //!
-//! `${{ secrets.NAME }}` in a text of `command`, `stdin` or `env` is replaced just before the
-//! start; the values are masked as `***` in log, messages and outputs.
+//! `${{ secrets.NAME }}` in a string of `command`, `stdin` or `env` is replaced just before the
+//! program starts. The values are masked as `***` in the log, messages and outputs.
 //!
 //! # Environment
 //!
-//! The program starts in the attempt's directory with `PATH`, `HOME` and `LANG` of the worker,
-//! a `TMPDIR` of its own, `STANDFAST_TASK`, `STANDFAST_STEP`, `STANDFAST_ATTEMPT`,
-//! `STANDFAST_ROUND`, `STANDFAST_INPUTS` (the directory of the needed steps' artifacts),
-//! `STANDFAST_OUTCOME` and `STANDFAST_PROGRESS` (files it may write, see below), in an attempt
-//! after one that said how far it was `STANDFAST_LAST_DETAILS` (what that one said last), in a
-//! task that was submitted with a W3C trace context `TRACEPARENT`, and three marks by which its
-//! processes are found again. Nothing else of the worker's environment is passed on.
+//! The program starts in the attempt's directory or the workspace, and inherits only `PATH`,
+//! `HOME` and `LANG` from the worker. It also gets:
+//!
+//! - its own `TMPDIR`
+//! - `STANDFAST_TASK`, `STANDFAST_STEP`, `STANDFAST_ATTEMPT` and `STANDFAST_ROUND`
+//! - `STANDFAST_INPUTS`, the directory with the needed steps' artifacts
+//! - `STANDFAST_OUTCOME` and `STANDFAST_PROGRESS`, the paths of two optional files (see below)
+//! - `STANDFAST_LAST_DETAILS`, if the previous attempt reported progress
+//! - `TRACEPARENT`, if the task was submitted with a W3C trace context
+//! - markers that identify its processes
 //!
 //! # Progress
 //!
-//! The last whole line of the file that `STANDFAST_PROGRESS` names (all of it if it has no line
-//! end; up to 4 KiB) is shown beside the step while the program runs, and handed to the next
-//! attempt if this one does not succeed. Signs of life, of which a step's `timeout.heartbeat`
-//! wants one again and again, are output of any kind and a change of either file.
+//! The last complete line of the progress file (the whole file if it has no newline; up to 4 KiB)
+//! is shown beside the running step, and passed to the next attempt if this one fails. Any output,
+//! and any change to either file, resets the step's `timeout.heartbeat`.
 //!
 //! # Output
 //!
-//! `{ "exit_code": 0, "stdout": …, "stderr": "…" }`. Line ends at the end of a text are cut
-//! off, as `$(…)` does in a shell. More than 64 MiB of standard output end the attempt;
-//! of standard error the last 64 KiB are kept, with `"stderr_truncated": true` if there was
-//! more.
+//! `{ "exit_code": 0, "stdout": …, "stderr": "…" }`. Trailing newlines are removed, as by `$(…)`
+//! in a shell. More than 64 MiB of standard output fails the attempt. The last 64 KiB of standard
+//! error are kept, with `"stderr_truncated": true` if there was more.
 //!
-//! A program can say more in the file that `STANDFAST_OUTCOME` names; an `output` there
-//! replaces all of the above:
+//! A program can report more in the outcome file, whose `output` replaces the above:
 //!
 //! ```json
 //! { "output": {"words": 812}, "artifacts": ["notes.md"], "cost": {"usd": "0.12"},
 //!   "checkpoint": "drafted", "then": [{"id": "check", "uses": "exec"}], "task_result": 812 }
 //! ```
 //!
-//! or, instead of a success, with any exit code:
+//! It can also report a failure, with any exit code:
 //!
 //! ```json
 //! { "error": {"class": "rate_limited", "message": "asked to wait", "retry_after": "30s",
@@ -55,31 +54,29 @@
 //!
 //! # Failure
 //!
-//! An exit code that is not expected, and a signal: `retryable`, unless the outcome file has
-//! an `error`, whose class then counts. A program that cannot be found or run, an outcome
-//! file or JSON output with faults, too much output: `permanent`. The failure's output has
-//! the same shape as a success's, with the ends of both texts.
+//! An unexpected exit code or a signal is `retryable`, unless the outcome file has an `error` with
+//! another class. A program that cannot start, an invalid outcome file, invalid JSON output and
+//! oversized output are `permanent`. A failure's output has the same shape as a success's, with
+//! only the tail of each stream.
 //!
 //! # Effects
 //!
-//! What a program changes outside, nobody can tell from its command: the step's author declares
-//! it (`effect`), and without that it is run again after a crash. Of a declared effect the
-//! intent is recorded before the program starts, and `STANDFAST_EFFECT_KEY` is the key that
-//! stays the same on every repeat. A success says that it has happened. A failure says nothing,
-//! unless the program was never started, or its outcome file has `"effect": "happened"` or
-//! `"not_happened"` within `error`. As the `check` of an effect, exit code 0 says that it has
-//! happened and 1 that it has not.
+//! Side effects cannot be inferred from a command, so the step's author declares them with
+//! `effect`. Without it, the program runs again after a crash. With it, the intent is recorded
+//! before the program starts, and `STANDFAST_EFFECT_KEY` holds a key that is stable across
+//! retries. Success confirms the effect. Failure leaves it uncertain, unless the program never
+//! started or the outcome file's `error` has `"effect": "happened"` or `"not_happened"`. In an
+//! effect's `check`, exit code 0 means that the effect happened, and 1 that it did not.
 //!
-//! # The end
+//! # Termination
 //!
-//! When the first process ends, everything it left behind is killed. On cancellation and when
-//! the time is over all processes get SIGTERM, after the grace period SIGKILL; that reaches
-//! those that left their group or session as well. What is guaranteed about processes that
-//! try to escape is told at the top of `family.rs`.
+//! When the first process (the *leader*) exits, leftover processes are killed. On cancellation or
+//! timeout, all processes receive SIGTERM, and SIGKILL after the grace period. That includes those
+//! that left their group or session; `process_tree.rs` lists the exceptions.
 
 mod outcome;
 mod process_tree;
-mod processes;
+mod procfs;
 mod progress;
 mod report;
 mod run;
@@ -98,24 +95,23 @@ use super::{
     faults_failure,
 };
 
-/// Names of variables that belong to Standfast.
+/// The prefix of the variables that `env` cannot set.
 const RESERVED_PREFIX: &str = "STANDFAST_";
-/// The fields of an input.
 const FIELDS: [&str; 5] = ["command", "stdin", "env", "expect_exit", "output"];
 
-/// What an operator sets for `exec`.
+/// Operator settings for `exec`.
 #[derive(Clone, Debug)]
 pub struct ExecSettings {
     /// How long processes have between SIGTERM and SIGKILL.
     pub grace: Duration,
     /// Bytes of standard output after which an attempt fails.
     pub output_bytes_max: usize,
-    /// Names the data directory, for [`reap_orphans`]; the same after a restart.
+    /// Identifies the data directory across restarts, for [`reap_orphans`].
     pub home_id: String,
 }
 
 impl ExecSettings {
-    /// Gives the defaults for a data directory.
+    /// Returns the defaults for a data directory.
     pub fn new(home_id: impl Into<String>) -> Self {
         Self {
             grace: Duration::from_secs(5),
@@ -125,13 +121,13 @@ impl ExecSettings {
     }
 }
 
-/// The handler `exec`.
+/// The `exec` handler.
 pub struct ExecHandler {
     settings: ExecSettings,
 }
 
 impl ExecHandler {
-    /// Makes the handler.
+    /// Creates the handler.
     pub fn new(settings: ExecSettings) -> Self {
         Self { settings }
     }
@@ -151,12 +147,12 @@ impl Handler for ExecHandler {
         read_input(input).1
     }
 
-    /// Nobody can tell from a command what it changes: its author declares it.
+    /// Side effects cannot be inferred from a command, so the step's author declares them.
     fn effect(&self, _: &Value) -> Result<EffectClass, String> {
         Ok(EffectClass::None)
     }
 
-    /// Exit code 1 says so.
+    /// A check exits with 1 if the effect did not happen.
     fn means_not_happened(&self, failure: &HandlerFailure) -> bool {
         failure.output.as_ref().is_some_and(|output| output["exit_code"] == 1)
     }
@@ -179,7 +175,7 @@ enum StdoutFormat {
     Absent,
 }
 
-/// An input whose shape is right; its texts may still name secrets.
+/// A validated input. Its strings may still refer to secrets.
 #[derive(Clone, Debug, PartialEq)]
 struct ExecInput {
     command: Vec<String>,
@@ -189,17 +185,16 @@ struct ExecInput {
     output_format: StdoutFormat,
 }
 
-/// Reads an input and gathers its faults; what is templated as a whole passes, with a
-/// default in its place.
+/// Parses an input and collects its errors. A field that consists of a template is accepted, and
+/// replaced by its default.
 fn read_input(input: &Value) -> (Option<ExecInput>, Vec<InputFault>) {
     let mut fields = InputFields::new(input, &FIELDS);
     let command = read_command(&mut fields);
     let env = read_env(&mut fields);
     let expect_exit = read_expect_exit(&mut fields);
-    let form = read_output_format(&mut fields);
+    let output_format = read_output_format(&mut fields);
     let stdin = fields.get("stdin").cloned();
-    let read =
-        command.map(|command| ExecInput { command, stdin, env, expect_exit, output_format: form });
+    let read = command.map(|command| ExecInput { command, stdin, env, expect_exit, output_format });
     (read, fields.finish())
 }
 

@@ -1,5 +1,5 @@
-//! The outcome file: what a program says about its attempt beyond an exit code. The format is
-//! shown at the handler.
+//! Parses the outcome file, in which a program reports more than an exit code. The parent module
+//! documents the format.
 
 use std::io::Read;
 use std::path::{Component, Path};
@@ -18,30 +18,27 @@ use super::super::{
 };
 use super::progress;
 
-/// Seconds of `retry_after`: ten years, as for all timers.
+/// The longest `retry_after`: ten years, as for all timers.
 const RETRY_AFTER_SECONDS_MAX: f64 = 315_576_000.0;
 
-/// What an outcome file says.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct OutcomeFile {
-    /// The output, if the file gives one.
+    /// Replaces the default output.
     pub output: Option<Value>,
-    /// Further artifacts.
+    /// Paths to keep in addition to the step's `artifact`.
     pub artifacts: Vec<String>,
-    /// The cost.
     pub cost: Amounts,
-    /// The checkpoint's name.
     pub checkpoint: Option<String>,
-    /// Proposed steps.
+    /// The steps proposed in `then`.
     pub added_steps: Vec<Value>,
-    /// The task's result, if the file sets it.
+    /// The task's result, from `task_result`.
     pub result: Option<Value>,
-    /// The failure, if the file reports one; excludes all but the cost.
+    /// Mutually exclusive with every other field except `cost`.
     pub error: Option<HandlerFailure>,
 }
 
-/// Reads an outcome file; `None` if the program wrote none. Secrets are taken out before
-/// anything is cut or quoted.
+/// Reads an outcome file, or returns `None` if it is missing or empty. Secrets are masked before
+/// anything is truncated or quoted.
 pub(super) fn read(path: &Path, masker: &SecretMasker) -> Result<Option<OutcomeFile>, String> {
     let opened = progress::open(path).map_err(|error| format!("cannot be read: {error}"))?;
     let Some(file) = opened else { return Ok(None) };
@@ -153,7 +150,7 @@ fn read_error(value: &Value) -> Result<HandlerFailure, String> {
     check_field_names(error, &["class", "message", "retry_after", "output", "effect"], "error/")?;
     let class = error.get("class").ok_or("`error/class` is missing")?;
     let class = match HandlerFailureClass::parse(text(class, "error/class")?) {
-        // A program cannot report that its worker went away.
+        // A program cannot report the loss of its own worker.
         None | Some(HandlerFailureClass::Lost) => {
             let names = "retryable, permanent, rate_limited, timeout or cancelled";
             return Err(format!("`error/class` must be {names}, found {}", display_value(class)));
@@ -169,7 +166,7 @@ fn read_error(value: &Value) -> Result<HandlerFailure, String> {
     Ok(failure)
 }
 
-/// Reads what a failed program knows of its step's effect.
+/// Reads whether a failed program performed its step's effect.
 fn read_send_outcome(value: &Value) -> Result<SendOutcome, String> {
     match text(value, "error/effect")? {
         "not_happened" => Ok(SendOutcome::Refused),
@@ -270,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_are_seconds_or_texts_with_a_unit() {
+    fn durations_are_seconds_or_strings_with_a_unit() {
         assert_eq!(read_duration(&json!(1.5)), Ok(Duration::from_millis(1500)));
         assert_eq!(read_duration(&json!("250ms")), Ok(Duration::from_millis(250)));
         assert_eq!(read_duration(&json!("1d")), Ok(Duration::from_secs(86_400)));
@@ -280,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_named() {
+    fn errors_name_the_invalid_field() {
         let cases = [
             (json!([]), "must be an object"),
             (json!({ "outputs": 1 }), "unknown field `outputs`"),
@@ -302,14 +299,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_regular_file_of_some_bytes_counts() {
+    fn only_a_nonempty_regular_file_is_read() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("outcome");
         assert_eq!(read(&path, &SecretMasker::default()), Ok(None));
         std::fs::write(&path, "").unwrap();
         assert_eq!(read(&path, &SecretMasker::default()), Ok(None));
         std::fs::remove_file(&path).unwrap();
-        std::os::unix::fs::symlink("/proc/self/status", &path).unwrap();
+        std::os::unix::fs::symlink("/etc/hosts", &path).unwrap();
         assert!(read(&path, &SecretMasker::default()).unwrap_err().contains("cannot be read"));
         std::fs::remove_file(&path).unwrap();
         std::fs::create_dir(&path).unwrap();

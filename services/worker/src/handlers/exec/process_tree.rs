@@ -1,25 +1,22 @@
-//! The processes of an attempt: which they are, and how all of them end.
+//! Tracks an attempt's processes on Linux, including those that detach.
 //!
-//! A program may start others that leave its process group and session, ignore signals or
-//! outlive their parent. On Linux the worker makes itself the *subreaper* of all it starts:
-//! whoever loses a parent becomes the worker's child, so nothing ever leaves the worker's
-//! subtree. Within the subtree a process belongs to the attempt
+//! A program may start processes that leave its group and session, ignore signals or outlive their
+//! parent. The worker becomes a *subreaper*, so orphans are reparented to it and never leave its
+//! subtree. Within that subtree, the first matching rule assigns a process to an attempt:
 //!
-//! 1. whose first process is among its ancestors, or else
-//! 2. whose mark stands in its or an ancestor's environment, or else
-//! 3. whose process group it or an ancestor is in, or else
-//! 4. that is the only one which could have started it: every other live attempt began later.
+//! 1. The attempt's leader is the process or one of its ancestors.
+//! 2. The attempt's marker is in the environment of the process or of an ancestor.
+//! 3. The process or an ancestor is in the attempt's process group.
+//! 4. No other attempt could have started it, because all other live attempts started later.
 //!
-//! What is guaranteed: when an attempt has ended, all of its processes have; one that hid
-//! from rules 1 to 3 (it cleared its environment, left its group and lost its parent) ends at
-//! the latest with the last attempt that was already running when it started. Two escapes are
-//! left: a process that the kernel holds in an uninterruptible call, and, after a `kill -9`
-//! of the worker itself, one that had cleared its environment. All others that a killed
-//! worker left behind are ended by [`reap_orphans`] at the next start. Elsewhere than on
-//! Linux only the first process is ended.
+//! When an attempt has ended, so have all of its processes. A process that evades rules 1 to 3 (it
+//! cleared its environment, left its group and lost its parent) is killed at the latest with the
+//! last attempt that was running when it started. If the worker is killed, [`reap_orphans`] cleans
+//! up at the next start. Only two kinds of process escape: one in an uninterruptible system call,
+//! and, after a `kill -9` of the worker, one that had cleared its environment.
 //!
-//! The worker's process must start any other process group with [`start_unrelated_group`], or it
-//! is taken for an attempt's.
+//! The worker's process must start any other process group with [`start_unrelated_group`], or the
+//! group is mistaken for an attempt's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -31,20 +28,20 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use tokio::process::{Child, Command};
 
-use super::processes::{self, ProcessInfo};
+use super::procfs::{self, ProcessInfo};
 
-/// Names the attempt within the environment of its processes.
+/// The environment variable that identifies a process's attempt.
 pub(super) const ATTEMPT_MARK: &str = "STANDFAST_ATTEMPT_ID";
-/// Names the data directory within the environment of its processes.
+/// The environment variable that identifies a process's data directory.
 pub(super) const DATA_DIR_MARK: &str = "STANDFAST_HOME_ID";
-/// Names the worker process that started a process: `PID.START`.
+/// The environment variable that identifies a process's worker, as `PID.START`.
 pub(super) const WORKER_MARK: &str = "STANDFAST_WORKER_PROCESS";
 
-/// How long ending an attempt's processes may take: a killed process is gone at once unless
-/// the kernel holds it, and then no wait would help.
+/// How long to wait for killed processes. They exit at once unless they are blocked in the kernel,
+/// and then a longer wait is unlikely to help.
 const END_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// What tells an attempt's processes apart.
+/// Identifies an attempt by its leader's PID and start time, and by its marker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct AttemptProcessId {
     leader: i32,
@@ -75,7 +72,7 @@ pub fn start_unrelated_group(command: &mut Command) -> io::Result<Child> {
 /// All processes of one attempt. Dropping it kills them.
 #[derive(Debug)]
 pub(super) struct ProcessTree {
-    ident: AttemptProcessId,
+    attempt: AttemptProcessId,
     ended: bool,
 }
 
@@ -88,27 +85,27 @@ impl ProcessTree {
         let mut attempts = live_attempts();
         let child = command.spawn()?;
         let leader = child.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
-        let start = processes::find_process(leader).map_or(0, |process| process.start);
-        let ident = AttemptProcessId { leader, start, mark: mark.to_owned() };
-        attempts.push(ident.clone());
-        Ok((child, Self { ident, ended: false }))
+        let start = procfs::find_process(leader).map_or(0, |process| process.start);
+        let attempt = AttemptProcessId { leader, start, mark: mark.to_owned() };
+        attempts.push(attempt.clone());
+        Ok((child, Self { attempt, ended: false }))
     }
 
     /// Sends a signal to every process of the attempt; gives how many there were.
     pub(super) fn signal(&self, signal: Signal) -> usize {
-        let (members, _) = members(&self.ident);
-        members.iter().filter(|process| processes::signal(process, signal)).count()
+        let (members, _) = members(&self.attempt);
+        members.iter().filter(|process| procfs::signal(process, signal)).count()
     }
 
     /// Gives how many processes the attempt has.
     pub(super) fn count(&self) -> usize {
-        members(&self.ident).0.len()
+        members(&self.attempt).0.len()
     }
 
     /// Kills and reaps until nothing is left; gives whether that was reached. Blocks.
     pub(super) fn end(mut self) -> bool {
         self.ended = true;
-        kill_all(&self.ident)
+        kill_all(&self.attempt)
     }
 }
 
@@ -120,36 +117,36 @@ impl Drop for ProcessTree {
         // The first blow falls here, because the process may be about to exit; what comes
         // after it must not block whoever drops a future.
         self.signal(Signal::KILL);
-        let ident = self.ident.clone();
-        thread::spawn(move || kill_all(&ident));
+        let attempt = self.attempt.clone();
+        thread::spawn(move || kill_all(&attempt));
     }
 }
 
-/// Kills what an earlier worker process of this data directory left behind. Call it at start.
+/// Kills the processes that dead workers of this data directory left behind, and returns their
+/// number. Call it at start-up.
 ///
-/// Processes of workers that still live are left alone, so several workers can share a
-/// directory. Gives how many were killed.
+/// The processes of live workers are not affected, so several workers can share a directory.
 pub fn reap_orphans(home_id: &str) -> usize {
     let started = Instant::now();
     let mut killed = BTreeSet::new();
     loop {
-        let all = processes::list_processes();
+        let all = procfs::list_processes();
         let roots: BTreeSet<i32> = all
             .values()
             .filter(|process| !process.ended && is_orphan(process, home_id, &all))
             .map(|process| process.pid)
             .collect();
-        // One that was killed is gone only a moment later.
+        // A killed process takes a moment to exit.
         let dying = |one: &ProcessInfo| !one.ended && killed.contains(&(one.pid, one.start));
         let done = roots.is_empty() && !all.values().any(dying);
         if done || started.elapsed() > END_WAIT_MAX {
             return killed.len();
         }
-        let below = |process: &&ProcessInfo| {
+        let is_descendant = |process: &&ProcessInfo| {
             !process.ended && ancestry(process.pid, &all).any(|one| roots.contains(&one.pid))
         };
-        for process in all.values().filter(below) {
-            if processes::signal(process, Signal::KILL) {
+        for process in all.values().filter(is_descendant) {
+            if procfs::signal(process, Signal::KILL) {
                 killed.insert((process.pid, process.start));
             }
         }
@@ -158,16 +155,16 @@ pub fn reap_orphans(home_id: &str) -> usize {
 }
 
 fn is_orphan(process: &ProcessInfo, home_id: &str, all: &BTreeMap<i32, ProcessInfo>) -> bool {
-    if processes::read_environment(process.pid, DATA_DIR_MARK).as_deref() != Some(home_id) {
+    if procfs::read_environment(process.pid, DATA_DIR_MARK).as_deref() != Some(home_id) {
         return false;
     }
-    let Some(worker) = processes::read_environment(process.pid, WORKER_MARK) else { return false };
+    let Some(worker) = procfs::read_environment(process.pid, WORKER_MARK) else { return false };
     let Some((pid, start)) = worker.split_once('.') else { return false };
     let (Ok(pid), Ok(start)) = (pid.parse::<i32>(), start.parse::<u64>()) else { return false };
     !all.get(&pid).is_some_and(|worker| worker.start == start && !worker.ended)
 }
 
-/// Makes this process the parent of all below it that lose theirs.
+/// Makes this process the subreaper of its descendants.
 fn adopt_orphans() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -183,91 +180,91 @@ fn own_pid() -> i32 {
 }
 
 fn own_process_mark() -> String {
-    let start = processes::find_process(own_pid()).map_or(0, |process| process.start);
+    let start = procfs::find_process(own_pid()).map_or(0, |process| process.start);
     format!("{}.{start}", own_pid())
 }
 
-/// Kills and reaps in turns: who was forked between look and blow is met in the next turn.
-fn kill_all(ident: &AttemptProcessId) -> bool {
+/// Kills and reaps in a loop, because a process may fork between the scan and the signal. Returns
+/// whether all processes have exited. Blocks.
+fn kill_all(attempt: &AttemptProcessId) -> bool {
     let started = Instant::now();
     let mut pause = Duration::from_micros(500);
     let done = loop {
-        let (members, remains) = members(ident);
-        remains.iter().for_each(processes::reap);
+        let (members, zombies) = members(attempt);
+        zombies.iter().for_each(procfs::reap);
         if members.is_empty() {
             break true;
         }
         if started.elapsed() > END_WAIT_MAX {
             tracing::error!(
-                mark = ident.mark,
+                mark = attempt.mark,
                 left = members.len(),
                 "failed to terminate processes"
             );
             break false;
         }
         for process in &members {
-            processes::signal(process, Signal::KILL);
+            procfs::signal(process, Signal::KILL);
         }
         thread::sleep(pause);
         pause = (pause * 2).min(Duration::from_millis(50));
     };
-    live_attempts().retain(|one| one != ident);
+    live_attempts().retain(|one| one != attempt);
     done
 }
 
-/// Gives the attempt's processes, and the remains of adopted ones that nobody else reaps.
-fn members(ident: &AttemptProcessId) -> (Vec<ProcessInfo>, Vec<ProcessInfo>) {
-    // The list stays locked while reaping is decided, so that no first process of another
-    // attempt is taken for an adopted one.
+/// Returns the attempt's live processes, and the adopted zombies, which nothing else reaps.
+fn members(attempt: &AttemptProcessId) -> (Vec<ProcessInfo>, Vec<ProcessInfo>) {
+    // The lock keeps the new leader of another attempt from being mistaken for an adopted process.
     let attempts = live_attempts();
-    let all = processes::list_processes();
+    let all = procfs::list_processes();
     let own = own_pid();
-    let marks = |pid: i32| processes::read_environment(pid, ATTEMPT_MARK);
+    let marks = |pid: i32| procfs::read_environment(pid, ATTEMPT_MARK);
     let tree = ProcessSnapshot { own, all: &all, attempts: &attempts, marks: &marks };
-    let members = all.values().filter(|p| !p.ended && tree.belongs(p, ident)).copied();
-    let remains = all.values().filter(|p| p.ended && tree.is_adopted(p)).copied();
-    (members.collect(), remains.collect())
+    let members = all.values().filter(|p| !p.ended && tree.belongs(p, attempt)).copied();
+    let zombies = all.values().filter(|p| p.ended && tree.is_adopted(p)).copied();
+    (members.collect(), zombies.collect())
 }
 
-/// A look at all processes, with what is needed to say whose each is.
+/// A snapshot of all processes, which assigns each to its attempt.
 struct ProcessSnapshot<'a> {
     own: i32,
     all: &'a BTreeMap<i32, ProcessInfo>,
     attempts: &'a [AttemptProcessId],
-    /// Reads a process's mark.
+    /// Reads a process's attempt marker.
     marks: &'a dyn Fn(i32) -> Option<String>,
 }
 
 impl ProcessSnapshot<'_> {
-    fn belongs(&self, process: &ProcessInfo, ident: &AttemptProcessId) -> bool {
-        let Some(line) = self.ancestors_within_worker(process) else { return false };
-        if let Some(owner) = self.owner(&line) {
-            return owner == ident;
+    fn belongs(&self, process: &ProcessInfo, attempt: &AttemptProcessId) -> bool {
+        let Some(lineage) = self.ancestors_within_worker(process) else { return false };
+        if let Some(owner) = self.owner(&lineage) {
+            return owner == attempt;
         }
-        let Some(top) = line.last() else { return false };
-        let mut others = self.attempts.iter().filter(|one| *one != ident);
+        let Some(top) = lineage.last() else { return false };
+        let mut others = self.attempts.iter().filter(|one| *one != attempt);
         self.is_adopted(top) && others.all(|other| top.start < other.start)
     }
 
-    /// Gives a process and its ancestors up to, without, this process; `None` elsewhere.
+    /// Returns a process and its ancestors below the worker, or `None` if it is not a descendant.
     fn ancestors_within_worker(&self, process: &ProcessInfo) -> Option<Vec<ProcessInfo>> {
-        let mut line: Vec<ProcessInfo> = ancestry(process.pid, self.all).copied().collect();
-        let at = line.iter().position(|one| one.pid == self.own)?;
-        line.truncate(at);
-        Some(line)
+        let mut lineage: Vec<ProcessInfo> = ancestry(process.pid, self.all).copied().collect();
+        let at = lineage.iter().position(|one| one.pid == self.own)?;
+        lineage.truncate(at);
+        Some(lineage)
     }
 
-    fn owner(&self, line: &[ProcessInfo]) -> Option<&AttemptProcessId> {
+    fn owner(&self, lineage: &[ProcessInfo]) -> Option<&AttemptProcessId> {
         let by = |fits: &dyn Fn(&ProcessInfo, &AttemptProcessId) -> bool| {
-            line.iter().find_map(|one| self.attempts.iter().find(|attempt| fits(one, attempt)))
+            lineage.iter().find_map(|one| self.attempts.iter().find(|attempt| fits(one, attempt)))
         };
         by(&|one, attempt| one.pid == attempt.leader && one.start == attempt.start)
             .or_else(|| by(&|one, attempt| (self.marks)(one.pid).as_ref() == Some(&attempt.mark)))
             .or_else(|| by(&|one, attempt| one.group == attempt.leader))
     }
 
-    /// Says whether a child of this process came here by losing its parent. What this process
-    /// starts itself is an attempt's first process or stays in its own group.
+    /// Returns whether a process was reparented to the worker. The worker's own children are
+    /// attempt leaders, or are in its own group or an unrelated one.
     fn is_adopted(&self, process: &ProcessInfo) -> bool {
         let own_group = self.all.get(&self.own).map(|own| own.group);
         process.parent == self.own
@@ -277,12 +274,11 @@ impl ProcessSnapshot<'_> {
     }
 }
 
-/// Walks from a process through its ancestors. Numbers seen at different moments could make
-/// a circle; the walk ends at last after as many steps as there are processes.
+/// Iterates over a process and its ancestors. A scan is not atomic and may contain a cycle, so the
+/// length is bounded by the number of processes.
 fn ancestry(pid: i32, all: &BTreeMap<i32, ProcessInfo>) -> impl Iterator<Item = &ProcessInfo> {
     std::iter::successors(all.get(&pid), |process| all.get(&process.parent)).take(all.len())
 }
 
 #[cfg(test)]
-#[path = "family_tests.rs"]
 mod tests;

@@ -1,28 +1,27 @@
-//! What a program says of its progress, in the file that `STANDFAST_PROGRESS` names.
+//! Reads a program's progress from the file in `STANDFAST_PROGRESS`.
 //!
-//! The file is looked at while the program runs. Programs may write it anew or append to it:
-//! its last whole line counts, or all of it if it has no line end. A change of it, or of the
-//! outcome file, is a sign of life.
+//! The file is polled while the program runs, and may be overwritten or appended to. Its last
+//! complete line is reported, or all of it if it has no newline. A change to this file or to the
+//! outcome file resets the heartbeat timeout.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rustix::fs::OFlags;
 use standfast_engine::dispatch::claims::DETAILS_BYTES_MAX;
 
 use super::super::{ProgressSignal, SecretMasker};
 
-/// How often the files are looked at: soon enough for a person who watches, and a look at a
-/// file costs next to nothing.
+/// The poll interval. Short enough for a live display, and a `stat` is cheap.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Bytes at the file's end that are read: the longest line that is kept, and the cut one
-/// before it.
+/// Bytes read from the end of the file: enough for the longest line that is kept, and a partial
+/// line before it.
 const READ_BYTES_MAX: u64 = 4 * DETAILS_BYTES_MAX as u64;
 
-/// The files by which a program shows that it lives.
+/// The files whose changes show that a program is active.
 #[derive(Clone)]
 pub(super) struct ProgressFiles {
     pub file: PathBuf,
@@ -31,32 +30,44 @@ pub(super) struct ProgressFiles {
     pub progress: ProgressSignal,
 }
 
-/// What a file looked like: length, time of change, number.
-type FileFingerprint = (u64, i64, i64, u64);
+/// Detects a change to a file without reading it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct FileFingerprint {
+    bytes: u64,
+    modified: Option<SystemTime>,
+    inode: u64,
+}
+
+/// The state of both files at one check. `None` means that the file does not exist.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Fingerprints {
+    progress: Option<FileFingerprint>,
+    outcome: Option<FileFingerprint>,
+}
 
 impl ProgressFiles {
-    /// Looks again and again, until dropped.
+    /// Polls the files until dropped.
     pub async fn follow(self) {
-        let mut before = (None, None);
+        let mut before = Fingerprints::default();
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             before = self.check_files(before);
         }
     }
 
-    /// Looks once and passes on what has changed; gives how the files look now.
-    pub fn check_files(
-        &self,
-        before: (Option<FileFingerprint>, Option<FileFingerprint>),
-    ) -> (Option<FileFingerprint>, Option<FileFingerprint>) {
-        let now = (file_fingerprint(&self.file), file_fingerprint(&self.outcome));
-        if now.1 != before.1 {
+    /// Reports the changes since `before`, and returns the current state.
+    pub fn check_files(&self, before: Fingerprints) -> Fingerprints {
+        let now = Fingerprints {
+            progress: file_fingerprint(&self.file),
+            outcome: file_fingerprint(&self.outcome),
+        };
+        if now.outcome != before.outcome {
             self.progress.signal();
         }
-        if now.0 != before.0 {
+        if now.progress != before.progress {
             match read(&self.file) {
                 Ok(Some(line)) => self.progress.report_progress(self.masked(&line)),
-                Ok(None) | Err(_) => self.progress.signal(), // about to be written, or no such file
+                Ok(None) | Err(_) => self.progress.signal(), // being written, or removed
             }
         }
         now
@@ -69,12 +80,13 @@ impl ProgressFiles {
 }
 
 fn file_fingerprint(path: &Path) -> Option<FileFingerprint> {
-    let about = std::fs::symlink_metadata(path).ok()?;
-    Some((about.len(), about.mtime(), about.mtime_nsec(), about.ino()))
+    let metadata = std::fs::symlink_metadata(path).ok()?;
+    let modified = metadata.modified().ok();
+    Some(FileFingerprint { bytes: metadata.len(), modified, inode: metadata.ino() })
 }
 
-/// Opens a file that a program may have written; `None` if it has not. A link or a pipe in its
-/// place must neither lead elsewhere nor block.
+/// Opens a file that a program may have written, or returns `None` if it does not exist. Never
+/// follows a symbolic link or blocks on a FIFO.
 pub(super) fn open(path: &Path) -> io::Result<Option<File>> {
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits();
     let flags = i32::try_from(flags).map_err(io::Error::other)?;
@@ -89,7 +101,7 @@ pub(super) fn open(path: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// Reads the last whole line that is not empty.
+/// Reads the last complete line that is not empty.
 fn read(path: &Path) -> io::Result<Option<String>> {
     let Some(mut file) = open(path)? else { return Ok(None) };
     let length = file.metadata()?.len();
@@ -107,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_whole_line_counts() {
+    fn the_last_complete_line_is_read() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("progress");
         assert_eq!(read(&path).unwrap(), None);
@@ -125,7 +137,7 @@ mod tests {
             assert_eq!(read(&path).unwrap().as_deref(), line, "{text:.40}");
         }
         std::fs::remove_file(&path).unwrap();
-        std::os::unix::fs::symlink("/proc/self/status", &path).unwrap();
-        assert!(read(&path).is_err(), "a link leads nowhere");
+        std::os::unix::fs::symlink("/etc/hosts", &path).unwrap();
+        assert!(read(&path).is_err(), "a link must not be followed");
     }
 }

@@ -1,4 +1,4 @@
-//! What an attempt of `exec` reports, given what was seen of it.
+//! Builds the report of an `exec` attempt from the program's result.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
@@ -14,36 +14,35 @@ use super::super::{
 use super::outcome::{self, OutcomeFile};
 use super::{ExecInput, ExecSettings, StdoutFormat};
 
-/// Bytes of a command and of a last line within a message.
+/// Bytes of the command, and of the last line of standard error, that a message quotes.
 const QUOTED_BYTES_MAX: usize = 1024;
 
-/// What ended the first process, or the wait for it.
+/// Why the handler stopped waiting for the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExitCause {
-    /// It ended by itself.
+    /// The leader exited, or was killed by another process.
     Exit,
-    /// The job was cancelled.
     Cancelled,
-    /// The job's time was over.
     TimedOut,
-    /// It wrote too much.
     OutputTooLarge,
 }
 
-/// What was seen of an attempt.
+/// The head or tail of an output stream.
+#[derive(Default)]
+pub(super) struct CapturedStream {
+    pub bytes: Vec<u8>,
+    pub truncated: bool,
+}
+
 pub(super) struct ProgramResult {
-    /// What ended it.
     pub exit_cause: ExitCause,
-    /// How the first process ended, if it ended by itself.
+    /// The leader's status. Set only for [`ExitCause::Exit`].
     pub status: Option<ExitStatus>,
-    /// Its standard output.
     pub stdout: Vec<u8>,
-    /// The end of its standard error, and whether there was more.
-    pub stderr: (Vec<u8>, bool),
-    /// Where it may have written its outcome.
+    pub stderr: CapturedStream,
+    /// The path of the optional outcome file.
     pub outcome: PathBuf,
-    /// Hides the secrets; texts go through it before they are cut, because half a secret is
-    /// not found any more.
+    /// Applied before a string is truncated, because part of a secret would not be recognised.
     pub masker: SecretMasker,
 }
 
@@ -59,8 +58,8 @@ impl ProgramResult {
     }
 
     fn stderr_text(&self) -> String {
-        let text = String::from_utf8_lossy(&self.stderr.0);
-        let start = if self.stderr.1 { self.masker.start(&text) } else { 0 };
+        let text = String::from_utf8_lossy(&self.stderr.bytes);
+        let start = if self.stderr.truncated { self.masker.start(&text) } else { 0 };
         trimmed(self.masker.text(&text[start..]))
     }
 
@@ -69,17 +68,17 @@ impl ProgramResult {
     }
 }
 
-/// Decides the report; no secret is in it.
+/// Builds the report, with all secrets masked.
 pub(super) fn report(
     settings: &ExecSettings,
     job: &HandlerJob,
     input: &ExecInput,
-    seen: &ProgramResult,
+    result: &ProgramResult,
 ) -> HandlerReport {
-    let outcome = outcome::read(&seen.outcome, &seen.masker);
+    let outcome = outcome::read(&result.outcome, &result.masker);
     let cost = outcome.as_ref().ok().and_then(Option::as_ref).map(|o| o.cost.clone());
-    let failure = match seen.exit_cause {
-        ExitCause::Exit => return exited(input, seen, outcome),
+    let failure = match result.exit_cause {
+        ExitCause::Exit => return exited(input, result, outcome),
         ExitCause::Cancelled => {
             HandlerFailure::new(HandlerFailureClass::Cancelled, "exec: cancelled")
         }
@@ -99,19 +98,19 @@ pub(super) fn report(
             HandlerFailure::new(HandlerFailureClass::Permanent, message)
         }
     };
-    let output = failure_output(seen);
+    let output = failure_output(result);
     HandlerFailure { cost: cost.unwrap_or_default(), ..failure }.with_output(output).into()
 }
 
 fn exited(
     input: &ExecInput,
-    seen: &ProgramResult,
+    result: &ProgramResult,
     outcome: Result<Option<OutcomeFile>, String>,
 ) -> HandlerReport {
-    let expected = seen.code().is_some_and(|code| input.expect_exit.contains(&code));
+    let expected = result.code().is_some_and(|code| input.expect_exit.contains(&code));
     match outcome {
         Ok(Some(OutcomeFile { error: Some(failure), .. })) => {
-            let output = failure.output.clone().unwrap_or_else(|| failure_output(seen));
+            let output = failure.output.clone().unwrap_or_else(|| failure_output(result));
             let sent = match failure.send_outcome.clone() {
                 SendOutcome::Confirmed(_) => SendOutcome::Confirmed(output.clone()),
                 other => other,
@@ -119,26 +118,26 @@ fn exited(
             HandlerFailure { send_outcome: sent, ..failure.with_output(output) }.into()
         }
         Ok(outcome) if expected => {
-            succeeded(input.output_format, seen, outcome.unwrap_or_default())
+            succeeded(input.output_format, result, outcome.unwrap_or_default())
         }
-        Err(fault) if expected => permanent(seen, &format!("the outcome file: {fault}")).into(),
+        Err(fault) if expected => permanent(result, &format!("the outcome file: {fault}")).into(),
         Ok(outcome) => {
             let cost = outcome.map(|outcome| outcome.cost).unwrap_or_default();
-            HandlerFailure { cost, ..unexpected(input, seen, "") }.into()
+            HandlerFailure { cost, ..unexpected(input, result, "") }.into()
         }
-        // A program that failed may well have been in the middle of writing.
-        Err(fault) => unexpected(input, seen, &format!("; its outcome file: {fault}")).into(),
+        // The program may have failed while it was writing the file.
+        Err(fault) => unexpected(input, result, &format!("; its outcome file: {fault}")).into(),
     }
 }
 
-fn succeeded(form: StdoutFormat, seen: &ProgramResult, outcome: OutcomeFile) -> HandlerReport {
+fn succeeded(format: StdoutFormat, result: &ProgramResult, outcome: OutcomeFile) -> HandlerReport {
     let output = match outcome.output {
         Some(output) => output,
-        None => match read_stdout(form, seen) {
+        None => match read_stdout(format, result) {
             Ok(output) => output,
             Err(fault) => {
                 let message = format!("standard output is not valid JSON: {fault}");
-                return permanent(seen, &message).into();
+                return permanent(result, &message).into();
             }
         },
     };
@@ -153,56 +152,56 @@ fn succeeded(form: StdoutFormat, seen: &ProgramResult, outcome: OutcomeFile) -> 
     })
 }
 
-fn read_stdout(form: StdoutFormat, seen: &ProgramResult) -> Result<Value, String> {
+fn read_stdout(format: StdoutFormat, result: &ProgramResult) -> Result<Value, String> {
     let mut output = Map::new();
-    output.insert("exit_code".to_owned(), seen.code().into());
-    let stdout = match form {
+    output.insert("exit_code".to_owned(), result.code().into());
+    let stdout = match format {
         StdoutFormat::Absent => return Ok(Value::Object(output)),
-        StdoutFormat::Text => seen.stdout_text().into(),
-        StdoutFormat::Json => strict_json::parse_masked(&seen.stdout, &seen.masker)?,
+        StdoutFormat::Text => result.stdout_text().into(),
+        StdoutFormat::Json => strict_json::parse_masked(&result.stdout, &result.masker)?,
     };
     output.insert("stdout".to_owned(), stdout);
-    output.insert("stderr".to_owned(), seen.stderr_text().into());
-    if seen.stderr.1 {
+    output.insert("stderr".to_owned(), result.stderr_text().into());
+    if result.stderr.truncated {
         output.insert("stderr_truncated".to_owned(), true.into());
     }
     Ok(Value::Object(output))
 }
 
-fn permanent(seen: &ProgramResult, message: &str) -> HandlerFailure {
-    let message = format!("exec: {}", seen.masker.text(message));
-    HandlerFailure::new(HandlerFailureClass::Permanent, message).with_output(failure_output(seen))
+fn permanent(result: &ProgramResult, message: &str) -> HandlerFailure {
+    let message = format!("exec: {}", result.masker.text(message));
+    HandlerFailure::new(HandlerFailureClass::Permanent, message).with_output(failure_output(result))
 }
 
-fn unexpected(input: &ExecInput, seen: &ProgramResult, addition: &str) -> HandlerFailure {
-    let command = seen.masker.text(&input.command.join(" "));
-    let how = match (seen.code(), seen.status.and_then(|status| status.signal())) {
+fn unexpected(input: &ExecInput, result: &ProgramResult, addition: &str) -> HandlerFailure {
+    let command = result.masker.text(&input.command.join(" "));
+    let how = match (result.code(), result.status.and_then(|status| status.signal())) {
         (Some(code), _) => format!("ended with exit code {code}"),
         (None, Some(signal)) => format!("was killed by signal {signal}"),
         (None, None) => "ended with an unknown status".to_owned(),
     };
-    let stderr = seen.stderr_text();
+    let stderr = result.stderr_text();
     let last = stderr.lines().rev().find(|line| !line.trim().is_empty()).map(str::trim);
     let last = last.map(|line| format!(": {}", shorten(line, QUOTED_BYTES_MAX)));
     let message = format!(
         "exec: `{}` {how}{}{}",
         shorten(&command, QUOTED_BYTES_MAX),
         last.unwrap_or_default(),
-        seen.masker.text(addition)
+        result.masker.text(addition)
     );
-    HandlerFailure::new(HandlerFailureClass::Retryable, message).with_output(failure_output(seen))
+    HandlerFailure::new(HandlerFailureClass::Retryable, message).with_output(failure_output(result))
 }
 
-fn failure_output(seen: &ProgramResult) -> Value {
+fn failure_output(result: &ProgramResult) -> Value {
     let end = |text: String| {
         let from = text.len().saturating_sub(FAILURE_TEXT_BYTES_MAX);
         text[text.ceil_char_boundary(from)..].to_owned()
     };
-    let (stdout, stderr) = (end(seen.stdout_text()), end(seen.stderr_text()));
-    json!({ "exit_code": seen.code(), "stdout": stdout, "stderr": stderr })
+    let (stdout, stderr) = (end(result.stdout_text()), end(result.stderr_text()));
+    json!({ "exit_code": result.code(), "stdout": stdout, "stderr": stderr })
 }
 
-/// Gives a program's text without the line ends at its end.
+/// Removes trailing newlines.
 fn trimmed(mut text: String) -> String {
     text.truncate(text.trim_end_matches(['\r', '\n']).len());
     text

@@ -1,17 +1,19 @@
-//! One attempt of `exec`, from secrets to report.
+//! Runs one attempt of `exec`.
 //!
 //! ```text
-//!  resolve secrets ─ start ─┬─ first process ends ────────────┬─ kill what is left ─ report
-//!     (all pipes are served │  cancelled, time over ─ SIGTERM ─ grace ─┤
-//!      at the same time)    └─ too much output ───────────────┘
+//! resolve secrets ─ start ─┬─ the leader exits ─────────────────────────┬─ SIGKILL ─ report
+//!    (the pipes are served ├─ cancelled or timed out ─ SIGTERM ─ grace ─┤
+//!     concurrently)        └─ too much output ──────────────────────────┘
 //! ```
 
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use futures::future::join;
 use rustix::process::Signal;
 use serde_json::Value;
 use standfast_engine::ports::crash;
@@ -27,21 +29,21 @@ use super::super::{
     ProgressSignal, SecretError, SendOutcome, effect,
 };
 use super::process_tree::{DATA_DIR_MARK, ProcessTree};
-use super::progress::ProgressFiles;
-use super::report::{self, ExitCause, ProgramResult};
+use super::progress::{Fingerprints, ProgressFiles};
+use super::report::{self, CapturedStream, ExitCause, ProgramResult};
 use super::{ExecInput, ExecSettings};
 
-/// Bytes kept of standard error's end; the whole is in the log.
+/// Bytes kept from the tail of standard error. The log receives all of it.
 pub(super) const STDERR_BYTES_MAX: usize = 64 * 1024;
-/// Where an attempt's own files lie within its directory.
+/// The subdirectory for the attempt's outcome, progress and temporary files.
 const PRIVATE_DIRECTORY: &str = ".standfast";
-/// How long the pipes are still read after the last process: only one that escaped could
-/// hold them open.
+/// How long to read the pipes after the attempt's processes have exited. Only an escaped process
+/// can hold them open.
 const PIPES_WAIT_MAX: Duration = Duration::from_secs(2);
-/// How often the grace period looks whether everything has ended already.
+/// How often to check during the grace period whether all processes have exited.
 const GRACE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Runs one attempt whose input is right.
+/// Runs one attempt with a validated input.
 pub(super) async fn run(
     settings: &ExecSettings,
     job: &HandlerJob,
@@ -81,31 +83,31 @@ pub(super) async fn run(
             return HandlerFailure { send_outcome: SendOutcome::NotSent, ..*failure }.into();
         }
     };
-    crash::point("send.sent"); // what the program sends, and when, is its own affair
+    crash::point("send.sent"); // the program may send its effect at any time from here on
     let pipes = ProcessPipes::serve(&mut child, &input, job, settings.output_bytes_max);
     let following = AbortOnDropHandle::new(tokio::spawn(progress.clone().follow()));
     let left = job.deadline.saturating_sub(started.elapsed());
-    let (ending, status) = wait(&mut child, job, left, &pipes.output_exceeded).await;
-    let ended = stop(settings, ending, &mut child, family).await;
+    let (exit_cause, status) = wait(&mut child, job, left, &pipes.output_exceeded).await;
+    let ended = stop(settings, exit_cause, &mut child, family).await;
     if !ended {
         job.log.note("some processes of this attempt could not be terminated");
     }
     let (stdout, stderr) = pipes.finish().await;
     drop(following);
     crash::point("send.answered");
-    progress.check_files((None, None)); // what was said at the very end
-    let seen = ProgramResult {
-        exit_cause: ending,
+    progress.check_files(Fingerprints::default()); // picks up the final progress line
+    let result = ProgramResult {
+        exit_cause,
         status,
-        stdout,
+        stdout: stdout.bytes,
         stderr,
         outcome: progress.outcome,
         masker,
     };
-    report::report(settings, job, &input, &seen)
+    report::report(settings, job, &input, &result)
 }
 
-/// Puts secrets in place; nothing is started or written yet.
+/// Substitutes secrets, before anything is started or written.
 fn resolve(job: &HandlerJob, input: ExecInput) -> Result<(ExecInput, SecretMasker), SecretError> {
     let mut resolver = SecretResolver::new(&*job.secrets, &job.literal);
     let mut text = |field, text: &String| resolver.text(field, text).map(|(text, _)| text);
@@ -144,15 +146,15 @@ fn start(
         .stderr(Stdio::piped());
     let mark = uuid::Uuid::now_v7().to_string();
     ProcessTree::start(&mut command, &mark).map_err(|error| {
-        let (class, why) = start_fault(&error, &program, directory);
+        let (class, why) = explain_start_error(&error, &program, directory);
         let program = &input.command[0];
         let text = format!("exec: `{program}` could not be started: {why}");
         fail(class, progress.masker.text(&text))
     })
 }
 
-/// Looks a relative program up where the attempt runs; the kernel would look where the
-/// worker does.
+/// Resolves a relative path in the attempt's directory. Otherwise, some platforms would resolve it
+/// in the worker's.
 fn resolve_program(program: &str, directory: &Path) -> PathBuf {
     if program.contains('/') { directory.join(program) } else { PathBuf::from(program) }
 }
@@ -164,7 +166,7 @@ fn environment(
     temporary: PathBuf,
 ) -> Vec<(&'static str, OsString)> {
     let own = |name, default: &str| std::env::var_os(name).unwrap_or_else(|| default.into());
-    // A variable ends at a NUL character, which a handler elsewhere may have said.
+    // A variable cannot contain NUL, but the progress of another handler can.
     let last = job.last_details.as_ref().map(|details| details.replace('\0', ""));
     let last = last.map(|details| ("STANDFAST_LAST_DETAILS", OsString::from(details)));
     let effect = job.effect.as_ref();
@@ -190,10 +192,10 @@ fn environment(
     variables
 }
 
-/// Says why a program did not start. "No such file" may mean the program, its folder, what
-/// interprets it, or the attempt's own directory; only the last is the worker's and is made anew
-/// for another attempt.
-pub(super) fn start_fault(
+/// Explains why a program did not start. "No such file" can refer to the program, its directory,
+/// its interpreter or the attempt's directory. Only the last is retryable, because the worker
+/// creates a new one for each attempt.
+pub(super) fn explain_start_error(
     error: &io::Error,
     program: &Path,
     directory: &Path,
@@ -221,10 +223,10 @@ pub(super) fn start_fault(
     (class, why)
 }
 
-/// A program that is not there or cannot be run will not be there next time either; a lack
-/// of memory or processes passes.
+/// A missing or unusable program is a permanent failure. A shortage of memory, processes or file
+/// descriptors is transient.
 fn start_class(error: &io::Error) -> HandlerFailureClass {
-    let passing = [
+    let transient = [
         io::ErrorKind::OutOfMemory,
         io::ErrorKind::WouldBlock,
         io::ErrorKind::Interrupted,
@@ -233,7 +235,7 @@ fn start_class(error: &io::Error) -> HandlerFailureClass {
     ];
     let files = [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE];
     let no_files = files.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()));
-    if passing.contains(&error.kind()) || no_files {
+    if transient.contains(&error.kind()) || no_files {
         HandlerFailureClass::Retryable
     } else {
         HandlerFailureClass::Permanent
@@ -244,13 +246,13 @@ async fn wait(
     child: &mut Child,
     job: &HandlerJob,
     left: Duration,
-    too_much: &CancellationToken,
+    output_exceeded: &CancellationToken,
 ) -> (ExitCause, Option<ExitStatus>) {
     tokio::select! {
-        // What has been decided elsewhere counts before how the process ended.
+        // Cancellation and the output limit take precedence over the exit status.
         biased;
         () = job.cancel.cancelled() => (ExitCause::Cancelled, None),
-        () = too_much.cancelled() => (ExitCause::OutputTooLarge, None),
+        () = output_exceeded.cancelled() => (ExitCause::OutputTooLarge, None),
         status = child.wait() => (ExitCause::Exit, status.ok()),
         () = sleep(left) => (ExitCause::TimedOut, None),
     }
@@ -259,11 +261,11 @@ async fn wait(
 /// Ends all processes: those that are told to end get a grace period, the others had theirs.
 async fn stop(
     settings: &ExecSettings,
-    ending: ExitCause,
+    exit_cause: ExitCause,
     child: &mut Child,
     family: ProcessTree,
 ) -> bool {
-    let family = match ending {
+    let family = match exit_cause {
         ExitCause::Cancelled | ExitCause::TimedOut => {
             wait_for_exit(settings.grace, child, family).await
         }
@@ -289,92 +291,102 @@ async fn wait_for_exit(length: Duration, child: &mut Child, family: ProcessTree)
     family
 }
 
-/// The three pipes of the first process, each served by a task that ends with this.
+/// The leader's standard streams. Each is served by a task that is aborted on drop.
 struct ProcessPipes {
     stdin: Option<AbortOnDropHandle<()>>,
-    stdout: Option<AbortOnDropHandle<Vec<u8>>>,
-    stderr: Option<AbortOnDropHandle<(Vec<u8>, bool)>>,
+    stdout: Option<AbortOnDropHandle<CapturedStream>>,
+    stderr: Option<AbortOnDropHandle<CapturedStream>>,
     output_exceeded: CancellationToken,
+    /// Makes the readers return without waiting for EOF.
+    stop: CancellationToken,
 }
 
 impl ProcessPipes {
     fn serve(child: &mut Child, input: &ExecInput, job: &HandlerJob, bytes_max: usize) -> Self {
         let output_exceeded = CancellationToken::new();
-        let signs = || (job.log.clone(), job.progress.clone());
+        let stop = CancellationToken::new();
         let stdin = child.stdin.take().zip(input.stdin.as_ref()).map(|(mut pipe, value)| {
             let bytes = match value {
                 Value::String(text) => text.clone(),
                 other => other.to_string(),
             };
             AbortOnDropHandle::new(tokio::spawn(async move {
-                // A program need not read all it is given.
+                // A program may exit without reading all of its input.
                 let _ = pipe.write_all(bytes.as_bytes()).await;
             }))
         });
+        let reader = |source, bytes_max, output_exceeded| PipeReader {
+            source,
+            log: job.log.clone(),
+            progress: job.progress.clone(),
+            bytes_max,
+            output_exceeded,
+            stop: stop.clone(),
+        };
         let stdout = child.stdout.take().map(|pipe| {
-            let keep = PipeLimit { bytes_max, output_exceeded: Some(output_exceeded.clone()) };
-            let reading = read(pipe, signs(), LogSource::Stdout, keep);
-            AbortOnDropHandle::new(tokio::spawn(async { reading.await.0 }))
+            let reader = reader(LogSource::Stdout, bytes_max, Some(output_exceeded.clone()));
+            AbortOnDropHandle::new(tokio::spawn(reader.read(pipe)))
         });
         let stderr = child.stderr.take().map(|pipe| {
-            let keep = PipeLimit { bytes_max: STDERR_BYTES_MAX, output_exceeded: None };
-            let reading = read(pipe, signs(), LogSource::Stderr, keep);
-            AbortOnDropHandle::new(tokio::spawn(reading))
+            let reader = reader(LogSource::Stderr, STDERR_BYTES_MAX, None);
+            AbortOnDropHandle::new(tokio::spawn(reader.read(pipe)))
         });
-        Self { stdin, stdout, stderr, output_exceeded }
+        Self { stdin, stdout, stderr, output_exceeded, stop }
     }
 
-    /// Gives both outputs once their pipes are closed.
-    async fn finish(self) -> (Vec<u8>, (Vec<u8>, bool)) {
+    /// Returns standard output and standard error. If a pipe is still open after
+    /// [`PIPES_WAIT_MAX`], returns the output so far.
+    async fn finish(self) -> (CapturedStream, CapturedStream) {
         drop(self.stdin);
-        let both = async {
-            let stdout = match self.stdout {
-                Some(reading) => reading.await.unwrap_or_default(),
-                None => Vec::new(),
-            };
-            let stderr = match self.stderr {
-                Some(reading) => reading.await.unwrap_or_default(),
-                None => (Vec::new(), false),
-            };
-            (stdout, stderr)
-        };
-        timeout(PIPES_WAIT_MAX, both).await.unwrap_or_default()
-    }
-}
-
-/// How much of a pipe is kept: the beginning, with a call when there is more, or the end.
-struct PipeLimit {
-    bytes_max: usize,
-    output_exceeded: Option<CancellationToken>,
-}
-
-/// Reads a pipe to its end; gives what is kept and whether there was more.
-async fn read(
-    mut pipe: impl AsyncRead + Unpin,
-    (log, progress): (LogSink, ProgressSignal),
-    source: LogSource,
-    keep: PipeLimit,
-) -> (Vec<u8>, bool) {
-    let mut kept = Vec::new();
-    let mut more = false;
-    let mut chunk = vec![0; 32 * 1024];
-    while let Ok(count @ 1..) = pipe.read(&mut chunk).await {
-        progress.signal();
-        log.write(source, &chunk[..count]);
-        kept.extend_from_slice(&chunk[..count]);
-        let over = kept.len().saturating_sub(keep.bytes_max);
-        if over == 0 {
-            continue;
-        }
-        more = true;
-        match &keep.output_exceeded {
-            Some(too_much) => {
-                too_much.cancel();
-                kept.truncate(keep.bytes_max);
+        let captured = |reader: Option<AbortOnDropHandle<CapturedStream>>| async {
+            match reader {
+                Some(reader) => reader.await.unwrap_or_default(),
+                None => CapturedStream::default(),
             }
-            None => drop(kept.drain(..over)),
+        };
+        let mut both = pin!(join(captured(self.stdout), captured(self.stderr)));
+        if let Ok(streams) = timeout(PIPES_WAIT_MAX, &mut both).await {
+            return streams;
         }
+        self.stop.cancel();
+        both.await
     }
-    log.end(source);
-    (kept, more)
+}
+
+/// Copies an output stream to the log, and captures up to `bytes_max` of it.
+struct PipeReader {
+    source: LogSource,
+    log: LogSink,
+    progress: ProgressSignal,
+    bytes_max: usize,
+    /// If set, the head is kept and this is cancelled at the limit. Otherwise, the tail is kept.
+    output_exceeded: Option<CancellationToken>,
+    stop: CancellationToken,
+}
+
+impl PipeReader {
+    async fn read(self, mut pipe: impl AsyncRead + Unpin) -> CapturedStream {
+        let mut captured = CapturedStream::default();
+        let mut chunk = vec![0; 32 * 1024];
+        while let Some(Ok(count @ 1..)) = self.stop.run_until_cancelled(pipe.read(&mut chunk)).await
+        {
+            self.progress.signal();
+            self.log.write(self.source, &chunk[..count]);
+            captured.bytes.extend_from_slice(&chunk[..count]);
+            let excess = captured.bytes.len().saturating_sub(self.bytes_max);
+            if excess == 0 {
+                continue;
+            }
+            captured.truncated = true;
+            match &self.output_exceeded {
+                Some(output_exceeded) => {
+                    output_exceeded.cancel();
+                    captured.bytes.truncate(self.bytes_max);
+                }
+                None => drop(captured.bytes.drain(..excess)),
+            }
+        }
+        self.log.end(self.source);
+        captured
+    }
 }

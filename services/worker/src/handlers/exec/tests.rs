@@ -1,4 +1,4 @@
-//! `exec` with real processes: `sh` and what every system has beside it.
+//! Tests `exec` with real processes: `sh` and the standard utilities.
 
 mod formats;
 mod progress;
@@ -44,12 +44,12 @@ async fn outcome(text: &str, then: &str) -> HandlerReport {
     with(json!({ "command": ["sh", "-c", write], "stdin": text })).await
 }
 
-/// Says whether a process runs; one that has ended and waits to be reaped does not.
+/// Returns whether a process exists and is not a zombie.
 fn is_running(pid: i32) -> bool {
-    processes::find_process(pid).is_some_and(|process| !process.ended)
+    procfs::find_process(pid).is_some_and(|process| !process.ended)
 }
 
-/// Waits for a file that a script writes whole, by renaming it.
+/// Waits for a PID file, which the script must create atomically by renaming it.
 async fn pid_in(path: PathBuf) -> i32 {
     loop {
         if let Ok(text) = std::fs::read_to_string(&path) {
@@ -59,23 +59,23 @@ async fn pid_in(path: PathBuf) -> i32 {
     }
 }
 
-/// Waits until no process has the number; a test's own time limit ends a wait in vain.
+/// Waits until a process has been reaped.
 async fn wait_until_gone(pid: i32) {
     let until = Instant::now() + Duration::from_secs(20);
-    while processes::find_process(pid).is_some() {
-        assert!(Instant::now() < until, "process {pid} is still there");
+    while procfs::find_process(pid).is_some() {
+        assert!(Instant::now() < until, "process {pid} still exists");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 #[tokio::test]
-async fn output_exit_code_and_stderr_come_back() {
+async fn the_output_has_the_exit_code_and_both_streams() {
     let output = output(json!({ "command": ["sh", "-c", "echo out; echo; echo err >&2"] })).await;
     assert_eq!(output, json!({ "exit_code": 0, "stdout": "out", "stderr": "err" }));
 }
 
 #[tokio::test]
-async fn stdin_is_a_text_or_compact_json_or_empty() {
+async fn stdin_is_a_string_or_compact_json_or_empty() {
     let cases = [
         (json!({ "command": ["cat"], "stdin": "a\nb" }), "a\nb"),
         (json!({ "command": ["cat"], "stdin": { "a": [1, "x"] } }), r#"{"a":[1,"x"]}"#),
@@ -87,7 +87,7 @@ async fn stdin_is_a_text_or_compact_json_or_empty() {
 }
 
 #[tokio::test]
-async fn a_program_need_not_read_what_it_is_given() {
+async fn a_program_may_ignore_its_stdin() {
     let big = "x".repeat(1 << 20);
     succeeded(with(json!({ "command": ["true"], "stdin": big })).await);
 }
@@ -150,7 +150,7 @@ async fn temporary_files_go_into_the_attempt() {
 }
 
 #[tokio::test]
-async fn the_form_of_the_output_is_chosen() {
+async fn output_selects_the_stdout_format() {
     let run =
         |form: &str, text: &str| with(json!({ "command": ["printf", "%s", text], "output": form }));
     assert_eq!(succeeded(run("json", "{\"a\":1}").await).output["stdout"], json!({ "a": 1 }));
@@ -184,7 +184,7 @@ async fn an_unexpected_exit_is_retryable_and_names_command_code_and_last_line() 
 }
 
 #[tokio::test]
-async fn long_last_lines_are_cut() {
+async fn long_last_lines_are_truncated() {
     let report = script("head -c 100000 /dev/zero | tr '\\0' x >&2; exit 1").await;
     let failure = failed(report, HandlerFailureClass::Retryable, "exit code 1");
     assert!(failure.message.len() < 2 * 1024 + 200);
@@ -212,7 +212,7 @@ async fn programs_that_cannot_run_are_permanent() {
 }
 
 #[tokio::test]
-async fn what_is_missing_is_named() {
+async fn a_start_error_names_the_missing_path() {
     use std::os::unix::fs::PermissionsExt;
     let directory = directory();
     let script = directory.path().join("script");
@@ -232,11 +232,11 @@ async fn what_is_missing_is_named() {
 }
 
 #[test]
-fn a_lack_that_passes_is_retryable_and_what_stays_is_not() {
+fn only_transient_start_errors_are_retryable() {
     use rustix::io::Errno;
     let (directory, program) = (directory(), Path::new("/bin/sh"));
     let class = |errno: Errno, directory: &Path| {
-        run::start_fault(
+        run::explain_start_error(
             &std::io::Error::from_raw_os_error(errno.raw_os_error()),
             program,
             directory,
@@ -254,7 +254,7 @@ fn a_lack_that_passes_is_retryable_and_what_stays_is_not() {
 }
 
 #[tokio::test]
-async fn secrets_reach_the_program_and_nobody_else() {
+async fn secrets_reach_the_program_and_are_masked_elsewhere() {
     let directory = directory();
     let input = json!({
         "command": ["sh", "-c", "cat; echo \"$T $1\"; echo \"$T\" >&2; exit 4", "x",
@@ -332,7 +332,7 @@ async fn too_much_output_ends_the_attempt_and_names_the_limit() {
 }
 
 #[tokio::test]
-async fn much_stderr_is_kept_by_its_end() {
+async fn long_stderr_keeps_its_tail() {
     let output = output(json!({
         "command": ["sh", "-c", "head -c 200000 /dev/zero | tr '\\0' x >&2; echo end >&2"],
     }))
@@ -343,7 +343,7 @@ async fn much_stderr_is_kept_by_its_end() {
 }
 
 #[tokio::test]
-async fn an_outcome_file_decides() {
+async fn an_outcome_file_overrides_the_default_report() {
     let text = r#"{"output":{"n":1},"artifacts":["a"],"cost":{"usd":"0.5"},"checkpoint":"c",
                    "then":[{"id":"s"}],"task_result":null}"#;
     let success = succeeded(outcome(text, "echo ignored").await);
@@ -362,7 +362,7 @@ async fn an_outcome_file_decides() {
 }
 
 #[tokio::test]
-async fn an_error_in_the_outcome_file_counts_whatever_the_exit_code() {
+async fn an_error_in_the_outcome_file_applies_with_any_exit_code() {
     let text = r#"{"error":{"class":"rate_limited","message":"wait","retry_after":"2s"}}"#;
     for code in ["exit 0", "exit 9"] {
         let failure = failed(outcome(text, code).await, HandlerFailureClass::RateLimited, "wait");
@@ -372,7 +372,7 @@ async fn an_error_in_the_outcome_file_counts_whatever_the_exit_code() {
 }
 
 #[tokio::test]
-async fn an_outcome_without_error_does_not_excuse_an_exit_code() {
+async fn an_unexpected_exit_fails_despite_an_outcome_file() {
     let failure = failed(
         outcome(r#"{"cost":{"usd":2}}"#, "exit 5").await,
         HandlerFailureClass::Retryable,
@@ -382,7 +382,7 @@ async fn an_outcome_without_error_does_not_excuse_an_exit_code() {
 }
 
 #[tokio::test]
-async fn faulty_outcome_files_are_permanent_unless_the_program_failed() {
+async fn invalid_outcome_files_are_permanent_unless_the_program_failed() {
     let deep = format!("{{\"output\":{}{}}}", "[".repeat(70), "]".repeat(70));
     for (text, fault) in [
         ("{", "end of input"),
@@ -405,7 +405,7 @@ async fn faulty_outcome_files_are_permanent_unless_the_program_failed() {
 }
 
 #[tokio::test]
-async fn the_time_is_kept_and_the_cost_is_not_lost() {
+async fn a_timeout_keeps_the_cost_and_output() {
     let directory = directory();
     let write = "echo '{\"cost\":{\"usd\":3}}' > \"$STANDFAST_OUTCOME\"; echo go; sleep 600";
     let mut job = job(directory.path(), json!({ "command": ["sh", "-c", write] }));
@@ -417,7 +417,7 @@ async fn the_time_is_kept_and_the_cost_is_not_lost() {
 }
 
 #[tokio::test]
-async fn a_program_may_tidy_up_when_it_is_cancelled() {
+async fn a_program_may_clean_up_when_it_is_cancelled() {
     let directory = directory();
     let text = "trap 'echo tidy; exit 0' TERM; echo $$ > p.new; mv p.new p; \
                 while :; do sleep 0.05; done";
@@ -445,7 +445,7 @@ async fn a_cancelled_job_starts_nothing() {
     assert!(!directory.path().join("f").exists());
 }
 
-/// A grandchild in a session of its own that ignores SIGTERM and loses its parent.
+/// Starts an orphaned grandchild that has its own session and ignores SIGTERM.
 const DAEMON: &str = "(trap '' TERM; \
     setsid sh -c 'echo $$ > p.new; mv p.new p; while :; do sleep 0.05; done' &) ; \
     while [ ! -e p ]; do sleep 0.01; done";
@@ -476,7 +476,7 @@ async fn daemons_end_with_a_cancelled_attempt() {
 }
 
 #[tokio::test]
-async fn everything_ends_when_the_future_is_dropped() {
+async fn dropping_the_future_kills_all_processes() {
     let directory = directory();
     let text = format!("echo $$ > l.new; mv l.new l; {DAEMON}; sleep 600");
     let job = job(directory.path(), json!({ "command": ["sh", "-c", text] }));
@@ -490,13 +490,13 @@ async fn everything_ends_when_the_future_is_dropped() {
 }
 
 #[tokio::test]
-async fn a_background_process_does_not_keep_the_attempt() {
+async fn a_background_process_does_not_delay_the_attempt() {
     let output = succeeded(script("sleep 86400 & echo $!").await).output;
     wait_until_gone(output["stdout"].as_str().unwrap().parse().unwrap()).await;
 }
 
 #[tokio::test]
-async fn attempts_side_by_side_do_not_end_each_other() {
+async fn concurrent_attempts_do_not_kill_each_other() {
     let directories: Vec<TempDir> = (0..8).map(|_| directory()).collect();
     let runs = directories.iter().enumerate().map(|(index, directory)| {
         let text = format!("setsid sleep 600 & sleep 0.{index}; echo {index}");
@@ -509,7 +509,7 @@ async fn attempts_side_by_side_do_not_end_each_other() {
 }
 
 #[test]
-fn wrong_inputs_are_refused_by_pointer() {
+fn invalid_inputs_are_rejected_with_a_pointer() {
     let cases = [
         (json!([]), "", "expected an object"),
         (json!({}), "", "`command` is missing"),
@@ -554,7 +554,7 @@ fn templates_pass_the_check() {
 }
 
 #[tokio::test]
-async fn faults_are_also_found_when_it_runs() {
+async fn the_input_is_also_validated_at_run_time() {
     let report = with(json!({ "command": ["true"], "x": 1, "output": 2 })).await;
     failed(report, HandlerFailureClass::Permanent, "exec: `with/x`: unknown field `x`");
     failed(
@@ -565,7 +565,7 @@ async fn faults_are_also_found_when_it_runs() {
 }
 
 #[tokio::test]
-async fn a_program_names_each_class_of_failure_but_the_loss_of_its_worker() {
+async fn a_program_can_report_every_failure_class_except_lost() {
     for class in ["retryable", "permanent", "rate_limited", "timeout", "cancelled"] {
         let text = json!({ "error": { "class": class, "message": "so it is", "retry_after": 7 } });
         let failure = failed(
@@ -580,6 +580,6 @@ async fn a_program_names_each_class_of_failure_but_the_loss_of_its_worker() {
 }
 
 #[test]
-fn every_field_has_its_row_in_the_page_of_handlers() {
+fn every_field_is_documented() {
     assert_documented("exec", &FIELDS);
 }

@@ -1,4 +1,4 @@
-//! What a program says of its progress while it runs, and its signs of life.
+//! Progress reports, and the activity that resets the heartbeat timeout.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,21 +6,22 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::super::super::ProgressSignal;
 use super::*;
 
-/// Counts the signs of life that a program gives.
+/// Counts the progress signals that a script causes.
 async fn signals(script: &str) -> usize {
-    let (directory, heard) = (directory(), Arc::new(AtomicUsize::new(0)));
-    let count = heard.clone();
+    let directory = directory();
+    let received = Arc::new(AtomicUsize::new(0));
+    let count = received.clone();
     let progress = ProgressSignal::new(move |_| {
         count.fetch_add(1, Ordering::SeqCst);
     });
     let input = json!({ "command": ["sh", "-c", script] });
     let job = HandlerJob { progress, ..job(directory.path(), input) };
     succeeded(exec().run(job).await);
-    heard.load(Ordering::SeqCst)
+    received.load(Ordering::SeqCst)
 }
 
 #[tokio::test]
-async fn what_a_program_says_of_its_progress_is_masked_and_known_at_its_end() {
+async fn the_final_progress_line_is_reported_and_masked() {
     let directory = directory();
     let script = "echo one > $STANDFAST_PROGRESS; echo key $KEY >> $STANDFAST_PROGRESS; exit 1";
     let input =
@@ -32,15 +33,15 @@ async fn what_a_program_says_of_its_progress_is_masked_and_known_at_its_end() {
 }
 
 #[tokio::test]
-async fn output_is_a_sign_of_life_and_so_is_a_changed_file() {
+async fn output_and_file_changes_signal_progress() {
     for script in ["echo x", "echo x >&2", "echo '{}' > $STANDFAST_OUTCOME"] {
         assert!(signals(script).await > 0, "{script}");
     }
-    assert_eq!(signals("true").await, 0, "a program that says nothing gives no sign");
+    assert_eq!(signals("true").await, 0, "a silent program must not signal progress");
 }
 
 #[tokio::test]
-async fn a_program_is_told_what_the_attempt_before_said_last() {
+async fn a_program_receives_the_previous_attempts_progress() {
     let directory = directory();
     let input = json!({ "command": ["sh", "-c", "echo ${STANDFAST_LAST_DETAILS-none}"] });
     let mut job = job(directory.path(), input.clone());

@@ -1,5 +1,4 @@
-//! Processes as the kernel shows them under `/proc`, and signals that reach the process that
-//! was seen and no other.
+//! Reads processes from `/proc`, and signals them through a pidfd, which is safe from PID reuse.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,23 +7,20 @@ use rustix::process::{
     Pid, PidfdFlags, Signal, WaitOptions, pidfd_open, pidfd_send_signal, waitpid,
 };
 
-/// One process at one moment. Number and start together name it for as long as the machine
-/// runs: a number is used again, but not within the same clock tick.
+/// A snapshot of one process. `pid` and `start` together identify it until the next boot, because
+/// a PID is not reused within one clock tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ProcessInfo {
-    /// Its number.
     pub pid: i32,
-    /// Its parent's number.
     pub parent: i32,
-    /// Its process group.
     pub group: i32,
-    /// When it started, in clock ticks since the machine did.
+    /// The start time, in clock ticks since boot.
     pub start: u64,
-    /// Whether it has ended and only waits to be reaped.
+    /// Whether it is a zombie: it has exited, but has not been reaped.
     pub ended: bool,
 }
 
-/// Gives all processes by number; none where there is no `/proc`.
+/// Returns all processes by PID, or none if `/proc` is not mounted.
 pub(super) fn list_processes() -> BTreeMap<i32, ProcessInfo> {
     let Ok(entries) = fs::read_dir("/proc") else { return BTreeMap::new() };
     entries
@@ -33,24 +29,23 @@ pub(super) fn list_processes() -> BTreeMap<i32, ProcessInfo> {
         .collect()
 }
 
-/// Gives one process, if there is one of that number.
 pub(super) fn find_process(pid: i32) -> Option<ProcessInfo> {
     parse(pid, &fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
 }
 
-/// Reads a line of `/proc/PID/stat` (proc(5)). The name in it may hold anything, so fields
-/// are counted from its closing parenthesis; state is the first.
+/// Parses `/proc/PID/stat` (see proc(5)). The command name may contain any character, so fields are
+/// counted from its closing parenthesis, starting with the state.
 fn parse(pid: i32, stat: &str) -> Option<ProcessInfo> {
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let number = |at: usize| fields.get(at)?.parse::<i64>().ok();
     let small = |at: usize| number(at).and_then(|n| i32::try_from(n).ok());
-    // A process whose first thread has ended lives on in its other threads.
+    // A process whose main thread has exited shows as a zombie while its other threads still run.
     let ended = matches!(*fields.first()?, "Z" | "X" | "x") && number(17)? <= 1;
     let start = u64::try_from(number(19)?).ok()?;
     Some(ProcessInfo { pid, parent: small(1)?, group: small(2)?, start, ended })
 }
 
-/// Gives what a process's environment held for a name when it started.
+/// Returns a variable from the environment that a process started with.
 pub(super) fn read_environment(pid: i32, name: &str) -> Option<String> {
     let environment = fs::read(format!("/proc/{pid}/environ")).ok()?;
     environment.split(|byte| *byte == 0).find_map(|entry| {
@@ -59,9 +54,8 @@ pub(super) fn read_environment(pid: i32, name: &str) -> Option<String> {
     })
 }
 
-/// Sends a signal to a process that was seen before. The descriptor is opened first and the
-/// process looked at again after that: whatever has the number then is what the descriptor
-/// holds, or the descriptor's process has ended and the signal goes nowhere.
+/// Signals a process from an earlier snapshot, and returns whether it was delivered. The start time
+/// is checked after the pidfd is opened, so a process that reuses the PID is never signalled.
 pub(super) fn signal(process: &ProcessInfo, signal: Signal) -> bool {
     let Some(pid) = Pid::from_raw(process.pid) else { return false };
     let Ok(descriptor) = pidfd_open(pid, PidfdFlags::empty()) else { return false };
@@ -69,10 +63,10 @@ pub(super) fn signal(process: &ProcessInfo, signal: Signal) -> bool {
     same && pidfd_send_signal(&descriptor, signal).is_ok()
 }
 
-/// Takes the remains of an ended child, so that its number becomes free.
+/// Reaps a zombie child, which frees its PID.
 pub(super) fn reap(process: &ProcessInfo) {
     if let Some(pid) = Pid::from_raw(process.pid) {
-        // Somebody else may have been faster; then there is nothing left to do.
+        // Fails if another thread has already reaped it.
         let _ = waitpid(Some(pid), WaitOptions::NOHANG);
     }
 }
@@ -84,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_is_seen() {
+    fn the_current_process_is_listed() {
         let own = i32::try_from(std::process::id()).unwrap();
         let seen = list_processes()[&own];
         assert!(!seen.ended && seen.start > 0);
@@ -92,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn names_may_hold_parentheses_and_blanks() {
+    fn names_may_contain_parentheses_and_spaces() {
         let rest = "S 7 8 9 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0 4321 0 0";
         let process = parse(5, &format!("5 (a) Z 1 (b) {rest}")).unwrap();
         let expected = ProcessInfo { pid: 5, parent: 7, group: 8, start: 4321, ended: false };
@@ -101,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signal_does_not_reach_a_process_that_only_has_the_number() {
+    fn a_process_that_reuses_a_pid_is_not_signalled() {
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
         let seen = find_process(i32::try_from(child.id()).unwrap()).unwrap();
         let other = ProcessInfo { start: seen.start - 1, ..seen };
