@@ -71,15 +71,21 @@
 //! # Termination
 //!
 //! When the first process (the *leader*) exits, leftover processes are killed. On cancellation or
-//! timeout, all processes receive SIGTERM, and SIGKILL after the grace period. That includes those
-//! that left their group or session; `process_tree.rs` lists the exceptions.
+//! timeout, all processes receive SIGTERM, and SIGKILL after the grace period. On Linux, that
+//! includes those that left their group or session (see `process_tree.rs`). On other systems, it
+//! covers only the leader's process group (see `process_group.rs`).
 
 mod outcome;
+#[cfg(any(test, not(target_os = "linux")))]
+mod process_group;
+#[cfg(target_os = "linux")]
 mod process_tree;
+#[cfg(target_os = "linux")]
 mod procfs;
 mod progress;
 mod report;
 mod run;
+mod tracker;
 
 use std::time::Duration;
 
@@ -87,13 +93,22 @@ use async_trait::async_trait;
 use serde_json::Value;
 use standfast_domain::state::record::EffectClass;
 
+#[cfg(not(target_os = "linux"))]
+pub use process_group::{reap_orphans, start_unrelated_group};
+#[cfg(target_os = "linux")]
 pub use process_tree::{reap_orphans, start_unrelated_group};
 
+use self::tracker::ProcessTracker;
 use super::fields::{InputFields, display_value, is_template, one_or_more, type_name};
 use super::{
     Handler, HandlerFailure, HandlerJob, HandlerReport, InputFault, OUTPUT_BYTES_MAX,
     faults_failure,
 };
+
+#[cfg(target_os = "linux")]
+type PlatformTracker = process_tree::ProcessTree;
+#[cfg(not(target_os = "linux"))]
+type PlatformTracker = process_group::ProcessGroup;
 
 /// The prefix of the variables that `env` cannot set.
 const RESERVED_PREFIX: &str = "STANDFAST_";
@@ -131,6 +146,15 @@ impl ExecHandler {
     pub fn new(settings: ExecSettings) -> Self {
         Self { settings }
     }
+
+    async fn run_with<T: ProcessTracker>(&self, job: HandlerJob) -> HandlerReport {
+        match read_input(&job.input) {
+            (Some(input), faults) if faults.is_empty() => {
+                run::run::<T>(&self.settings, &job, input).await
+            }
+            (_, faults) => faults_failure("exec", &faults).into(),
+        }
+    }
 }
 
 #[async_trait]
@@ -158,12 +182,7 @@ impl Handler for ExecHandler {
     }
 
     async fn run(&self, job: HandlerJob) -> HandlerReport {
-        match read_input(&job.input) {
-            (Some(input), faults) if faults.is_empty() => {
-                run::run(&self.settings, &job, input).await
-            }
-            (_, faults) => faults_failure("exec", &faults).into(),
-        }
+        self.run_with::<PlatformTracker>(job).await
     }
 }
 

@@ -20,26 +20,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, test_kill_process_group};
 use tokio::process::{Child, Command};
+use tokio::time::timeout;
 
 use super::procfs::{self, ProcessInfo};
+use super::tracker::{
+    DATA_DIR_MARK, KILL_PAUSE_MAX, KILL_PAUSE_MIN, KILL_WAIT_MAX, LEADER_WAIT_MAX, ProcessTracker,
+};
 
 /// The environment variable that identifies a process's attempt.
-pub(super) const ATTEMPT_MARK: &str = "STANDFAST_ATTEMPT_ID";
-/// The environment variable that identifies a process's data directory.
-pub(super) const DATA_DIR_MARK: &str = "STANDFAST_HOME_ID";
+const ATTEMPT_MARK: &str = "STANDFAST_ATTEMPT_ID";
 /// The environment variable that identifies a process's worker, as `PID.START`.
-pub(super) const WORKER_MARK: &str = "STANDFAST_WORKER_PROCESS";
-
-/// How long to wait for killed processes. They exit at once unless they are blocked in the kernel,
-/// and then a longer wait is unlikely to help.
-const END_WAIT_MAX: Duration = Duration::from_secs(10);
+const WORKER_MARK: &str = "STANDFAST_WORKER_PROCESS";
 
 /// Identifies an attempt by its leader's PID and start time, and by its marker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,66 +53,87 @@ fn live_attempts() -> MutexGuard<'static, Vec<AttemptProcessId>> {
     LIVE_ATTEMPTS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The process group that belongs to no attempt, or -1.
-static UNRELATED_GROUP: AtomicI32 = AtomicI32::new(-1);
+/// The process groups that belong to no attempt. Lock it only while holding [`LIVE_ATTEMPTS`].
+static UNRELATED_GROUPS: Mutex<Vec<i32>> = Mutex::new(Vec::new());
 
-/// Starts a process group that ending an attempt leaves alone. It replaces the previous one.
+fn unrelated_groups() -> MutexGuard<'static, Vec<i32>> {
+    UNRELATED_GROUPS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Starts a process group that belongs to no attempt, and so is not killed with one.
 pub fn start_unrelated_group(command: &mut Command) -> io::Result<Child> {
     // The lock keeps attempts from listing the process before it is registered.
     let _attempts = live_attempts();
     let child = command.process_group(0).spawn()?;
-    let leader = child.id().and_then(|pid| i32::try_from(pid).ok());
-    UNRELATED_GROUP.store(leader.unwrap_or(-1), Ordering::Relaxed);
+    let exists = |group: Pid| test_kill_process_group(group).is_ok();
+    let mut groups = unrelated_groups();
+    groups.retain(|group| Pid::from_raw(*group).is_some_and(exists));
+    groups.extend(child.id().and_then(|pid| i32::try_from(pid).ok()));
     Ok(child)
 }
 
-/// All processes of one attempt. Dropping it kills them.
 #[derive(Debug)]
 pub(super) struct ProcessTree {
+    leader: Child,
     attempt: AttemptProcessId,
-    ended: bool,
+    killed: bool,
+}
+
+impl ProcessTracker for ProcessTree {
+    fn start(command: &mut Command) -> io::Result<Self> {
+        adopt_orphans();
+        let mark = uuid::Uuid::now_v7().to_string();
+        command.process_group(0).env(ATTEMPT_MARK, &mark).env(WORKER_MARK, own_process_mark());
+        // The lock keeps other attempts from listing the process before it is registered.
+        let mut attempts = live_attempts();
+        let leader = command.spawn()?;
+        let pid = leader.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
+        let start = procfs::find_process(pid).map_or(0, |process| process.start);
+        let attempt = AttemptProcessId { leader: pid, start, mark };
+        attempts.push(attempt.clone());
+        Ok(Self { leader, attempt, killed: false })
+    }
+
+    fn leader(&mut self) -> &mut Child {
+        &mut self.leader
+    }
+
+    fn terminate(&mut self) {
+        self.signal(Signal::TERM);
+    }
+
+    fn is_running(&mut self) -> bool {
+        // Reaps the leader early. A zombie would not count as a member either way.
+        let _ = self.leader.try_wait();
+        let (members, _) = members(&self.attempt);
+        !members.is_empty()
+    }
+
+    async fn kill(mut self) -> bool {
+        self.killed = true;
+        let attempt = self.attempt.clone();
+        let killing = tokio::task::spawn_blocking(move || kill_all(&attempt));
+        let (exited, _) = tokio::join!(killing, timeout(LEADER_WAIT_MAX, self.leader.wait()));
+        exited.unwrap_or(false)
+    }
 }
 
 impl ProcessTree {
-    /// Starts an attempt's first process, in a process group of its own.
-    pub(super) fn start(command: &mut Command, mark: &str) -> io::Result<(Child, Self)> {
-        adopt_orphans();
-        command.process_group(0).env(ATTEMPT_MARK, mark).env(WORKER_MARK, own_process_mark());
-        // Others must not see the child before they can see whose it is.
-        let mut attempts = live_attempts();
-        let child = command.spawn()?;
-        let leader = child.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
-        let start = procfs::find_process(leader).map_or(0, |process| process.start);
-        let attempt = AttemptProcessId { leader, start, mark: mark.to_owned() };
-        attempts.push(attempt.clone());
-        Ok((child, Self { attempt, ended: false }))
-    }
-
-    /// Sends a signal to every process of the attempt; gives how many there were.
-    pub(super) fn signal(&self, signal: Signal) -> usize {
+    fn signal(&self, signal: Signal) {
         let (members, _) = members(&self.attempt);
-        members.iter().filter(|process| procfs::signal(process, signal)).count()
-    }
-
-    /// Gives how many processes the attempt has.
-    pub(super) fn count(&self) -> usize {
-        members(&self.attempt).0.len()
-    }
-
-    /// Kills and reaps until nothing is left; gives whether that was reached. Blocks.
-    pub(super) fn end(mut self) -> bool {
-        self.ended = true;
-        kill_all(&self.attempt)
+        for process in &members {
+            procfs::signal(process, signal);
+        }
     }
 }
 
 impl Drop for ProcessTree {
     fn drop(&mut self) {
-        if self.ended {
+        if self.killed {
             return;
         }
-        // The first blow falls here, because the process may be about to exit; what comes
-        // after it must not block whoever drops a future.
+        // The first SIGKILL is sent here, because the worker may be about to exit. The rest runs
+        // on a thread, because dropping a future must not block.
         self.signal(Signal::KILL);
         let attempt = self.attempt.clone();
         thread::spawn(move || kill_all(&attempt));
@@ -139,7 +157,7 @@ pub fn reap_orphans(home_id: &str) -> usize {
         // A killed process takes a moment to exit.
         let dying = |one: &ProcessInfo| !one.ended && killed.contains(&(one.pid, one.start));
         let done = roots.is_empty() && !all.values().any(dying);
-        if done || started.elapsed() > END_WAIT_MAX {
+        if done || started.elapsed() > KILL_WAIT_MAX {
             return killed.len();
         }
         let is_descendant = |process: &&ProcessInfo| {
@@ -165,7 +183,7 @@ fn is_orphan(process: &ProcessInfo, home_id: &str, all: &BTreeMap<i32, ProcessIn
 }
 
 /// Makes this process the subreaper of its descendants.
-fn adopt_orphans() {
+pub(super) fn adopt_orphans() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let own = rustix::process::getpid();
@@ -188,14 +206,14 @@ fn own_process_mark() -> String {
 /// whether all processes have exited. Blocks.
 fn kill_all(attempt: &AttemptProcessId) -> bool {
     let started = Instant::now();
-    let mut pause = Duration::from_micros(500);
+    let mut pause = KILL_PAUSE_MIN;
     let done = loop {
         let (members, zombies) = members(attempt);
         zombies.iter().for_each(procfs::reap);
         if members.is_empty() {
             break true;
         }
-        if started.elapsed() > END_WAIT_MAX {
+        if started.elapsed() > KILL_WAIT_MAX {
             tracing::error!(
                 mark = attempt.mark,
                 left = members.len(),
@@ -207,7 +225,7 @@ fn kill_all(attempt: &AttemptProcessId) -> bool {
             procfs::signal(process, Signal::KILL);
         }
         thread::sleep(pause);
-        pause = (pause * 2).min(Duration::from_millis(50));
+        pause = (pause * 2).min(KILL_PAUSE_MAX);
     };
     live_attempts().retain(|one| one != attempt);
     done
@@ -217,10 +235,17 @@ fn kill_all(attempt: &AttemptProcessId) -> bool {
 fn members(attempt: &AttemptProcessId) -> (Vec<ProcessInfo>, Vec<ProcessInfo>) {
     // The lock keeps the new leader of another attempt from being mistaken for an adopted process.
     let attempts = live_attempts();
+    let unrelated = unrelated_groups();
     let all = procfs::list_processes();
     let own = own_pid();
     let marks = |pid: i32| procfs::read_environment(pid, ATTEMPT_MARK);
-    let tree = ProcessSnapshot { own, all: &all, attempts: &attempts, marks: &marks };
+    let tree = ProcessSnapshot {
+        own,
+        all: &all,
+        attempts: &attempts,
+        unrelated: &unrelated,
+        marks: &marks,
+    };
     let members = all.values().filter(|p| !p.ended && tree.belongs(p, attempt)).copied();
     let zombies = all.values().filter(|p| p.ended && tree.is_adopted(p)).copied();
     (members.collect(), zombies.collect())
@@ -231,6 +256,8 @@ struct ProcessSnapshot<'a> {
     own: i32,
     all: &'a BTreeMap<i32, ProcessInfo>,
     attempts: &'a [AttemptProcessId],
+    /// The process groups that belong to no attempt.
+    unrelated: &'a [i32],
     /// Reads a process's attempt marker.
     marks: &'a dyn Fn(i32) -> Option<String>,
 }
@@ -269,7 +296,7 @@ impl ProcessSnapshot<'_> {
         let own_group = self.all.get(&self.own).map(|own| own.group);
         process.parent == self.own
             && Some(process.group) != own_group
-            && process.group != UNRELATED_GROUP.load(Ordering::Relaxed)
+            && !self.unrelated.contains(&process.group)
             && !self.attempts.iter().any(|one| one.leader == process.pid)
     }
 }

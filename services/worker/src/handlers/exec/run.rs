@@ -14,7 +14,6 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use futures::future::join;
-use rustix::process::Signal;
 use serde_json::Value;
 use standfast_engine::ports::crash;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -28,9 +27,9 @@ use super::super::{
     HandlerFailure, HandlerFailureClass, HandlerJob, HandlerReport, LogSink, LogSource,
     ProgressSignal, SecretError, SendOutcome, effect,
 };
-use super::process_tree::{DATA_DIR_MARK, ProcessTree};
 use super::progress::{Fingerprints, ProgressFiles};
 use super::report::{self, CapturedStream, ExitCause, ProgramResult};
+use super::tracker::{DATA_DIR_MARK, ProcessTracker};
 use super::{ExecInput, ExecSettings};
 
 /// Bytes kept from the tail of standard error. The log receives all of it.
@@ -42,9 +41,11 @@ const PRIVATE_DIRECTORY: &str = ".standfast";
 const PIPES_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How often to check during the grace period whether all processes have exited.
 const GRACE_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Used if the worker has no `LANG`. Older versions of macOS lack `C.UTF-8`.
+const DEFAULT_LANG: &str = if cfg!(target_os = "macos") { "en_US.UTF-8" } else { "C.UTF-8" };
 
 /// Runs one attempt with a validated input.
-pub(super) async fn run(
+pub(super) async fn run<T: ProcessTracker>(
     settings: &ExecSettings,
     job: &HandlerJob,
     input: ExecInput,
@@ -77,19 +78,24 @@ pub(super) async fn run(
         progress: job.progress.clone(),
     };
     crash::point("send.before");
-    let (mut child, family) = match start(settings, job, &input, &progress) {
+    let mut processes = match start::<T>(settings, job, &input, &progress) {
         Ok(started) => started,
         Err(failure) => {
             return HandlerFailure { send_outcome: SendOutcome::NotSent, ..*failure }.into();
         }
     };
     crash::point("send.sent"); // the program may send its effect at any time from here on
-    let pipes = ProcessPipes::serve(&mut child, &input, job, settings.output_bytes_max);
+    let pipes = ProcessPipes::serve(processes.leader(), &input, job, settings.output_bytes_max);
     let following = AbortOnDropHandle::new(tokio::spawn(progress.clone().follow()));
     let left = job.deadline.saturating_sub(started.elapsed());
-    let (exit_cause, status) = wait(&mut child, job, left, &pipes.output_exceeded).await;
-    let ended = stop(settings, exit_cause, &mut child, family).await;
-    if !ended {
+    let (exit_cause, status) = wait(processes.leader(), job, left, &pipes.output_exceeded).await;
+    match exit_cause {
+        ExitCause::Cancelled | ExitCause::TimedOut => {
+            terminate(&mut processes, settings.grace).await
+        }
+        ExitCause::Exit | ExitCause::OutputTooLarge => {}
+    }
+    if !processes.kill().await {
         job.log.note("some processes of this attempt could not be terminated");
     }
     let (stdout, stderr) = pipes.finish().await;
@@ -118,12 +124,12 @@ fn resolve(job: &HandlerJob, input: ExecInput) -> Result<(ExecInput, SecretMaske
     Ok((ExecInput { command, env, stdin, ..input }, resolver.masker()))
 }
 
-fn start(
+fn start<T: ProcessTracker>(
     settings: &ExecSettings,
     job: &HandlerJob,
     input: &ExecInput,
     progress: &ProgressFiles,
-) -> Result<(Child, ProcessTree), Box<HandlerFailure>> {
+) -> Result<T, Box<HandlerFailure>> {
     let fail = |class, message: String| Box::new(HandlerFailure::new(class, message));
     let Some((program, arguments)) = input.command.split_first() else {
         return Err(fail(HandlerFailureClass::Permanent, "exec: the command is empty".to_owned()));
@@ -144,8 +150,7 @@ fn start(
         .stdin(if input.stdin.is_some() { Stdio::piped() } else { Stdio::null() })
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
-    let mark = uuid::Uuid::now_v7().to_string();
-    ProcessTree::start(&mut command, &mark).map_err(|error| {
+    T::start(&mut command).map_err(|error| {
         let (class, why) = explain_start_error(&error, &program, directory);
         let program = &input.command[0];
         let text = format!("exec: `{program}` could not be started: {why}");
@@ -175,7 +180,7 @@ fn environment(
     let mut variables = vec![
         ("PATH", own("PATH", "/usr/local/bin:/usr/bin:/bin")),
         ("HOME", own("HOME", "/")),
-        ("LANG", own("LANG", "C.UTF-8")),
+        ("LANG", own("LANG", DEFAULT_LANG)),
         ("TMPDIR", temporary.into()),
         ("STANDFAST_TASK", job.task.clone().into()),
         ("STANDFAST_STEP", job.step.clone().into()),
@@ -258,37 +263,13 @@ async fn wait(
     }
 }
 
-/// Ends all processes: those that are told to end get a grace period, the others had theirs.
-async fn stop(
-    settings: &ExecSettings,
-    exit_cause: ExitCause,
-    child: &mut Child,
-    family: ProcessTree,
-) -> bool {
-    let family = match exit_cause {
-        ExitCause::Cancelled | ExitCause::TimedOut => {
-            wait_for_exit(settings.grace, child, family).await
-        }
-        ExitCause::Exit | ExitCause::OutputTooLarge => family,
-    };
-    let ended = tokio::task::spawn_blocking(move || family.end());
-    // Waiting reaps the first process; by now it is dead or about to be.
-    let (ended, _) = tokio::join!(ended, timeout(PIPES_WAIT_MAX, child.wait()));
-    ended.unwrap_or(false)
-}
-
-async fn wait_for_exit(length: Duration, child: &mut Child, family: ProcessTree) -> ProcessTree {
-    let until = Instant::now() + length;
-    family.signal(Signal::TERM);
-    while Instant::now() < until {
-        // An ended process does not count, but it is reaped all the same.
-        let _ = child.try_wait();
-        if family.count() == 0 {
-            break;
-        }
+/// Sends SIGTERM, and waits up to `grace` for all processes to exit.
+async fn terminate(processes: &mut impl ProcessTracker, grace: Duration) {
+    let until = Instant::now() + grace;
+    processes.terminate();
+    while Instant::now() < until && processes.is_running() {
         sleep(GRACE_POLL_INTERVAL.min(until.saturating_duration_since(Instant::now()))).await;
     }
-    family
 }
 
 /// The leader's standard streams. Each is served by a task that is aborted on drop.

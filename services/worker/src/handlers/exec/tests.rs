@@ -1,11 +1,15 @@
 //! Tests `exec` with real processes: `sh` and the standard utilities.
 
+#[cfg(target_os = "linux")]
+mod daemons;
 mod formats;
+mod process_group;
 mod progress;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rustix::process::{Pid, test_kill_process};
 use serde_json::json;
 use standfast_domain::amounts::{Amounts, USD};
 use tempfile::TempDir;
@@ -45,8 +49,16 @@ async fn outcome(text: &str, then: &str) -> HandlerReport {
 }
 
 /// Returns whether a process exists and is not a zombie.
+#[cfg(target_os = "linux")]
 fn is_running(pid: i32) -> bool {
     procfs::find_process(pid).is_some_and(|process| !process.ended)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_running(pid: i32) -> bool {
+    let mut ps = std::process::Command::new("ps");
+    let state = ps.args(["-o", "stat=", "-p", &pid.to_string()]).output().unwrap().stdout;
+    state.trim_ascii().first().is_some_and(|state| *state != b'Z')
 }
 
 /// Waits for a PID file, which the script must create atomically by renaming it.
@@ -59,13 +71,18 @@ async fn pid_in(path: PathBuf) -> i32 {
     }
 }
 
-/// Waits until a process has been reaped.
-async fn wait_until_gone(pid: i32) {
+async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let until = Instant::now() + Duration::from_secs(20);
-    while procfs::find_process(pid).is_some() {
-        assert!(Instant::now() < until, "process {pid} still exists");
+    while !condition() {
+        assert!(Instant::now() < until, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+}
+
+/// Waits until a process has been reaped.
+async fn wait_until_gone(pid: i32) {
+    let is_gone = || test_kill_process(Pid::from_raw(pid).unwrap()).is_err();
+    wait_until(&format!("process {pid} to be reaped"), is_gone).await;
 }
 
 #[tokio::test]
@@ -106,6 +123,7 @@ async fn the_environment_is_small_and_names_the_attempt() {
         "LANG",
         "PATH",
         "STANDFAST_ATTEMPT",
+        #[cfg(target_os = "linux")]
         "STANDFAST_ATTEMPT_ID",
         "STANDFAST_HOME_ID",
         "STANDFAST_INPUTS",
@@ -114,6 +132,7 @@ async fn the_environment_is_small_and_names_the_attempt() {
         "STANDFAST_ROUND",
         "STANDFAST_STEP",
         "STANDFAST_TASK",
+        #[cfg(target_os = "linux")]
         "STANDFAST_WORKER_PROCESS",
         "TMPDIR",
     ];
@@ -445,67 +464,10 @@ async fn a_cancelled_job_starts_nothing() {
     assert!(!directory.path().join("f").exists());
 }
 
-/// Starts an orphaned grandchild that has its own session and ignores SIGTERM.
-const DAEMON: &str = "(trap '' TERM; \
-    setsid sh -c 'echo $$ > p.new; mv p.new p; while :; do sleep 0.05; done' &) ; \
-    while [ ! -e p ]; do sleep 0.01; done";
-
-#[tokio::test]
-async fn daemons_end_with_a_successful_attempt() {
-    let directory = directory();
-    let input = json!({ "command": ["sh", "-c", format!("{DAEMON}; echo done")] });
-    let output = succeeded(exec().run(job(directory.path(), input)).await).output;
-    assert_eq!(output["stdout"], "done");
-    let pid = pid_in(directory.path().join("p")).await;
-    assert!(!is_running(pid));
-    wait_until_gone(pid).await;
-}
-
-#[tokio::test]
-async fn daemons_end_with_a_cancelled_attempt() {
-    let directory = directory();
-    let text = format!("trap '' TERM; {DAEMON}; while :; do sleep 0.05; done");
-    let job = job(directory.path(), json!({ "command": ["sh", "-c", text] }));
-    let cancel = job.cancel.clone();
-    let running = tokio::spawn(async move { exec().run(job).await });
-    let pid = pid_in(directory.path().join("p")).await;
-    cancel.cancel();
-    failed(running.await.unwrap(), HandlerFailureClass::Cancelled, "cancelled");
-    assert!(!is_running(pid));
-    wait_until_gone(pid).await;
-}
-
-#[tokio::test]
-async fn dropping_the_future_kills_all_processes() {
-    let directory = directory();
-    let text = format!("echo $$ > l.new; mv l.new l; {DAEMON}; sleep 600");
-    let job = job(directory.path(), json!({ "command": ["sh", "-c", text] }));
-    let running = tokio::spawn(async move { exec().run(job).await });
-    let pid = pid_in(directory.path().join("p")).await;
-    let leader = pid_in(directory.path().join("l")).await;
-    running.abort();
-    assert!(running.await.unwrap_err().is_cancelled());
-    wait_until_gone(pid).await;
-    wait_until_gone(leader).await;
-}
-
 #[tokio::test]
 async fn a_background_process_does_not_delay_the_attempt() {
     let output = succeeded(script("sleep 86400 & echo $!").await).output;
     wait_until_gone(output["stdout"].as_str().unwrap().parse().unwrap()).await;
-}
-
-#[tokio::test]
-async fn concurrent_attempts_do_not_kill_each_other() {
-    let directories: Vec<TempDir> = (0..8).map(|_| directory()).collect();
-    let runs = directories.iter().enumerate().map(|(index, directory)| {
-        let text = format!("setsid sleep 600 & sleep 0.{index}; echo {index}");
-        let input = json!({ "command": ["sh", "-c", text] });
-        async move { exec().run(job(directory.path(), input)).await }
-    });
-    for (index, report) in futures::future::join_all(runs).await.into_iter().enumerate() {
-        assert_eq!(succeeded(report).output["stdout"], index.to_string());
-    }
 }
 
 #[test]

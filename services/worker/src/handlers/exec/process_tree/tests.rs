@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use super::*;
 
 const OWN: i32 = 100;
+const UNRELATED: [i32; 2] = [900, 910];
 
 /// Builds a tree from `(pid, parent, group, start)`. The worker is process 100, in group 100.
 fn tree(list: &[(i32, i32, i32, u64)]) -> BTreeMap<i32, ProcessInfo> {
@@ -31,7 +32,8 @@ fn belonging(
     let marks = |pid: i32| {
         marks.iter().find(|(marked, _)| *marked == pid).map(|(_, mark)| (*mark).to_owned())
     };
-    let tree = ProcessSnapshot { own: OWN, all: &all, attempts, marks: &marks };
+    let tree =
+        ProcessSnapshot { own: OWN, all: &all, attempts, unrelated: &UNRELATED, marks: &marks };
     all.values().filter(|one| tree.belongs(one, &attempts[0])).map(|one| one.pid).collect()
 }
 
@@ -63,6 +65,12 @@ fn an_unmarked_orphan_belongs_to_the_only_attempt_that_could_have_started_it() {
 fn processes_outside_the_subtree_or_in_the_workers_group_never_belong() {
     let list = [(50, 1, 200, 11), (51, 1, 51, 11), (300, OWN, OWN, 11), (301, 300, OWN, 12)];
     assert_eq!(belonging(&list, &[(50, "a"), (51, "a")], &[attempt(200, 10, "a")]), [0; 0]);
+}
+
+#[test]
+fn unrelated_groups_never_belong() {
+    let list = [(900, OWN, 900, 11), (901, OWN, 900, 12), (910, OWN, 910, 13)];
+    assert_eq!(belonging(&list, &[], &[attempt(200, 10, "a")]), [0; 0]);
 }
 
 #[test]
