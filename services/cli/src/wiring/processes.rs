@@ -230,11 +230,13 @@ pub async fn listen(address: SocketAddr) -> Result<TcpListener, CliError> {
     })
 }
 
-/// Each waiting client holds a connection, and the usual soft limit is 1,024 open files.
+/// Each waiting client holds a connection, and the usual soft limit is 1,024 open files on Linux
+/// and 256 on macOS.
 fn raise_open_file_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     // Bounded, because `exec` steps inherit it and some programs iterate over all descriptors.
-    const OPEN_FILES: u64 = 65_536;
+    // macOS may reject more than `OPEN_MAX`, even if the hard limit is infinite.
+    const OPEN_FILES: u64 = if cfg!(target_os = "macos") { 10_240 } else { 65_536 };
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let wanted = maximum.map_or(OPEN_FILES, |maximum| maximum.min(OPEN_FILES));
     let current = current.map(|current| current.max(wanted));

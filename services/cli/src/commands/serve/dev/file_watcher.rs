@@ -1,8 +1,12 @@
 //! Turns file system events into batches of changed files.
 //!
-//! Each directory is watched separately. A recursive watch would include `node_modules` and virtual
-//! environments, which can exhaust the system's watch limit.
+//! On Linux, each directory is watched separately. A recursive watch would include `node_modules`
+//! and virtual environments, which can exhaust the system's watch limit.
+//!
+//! On macOS, each tree is watched once. FSEvents is always recursive, and every added path restarts
+//! its stream, which loses the events in between.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
@@ -14,6 +18,7 @@ use super::sources::{Change, Selection, Snapshot};
 use crate::failure::CliError;
 use crate::output;
 
+const USES_FSEVENTS: bool = cfg!(target_os = "macos");
 /// The pause that ends a burst of events, such as a save or a checkout.
 const DEBOUNCE: Duration = Duration::from_millis(100);
 /// Keeps a continuous stream of events from postponing the scan.
@@ -47,9 +52,18 @@ fn scan_on_events(
     batches: &UnboundedSender<Vec<Change>>,
 ) {
     let mut warned = false;
+    let mut watched = BTreeSet::new();
     let mut watch = |directory: &Path| {
+        let (directory, mode) = match selection.tree_of(directory) {
+            Some(tree) if USES_FSEVENTS => (tree, RecursiveMode::Recursive),
+            Some(_) | None => (directory, RecursiveMode::NonRecursive),
+        };
+        // Unlike an inotify watch, an FSEvents watch survives the directory's removal.
+        if USES_FSEVENTS && !watched.insert(directory.to_owned()) {
+            return;
+        }
         // Other errors mean that the directory is unreadable or was just removed.
-        if let Err(error) = watcher.watch(directory, RecursiveMode::NonRecursive)
+        if let Err(error) = watcher.watch(directory, mode)
             && matches!(error.kind, ErrorKind::MaxFilesWatch)
             && !std::mem::replace(&mut warned, true)
         {

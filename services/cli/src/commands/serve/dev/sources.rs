@@ -34,6 +34,12 @@ impl Selection {
         !self.is_ignored(path) && (self.selects_file(path) || !path.is_file())
     }
 
+    /// Returns the root or the included directory that contains this directory.
+    pub fn tree_of(&self, directory: &Path) -> Option<&Path> {
+        let trees = std::iter::once(&self.root).chain(&self.included);
+        trees.map(PathBuf::as_path).find(|tree| directory.starts_with(tree))
+    }
+
     fn is_ignored(&self, path: &Path) -> bool {
         self.ignored.iter().any(|ignored| path.starts_with(ignored))
     }
