@@ -60,6 +60,12 @@ compose() {
 }
 
 require_chromium() {
+    local name app
+    # On macOS, browsers are not on the PATH.
+    for name in Chromium "Google Chrome"; do
+        app="/Applications/$name.app/Contents/MacOS/$name"
+        if [ -x "$app" ]; then STANDFAST_TEST_CHROMIUM="${STANDFAST_TEST_CHROMIUM:-$app}"; fi
+    done
     if [ -z "${STANDFAST_TEST_CHROMIUM:-}" ]; then
         require_programs chromium chromium
         STANDFAST_TEST_CHROMIUM=$(command -v chromium)

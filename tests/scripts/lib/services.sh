@@ -9,11 +9,20 @@ PROBE_SECONDS=3
 # Start-up timeout. RabbitMQ needs about 20 seconds on one busy core.
 START_SECONDS=80
 
-# Runs a command with a timeout, on systems that have `timeout`.
-within() {
-    local seconds="$1"
-    shift
-    if command -v timeout >/dev/null; then timeout "$seconds" "$@"; else "$@"; fi
+# Runs a command with a timeout. macOS has no `timeout`.
+within() { # SECONDS COMMAND…
+    if command -v timeout >/dev/null; then
+        timeout "$@"
+        return
+    fi
+    local deadline=$((SECONDS + $1)) pid
+    "${@:2}" &
+    pid=$!
+    while kill -0 "$pid" 2>/dev/null; do
+        if [ "$SECONDS" -gt "$deadline" ]; then kill -s KILL "$pid" 2>/dev/null || true; fi
+        sleep 0.05
+    done
+    wait "$pid"
 }
 
 # The host and port of a URL, with the default port of its scheme.
