@@ -294,6 +294,7 @@ impl ManagedProcess {
     }
 
     /// Returns the user and system CPU time.
+    #[cfg(target_os = "linux")]
     pub fn cpu_time(&self) -> Duration {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap();
         let after_name = stat.rsplit_once(')').unwrap().1;
@@ -303,7 +304,19 @@ impl ManagedProcess {
         Duration::from_millis((ticks(14) + ticks(15)) * 10)
     }
 
+    /// Returns the user and system CPU time.
+    #[cfg(not(target_os = "linux"))]
+    pub fn cpu_time(&self) -> Duration {
+        let pid = self.pid().to_string();
+        let output = Command::new("ps").args(["-o", "time=", "-p", &pid]).output().unwrap();
+        // The format is `MINUTES:SECONDS.HUNDREDTHS`.
+        let time = String::from_utf8(output.stdout).unwrap();
+        let parts = time.trim().split(':').map(|part| part.parse::<f64>().unwrap());
+        Duration::from_secs_f64(parts.fold(0.0, |total, part| total * 60.0 + part))
+    }
+
     /// Returns the resident set size.
+    #[cfg(target_os = "linux")]
     pub fn resident_bytes(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
@@ -311,6 +324,7 @@ impl ManagedProcess {
     }
 
     /// Counts its open files and connections.
+    #[cfg(target_os = "linux")]
     pub fn open_files(&self) -> usize {
         std::fs::read_dir(format!("/proc/{}/fd", self.pid())).unwrap().count()
     }

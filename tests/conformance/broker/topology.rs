@@ -291,6 +291,7 @@ async fn a_start_without_a_broker_says_why() {
 }
 
 /// Counts the threads of the AMQP library in this process.
+#[cfg(target_os = "linux")]
 fn library_threads() -> usize {
     let tasks = std::fs::read_dir("/proc/self/task").unwrap();
     let names =
@@ -298,6 +299,7 @@ fn library_threads() -> usize {
     names.filter(|name| name.starts_with("lapin-io-loop")).count()
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connection_attempts_to_a_frozen_broker_do_not_accumulate() {
     let before = library_threads();

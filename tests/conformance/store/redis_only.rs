@@ -69,6 +69,7 @@ impl FaultyRedisServer {
     }
 
     /// Lets none of its files grow any more.
+    #[cfg(target_os = "linux")]
     fn fill_disk(&self) {
         let id = self.child.id().to_string();
         let limited = Command::new("prlimit").args(["--fsize=0", "--pid", &id]).status();
@@ -130,6 +131,7 @@ async fn after_a_kill_calls_fail_and_then_work_again_without_a_restart_of_ours()
 }
 
 /// `docs/guides/operations.md` says so.
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_full_disk_ends_a_redis_that_syncs_each_write_and_nothing_answered_is_lost() {
     let mut server = FaultyRedisServer::start();

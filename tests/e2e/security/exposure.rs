@@ -53,8 +53,11 @@ async fn services_listen_on_loopback_and_log_no_tokens() {
         })
         .await;
     }
-    for process in [&api, &scheduler] {
-        assert_eq!(listens_on(process.0.id()), ["0100007F"], "127.0.0.1, and nothing else");
+    // Only Linux lists a process's sockets in `/proc`.
+    if cfg!(target_os = "linux") {
+        for process in [&api, &scheduler] {
+            assert_eq!(listens_on(process.0.id()), ["0100007F"], "127.0.0.1, and nothing else");
+        }
     }
     let url = |query: &str| format!("{}/v1/tasks{query}", own.url());
     let by_query = client.post(url(&format!("?token={}", own.token))).json(&json!({}));

@@ -1,5 +1,7 @@
 //! Redis outages, failovers, backups and moves.
 
+// The documented commands are for a Linux server, and run under `timeout`.
+#[cfg(target_os = "linux")]
 mod backup;
 mod failover;
 mod long_outages;

@@ -113,10 +113,11 @@ async fn an_attempt_that_lost_its_claim_is_killed() {
     let task = world.submit(plan(script, fields)).await.unwrap();
     let file = directory.path().join("pid");
     let pid = wait::until("the program to start", async || std::fs::read_to_string(&file).ok());
-    let process = format!("/proc/{}", pid.await.trim());
+    let mut probe = std::process::Command::new("kill");
+    probe.args(["-0", pid.await.trim()]);
     take(&world, &task).await;
-    wait::until("the zombie to end", async || (!std::fs::exists(&process).unwrap()).then_some(()))
-        .await;
+    let mut exists = || probe.output().unwrap().status.success();
+    wait::until("the zombie to end", async || (!exists()).then_some(())).await;
     let state = world.step(&task, "a").await.unwrap();
     let StepStatus::Held { hold } = &state.status else { panic!("{state:?}") };
     assert_eq!(hold.reason, HoldReason::WorkerDied);

@@ -1,8 +1,6 @@
 //! Each limit's error names the size and a remedy.
 
-use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use serde_json::json;
@@ -77,6 +75,9 @@ fn a_worker_fails_before_it_reads_too_much() {
 #[test]
 #[cfg(target_os = "linux")]
 fn a_name_that_is_not_utf8_is_rejected() {
+    use std::ffi::OsStr;
+    use std::os::unix::ffi::OsStrExt;
+
     let error =
         local_rejection(|root| fs::write(root.join(OsStr::from_bytes(b"\xff")), "").unwrap());
     assert!(matches!(&error, Error::Invalid(text) if text.contains("not UTF-8")), "{error}");
