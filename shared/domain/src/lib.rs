@@ -7,6 +7,7 @@
 //! pending commands of a task.
 
 pub mod amounts;
+pub mod arguments;
 pub mod canonical;
 pub mod commit;
 pub mod digest;

@@ -34,6 +34,11 @@ const PLAN_OPTIONS: [&str; 10] = [
     "viewers",
 ];
 
+/// The option with the JSON Schema of a function's input.
+const PARAMETERS: &str = "parameters";
+/// Its stored name. Plans ignore fields with this prefix, so older servers can read the record.
+const STORED_PARAMETERS: &str = "x-parameters";
+
 /// The default options of announced handlers, by name. Those of a step include `function: false`.
 pub type Functions = BTreeMap<String, Map<String, Value>>;
 
@@ -67,7 +72,8 @@ pub fn read_defaults(
     steps: Functions,
     handlers: &[HandlerName],
 ) -> (Functions, Vec<Fault>) {
-    let function_options = [&STEP_OPTIONS[..], &PLAN_OPTIONS, &ROOT_OPTIONS].concat();
+    let function_options =
+        [&STEP_OPTIONS[..], &PLAN_OPTIONS, &ROOT_OPTIONS, &[PARAMETERS]].concat();
     let (mut all, mut errors) = (Functions::new(), Vec::new());
     for (list, announced, known) in
         [("functions", functions, &function_options[..]), ("steps", steps, &GUARDS)]
@@ -81,6 +87,9 @@ pub fn read_defaults(
             } else if let Some(option) = options.keys().find(|it| !known.contains(&it.as_str())) {
                 reject("", format!("unknown option `{option}`; expected {}", known.join(", ")));
             } else {
+                if let Some(schema) = options.remove(PARAMETERS) {
+                    options.insert(STORED_PARAMETERS.to_owned(), schema);
+                }
                 options.extend((list == "steps").then(|| ("function".to_owned(), false.into())));
                 for error in super::read::read(&plan_of(&name, options.clone())).faults {
                     reject(error.pointer.trim_start_matches("/steps/0"), error.message);
@@ -100,6 +109,11 @@ fn is_function(options: &Map<String, Value>) -> bool {
 
 fn is_step_field(name: &str) -> bool {
     STEP_OPTIONS.contains(&name) || GUARDS.contains(&name)
+}
+
+/// Returns the JSON Schema of a function's input, if its worker announced one.
+pub fn parameters<'f>(functions: &'f Functions, name: &str) -> Option<&'f Value> {
+    functions.get(name)?.get(STORED_PARAMETERS)
 }
 
 /// Replaces `{function: NAME}` by a plan, and applies announced defaults to its steps.
@@ -172,7 +186,8 @@ fn plan_of(name: &str, options: Map<String, Value>) -> Value {
         }
     };
     let mut plan = json!({ "kind": name });
-    for (field, value) in options.into_iter().filter(|(field, _)| field != "function") {
+    let is_option = |field: &str| !["function", STORED_PARAMETERS].contains(&field);
+    for (field, value) in options.into_iter().filter(|(field, _)| is_option(field)) {
         let is_of_step = is_step_field(&field) && !PLAN_OPTIONS.contains(&field.as_str());
         let owner = if is_of_step { &mut step } else { &mut plan };
         owner[field] = value;

@@ -19,7 +19,7 @@ from pydantic import BaseModel, Field
 from typing_extensions import NotRequired, TypedDict
 
 from standfast import CodecError
-from standfast._codec import decode, dumps, encode
+from standfast._codec import decode, dumps, encode, json_types
 
 T = TypeVar("T")
 OrderId = NewType("OrderId", UUID)
@@ -143,3 +143,18 @@ class Codec(unittest.TestCase):
 
     def test_plain_annotations_are_not_enforced(self) -> None:
         self.assertEqual(decode({"n": 1}, dict[str, str], "input"), {"n": 1})
+
+    def test_an_annotation_names_the_json_types_that_it_accepts(self) -> None:
+        cases: list[tuple[Any, list[str]]] = [
+            (bool, ["boolean"]),
+            (float | None, ["null", "number"]),
+            (Literal[1, "a"], ["integer", "string"]),
+            *((annotation, ["string"]) for annotation in (str, Color, Decimal, OrderId, date)),
+            (Sequence[int], ["array"]),
+            (Node, ["object"]),
+            (Annotated[dict[str, int], "counts"], ["object"]),
+            (Any, []),
+            (int | BaseModel, []),
+        ]
+        for annotation, expected in cases:
+            self.assertEqual(json_types(annotation), expected, annotation)

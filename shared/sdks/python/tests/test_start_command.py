@@ -13,7 +13,7 @@ from harness import PATIENCE_SECONDS, PROGRAM
 from standfast import continue_as_new
 
 
-class StartCommand(FunctionTest):
+class StartTest(FunctionTest):
     def spawn(self, *arguments: str, **options: Any) -> subprocess.Popen[str]:
         pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         options = {"cwd": self.server.folder.name, **pipes, **options}
@@ -55,26 +55,34 @@ class StartCommand(FunctionTest):
             self.assertTrue(select.select([terminal], [], [], PATIENCE_SECONDS)[0], output)
             output += os.read(terminal, 4096)
 
-    def test_arguments_arrive_as_typed_and_a_key_starts_one_task(self) -> None:
+
+class StartCommand(StartTest):
+    def test_arguments_take_their_declared_types_and_a_key_starts_one_task(self) -> None:
         @self.app.task
-        async def describe(text: str, count: int, tags: list[str], zip: str = "") -> list[Any]:
-            return await self.echo([text, count, tags, zip])
+        async def describe(
+            order: str, price: float, gift: bool, tags: list[str], note: str | None = None
+        ) -> Any:
+            return await self.echo([order, price, gift, tags, note])
 
         self.serve()
-        arguments = ["describe", "text=${{ 1 }} a=b", "count=3", 'tags=["x"]', "zip=01234"]
-        task = self.start(*arguments, "--key", "k")[0]
-        ended = json.loads(self.start(*arguments, "--key", "k", "--wait", "--json")[0])
+        arguments = ["describe", "order=17", "price=19.90", "gift=False", 'tags=["x"]']
+        arguments += ["note=${{ 1 }} a=b", "--key", "k"]
+        task = self.start(*arguments)[0]
+        ended = json.loads(self.start(*arguments, "--wait", "--json")[0])
         self.assertEqual(ended["id"], task)
-        self.assertEqual(ended["result"]["output"], ["${{ 1 }} a=b", 3, ["x"], "01234"])
+        self.assertEqual(ended["result"]["output"], ["17", 19.9, False, ["x"], "${{ 1 }} a=b"])
+
+        errors = self.start("describe", "ordr=1", "price=19,90", "gift=no", "tags=x", code=64)[1]
+        names = [line.split(":")[0].strip() for line in errors.splitlines()[1:]]
+        self.assertEqual(names, ["gift", "order", "ordr", "price", "tags"], errors)
         self.assertEqual(len(self.runs), 1)
-        self.assertIn("cuont", self.start("describe", "text=", "cuont=3", "--wait", code=4)[0])
 
     def test_a_new_function_starts_with_its_lease_once_a_worker_registers_it(self) -> None:
         @self.app.task(lease={"limits": {"usd": 2}})
-        async def late() -> str:
-            return "done"
+        async def late(version: str) -> str:
+            return version
 
-        process = self.spawn("late", "--worker-timeout", "60s")
+        process = self.spawn("late", "version=1.10", "--worker-timeout", "60s")
         assert process.stdout and process.stderr
         self.assertIn("waiting for a worker", process.stderr.readline())
         self.serve()
@@ -120,3 +128,19 @@ class StartCommand(FunctionTest):
         os.write(terminal, b"l\n")
         self.read_until(terminal, '"paid 9"')
         self.assertEqual((process.wait(PATIENCE_SECONDS), self.runs), (0, [9]))
+
+
+class Restart(StartTest):
+    def test_waiting_survives_a_restart_of_the_server(self) -> None:
+        self.define_payment("restarted")
+        arguments = ["restarted", "cents=3", "--key", "r"]
+        handle = self.client.task(self.start(*arguments)[0])
+        self.suspended(handle, "restarted_pay-1")
+        process = self.spawn(*arguments, "--wait", "--wait-for-people")
+        assert process.stdout and process.stderr
+        process.stdout.readline()
+        self.server.kill()
+        self.assertIn("waiting for it to restart", process.stderr.readline())
+        self.server.start()
+        subprocess.run([PROGRAM, "cancel", handle.id], cwd=self.server.folder.name, check=True)
+        self.assertEqual(process.wait(PATIENCE_SECONDS), 3)

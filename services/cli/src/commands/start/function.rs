@@ -1,13 +1,11 @@
 //! `standfast start`: starts a durable function by name.
 
-mod arguments;
-
 use std::time::Duration;
 
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use standfast_domain::time::Span;
-use standfast_protocol::problem::ProblemKind;
+use standfast_protocol::problem::{Fault, ProblemKind};
 use standfast_protocol::tasks::{SubmitRequest, SubmitResponse};
 use standfast_sdk::{Client, Error};
 use tokio::time::Instant;
@@ -29,12 +27,13 @@ const FUNCTION_POINTER: &str = "/steps/0/uses";
 #[command(after_help = "\
 Examples:
   standfast start support ticket=\"Order 17 arrived broken\" --wait
-  standfast start report days=7 regions='[\"eu\", \"us\"]' account='\"1042\"'
+  standfast start report days=7 regions='[\"eu\", \"us\"]' dry_run=true
   TASK=$(standfast start support ticket=Hello --key ticket-42)
 
-A value is read as JSON, or else as a string. To pass digits or `true` as a string, quote them as
-`account` does above. Starting the same function with the same arguments and key returns the same
-task.
+Values are checked against a Python function's annotations. Without those, as in TypeScript, a value
+is JSON or else a string, and account='\"1042\"' passes digits as a string.
+
+Starting the same function with the same arguments and key returns the same task.
 
 With --wait, a terminal prompts for approvals. Without one, the command prints how to approve and
 exits with code 4.")]
@@ -70,24 +69,39 @@ pub struct StartArgs {
 /// Starts the function, and with `--wait` follows it to its result.
 pub async fn execute(args: StartArgs) -> Result<Exit, CliError> {
     let mut plan =
-        json!({ "function": args.function, "input": arguments::parse(&args.arguments)? });
+        json!({ "function": args.function, "arguments": split_arguments(&args.arguments)? });
     if let Some(priority) = args.priority {
         plan["priority"] = priority.into();
     }
-    let connection = connect(&args.server, IfMissing::RequireServer).await?;
-    let client = &connection.client;
-    let started = submit_once_registered(client, &args, plan).await?;
+    let mut client = connect(&args.server, IfMissing::RequireServer).await?.client;
+    let started = submit_once_registered(&client, &args, plan).await?;
     if !args.wait {
         submitted::print(&started, &args.server, args.json)?;
         return Ok(Exit::Completed);
     }
     let options =
         WaitOptions { server: &args.server, json: args.json, for_people: args.wait_for_people };
-    let mut ended = submitted::follow(client, &started.id, started.created, &options).await?;
+    let mut ended = submitted::follow(&mut client, &started.id, started.created, &options).await?;
     while let Some(next) = ended.result.as_ref().and_then(|result| successor(&result.output)) {
-        ended = submitted::follow(client, next, started.created, &options).await?;
+        ended = submitted::follow(&mut client, next, started.created, &options).await?;
     }
     submitted::print_outcome(&ended, &options)
+}
+
+/// Splits each `NAME=VALUE`. The server converts the values, because it knows their types.
+fn split_arguments(arguments: &[String]) -> Result<Map<String, Value>, CliError> {
+    let is_name = |name: &str| !name.is_empty() && !name.contains(char::is_whitespace);
+    let mut split = Map::new();
+    for argument in arguments {
+        let Some((name, value)) = argument.split_once('=').filter(|(name, _)| is_name(name)) else {
+            let error = CliError::usage(format!("invalid argument `{argument}`"));
+            return Err(error.and("expected NAME=VALUE; quote a value that contains spaces"));
+        };
+        if split.insert(name.to_owned(), value.into()).is_some() {
+            return Err(CliError::usage(format!("argument `{name}` is given twice")));
+        }
+    }
+    Ok(split)
 }
 
 /// Repeats the submission until a worker has registered the function. Using `wait_for_handlers`
@@ -104,8 +118,13 @@ async fn submit_once_registered(
     let mut is_first = true;
     loop {
         match client.submit_keyed(&request, &key).await {
-            Err(error) if is_unknown_function(&error) => {}
-            result => return Ok(result?),
+            Ok(started) => return Ok(started),
+            Err(Error::Problem(problem)) if problem.known() == Some(ProblemKind::InvalidPlan) => {
+                if !problem.errors.iter().any(is_unknown_function) {
+                    return Err(invalid_arguments(&name, problem.errors));
+                }
+            }
+            Err(error) => return Err(error.into()),
         }
         if Instant::now() >= deadline {
             let error = CliError::new(format!("no worker has registered a function `{name}`"));
@@ -119,9 +138,29 @@ async fn submit_once_registered(
     }
 }
 
-fn is_unknown_function(error: &Error) -> bool {
-    let Error::Problem(problem) = error else { return false };
-    problem.known() == Some(ProblemKind::InvalidPlan)
-        && matches!(&problem.errors[..], [error]
-            if error.pointer == FUNCTION_POINTER && error.message.starts_with("unknown handler"))
+fn is_unknown_function(error: &Fault) -> bool {
+    error.pointer == FUNCTION_POINTER && error.message.starts_with("unknown handler")
+}
+
+fn invalid_arguments(function: &str, errors: Vec<Fault>) -> CliError {
+    let line = |error: Fault| {
+        format!("{}: {}", error.pointer.trim_start_matches("/arguments/"), error.message)
+    };
+    CliError::usage(format!("cannot start `{function}`"))
+        .with_fault_lines(errors.into_iter().map(line))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_are_split_at_the_first_equals_sign_and_none_is_dropped() {
+        let split =
+            |words: &[&str]| split_arguments(&Vec::from_iter(words.iter().map(|&it| it.into())));
+        assert_eq!(json!(split(&["a=b=c", "d="]).unwrap()), json!({ "a": "b=c", "d": "" }));
+        for words in [&["x=1", "x=2"][..], &["x=Order", "17"], &["=1"], &["is it x=1"]] {
+            assert_eq!(split(words).unwrap_err().exit, Exit::Usage, "{words:?}");
+        }
+    }
 }

@@ -116,6 +116,7 @@ async fn wait(
 ) -> Result<Exit, CliError> {
     let options =
         WaitOptions { server: &args.server, json: args.json, for_people: args.wait_for_people };
-    let ended = submitted::follow(&connection.client, &task.id, task.created, &options).await?;
+    let mut client = connection.client.clone();
+    let ended = submitted::follow(&mut client, &task.id, task.created, &options).await?;
     submitted::print_outcome(&ended, &options)
 }

@@ -1,13 +1,18 @@
 //! What `start` and `submit` do with a new task: print its ID, or wait for its outcome.
 
+use std::time::Duration;
+
 use standfast_protocol::tasks::SubmitResponse;
 use standfast_sdk::Client;
 
-use crate::connect::ServerArgs;
+use crate::connect::{ServerArgs, WAIT_RETRY_TIMEOUT, connect_to};
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
 use crate::progress::{self, FollowOptions, FollowResult, ProgressDisplay, Prompts};
+use crate::wiring::endpoint;
+
+const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How `--wait` behaves.
 pub struct WaitOptions<'a> {
@@ -31,8 +36,51 @@ pub fn print(submitted: &SubmitResponse, server: &ServerArgs, json: bool) -> Res
     Ok(())
 }
 
-/// Shows a task's progress until it ends or needs outside action.
+/// Shows a task's progress until it ends or needs outside action. Survives a restart of the server,
+/// after which `client` is connected to the new one.
 pub async fn follow(
+    client: &mut Client,
+    task: &str,
+    mut is_new: bool,
+    options: &WaitOptions<'_>,
+) -> Result<FollowResult, CliError> {
+    let server = options.server;
+    if server.url.is_some() {
+        let client = client.clone().retry_timeout(WAIT_RETRY_TIMEOUT);
+        return follow_on(&client, task, is_new, options).await;
+    }
+    // A local server has a new address and token after each start.
+    let pid = async || endpoint::find_answering(&server.data).await.map(|endpoint| endpoint.pid);
+    loop {
+        let before = pid().await;
+        match follow_on(client, task, is_new, options).await {
+            Err(error)
+                if error.exit == Exit::Error && (before.is_none() || pid().await != before) =>
+            {
+                output::note("the server has stopped; waiting for it to restart");
+                *client = reconnect(server).await.ok_or(error)??;
+                is_new = false;
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Returns `None` if no server starts in time.
+async fn reconnect(server: &ServerArgs) -> Option<Result<Client, CliError>> {
+    let restarted = async {
+        loop {
+            match endpoint::find_answering(&server.data).await {
+                Some(endpoint) => return endpoint,
+                None => tokio::time::sleep(RESTART_POLL_INTERVAL).await,
+            }
+        }
+    };
+    let endpoint = tokio::time::timeout(WAIT_RETRY_TIMEOUT, restarted).await.ok()?;
+    Some(connect_to(&endpoint, server.acting_as.as_ref(), None).map(|it| it.client))
+}
+
+async fn follow_on(
     client: &Client,
     task: &str,
     is_new: bool,

@@ -64,6 +64,9 @@ class Handler:
             self._count = min(len(parameters), 2)
         self.takes_attempt = self._count == 2 or bool(self._keyword)
 
+    def announced_options(self) -> dict[str, Any]:
+        return self.defaults or {}
+
     def register(self, queues: list[str], definition: object = None) -> None:
         self.queue = None if "default" in queues else queues[0]
         self._definition = definition or self.function  # Keeps its identity from being reused.

@@ -6,5 +6,6 @@ annotations drive the conversion back.
 
 from .decoding import decode
 from .encoding import clip, dumps, encode
+from .schemas import json_types
 
-__all__ = ["clip", "decode", "dumps", "encode"]
+__all__ = ["clip", "decode", "dumps", "encode", "json_types"]

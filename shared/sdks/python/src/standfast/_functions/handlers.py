@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, cast
 
 from .._client.continuations import CONTINUED_AS, successor
-from .._codec import decode, encode
+from .._codec import decode, encode, json_types
 from .._handlers import Handler, resolve_annotation
 from .._worker.state import AttemptState, current
 from ..errors import Permanent, UsageError
@@ -92,6 +92,17 @@ class TaskHandler(StepHandler):
         self.defaults = defaults
         self._is_blocking = not (self.is_async or self.awaits_attempt)
         self.is_async = True
+
+    def announced_options(self) -> Json:
+        """Adds the schema with which the server converts the arguments of `standfast start`."""
+        named = [p for p in self.signature.parameters.values() if p.name != self._rest]
+        types = {p.name: json_types(self._types[p.name]) for p in named}
+        schema = {
+            "properties": {name: {"type": it} if it else {} for name, it in types.items()},
+            "required": [p.name for p in named if p.default is p.empty],
+            "additionalProperties": bool(self._rest),
+        }
+        return {**self.defaults, "parameters": schema}
 
     def prepare(self, value: Any, attempt: object) -> Callable[[], Any]:
         state = current.get()
