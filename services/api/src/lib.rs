@@ -11,6 +11,7 @@ mod views;
 #[cfg(test)]
 mod tests;
 
+use async_recursion::async_recursion as boxed;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -212,6 +213,7 @@ impl Api {
 }
 
 /// Serves until `shutdown` is cancelled, then allows running requests ten seconds to finish.
+#[boxed]
 pub async fn serve(listener: TcpListener, api: Api) -> io::Result<()> {
     let shutdown = api.shutdown.clone();
     // Nagle's algorithm would delay small frames and streamed results by up to 40 ms.

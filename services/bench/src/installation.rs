@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
 use serde_json::Value;
 use standfast_domain::ids::{Principal, Queue, TaskId, WorkerId};
@@ -72,6 +73,7 @@ pub struct BenchInstallation {
 
 impl BenchInstallation {
     /// Starts engine, worker and scheduler; `folder` takes blobs and the directories of attempts.
+    #[boxed]
     pub async fn start(
         store: Arc<dyn Store>,
         broker: Arc<dyn Broker>,

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use async_recursion::async_recursion as boxed;
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 use standfast_domain::ids::TaskId;
@@ -42,6 +43,7 @@ pub enum JobError {
 }
 
 /// Runs one job of a size.
+#[boxed]
 pub async fn run(
     system: &dyn BenchSystem,
     job: BenchJob,

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::json::{self, JsonLimits};
 use standfast_domain::rules::permissions::Permission;
@@ -122,6 +123,7 @@ enum IntakeError {
 
 impl Intake {
     /// Consumes the intake queue, deferred submissions and the queues of triggers until `shutdown`.
+    #[boxed]
     pub async fn run(self, shutdown: CancellationToken) {
         let intake = Arc::new(self);
         tokio::join!(

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use futures::FutureExt;
 use standfast_engine::Engine;
 use standfast_engine::EngineError;
@@ -66,6 +67,7 @@ impl Scheduler {
     }
 
     /// Carries out all duties until `shutdown`.
+    #[boxed]
     pub async fn run(self, shutdown: CancellationToken) {
         let shared = self.shared;
         let timers_every = shared.settings.timers_every;

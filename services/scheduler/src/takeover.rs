@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::{IndexChange, IndexScope, Scope};
 use standfast_domain::ids::{Partition, Principal};
 use standfast_domain::rules::Command;
@@ -151,12 +152,14 @@ async fn list_claims(
 
 /// Ends all claims at the start of an embedded process to which no worker can reconnect. Returns
 /// their number.
+#[boxed]
 pub async fn end_all_claims(engine: &Engine) -> Result<usize, EngineError> {
     end_claims(engine, |_| true).await
 }
 
 /// Ends the claims of the built-in worker, which the directory lock proves to be dead. SDK workers
 /// may have survived the restart, so their claims expire as usual. Returns the number ended.
+#[boxed]
 pub async fn end_builtin_claims(engine: &Engine) -> Result<usize, EngineError> {
     end_claims(engine, |claim| claim.principal == claim.worker.builtin_principal()).await
 }

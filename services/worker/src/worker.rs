@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::{HandlerName, Principal, Queue, WorkerId};
 use standfast_domain::time::Span;
 use standfast_engine::dispatch::claims::ClaimService;
@@ -124,6 +125,7 @@ impl WorkerService {
 
     /// Runs until `shutdown`. It then stops claiming, waits for the grace period and hands back the
     /// attempts that are still running. `force_shutdown` ends the grace period early.
+    #[boxed]
     pub async fn run(
         self,
         shutdown: CancellationToken,

@@ -19,6 +19,7 @@ mod summary;
 mod transfer;
 mod writes;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::Scope;
 use standfast_domain::ids::TaskId;
 use standfast_domain::state::record::Key;
@@ -31,11 +32,13 @@ use crate::{Engine, EngineError};
 
 impl Engine {
     /// Returns where each task is stored. It reads no blobs.
+    #[boxed]
     pub async fn locate_tasks(&self, tasks: &[TaskId]) -> Result<Vec<TaskLocation>, EngineError> {
         Ok(self.core.archives.locate(tasks).await?)
     }
 
     /// Moves one task to the blob store, without its child tasks.
+    #[boxed]
     pub async fn archive_task(&self, found: &FinishedTask) -> Result<ArchiveOutcome, EngineError> {
         // Commits that hold a claim skip the marker, so a task with a claim must not be frozen.
         if !self.claimed_steps(&found.task).await?.is_empty() {

@@ -16,6 +16,7 @@ mod workspace;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -137,6 +138,7 @@ impl BlobStore {
     /// it is unused. S3 is configured by the `AWS_*` environment variables.
     ///
     /// Services use [`Self::open_shared`], which also requires the location of their peers.
+    #[boxed]
     pub async fn open(url: &str, installation: &str) -> Result<Self, BlobError> {
         Self::open_with(url, installation, environment()).await
     }
@@ -192,6 +194,7 @@ impl BlobStore {
     }
 
     /// Stores bytes for a task. They are durable when this returns.
+    #[boxed]
     pub async fn put(&self, task: &TaskId, bytes: Bytes) -> Result<StoredBlob, BlobError> {
         let sha256 = hex::encode(Sha256::digest(&bytes));
         let kept = StoredBlob { name: name(task, &sha256), bytes: bytes.len() as u64, sha256 };
@@ -208,6 +211,7 @@ impl BlobStore {
     }
 
     /// Stores a file's content for a task. It is durable when this returns.
+    #[boxed]
     pub async fn put_file(&self, task: &TaskId, file: &Path) -> Result<StoredBlob, BlobError> {
         let (sha256, bytes) = digest_file(file).await?;
         let kept = StoredBlob { name: name(task, &sha256), bytes, sha256 };
@@ -274,6 +278,7 @@ impl BlobStore {
     }
 
     /// Writes a blob to a file, replacing its content.
+    #[boxed]
     pub async fn get_file(&self, name: &str, file: &Path) -> Result<(), BlobError> {
         let path = BlobPath::from(name);
         self.run(|| async {
@@ -288,6 +293,7 @@ impl BlobStore {
     }
 
     /// Reads a blob in chunks.
+    #[boxed]
     pub async fn stream(
         &self,
         name: &str,

@@ -6,6 +6,7 @@
 
 use std::io;
 
+use async_recursion::async_recursion as boxed;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::ser::{Formatter, Serializer};
@@ -63,6 +64,7 @@ enum Part {
 /// Removes duplicate text from the log of an attempt whose output was stored in `round`.
 ///
 /// A log that has a blob needs no text in its record if that blob is complete.
+#[boxed]
 pub async fn compact_log(
     engine: &Engine,
     task: &TaskId,

@@ -8,6 +8,7 @@ pub mod tokens;
 pub mod transfer;
 pub mod webhooks;
 
+use async_recursion::async_recursion as boxed;
 use serde::{Deserialize, Serialize};
 use standfast_domain::commit::{Scope, StoredRecord};
 use standfast_domain::ids::PARTITIONS;
@@ -35,6 +36,7 @@ pub struct Installation {
 impl Installation {
     /// Reads the installation's identity, creating it at the first start. Processes that start
     /// concurrently get the same one.
+    #[boxed]
     pub async fn open(engine: &Engine) -> Result<Self, EngineError> {
         let fresh = || {
             let id = hex::encode(engine.random());
@@ -46,6 +48,7 @@ impl Installation {
 
     /// Fails if the store holds an interrupted export or import, which a repeat would overwrite.
     /// An outage is left for the caller's next request to report.
+    #[boxed]
     pub async fn require_complete(engine: &Engine) -> Result<(), EngineError> {
         match identity(engine.store()).await {
             Ok(Some(record)) if record.bytes == INCOMPLETE_COPY => check(&record.bytes).map(drop),

@@ -3,6 +3,7 @@
 //! Chunks are not task state. They are stored in numbered batches beside the task's records, and
 //! the oldest batches are dropped.
 
+use async_recursion::async_recursion as boxed;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -95,6 +96,7 @@ fn decode<T: DeserializeOwned>(stored: Option<&StoredRecord>) -> Result<Option<T
 
 /// Appends the chunks that an attempt emitted from `offset` on, and returns the next offset.
 /// Idempotent.
+#[boxed]
 pub async fn append_chunks(
     engine: &Engine,
     task: &TaskId,
@@ -175,6 +177,7 @@ async fn load_batches(
 }
 
 /// Reads the next events after the one with the ID `after`. Empty if there are none yet.
+#[boxed]
 pub async fn read_stream(
     engine: &Engine,
     task: &TaskId,

@@ -1,8 +1,9 @@
-//! Parses and evaluates the CEL of plans: bare conditions (`if`, `complete_when`) and templates
-//! between `${{ }}` inside the JSON of a step's `with`. It says what an expression refers to, so
-//! that a plan is checked when it is submitted, and it evaluates against values it is given. What
-//! is absent: tasks, steps' states, storage, time, randomness, secrets' values and files. It
-//! imports nothing of ours, and it is the only crate that names `cel`.
+//! Parses and evaluates the CEL in plans: conditions (`if`, `complete_when`) and `${{ }}` templates
+//! in a step's `with`. It reports what an expression refers to, so that a plan can be validated on
+//! submission. It also validates answers against a plan's [JSON Schemas](json_schema).
+//!
+//! It knows nothing of tasks, storage, time, randomness, secret values or files, and is the only
+//! crate that names `cel`.
 //!
 //! # How it works
 //!
@@ -74,6 +75,7 @@ mod cost;
 mod evaluate;
 mod expression;
 mod functions;
+pub mod json_schema;
 mod lookup;
 mod lower;
 mod names;

@@ -3,6 +3,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use lapin::types::ShortString;
 use lapin::uri::AMQPUri;
 use lapin::{Connection, ConnectionProperties, ErrorKind};
@@ -29,6 +30,7 @@ pub(crate) fn parse_uri(url: &str) -> Result<AMQPUri, Error> {
 }
 
 /// Opens a connection; lapin's own recovery stays off, since it does not bring back channels.
+#[boxed]
 pub(crate) async fn connect(uri: &AMQPUri, name: &str) -> Result<Connection, Error> {
     let properties = ConnectionProperties::default().with_connection_name(name.into());
     match in_time("connect", Connection::connect_uri(uri.clone(), properties)).await {

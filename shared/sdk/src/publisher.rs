@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use futures::StreamExt;
 use lapin::options::{
     BasicConsumeOptions, BasicPublishOptions, ConfirmSelectOptions, QueueDeclareOptions,
@@ -282,6 +283,7 @@ impl AmqpPublisher {
 }
 
 impl PublisherSession {
+    #[boxed]
     async fn open(uri: &AMQPUri) -> Result<Self, Error> {
         let connection = connect(uri, "standfast-sdk publisher").await?;
         let channel = in_time("open a channel", connection.create_channel()).await?;

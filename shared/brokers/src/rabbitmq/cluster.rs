@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use futures::future::join_all;
 use lapin::options::QueueDeclareOptions;
 use lapin::types::FieldTable;
@@ -38,6 +39,7 @@ pub enum NodeStatus {
 
 impl RabbitBroker {
     /// Returns the address and status of each node, or nothing if only one is configured.
+    #[boxed]
     pub async fn check_nodes(&self) -> Vec<(String, NodeStatus)> {
         let settings = &*self.settings;
         if settings.nodes.len() < 2 {

@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
 use bytes::Bytes;
 use lapin::BasicProperties;
@@ -97,6 +98,7 @@ impl RabbitBroker {
     /// Starts the connections. With `wait`, this waits up to that long for them and declares the
     /// exchanges and shared queues. It fails immediately if the broker refuses the user or virtual
     /// host. Without `wait`, it returns immediately and keeps connecting in the background.
+    #[boxed]
     pub async fn connect(
         settings: RabbitSettings,
         wait: Option<Duration>,

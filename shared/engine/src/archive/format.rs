@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 
+use async_recursion::async_recursion as boxed;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
@@ -40,6 +41,7 @@ pub(super) struct Stub {
 
 impl Stub {
     /// Returns the marker's bytes.
+    #[boxed]
     pub async fn encode(&self) -> Vec<u8> {
         let mut frames = Vec::new();
         push_frame(&mut frames, &[self.blob.as_bytes()]);
@@ -49,6 +51,7 @@ impl Stub {
         [STUB_PREFIX, &compress(&frames).await].concat()
     }
 
+    #[boxed]
     pub async fn decode(task: &TaskId, marker: &StoredRecord) -> Result<Self, StoreError> {
         let decoded = async {
             let bytes = decompress(marker.bytes.strip_prefix(STUB_PREFIX)?).await?;

@@ -1,5 +1,6 @@
 //! Copies all blobs to another location.
 
+use async_recursion::async_recursion as boxed;
 use futures::{StreamExt, TryStreamExt};
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 
@@ -24,6 +25,7 @@ impl BlobStore {
     /// interrupted one. Blobs that are written meanwhile may be missed.
     ///
     /// If both belong to one installation, its services accept `other` once this has returned.
+    #[boxed]
     pub async fn copy_to(&self, other: &BlobStore) -> Result<CopyCounts, BlobError> {
         let mut blobs = self.store.list(None);
         let mut copies = futures::stream::FuturesUnordered::new();

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use object_store::path::Path as BlobPath;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 use standfast_domain::commit::{IndexScope, Scope};
@@ -32,6 +33,7 @@ impl From<EngineError> for BlobError {
 impl BlobStore {
     /// Opens the location that all services of an installation share. The first service to start
     /// records it.
+    #[boxed]
     pub async fn open_shared(
         engine: &Engine,
         url: &str,
@@ -50,6 +52,7 @@ impl BlobStore {
     }
 
     /// Fails if [`Self::open_shared`] would, but does not claim the location.
+    #[boxed]
     pub async fn check_shared(
         engine: &Engine,
         url: &str,

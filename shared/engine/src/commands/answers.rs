@@ -1,5 +1,6 @@
 //! Finds the hold that an answer refers to, validates the answer and applies it.
 
+use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::ids::{HandlerName, StepId, TaskId};
 use standfast_domain::json::{DEPTH_MAX, check_value};
@@ -10,8 +11,8 @@ use standfast_domain::state::hold::{Answer, Hold};
 use standfast_domain::state::record::{
     Definition, Key, Payload, Record, StandingApproval, StepStatus, TaskState,
 };
+use standfast_expressions::json_schema::answer_faults;
 
-use crate::commands::answer_schema::answer_faults;
 use crate::commands::overrides::{modification_faults, output_size_fault, reject_faults};
 use crate::commands::step_control::change_step;
 use crate::commands::submission::HandlerCatalog;
@@ -55,6 +56,7 @@ pub struct AnsweredHold {
 }
 
 /// Answers a step's hold or, without a step, the task's own or only hold.
+#[boxed]
 pub async fn answer_hold(
     engine: &Engine,
     handlers: &dyn HandlerCatalog,
@@ -104,6 +106,7 @@ pub async fn answer_hold(
 }
 
 /// Revokes the standing approvals of a tool, and returns the task's remaining ones.
+#[boxed]
 pub async fn revoke_standing(
     engine: &Engine,
     caller: &Identity,

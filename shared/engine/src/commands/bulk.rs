@@ -4,6 +4,7 @@
 //! before `as_of`. Each rewind is confirmed by the digest of its preview, so a task that changes in
 //! between is skipped. Commands run concurrently to share calls to the store.
 
+use async_recursion::async_recursion as boxed;
 use futures::future::join_all;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::TaskId;
@@ -55,6 +56,7 @@ pub struct BulkOutcome {
 
 impl BulkPage<'_> {
     /// Returns the tasks that a stop would change.
+    #[boxed]
     pub async fn preview_stops(
         &self,
         mode: StopMode,
@@ -75,6 +77,7 @@ impl BulkPage<'_> {
     }
 
     /// Stops the page's tasks.
+    #[boxed]
     pub async fn stop(
         &self,
         mode: StopMode,
@@ -98,6 +101,7 @@ impl BulkPage<'_> {
     }
 
     /// Returns the preview of each task that has a matching failure.
+    #[boxed]
     pub async fn preview_rewinds(
         &self,
         failures: &FailureFilter,
@@ -123,6 +127,7 @@ impl BulkPage<'_> {
     }
 
     /// Rewinds the page's tasks to their failed steps.
+    #[boxed]
     pub async fn rewind(
         &self,
         failures: &FailureFilter,

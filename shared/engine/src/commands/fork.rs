@@ -5,6 +5,7 @@
 
 pub mod request;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::plan::Plan;
@@ -27,6 +28,7 @@ pub struct ForkPoint<'e> {
 
 impl<'e> ForkPoint<'e> {
     /// Replays a task's log up to the checkpoint's event.
+    #[boxed]
     pub async fn read(engine: &'e Engine, origin: ForkOrigin) -> Result<Self, EngineError> {
         engine.query(&origin.task, |view| Ok(require_root(view.meta()?)?)).await?;
         let mut then = LogFold::new(engine, &origin.task);
@@ -46,6 +48,7 @@ impl<'e> ForkPoint<'e> {
     }
 
     /// Returns the task's plan, without dynamically added steps.
+    #[boxed]
     pub async fn plan(&mut self) -> Result<PlanOfTask, EngineError> {
         self.then.ask(plan_of).await?.ok_or_else(|| self.damaged())
     }

@@ -1,5 +1,6 @@
 //! Overrides a concurrency or rate limit.
 
+use async_recursion::async_recursion as boxed;
 use serde_json::{Value, json};
 use standfast_domain::flow::{LimitId, LimitKind, check_key};
 use standfast_domain::plan::flow::read_terms;
@@ -7,6 +8,7 @@ use standfast_domain::plan::flow::read_terms;
 use crate::{Engine, LimitStatus, RequestError};
 
 /// Applies new terms to a key, or `{key, reset: true}`. Returns the key's limits.
+#[boxed]
 pub async fn change_limit(
     engine: &Engine,
     key: &str,

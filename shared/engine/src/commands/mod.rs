@@ -1,6 +1,5 @@
 //! Use cases that change tasks.
 
-pub mod answer_schema;
 pub mod answers;
 pub mod automation;
 pub mod bulk;

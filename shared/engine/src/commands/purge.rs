@@ -3,6 +3,7 @@
 //! The commit that removes the header also moves the task's removal timer to the near future. If
 //! the request is interrupted after that, a scheduler finishes the deletion.
 
+use async_recursion::async_recursion as boxed;
 use futures::StreamExt;
 use standfast_domain::commit::IndexChange;
 use standfast_domain::error::CommandRejection;
@@ -59,6 +60,7 @@ pub struct PurgePreview {
 
 impl Purge<'_> {
     /// Deletes a finished task and its child tasks.
+    #[boxed]
     pub async fn task(&self, task: &TaskId) -> Result<Purged, RequestError> {
         let remover = TaskRemover { engine: self.engine, blobs: self.blobs, artifacts: None };
         let (header, deleted_at) = self.remove_header(remover, task).await?;

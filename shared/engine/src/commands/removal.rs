@@ -7,6 +7,7 @@
 use std::io;
 use std::path::Path;
 
+use async_recursion::async_recursion as boxed;
 use futures::{StreamExt, TryStreamExt};
 use standfast_domain::commit::{Commit, CommitId, IndexChange, Scope};
 use standfast_domain::ids::TaskId;
@@ -32,6 +33,7 @@ pub struct TaskRemover<'a> {
 
 impl TaskRemover<'_> {
     /// Reads a task's header and its version.
+    #[boxed]
     pub async fn read_header(
         &self,
         task: &TaskId,
@@ -49,6 +51,7 @@ impl TaskRemover<'_> {
 
     /// Removes a header and the task's index entries except its removal timer, and applies
     /// `timers`. Returns false if the task has changed.
+    #[boxed]
     pub async fn remove_header(
         &self,
         task: &TaskId,
@@ -75,6 +78,7 @@ impl TaskRemover<'_> {
     }
 
     /// Deletes the descendants of a task that was deleted at `deleted_at`, deepest first.
+    #[boxed]
     pub async fn remove_children(
         &self,
         task: &TaskId,
@@ -101,6 +105,7 @@ impl TaskRemover<'_> {
     }
 
     /// Deletes blobs, exported artifacts, records and events, unless a task exists under this ID.
+    #[boxed]
     pub async fn erase_remains(&self, task: &TaskId) -> Result<(), EngineError> {
         let Some(is_archived) = self.engine.is_deleted_stub(task).await? else { return Ok(()) };
         if is_archived {
@@ -124,6 +129,7 @@ impl TaskRemover<'_> {
 impl Engine {
     /// Lists every task that a task's steps have started, in any round, including detached ones.
     /// The task's header may already be deleted.
+    #[boxed]
     pub async fn all_child_tasks(&self, task: &TaskId) -> Result<Vec<TaskId>, EngineError> {
         let mut tasks = Vec::new();
         for chunk in 0.. {

@@ -11,6 +11,7 @@ mod copies;
 
 use std::collections::BTreeSet;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::amounts::Amounts;
 use standfast_domain::commit::{Commit, Scope};
 use standfast_domain::ids::{Principal, StepId, TaskId, WorkerId};
@@ -65,6 +66,7 @@ pub enum RepairError {
 }
 
 /// Repairs a task as far as its log allows, and resumes it.
+#[boxed]
 pub async fn repair(
     engine: &Engine,
     blobs: &BlobStore,

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
@@ -39,6 +40,7 @@ pub enum RewindOutcome {
 }
 
 /// Rewinds a task to `target`, which replaces `request.to`, or previews that without a digest.
+#[boxed]
 pub async fn rewind_task(
     engine: &Engine,
     caller: &Identity,

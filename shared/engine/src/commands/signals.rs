@@ -1,5 +1,6 @@
 //! Delivers a signal to one task, or to all tasks that wait for it.
 
+use async_recursion::async_recursion as boxed;
 use futures::StreamExt;
 use serde_json::Value;
 use standfast_domain::commit::IndexScope;
@@ -62,6 +63,7 @@ pub enum SignalResult {
 
 impl Engine {
     /// Sends a signal to a task. A caller who may not see the task gets `TaskNotFound`.
+    #[boxed]
     pub async fn send_signal(
         &self,
         by: &Identity,
@@ -106,6 +108,7 @@ impl Engine {
 
     /// Sends a signal to all tasks that wait for it and that the sender may see. Returns the tasks
     /// that received it.
+    #[boxed]
     pub async fn broadcast_signal(
         &self,
         by: &Identity,

@@ -1,5 +1,6 @@
 //! Declares and announces the versions of data sources.
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::Scope;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::plan::read::check_source;
@@ -16,6 +17,7 @@ fn check(name: &str, version: &str) -> Result<(), RequestError> {
 }
 
 /// Records that an attempt reads a source. Returns false if its lease does not allow that.
+#[boxed]
 pub async fn declare_source(
     engine: &Engine,
     task: &TaskId,
@@ -38,6 +40,7 @@ pub async fn declare_source(
 
 /// Sets a source's current version. Tasks that used another version detect the change before their
 /// next side effect.
+#[boxed]
 pub async fn announce_source(
     engine: &Engine,
     name: &str,

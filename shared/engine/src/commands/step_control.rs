@@ -1,5 +1,6 @@
 //! Takes over a step, adds an approver to it, or stops its attempt.
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::{Principal, StepId};
 use standfast_domain::rules::permissions::{Identity, Permission, TaskPrincipals};
 use standfast_domain::rules::{Command, Escalation};
@@ -18,6 +19,7 @@ pub struct StepChange {
 }
 
 /// Assigns a step to the caller, who performs it manually.
+#[boxed]
 pub async fn take_step(
     engine: &Engine,
     caller: &Identity,
@@ -29,6 +31,7 @@ pub async fn take_step(
 }
 
 /// Stops a running attempt without counting it against the step's retries.
+#[boxed]
 pub async fn stop_attempt(
     engine: &Engine,
     caller: &Identity,
@@ -42,6 +45,7 @@ pub async fn stop_attempt(
 }
 
 /// Adds an approver to a step's pending approval or input request.
+#[boxed]
 pub async fn add_approver(
     engine: &Engine,
     caller: &Identity,

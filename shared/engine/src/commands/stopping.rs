@@ -3,6 +3,7 @@
 //! Every load includes the header, so an unchanged version proves a consistent snapshot. A task
 //! that changes faster than it can be read gets a preview without a digest.
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::Scope;
 use standfast_domain::error::{CommandRejection, DecideError};
 use standfast_domain::ids::{Principal, TaskId};
@@ -58,6 +59,7 @@ pub struct PlannedStop {
 
 impl Engine {
     /// Previews a stop in each of these modes, all from the same snapshot.
+    #[boxed]
     pub async fn stop_plans(
         &self,
         task: &TaskId,
@@ -80,6 +82,7 @@ impl Engine {
     }
 
     /// Returns the outcome of a stop so far.
+    #[boxed]
     pub async fn settlement(&self, task: &TaskId) -> Result<Settlement, EngineError> {
         let read = |view: &View| Ok((stop_plan::settlement(view)?, view.header()?.clone()));
         let ((mut settlement, header), _) = self.read_consistent(task, read).await?;

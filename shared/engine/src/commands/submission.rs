@@ -10,6 +10,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use standfast_domain::arguments;
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::{HandlerName, Principal, StepId};
 use standfast_domain::plan::{
@@ -20,12 +21,12 @@ use standfast_domain::rules::{AddedStepInfo, Submission};
 use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::state::record::EffectClass;
 use standfast_domain::time::Span;
+use standfast_expressions::json_schema::schema_fault;
 use standfast_expressions::{Expression, References, find_faults_and_references};
 
 pub use self::added_steps::{AddedStepsContext, prepare_added_steps};
 pub use self::announced::{Announced, AnnouncedHandlers};
 use self::upstream::UpstreamIndex;
-use crate::commands::answer_schema::schema_fault;
 use crate::commands::trace_context;
 
 /// How long a finished task is retained, unless the plan or the operator overrides it.
@@ -71,7 +72,9 @@ pub fn prepare_submission(
     handlers: &dyn HandlerCatalog,
     announced: &dyn Announced,
 ) -> Result<Submission, Vec<Fault>> {
-    let draft = read::read(&function::expand(&submitted.body, announced.functions()));
+    let has_handler = |name: &str| announced.has_handler(name);
+    let body = arguments::to_input(&submitted.body, announced.functions(), has_handler)?;
+    let draft = read::read(&function::expand(&body, announced.functions()));
     let mut faults = draft.faults;
     let mut plan = draft.plan;
     let sha256 = digest_hex(&json!({ "plan": submitted.body, "dir": submitted.plan_dir }));

@@ -1,5 +1,6 @@
 //! Validates and creates tasks on behalf of a caller.
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::TaskId;
 use standfast_domain::rules::Submission;
 use standfast_domain::rules::permissions::Identity;
@@ -41,6 +42,7 @@ impl From<ExecutionResult> for SubmittedTask {
 
 impl Submitter<'_> {
     /// Validates a plan and creates its task.
+    #[boxed]
     pub async fn submit(&self, input: SubmissionInput) -> Result<SubmittedTask, RequestError> {
         let submission = self.validate(input).await?;
         Ok(self.engine.submit_and_read(submission, vec![Key::Header]).await?.into())

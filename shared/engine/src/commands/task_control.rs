@@ -1,5 +1,6 @@
 //! Pauses, amends, transfers and stops a task, and changes its lease.
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::json::{DEPTH_MAX, check_value};
@@ -42,6 +43,7 @@ pub(crate) async fn change_task(
 }
 
 /// Pauses or resumes a task.
+#[boxed]
 pub async fn set_task_paused(
     engine: &Engine,
     caller: &Identity,
@@ -56,6 +58,7 @@ pub async fn set_task_paused(
 }
 
 /// Changes a task's goal, deadline or step inputs.
+#[boxed]
 pub async fn amend_task(
     engine: &Engine,
     handlers: &dyn HandlerCatalog,
@@ -80,6 +83,7 @@ pub async fn amend_task(
 }
 
 /// Transfers a task and its descendants. Returns the new owner and the task's state.
+#[boxed]
 pub async fn transfer_task(
     engine: &Engine,
     caller: &Identity,
@@ -107,6 +111,7 @@ pub async fn transfer_task(
 }
 
 /// Renews, narrows or revokes a lease, and returns it like [`task_lease`].
+#[boxed]
 pub async fn change_lease(
     engine: &Engine,
     caller: &Identity,
@@ -126,6 +131,7 @@ pub enum StopOutcome {
 }
 
 /// Stops a task. With a digest, it does so only if that preview is still current.
+#[boxed]
 pub async fn stop_task(
     engine: &Engine,
     caller: &Identity,

@@ -3,6 +3,7 @@
 //! An artifact's content goes to the blob store. A record maps its name to the blob until the
 //! attempt completes, so each request may reach a different process.
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::{CommitId, Scope, StoredRecord};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::TaskId;
@@ -22,6 +23,7 @@ use crate::{Engine, RequestError, retry_on_conflict};
 pub const UPLOAD_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
 /// Appends text at a byte offset, and returns the log's new length. Idempotent.
+#[boxed]
 pub async fn append_log_text(
     claims: &ClaimService,
     task: &TaskId,
@@ -50,6 +52,7 @@ pub async fn append_log_text(
 }
 
 /// Checks the claim and the number of artifacts before the content is received.
+#[boxed]
 pub async fn check_upload(
     engine: &Engine,
     task: &TaskId,
@@ -60,6 +63,7 @@ pub async fn check_upload(
 }
 
 /// Stores a file as an artifact of a running attempt.
+#[boxed]
 pub async fn store_artifact(
     engine: &Engine,
     blobs: &BlobStore,
@@ -94,6 +98,7 @@ pub fn check_artifact_name(name: &str) -> Result<(), RequestError> {
 }
 
 /// Returns the artifacts that a completion lists, which must include the one in the plan.
+#[boxed]
 pub async fn completed_artifacts(
     engine: &Engine,
     task: &TaskId,

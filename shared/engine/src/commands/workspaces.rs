@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Write};
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::Scope;
 use standfast_domain::ids::TaskId;
 use standfast_domain::state::outcome::Artifact;
@@ -34,6 +35,7 @@ pub fn parse_snapshot(field: &str, id: &str) -> Result<Digest, RequestError> {
 }
 
 /// Fails unless an attempt is running, and its step has a workspace.
+#[boxed]
 pub async fn require_workspace(
     engine: &Engine,
     task: &TaskId,
@@ -49,6 +51,7 @@ pub async fn require_workspace(
 }
 
 /// Writes the changes that turn one snapshot into another.
+#[boxed]
 pub async fn download(
     blobs: &BlobStore,
     task: &TaskId,
@@ -67,6 +70,7 @@ pub async fn download(
 
 /// Applies an attempt's changes to `base`. The result becomes the task's snapshot if the attempt
 /// succeeds. Idempotent.
+#[boxed]
 pub async fn upload(
     engine: &Engine,
     blobs: &BlobStore,

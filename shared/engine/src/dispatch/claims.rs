@@ -9,6 +9,7 @@ mod outcome;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::amounts::Amounts;
 use standfast_domain::commit::IndexScope;
@@ -168,6 +169,7 @@ impl ClaimService {
 
     /// Claims an attempt. A second claim is rejected, even from the same worker, because it could
     /// start the step twice. Retries with the same request ID return the same claim.
+    #[boxed]
     pub async fn claim(&self, request: &StepClaimRequest) -> Result<ClaimedAttempt, EngineError> {
         self.assemble_attempt(request, self.store_claim(request).await?).await
     }
@@ -220,6 +222,7 @@ impl ClaimService {
     }
 
     /// Finds the step that was claimed under a request ID, for a request that named no step.
+    #[boxed]
     pub async fn find_claimed(
         &self,
         request: &ClaimRequestId,
@@ -252,6 +255,7 @@ impl ClaimService {
     }
 
     /// Renews a claim, and returns whether the attempt must stop.
+    #[boxed]
     pub async fn renew(
         &self,
         task: &TaskId,
@@ -272,6 +276,7 @@ impl ClaimService {
 
     /// Reserves the total cost that an attempt will have reached after its next call. The inner
     /// error explains why the lease's budget does not cover it.
+    #[boxed]
     pub async fn reserve(
         &self,
         task: &TaskId,
@@ -307,6 +312,7 @@ impl ClaimService {
 
     /// Returns whether an attempt should stop, like a renewal but without writing. Fails with
     /// `Fenced` unless the attempt holds the claim as `principal`. `None` accepts any principal.
+    #[boxed]
     pub async fn should_stop(
         &self,
         task: &TaskId,
@@ -332,6 +338,7 @@ impl ClaimService {
 
     /// Releases a claim without charging the attempt. Another worker may start the step
     /// immediately.
+    #[boxed]
     pub async fn hand_back(
         &self,
         task: &TaskId,

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::{Queue, WorkerId};
 use standfast_domain::state::record::ClaimRequestId;
 use tokio::sync::watch;
@@ -83,6 +84,7 @@ impl Dispatcher {
 
 impl Poll<'_> {
     /// Claims the oldest known step. If there is none, the first call reads the ready index.
+    #[boxed]
     pub async fn claim(
         &mut self,
         request: Option<&ClaimRequestId>,

@@ -1,5 +1,6 @@
 //! Describes a ready step well enough to route it to a worker that can run it.
 
+use async_recursion::async_recursion as boxed;
 use serde::{Deserialize, Serialize};
 use standfast_domain::commit::stage::Wake;
 use standfast_domain::commit::{Scope, StoredRecord};
@@ -56,6 +57,7 @@ impl ReadyStep {
 
     /// Reads steps and returns those that are waiting for a worker. A step with a corrupt record is
     /// omitted, so that it blocks no other.
+    #[boxed]
     pub async fn read(
         engine: &Engine,
         steps: &[(TaskId, StepId)],

@@ -5,6 +5,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use async_recursion::async_recursion as boxed;
 use serde_json::json;
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::{Partition, TaskId};
@@ -44,6 +45,7 @@ impl ConnectionClaims {
     }
 
     /// Lists the open attempts that the worker's other connections have claimed.
+    #[boxed]
     pub async fn of_other_connections(
         &self,
         engine: &Engine,

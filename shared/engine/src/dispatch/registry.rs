@@ -5,6 +5,7 @@ mod handlers;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use serde::{Deserialize, Serialize};
 use standfast_domain::commit::{CommitId, IndexChange, Scope};
 use standfast_domain::ids::{HandlerName, Principal, Queue, WorkerId};
@@ -179,6 +180,7 @@ impl WorkerRegistry {
 
     /// Withdraws a worker's announcement. Returns false, and changes nothing, if it is unexpired
     /// and belongs to a principal other than `by`. `None` skips that check.
+    #[boxed]
     pub async fn withdraw(
         &self,
         worker: &WorkerId,
@@ -200,6 +202,7 @@ impl WorkerRegistry {
     }
 
     /// Withdraws the announcement of a closed connection, unless the worker has reconnected.
+    #[boxed]
     pub async fn disconnect(&self, worker: &WorkerId, connection: &str) -> Result<(), EngineError> {
         let (known, version) = self.read_announcement(worker).await?;
         if known.is_some_and(|known| known.process.connection.as_deref() == Some(connection)) {
@@ -230,6 +233,7 @@ impl WorkerRegistry {
 
     /// Returns the online workers, from a cache that may be seconds old. Removes expired
     /// announcements.
+    #[boxed]
     pub async fn workers(&self) -> Result<Vec<WorkerInfo>, EngineError> {
         if let Some(known) = self.cached(&self.workers) {
             return Ok(known);

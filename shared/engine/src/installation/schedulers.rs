@@ -1,5 +1,6 @@
 //! Tracks online schedulers through entries that they renew periodically.
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::{IndexChange, IndexScope};
 use standfast_domain::time::Time;
 
@@ -26,6 +27,7 @@ pub fn change(member: String, add: bool) -> IndexChange {
 }
 
 /// Reads the entries, including expired ones.
+#[boxed]
 pub async fn entries(engine: &Engine) -> Result<Vec<String>, EngineError> {
     let range = IndexRange {
         index_scope: IndexScope::Installation,
@@ -39,6 +41,7 @@ pub async fn entries(engine: &Engine) -> Result<Vec<String>, EngineError> {
 }
 
 /// Counts the online schedulers.
+#[boxed]
 pub async fn count_live(engine: &Engine) -> Result<usize, EngineError> {
     let now = engine.now().await?;
     let entries = entries(engine).await?;

@@ -13,6 +13,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use sha2::{Digest, Sha256};
 use standfast_domain::canonical::base64url;
 use standfast_domain::commit::{IndexChange, Scope};
@@ -105,6 +106,7 @@ impl TokenService {
     }
 
     /// Creates a token with a single role.
+    #[boxed]
     pub async fn create(
         &self,
         role: Role,
@@ -119,6 +121,7 @@ impl TokenService {
     }
 
     /// Creates a token. The caller must have validated the grant.
+    #[boxed]
     pub async fn issue(&self, grant: TokenGrant) -> Result<IssuedToken, EngineError> {
         let secret = self.secret();
         let token = self.token(grant, sha256_hex(&secret)).await?;
@@ -128,6 +131,7 @@ impl TokenService {
 
     /// Grants permissions to a broker user, and returns the token ID, or `None` if the user is
     /// already registered. The grant must be valid, and `user` must be a valid principal name.
+    #[boxed]
     pub async fn register_amqp_user(
         &self,
         user: &str,
@@ -153,6 +157,7 @@ impl TokenService {
     }
 
     /// Like [`TokenService::create_first`], with a full grant.
+    #[boxed]
     pub async fn issue_first(&self, grant: TokenGrant) -> Result<Option<IssuedToken>, EngineError> {
         let secret = self.secret();
         let token = self.token(grant, sha256_hex(&secret)).await?;
@@ -221,6 +226,7 @@ impl TokenService {
     }
 
     /// Lists all unrevoked tokens, including expired ones, oldest first.
+    #[boxed]
     pub async fn list(&self) -> Result<Vec<AccessToken>, EngineError> {
         let mut tokens = self.read_tokens("").await?;
         tokens.sort_by(|a, b| (a.created_at, &a.id).cmp(&(b.created_at, &b.id)));
@@ -229,6 +235,7 @@ impl TokenService {
 
     /// Revokes a token. Returns false if no token has that ID. Other processes may accept it for up
     /// to five more seconds.
+    #[boxed]
     pub async fn revoke(&self, id: &str) -> Result<bool, EngineError> {
         retry_on_conflict(|| async {
             let tokens = self.read_tokens(&format!("{id}|")).await?;

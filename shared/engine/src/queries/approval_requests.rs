@@ -1,5 +1,6 @@
 //! Reads pending approval and input requests, and a caller's inbox.
 
+use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::ids::StepId;
 use standfast_domain::rules::approval_request_content;
@@ -43,6 +44,7 @@ pub struct InboxEntry {
 }
 
 /// Reads the pending request of a step, or else the first one among its descendants.
+#[boxed]
 pub async fn step_approval_request(
     engine: &Engine,
     caller: &Identity,
@@ -76,6 +78,7 @@ pub struct EvidenceDiffs {
 }
 
 /// Reads the workspace diffs that are evidence for a request.
+#[boxed]
 pub async fn evidence_diffs(
     engine: &Engine,
     blobs: &BlobStore,
@@ -104,6 +107,7 @@ pub async fn evidence_diffs(
 
 /// Returns a page of matching tasks with the holds that the caller can answer, and the next
 /// position.
+#[boxed]
 pub async fn read_inbox(
     engine: &Engine,
     caller: &Identity,

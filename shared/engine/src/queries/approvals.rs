@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::batch::Evaluator;
 use standfast_domain::commit::batch::dry_run::{approvals_after_rewind, approvals_in_fork};
 use standfast_domain::ids::{StepId, TaskId};
@@ -92,6 +93,7 @@ pub(crate) async fn after_rewind(
 }
 
 /// Returns the steps that will wait for approval in a fork that is not created yet.
+#[boxed]
 pub async fn in_fork(
     engine: &Engine,
     task: &TaskId,

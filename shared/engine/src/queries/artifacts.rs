@@ -1,5 +1,6 @@
 //! Finds the artifacts of a task's steps.
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::state::outcome::Artifact;
@@ -9,6 +10,7 @@ use crate::queries::records::{TaskRecords, read_needs, read_record, read_task_re
 use crate::{Engine, RequestError};
 
 /// Reads all artifacts of a task, in plan order.
+#[boxed]
 pub async fn list_artifacts(
     engine: &Engine,
     base: &TaskRecords,
@@ -31,6 +33,7 @@ pub async fn list_artifacts(
 }
 
 /// Requires that the caller holds the claim of `reader`, and that `reader` needs `step`.
+#[boxed]
 pub async fn require_input_access(
     engine: &Engine,
     caller: &Identity,
@@ -57,6 +60,7 @@ pub async fn require_input_access(
 }
 
 /// Finds a step's artifact by name.
+#[boxed]
 pub async fn find_artifact(
     engine: &Engine,
     task: &TaskId,

@@ -3,6 +3,7 @@
 //! The domain checks worker, attempt and epoch. The caller must also be the principal that claimed,
 //! so that knowing another worker's numbers grants nothing.
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::rules::EffectReporter;
@@ -38,6 +39,7 @@ pub async fn require_claimant(
 
 /// Lets a caller report a side effect if its attempt recorded the intent or holds the claim. An
 /// attempt never changes its principal, so the check cannot become stale.
+#[boxed]
 pub async fn effect_reporter(
     engine: &Engine,
     caller: &Identity,
@@ -73,6 +75,7 @@ pub async fn effect_reporter(
 }
 
 /// Returns whether the caller's token allows the queue of a step.
+#[boxed]
 pub async fn is_queue_allowed(
     engine: &Engine,
     caller: &Identity,
@@ -86,6 +89,7 @@ pub async fn is_queue_allowed(
 }
 
 /// Reads a step's current status. Returns `None` if its task was removed.
+#[boxed]
 pub async fn step_snapshot(
     engine: &Engine,
     task: &TaskId,

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::StepId;
 use standfast_domain::queries::checkpoints::{
     CheckpointSearch, FoundCheckpoint, LogPosition, moves_task, settled,
@@ -44,6 +45,7 @@ pub struct Checkpoint {
 }
 
 /// Returns up to `limit` checkpoints, and the position of the next page.
+#[boxed]
 pub async fn list_checkpoints(
     engine: &Engine,
     base: &TaskRecords,

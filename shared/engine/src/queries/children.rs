@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::record::{
@@ -23,6 +24,7 @@ use crate::{Engine, EngineError, RequestError};
 const SEARCH_PAGE: usize = 200;
 
 /// Returns a page of a step's child tasks with their states, and the index of the next page.
+#[boxed]
 pub async fn child_tasks(
     engine: &Engine,
     task: &TaskId,
@@ -146,6 +148,7 @@ async fn held_tasks(engine: &Engine, tasks: &[TaskId]) -> Result<Vec<TaskSummary
 }
 
 /// Returns the totals of a task's descendants, if it has any.
+#[boxed]
 pub async fn descendant_totals(
     engine: &Engine,
     base: &TaskRecords,

@@ -7,6 +7,7 @@ mod undone;
 
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::StepId;
 use standfast_domain::state::record::{Effect, EffectStatus, Effects, Key, Payload, Record};
@@ -127,6 +128,7 @@ impl RecordedEffect {
 }
 
 /// Returns up to `limit` generations of side effects, and the position of the next page.
+#[boxed]
 pub async fn list_effects(
     engine: &Engine,
     base: &TaskRecords,

@@ -1,5 +1,6 @@
 //! Reads a task's event log.
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::Scope;
 use standfast_domain::ids::TaskId;
 use standfast_domain::state::event::{Event, decode_event};
@@ -20,6 +21,7 @@ pub enum EventRead {
 }
 
 /// Reads up to `limit` events, starting with number `from`.
+#[boxed]
 pub async fn poll_events(
     engine: &Engine,
     task: &TaskId,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::StepId;
 use standfast_domain::queries::results::ResultStatus;
@@ -100,6 +101,7 @@ pub enum StopStatus {
 }
 
 /// Reads everything that is needed to explain a task.
+#[boxed]
 pub async fn explain_task(
     engine: &Engine,
     registry: Option<&WorkerRegistry>,

@@ -1,5 +1,6 @@
 //! Reads the journals of durable functions.
 
+use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::journal::{JournalEntry, page};
@@ -29,6 +30,7 @@ pub struct Recording {
 }
 
 /// Reads a page of a function's journal. Returns `None` for any other step.
+#[boxed]
 pub async fn recording(
     engine: &Engine,
     blobs: &BlobStore,

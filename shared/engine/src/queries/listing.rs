@@ -14,6 +14,7 @@ mod hold_sources;
 pub(crate) mod holds;
 pub mod updates;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::IndexScope;
 use standfast_domain::ids::{Partition, TaskId};
 use standfast_domain::rules::permissions::Identity;
@@ -56,6 +57,7 @@ impl MatchedTasks {
 }
 
 /// Returns a page of task summaries, and the position of the next page.
+#[boxed]
 pub async fn list_tasks(
     engine: &Engine,
     registry: Option<&WorkerRegistry>,

@@ -1,5 +1,6 @@
 //! Reads an attempt's log from its record and the blob store.
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::StepId;
 use standfast_domain::state::record::{AttemptLog, Claim, Definition, Key, Record, StepState};
 
@@ -23,6 +24,7 @@ pub struct LogChunk {
 }
 
 /// Reads from the log of an attempt, by default the latest.
+#[boxed]
 pub async fn read_log(
     engine: &Engine,
     blobs: &BlobStore,

@@ -1,5 +1,6 @@
 //! Reads each queue's backlog, workers and recent attempts.
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::Queue;
 use standfast_domain::time::{Span, Time};
 
@@ -25,6 +26,7 @@ pub struct QueueStatus {
 }
 
 /// Lists every queue that has ever had a ready step.
+#[boxed]
 pub async fn list_queues(
     engine: &Engine,
     registry: Option<&WorkerRegistry>,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::commit::Scope;
 use standfast_domain::ids::{StepId, TaskId};
@@ -44,12 +45,14 @@ impl TaskRecords {
 }
 
 /// Reads a task without checking permissions.
+#[boxed]
 pub async fn find_task(engine: &Engine, task: &TaskId) -> Result<Option<TaskRecords>, EngineError> {
     let mut found = read_task_records(engine, task, TASK_RECORD_KEYS.to_vec()).await?;
     Ok(take_task_records(task.clone(), &mut found))
 }
 
 /// Reads a task's metadata, even if its other records are damaged.
+#[boxed]
 pub async fn find_meta(engine: &Engine, task: &TaskId) -> Result<Option<Meta>, EngineError> {
     let keys = vec![Key::Meta, Key::Owner];
     Ok(take_meta(&mut read_task_records(engine, task, keys).await?))

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::state::record::{Header, TaskState};
 
@@ -70,6 +71,7 @@ pub struct Report {
 
 impl Report {
     /// Aggregates all pages.
+    #[boxed]
     pub async fn read(
         engine: &Engine,
         caller: &Identity,
@@ -83,6 +85,7 @@ impl Report {
     }
 
     /// Adds one page of tasks, and returns the position of the next.
+    #[boxed]
     pub async fn add_page(
         &mut self,
         engine: &Engine,

@@ -3,6 +3,7 @@
 pub mod batch;
 mod delivery;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::error::{CommandRejection, DecideError};
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::results::{self, BlockedChildren, ResultStatus, TaskError};
@@ -39,6 +40,7 @@ pub fn result_keys() -> [Key; 6] {
 impl Engine {
     /// Reads a task's result. This takes one round trip to the store for a single handler call,
     /// and two for most other completed tasks.
+    #[boxed]
     pub async fn task_result(&self, task: &TaskId) -> Result<TaskResult, EngineError> {
         self.task_result_from(&mut View::new(task.clone())).await
     }

@@ -1,5 +1,6 @@
 //! Derives a step's status from its records.
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::plan::Uses;
 use standfast_domain::state::hold::Hold;
 use standfast_domain::state::record::{
@@ -75,6 +76,7 @@ pub fn last_attempt(definition: &Definition, state: &StepState, claimed: bool) -
 
 /// Lists the online workers. `registry` is `None` where no worker can be running, such as in a data
 /// directory that is only being inspected.
+#[boxed]
 pub async fn online_workers(
     registry: Option<&WorkerRegistry>,
 ) -> Result<Vec<WorkerInfo>, EngineError> {

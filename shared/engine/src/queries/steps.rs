@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::ids::StepId;
 use standfast_domain::state::outcome::Artifact;
@@ -76,6 +77,7 @@ pub struct StepWithData<'a> {
 }
 
 /// Returns up to `limit` steps, and the position of the next page.
+#[boxed]
 pub async fn list_steps<'a>(
     engine: &Engine,
     registry: Option<&WorkerRegistry>,
@@ -88,6 +90,7 @@ pub async fn list_steps<'a>(
 }
 
 /// Reads one step with its input and output.
+#[boxed]
 pub async fn read_step<'a>(
     engine: &Engine,
     registry: Option<&WorkerRegistry>,

@@ -1,5 +1,6 @@
 //! Reads one task's summary, input or lease.
 
+use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::TaskId;
@@ -13,6 +14,7 @@ use crate::queries::summary::{TaskSummary, find_wait_reasons, summarize_task};
 use crate::{Engine, EngineError, RequestError};
 
 /// Summarises a task, including why it waits and which descendants need attention.
+#[boxed]
 pub async fn task_details(
     engine: &Engine,
     registry: Option<&WorkerRegistry>,
@@ -25,11 +27,13 @@ pub async fn task_details(
 }
 
 /// Reads a task's input, including corrections.
+#[boxed]
 pub async fn task_input(engine: &Engine, task: &TaskId) -> Result<Value, EngineError> {
     engine.query(task, |view| view.input().cloned()).await
 }
 
 /// Reads a task's lease together with the header that records its spending.
+#[boxed]
 pub async fn task_lease(
     engine: &Engine,
     task: &TaskId,

@@ -7,6 +7,7 @@ mod log_fold;
 mod stored;
 mod task_check;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::TaskId;
 
@@ -27,6 +28,7 @@ pub struct TaskVerification {
 }
 
 /// Verifies a task, which may keep running during the check.
+#[boxed]
 pub async fn verify(engine: &Engine, task: &TaskId) -> Result<TaskVerification, EngineError> {
     let check = match check(engine, task).await {
         // For example, a damaged archive.

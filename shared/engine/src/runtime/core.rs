@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use standfast_domain::commit::stage::{CancelNotice, Wake};
 use standfast_domain::commit::{Commit, CommitId, CommitResult, StoredRecord};
@@ -282,6 +283,7 @@ impl EngineCore {
     }
 
     /// Loads records, retrying for up to `retry_timeout` while the store is unavailable.
+    #[boxed]
     pub async fn load(
         &self,
         loads: &[LoadRequest],

@@ -16,6 +16,7 @@ mod webhooks;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, Weak};
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::batch::ChainedClaim;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, TaskId};
@@ -93,6 +94,7 @@ impl Engine {
 
     /// Executes a command on a task, and returns the records in `wants` with the result. After
     /// `Unavailable`, the outcome is unknown, and retrying is always safe.
+    #[boxed]
     pub async fn execute(
         &self,
         task: &TaskId,
@@ -155,6 +157,7 @@ impl Engine {
     }
 
     /// Submits a task, and returns its ID and whether it was newly created.
+    #[boxed]
     pub async fn submit(&self, submission: Submission) -> Result<(TaskId, bool), EngineError> {
         let submitted = self.submit_and_read(submission, Vec::new()).await?;
         Ok((submitted.records.task().clone(), submitted.changed))

@@ -8,6 +8,7 @@
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -64,6 +65,7 @@ impl StoredOutgoing {
     }
 
     /// Returns the message for the broker, or `None` if the entry is done without one.
+    #[boxed]
     pub async fn message(
         &self,
         task: &TaskId,

@@ -16,8 +16,8 @@ use standfast_domain::state::record::{
 };
 use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
+use standfast_expressions::json_schema::schema_fault;
 
-use crate::commands::answer_schema::schema_fault;
 use standfast_expressions::{
     EvaluationContext, Expression, ExpressionError, References, Template,
     find_faults_and_references, resolve, resolve_data,

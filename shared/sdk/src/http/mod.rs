@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Method, Response, StatusCode, Url};
@@ -201,6 +202,7 @@ impl HttpClient {
         }
     }
 
+    #[boxed]
     async fn send_once(&self, call: &ApiRequest) -> Result<Response, Error> {
         let mut request = self.client.request(call.method.clone(), call.url.clone());
         request = request.headers(call.headers.clone());

@@ -32,6 +32,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use lapin::uri::AMQPUri;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -219,6 +220,7 @@ impl Worker {
         ended
     }
 
+    #[boxed]
     async fn run_with_shutdown(mut self, shutdown: Shutdown) -> Result<(), Error> {
         let tasks = &self.functions.definitions;
         if let Some(name) = tasks.keys().find(|name| self.handlers.contains_key(*name)) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ::redis::RedisWrite;
+use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
 use standfast_domain::commit::{Guard, Scope, StoredRecord};
 use standfast_ports::{BATCH_MAX, Inventory, ListableStore, ScopeContents, StoreError};
@@ -16,6 +17,7 @@ const SCAN_COUNT: usize = 500;
 
 impl RedisStore {
     /// Removes all keys with this store's prefix, which nothing may use any more. Resumable.
+    #[boxed]
     pub async fn remove_all(&self) -> Result<(), StoreError> {
         let mut keys = Vec::new();
         self.scan_keys(|key| keys.push(key)).await?;

@@ -32,6 +32,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ::redis::{Cmd, ErrorKind, RedisError, RedisResult, RedisWrite, ServerErrorKind, Value};
+use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
 use futures::future::join_all;
 use standfast_domain::commit::{Commit, CommitResult, Guard, IndexScope, Scope, StoredRecord};
@@ -140,6 +141,7 @@ impl RedisStore {
     }
 
     /// Checks the options and that Redis answers.
+    #[boxed]
     pub async fn connect(options: &RedisOptions) -> Result<Self, RedisConnectError> {
         let store = Self::open(options)?;
         store.now().await?;

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use ::redis::{ConnectionInfo, ErrorKind, RedisError};
+use async_recursion::async_recursion as boxed;
 use standfast_ports::StoreError;
 
 use super::link::Connector;
@@ -30,6 +31,7 @@ enum ServerMode {
 
 impl RedisStore {
     /// Checks the credentials, and that the servers match the URL and the declared replicas.
+    #[boxed]
     pub async fn check_startup(&self) -> Result<(), RedisStartupError> {
         let connector = &self.shared.connector;
         match &connector.topology {

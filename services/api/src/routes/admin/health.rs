@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
@@ -108,6 +109,7 @@ pub fn router(admin: AdminEndpoints) -> Router {
 }
 
 /// Serves only the admin endpoints until `shutdown`.
+#[boxed]
 pub async fn serve(
     listener: tokio::net::TcpListener,
     admin: AdminEndpoints,

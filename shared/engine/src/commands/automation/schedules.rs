@@ -3,6 +3,7 @@
 //! A run is submitted under its slot's idempotency key, and the schedule advances afterwards. After
 //! a crash in between, the next scheduler finds the same task.
 
+use async_recursion::async_recursion as boxed;
 use serde_json::{Value, json};
 use standfast_domain::commit::{CommitId, IndexChange, IndexScope, Scope};
 use standfast_domain::error::CommandRejection;
@@ -36,6 +37,7 @@ type Stored = (Option<Schedule>, Option<CommitId>);
 
 impl Automation<'_> {
     /// Validates a schedule and, unless `is_preview`, creates or replaces it.
+    #[boxed]
     pub async fn apply_schedule(
         &self,
         caller: &Identity,
@@ -87,6 +89,7 @@ impl Automation<'_> {
     }
 
     /// Lists the schedules that a caller may manage.
+    #[boxed]
     pub async fn schedules(&self, caller: &Identity) -> Result<Vec<Schedule>, EngineError> {
         let mut all = Vec::new();
         for names in self.engine.installation_members(NAMES).await?.chunks(BATCH_MAX) {
@@ -98,11 +101,13 @@ impl Automation<'_> {
     }
 
     /// Reads a schedule that a caller may manage.
+    #[boxed]
     pub async fn schedule(&self, caller: &Identity, name: &str) -> Result<Schedule, RequestError> {
         visible(caller, name, &self.read_schedule(name).await?).cloned()
     }
 
     /// Pauses or resumes a schedule. Idempotent.
+    #[boxed]
     pub async fn set_schedule_paused(
         &self,
         caller: &Identity,
@@ -122,6 +127,7 @@ impl Automation<'_> {
     }
 
     /// Deletes a schedule, and returns whether it existed. Its tasks continue.
+    #[boxed]
     pub async fn delete_schedule(
         &self,
         caller: &Identity,
@@ -138,6 +144,7 @@ impl Automation<'_> {
     }
 
     /// Starts a run now, subject to the overlap policy. `key` makes a retry safe.
+    #[boxed]
     pub async fn trigger_schedule(
         &self,
         caller: &Identity,
@@ -151,6 +158,7 @@ impl Automation<'_> {
     }
 
     /// Starts the runs of past slots, all at once. Idempotent.
+    #[boxed]
     pub async fn backfill_schedule(
         &self,
         caller: &Identity,
@@ -180,6 +188,7 @@ impl Automation<'_> {
     }
 
     /// Lists the schedules that have a run due.
+    #[boxed]
     pub async fn due_schedules(&self) -> Result<Vec<String>, EngineError> {
         let mut range = IndexRange {
             index_scope: IndexScope::Installation,
@@ -201,6 +210,7 @@ impl Automation<'_> {
     }
 
     /// Handles a schedule's next due slot, and returns the outcome of the run.
+    #[boxed]
     pub async fn run_schedule(&self, name: &str) -> Result<Option<RunOutcome>, RequestError> {
         let stored = self.read_schedule(name).await?;
         let Some(mut schedule) = stored.0.clone() else { return Ok(None) };

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use async_recursion::async_recursion as boxed;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use standfast_domain::canonical::digest_hex;
@@ -58,17 +59,20 @@ pub struct TriggerMessage {
 
 impl Automation<'_> {
     /// Returns all triggers by name.
+    #[boxed]
     pub async fn triggers(&self) -> Result<BTreeMap<String, Trigger>, EngineError> {
         Ok(self.engine.load_shared(Scope::Installation, FIELD).await?.0.unwrap_or_default())
     }
 
     /// Reads a trigger.
+    #[boxed]
     pub async fn trigger(&self, name: &str) -> Result<Trigger, RequestError> {
         let found = self.triggers().await?.remove(name);
         found.ok_or_else(|| RequestError::not_found(format!("failed to find trigger `{name}`")))
     }
 
     /// Creates or replaces a trigger. Messages are collected from the moment it returns.
+    #[boxed]
     pub async fn apply_trigger(
         &self,
         caller: &Identity,
@@ -105,6 +109,7 @@ impl Automation<'_> {
     }
 
     /// Deletes a trigger and its unprocessed messages, and returns whether it existed.
+    #[boxed]
     pub async fn delete_trigger(&self, name: &str) -> Result<bool, RequestError> {
         require_name(name)?;
         let existed = self.write_trigger(name, None).await?;
@@ -131,6 +136,7 @@ impl Automation<'_> {
 
     /// Starts the task for a message. Returns it and whether it is new, or `None` if the trigger
     /// ignores the message.
+    #[boxed]
     pub async fn fire_trigger(
         &self,
         name: &str,

@@ -3,6 +3,7 @@
 //! The new task derives the same IDs for its child tasks. It waits until the detached task has
 //! ended, and has it deleted early.
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::{IndexChange, Scope};
 use standfast_domain::ids::TaskId;
 use standfast_domain::rules::TimerKind;
@@ -42,6 +43,7 @@ pub(super) async fn claim_id(
 }
 
 /// Returns true if a removal timer was set because a new child task needs the task's ID.
+#[boxed]
 pub async fn is_displaced(engine: &Engine, timer: &TimerEntry) -> Result<bool, EngineError> {
     let meta = read_meta(engine, &timer.task).await?.filter(|meta| meta.created_at == timer.due);
     let Some(link) = meta.and_then(|meta| meta.parent) else { return Ok(false) };

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::{IndexChange, IndexScope, Scope};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
@@ -17,6 +18,7 @@ use crate::{Engine, EngineError};
 
 impl Engine {
     /// Applies all notices in a parent's inbox.
+    #[boxed]
     pub async fn take_notices(&self, parent: &TaskId) -> Result<(), EngineError> {
         let Some(driver) = self.core.drivers.start(parent, None) else { return Ok(()) };
         loop {

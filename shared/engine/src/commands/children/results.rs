@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use serde_json::{Value, json};
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
@@ -38,6 +39,7 @@ pub struct ChildResult {
 
 impl Engine {
     /// Returns the positions of up to `limit` open child tasks, in order, starting at index `from`.
+    #[boxed]
     pub async fn open_children(
         &self,
         task: &TaskId,
@@ -85,6 +87,7 @@ impl Engine {
     }
 
     /// Returns the IDs of a step's child tasks in an index range, whether or not they exist.
+    #[boxed]
     pub async fn child_tasks(
         &self,
         task: &TaskId,

@@ -1,5 +1,6 @@
 //! Backs up the records that a repair overwrites to the blob store.
 
+use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use serde::Serialize;
 use standfast_domain::ids::{Principal, TaskId};
@@ -42,6 +43,7 @@ impl RecordCopy {
 
 impl RecordCopies<'_> {
     /// Stores the backup and returns the name of its blob. It is durable when this returns.
+    #[boxed]
     pub async fn keep(&self, blobs: &BlobStore) -> Result<String, BlobError> {
         let bytes = serde_json::to_vec(self).expect("copies are plain data");
         Ok(blobs.put(self.task, Bytes::from(bytes)).await?.name)

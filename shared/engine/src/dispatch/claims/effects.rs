@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::error::CommandRejection;
@@ -114,34 +115,35 @@ impl ClaimService {
     /// Records that an attempt is about to perform a side effect. After `Unavailable`, it is
     /// unknown whether the intent was stored: the caller must not send the effect, and should
     /// retry.
+    #[boxed]
     pub async fn record_intent(
         &self,
         task: &TaskId,
         at: Attempt,
-        claim_request: EffectIntentRequest,
+        intended: EffectIntentRequest,
         actor: Principal,
     ) -> Result<EffectInstruction, EngineError> {
-        if claim_request.class.needs_durable_store()
+        if intended.class.needs_durable_store()
             && let Some(why) = self.engine().intent_refusal_reason().await?
         {
-            let (step, name) = (at.step.clone(), claim_request.name.clone());
+            let (step, name) = (at.step.clone(), intended.name.clone());
             return Err(CommandRejection::EffectRejected { step, name, why }.into());
         }
-        let (name, step) = (claim_request.name.clone(), at.step.clone());
-        let request_sha256 = claim_request.request.as_ref().map(digest_hex);
-        let request = match claim_request.request {
+        let (name, step) = (intended.name.clone(), at.step.clone());
+        let request_sha256 = intended.request.as_ref().map(digest_hex);
+        let request = match intended.request {
             Some(request) => Some(store_effect_payload(self, task, &step, &name, request).await?),
             None => None,
         };
         let intent = Intent {
-            name: claim_request.name,
-            class: claim_request.class,
+            name: intended.name,
+            class: intended.class,
             request,
             request_sha256: request_sha256.unwrap_or_default(),
-            window: claim_request.window,
-            request_timeout: claim_request.request_timeout,
-            target: claim_request.target,
-            says: claim_request.says,
+            window: intended.window,
+            request_timeout: intended.request_timeout,
+            target: intended.target,
+            says: intended.says,
         };
         let attempt = at.attempt;
         let command = Command::RecordIntent { at, intent: Box::new(intent) };
@@ -183,6 +185,7 @@ impl ClaimService {
     }
 
     /// Records that an effect was applied. It is accepted once, in any phase and any epoch.
+    #[boxed]
     pub async fn confirm_effect(
         &self,
         task: &TaskId,
@@ -197,6 +200,7 @@ impl ClaimService {
     }
 
     /// Records that an effect was not applied.
+    #[boxed]
     pub async fn retract_effect(
         &self,
         task: &TaskId,
@@ -225,6 +229,7 @@ impl ClaimService {
     }
 
     /// Returns the receipt of a confirmed effect.
+    #[boxed]
     pub async fn receipt(
         &self,
         task: &TaskId,
@@ -375,6 +380,7 @@ impl Engine {
 
     /// Returns the reasons why the store may lose acknowledged writes, one sentence each. The list
     /// is empty if the store is durable.
+    #[boxed]
     pub async fn durability_risks(&self) -> Result<Arc<[String]>, EngineError> {
         let durability = &self.core().durability;
         let now = self.clock().monotonic();

@@ -4,6 +4,7 @@ mod calls;
 
 use std::collections::BTreeMap;
 
+use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::commit::batch::claim_keys;
 use standfast_domain::commit::stage::Wake;
@@ -51,6 +52,7 @@ pub struct Synced {
 
 impl ClaimService {
     /// Executes a function's request, and returns the journal entries that follow `from`.
+    #[boxed]
     pub async fn sync(
         &self,
         task: &TaskId,
@@ -207,6 +209,7 @@ impl ClaimService {
     }
 
     /// Completes the attempt of a call. Returns its journal position if this attempt succeeded.
+    #[boxed]
     pub async fn complete_call(
         &self,
         task: &TaskId,

@@ -1,5 +1,6 @@
 //! Stores an attempt's log.
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::Scope;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::TaskId;
@@ -12,6 +13,7 @@ use crate::EngineError;
 impl ClaimService {
     /// Stores an attempt's log so far. The last write wins. Returns false if it conflicted with a
     /// concurrent renewal, in which case the caller retries.
+    #[boxed]
     pub async fn append_log(
         &self,
         task: &TaskId,

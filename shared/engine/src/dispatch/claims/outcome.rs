@@ -1,5 +1,6 @@
 //! Validates and stores an attempt's outcome.
 
+use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use serde_json::Value;
 use standfast_domain::amounts::{Amounts, USD};
@@ -75,6 +76,7 @@ impl ClaimService {
     /// Stores an attempt's outcome. A retry after a lost response is accepted. A report from any
     /// worker but the claim's holder fails with `Fenced`. A late report from the last holder also
     /// fails, but it is recorded and its cost is counted.
+    #[boxed]
     pub async fn complete(
         &self,
         task: &TaskId,
@@ -88,6 +90,7 @@ impl ClaimService {
     /// Like [`ClaimService::complete`], but the same commit also claims a step that the outcome
     /// releases on the same queue, for the same worker. If the response is lost, that claim
     /// expires, as with [`ClaimService::claim`].
+    #[boxed]
     pub async fn complete_and_claim_next(
         &self,
         task: &TaskId,

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, PoisonError};
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::Scope;
 use standfast_domain::ids::HandlerName;
 use standfast_domain::plan::function::Functions;
@@ -35,6 +36,7 @@ impl WorkerRegistry {
     }
 
     /// Records which of a worker's handlers are functions. The worker that connected last wins.
+    #[boxed]
     pub async fn define_functions(
         &self,
         handlers: &[HandlerName],

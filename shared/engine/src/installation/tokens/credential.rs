@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::time::Time;
 use subtle::ConstantTimeEq;
@@ -37,6 +38,7 @@ pub struct Credential {
 
 impl TokenService {
     /// Returns the identity for a secret, or `None` if it is unknown, revoked or expired.
+    #[boxed]
     pub async fn authenticate(&self, secret: &str) -> Result<Option<Identity>, EngineError> {
         Ok(match self.token_status(secret).await? {
             TokenStatus::Valid(credential) => Some(credential.identity),
@@ -45,16 +47,19 @@ impl TokenService {
     }
 
     /// Looks up a token by its secret.
+    #[boxed]
     pub async fn token_status(&self, secret: &str) -> Result<TokenStatus, EngineError> {
         self.read_status(&sha256_hex(secret)).await
     }
 
     /// Looks up the grant of a broker user.
+    #[boxed]
     pub async fn amqp_user_status(&self, user: &str) -> Result<TokenStatus, EngineError> {
         self.read_status(&format!("{AMQP_PREFIX}{user}")).await
     }
 
     /// Looks up a token by its ID.
+    #[boxed]
     pub async fn status_by_id(&self, id: &str) -> Result<TokenStatus, EngineError> {
         let tokens = self.read_tokens(&format!("{id}|")).await?;
         match tokens.into_iter().find(|token| token.id == id) {
@@ -64,6 +69,7 @@ impl TokenService {
     }
 
     /// Revalidates a credential. Returns `None` if its token has expired or was revoked.
+    #[boxed]
     pub async fn refresh(
         &self,
         credential: &Credential,
@@ -111,6 +117,7 @@ impl TokenService {
 
     /// Returns whether the installation has ever issued a token. Once true it stays true: revoking
     /// the last token must not open the installation to everyone.
+    #[boxed]
     pub async fn any_issued(&self) -> Result<bool, EngineError> {
         let now = self.engine.clock().monotonic();
         let cached = *lock(&self.any_issued_cache);

@@ -1,5 +1,6 @@
 //! Reads the earlier generations of side effects.
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::StepId;
 use standfast_domain::queries::effect_history::EffectHistory;
 use standfast_domain::state::record::{Effect, Key, Record};
@@ -17,6 +18,7 @@ pub(super) struct Generations(Option<EffectHistory>);
 
 impl Generations {
     /// Returns an effect's generations, oldest first.
+    #[boxed]
     pub async fn of(
         &mut self,
         engine: &Engine,

@@ -4,6 +4,7 @@
 //! newest matches are counted. If there are more, the rarest states are counted separately, because
 //! those, such as `blocked`, tend to matter most.
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::state::record::TaskState;
 
@@ -25,6 +26,7 @@ pub struct StateTotal {
 }
 
 /// Counts the matching tasks that the caller may see in each of `states`.
+#[boxed]
 pub async fn count_tasks(
     engine: &Engine,
     caller: &Identity,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use async_recursion::async_recursion as boxed;
 use futures::future::join_all;
 use standfast_domain::ids::TaskId;
 use standfast_domain::queries::results::ResultStatus;
@@ -17,6 +18,7 @@ use crate::queries::results::result_keys;
 use crate::{Engine, RequestError};
 
 /// Returns one result or error per task. Outputs are always inline.
+#[boxed]
 pub async fn read_results(
     engine: &Engine,
     blobs: &BlobStore,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::{CommitId, Scope};
 use standfast_domain::error::DecideError;
 use standfast_domain::ids::{StepId, TaskId};
@@ -77,6 +78,7 @@ impl<'e> LogFold<'e> {
     }
 
     /// Replays up to but excluding event `end`, or to the end of the log.
+    #[boxed]
     pub async fn advance(&mut self, end: Option<u64>) -> Result<(), EngineError> {
         let end = end.unwrap_or(u64::MAX);
         if self.next == 0 {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::CommitId;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::state::outcome::{Artifact, ArtifactSummary};
@@ -170,6 +171,7 @@ impl<'e> TaskCheck<'e> {
     }
 
     /// Reads records, and replays the log up to the header's event count.
+    #[boxed]
     pub async fn read(&mut self, keys: &[Key]) -> Result<RecordsAtHeader, EngineError> {
         let all: Vec<Key> = std::iter::once(Key::Header).chain(keys.iter().cloned()).collect();
         loop {

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use futures::future::join_all;
 use serde::Deserialize;
 use standfast_domain::commit::{Commit, CommitId, IndexChange, IndexScope, Scope, StoredRecord};
@@ -213,6 +214,7 @@ fn decode_entry(task: &TaskId, id: &str, stored: Option<StoredRecord>) -> Outbox
 impl Engine {
     /// Resends the entries that these members of the outbox index refer to. Removes stale members,
     /// whose message was cleared or whose task was deleted.
+    #[boxed]
     pub async fn resend_outgoing(&self, members: &[String]) -> Result<OutboxSummary, EngineError> {
         let parse = |member: &String| {
             let (_, task, id) = parse_outbox_member(member)?;
@@ -244,6 +246,7 @@ impl Engine {
 
     /// Resends a task's pending outbox entry immediately if it has the same recipient, message ID
     /// and correlation ID as `message`. Returns whether there was one.
+    #[boxed]
     pub async fn send_if_pending(
         &self,
         task: &TaskId,
@@ -263,6 +266,7 @@ impl Engine {
 
     /// Flushes the outbox before the process exits: waits at most `bound` for in-flight messages
     /// and wakes, then clears the confirmed entries. Sweeps handle the rest.
+    #[boxed]
     pub async fn close_outbox(&self, bound: Duration) {
         let mut waking = self.core.pending_wakes.subscribe();
         let mut under_way = self.core.outbox.in_flight.subscribe();

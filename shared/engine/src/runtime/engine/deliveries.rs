@@ -1,5 +1,6 @@
 //! Reads and signs due webhook deliveries, and records their outcomes.
 
+use async_recursion::async_recursion as boxed;
 use serde::Deserialize;
 use standfast_domain::commit::{Commit, CommitId, IndexChange, IndexScope, Scope, StoredRecord};
 use standfast_domain::ids::TaskId;
@@ -77,6 +78,7 @@ pub enum DeliveryOutcome {
 impl Engine {
     /// Reads and signs the delivery of an index entry. If there is nothing to send, because the
     /// entry is stale or its webhook is removed or disabled, deletes it and returns `None`.
+    #[boxed]
     pub async fn due_delivery(&self, member: &str) -> Result<Option<DueDelivery>, EngineError> {
         let Some((due, holder, id)) = parse_outbox_member(member) else { return Ok(None) };
         let (key, scope) = (Key::Delivery(id), Scope::Task(holder.clone()));
@@ -110,6 +112,7 @@ impl Engine {
 
     /// Deletes a delivery or schedules its retry. `streak` counts the webhook's consecutive
     /// failures before this request.
+    #[boxed]
     pub async fn settle_delivery(
         &self,
         due: &DueDelivery,
@@ -154,6 +157,7 @@ impl Engine {
 
     /// Returns whether a finished task has notifications in the outbox. Deleting it would lose
     /// them. Once they have left the outbox, their deliveries no longer depend on the task.
+    #[boxed]
     pub async fn has_unsent_notifications(
         &self,
         task: &TaskId,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::batch::command_for;
 use standfast_domain::commit::stage::Wake;
 use standfast_domain::commit::{IndexChange, IndexScope, Scope};
@@ -23,11 +24,13 @@ use crate::runtime::resolve::ExpressionEvaluator;
 impl Engine {
     /// Republishes the wakes of steps that may still be ready, and returns whether the broker
     /// confirmed each.
+    #[boxed]
     pub async fn resend_wakes(&self, wakes: &[Wake]) -> Vec<bool> {
         self.core.publish_steps(wakes).await
     }
 
     /// Waits at most `most` for this process's deferred work to finish.
+    #[boxed]
     pub async fn finish_follow_ups(&self, most: Duration) {
         let mut pending = self.core.pending_work.subscribe();
         // After a timeout or shutdown, sweeps finish the remaining work.
@@ -35,6 +38,7 @@ impl Engine {
     }
 
     /// Runs the follow-up of a `work` index entry. Returns false if the entry was stale.
+    #[boxed]
     pub async fn follow_up(
         &self,
         task: &TaskId,

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::{Partition, StepId, TaskId};
 use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::index::{CHILDREN, held_index, parse_held_member, parse_step_member};
@@ -19,6 +20,7 @@ const TASK_HOLDS: [HoldReason; 3] =
 
 impl Engine {
     /// Returns the tasks of these partitions that are held as a whole.
+    #[boxed]
     pub async fn held_tasks(
         &self,
         partitions: &[Partition],

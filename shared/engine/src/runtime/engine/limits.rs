@@ -3,6 +3,7 @@
 //! A step acquires its limits first, and then stores its claim with the permit. A slot is freed
 //! only when that claim has ended or the permit is revoked, so a crash frees it late, never early.
 
+use async_recursion::async_recursion as boxed;
 use futures::future::try_join_all;
 use standfast_domain::commit::IndexScope;
 use standfast_domain::error::CommandRejection;
@@ -180,6 +181,7 @@ impl Engine {
     }
 
     /// Checks the limits of some partitions that are due.
+    #[boxed]
     pub async fn check_limits(&self, partitions: &[Partition]) -> Result<(), EngineError> {
         let before = Some(time_key(self.now().await?.after(Span(1))));
         let due = |partition: &Partition| IndexRange {
@@ -218,6 +220,7 @@ impl Engine {
     }
 
     /// Returns the number of limits in use, and up to 500 of each partition.
+    #[boxed]
     pub async fn list_limits(&self) -> Result<(u64, Vec<LimitStatus>), EngineError> {
         let pages: Vec<_> = Partition::all().map(|it| IndexRange::first_page(it, LIMITS)).collect();
         let members = self.store().read_ranges(&pages).await?;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::Scope;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::state::event::{Change, Event, decode_event};
@@ -49,6 +50,7 @@ impl Engine {
     }
 
     /// Waits briefly for queued spans to be exported, before the process exits.
+    #[boxed]
     pub async fn flush_spans(&self) {
         let Some(tracing) = self.core.observers.tracing.get() else { return };
         let mut pending = tracing.pending.subscribe();

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use serde::{Deserialize, Serialize};
 use standfast_domain::commit::{IndexScope, Scope};
 use standfast_domain::error::CommandRejection;
@@ -62,6 +63,7 @@ impl Engine {
     }
 
     /// Returns settings that are at most a second old, or the last known ones during an outage.
+    #[boxed]
     pub async fn queue_settings(&self) -> Arc<QueueSettings> {
         let now = self.clock().monotonic();
         {
@@ -82,6 +84,7 @@ impl Engine {
     }
 
     /// Returns whether an operator has paused a queue.
+    #[boxed]
     pub async fn is_queue_paused(&self, queue: &Queue) -> bool {
         self.queue_settings().await.of(queue).paused
     }
@@ -120,6 +123,7 @@ impl Engine {
     }
 
     /// Counts the steps of a queue that are waiting for a limit.
+    #[boxed]
     pub async fn throttled_steps(&self, queue: &Queue) -> Result<u64, EngineError> {
         let index = |partition| (IndexScope::Partition(partition), throttled_index(queue));
         let indexes: Vec<_> = Partition::all().map(index).collect();

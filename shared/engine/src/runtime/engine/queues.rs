@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::{IndexChange, IndexScope, Scope};
 use standfast_domain::ids::{Partition, Queue};
 use standfast_domain::plan::{StepPlan, nested_steps};
@@ -85,6 +86,7 @@ impl Engine {
     }
 
     /// Lists the queues in which steps have ever become ready.
+    #[boxed]
     pub async fn queues(&self) -> Result<Vec<Queue>, EngineError> {
         let names = self.installation_members(QUEUES).await?;
         Ok(names.into_iter().filter_map(|name| Queue::new(name).ok()).collect())
@@ -92,6 +94,7 @@ impl Engine {
 
     /// Counts the steps of a queue that are waiting for a worker, excluding those of held tasks.
     /// The broker's queue depth is less exact, because messages can be lost or duplicated.
+    #[boxed]
     pub async fn ready_steps(&self, queue: &Queue) -> Result<ReadySteps, EngineError> {
         let index = ready_index(queue);
         let indexes: Vec<(IndexScope, String)> =

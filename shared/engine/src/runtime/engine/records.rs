@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::{Commit, CommitId, IndexChange, IndexScope, Scope, StoredRecord};
 use standfast_domain::error::DecideError;
 use standfast_domain::ids::{StepId, TaskId};
@@ -15,6 +16,7 @@ use crate::{EngineError, retry_on_conflict};
 
 impl Engine {
     /// Reads records of a task as they are stored.
+    #[boxed]
     pub async fn read(
         &self,
         task: &TaskId,
@@ -58,6 +60,7 @@ impl Engine {
     }
 
     /// Reads records into a view for domain functions.
+    #[boxed]
     pub async fn view(&self, task: &TaskId, keys: &[Key]) -> Result<View, EngineError> {
         let mut view = View::new(task.clone());
         for (key, record) in self.read(task, keys).await? {
@@ -175,6 +178,7 @@ impl Engine {
     }
 
     /// Changes only index entries, to remove stale ones or add those that belong to no task.
+    #[boxed]
     pub async fn change_indexes(
         &self,
         scope: Scope,
@@ -189,6 +193,7 @@ impl Engine {
     }
 
     /// Applies a commit directly, bypassing the lanes. Returns false if a guard failed.
+    #[boxed]
     pub async fn commit_raw(&self, commit: Commit) -> Result<bool, EngineError> {
         let (_, answers) = self.core.commit(&[commit], READ_RETRY_TIMEOUT).await?;
         Ok(answers.first().is_some_and(|answer| answer.applied))

@@ -1,5 +1,6 @@
 //! Waits until the store's replicas have a task's changes.
 
+use async_recursion::async_recursion as boxed;
 use futures::future::try_join_all;
 use standfast_domain::commit::{IndexChange, IndexScope, Scope};
 use standfast_domain::ids::{Partition, TaskId};
@@ -37,6 +38,7 @@ impl Engine {
     }
 
     /// Checks that every partition accepts writes and that its replicas confirm them.
+    #[boxed]
     pub async fn probe_writes(&self) -> Result<(), StoreError> {
         let entry = ("probe", "probe");
         let probe = |partition| {

@@ -1,5 +1,6 @@
 //! Starts delayed, singleton and debounced tasks.
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::{CommitId, Scope};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::flow::{
@@ -100,6 +101,7 @@ impl Engine {
 
     /// Acquires a task's singleton key, and starts the task if it is due. If another task owns the
     /// key, withdraws this one and returns the owner. Idempotent.
+    #[boxed]
     pub async fn start_task(&self, task: &TaskId) -> Result<Option<TaskId>, EngineError> {
         let view = self.view(task, &[Key::Header, Key::Meta]).await?;
         let (Ok(header), Ok(meta)) = (view.header(), view.meta()) else { return Ok(None) };

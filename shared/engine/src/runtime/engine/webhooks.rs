@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::{CommitId, Scope};
 use standfast_domain::time::Span;
 
@@ -14,11 +15,13 @@ use crate::{EngineError, retry_on_conflict};
 
 impl Engine {
     /// Lists the webhooks, the oldest first.
+    #[boxed]
     pub async fn webhooks(&self) -> Result<Vec<Webhook>, EngineError> {
         Ok(self.stored_webhooks().await?.0)
     }
 
     /// Adds a webhook.
+    #[boxed]
     pub async fn add_webhook(
         &self,
         webhook: &Webhook,
@@ -39,6 +42,7 @@ impl Engine {
     }
 
     /// Removes a webhook, and returns whether it existed. Its pending deliveries are dropped.
+    #[boxed]
     pub async fn remove_webhook(&self, name: &str) -> Result<bool, EngineError> {
         let removed = self.change_webhooks(|all| {
             let before = all.len();
@@ -49,6 +53,7 @@ impl Engine {
     }
 
     /// Enables a webhook and clears its failure. Returns the webhook if it exists.
+    #[boxed]
     pub async fn enable_webhook(&self, name: &str) -> Result<Option<Webhook>, EngineError> {
         self.change_webhooks(|all| {
             let found = all.iter_mut().find(|one| one.name == name)?;
@@ -60,6 +65,7 @@ impl Engine {
 
     /// Replaces a webhook's signing key, and returns the webhook. Its old keys keep signing for at
     /// most `overlap`.
+    #[boxed]
     pub async fn rotate_webhook(
         &self,
         name: &str,

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use async_recursion::async_recursion as boxed;
 use serde_json::{Value, json};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Queue, StepId, TaskId};
@@ -61,6 +62,7 @@ impl FunctionContext {
 
 impl ClaimService {
     /// Reads the context of a function.
+    #[boxed]
     pub async fn function_context(
         &self,
         task: &TaskId,
@@ -85,6 +87,7 @@ impl ClaimService {
     }
 
     /// Validates a call.
+    #[boxed]
     pub async fn prepare_call(
         &self,
         task: &TaskId,

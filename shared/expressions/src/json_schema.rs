@@ -2,10 +2,17 @@
 
 use jsonschema::{PatternOptions, Validator};
 use serde_json::Value;
-use standfast_domain::plan::Fault;
 
 /// The maximum number of errors reported for one answer, to keep the response readable.
 const FAULTS_SHOWN: usize = 20;
+
+/// One way in which an answer does not match its schema.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Violation {
+    /// A JSON Pointer into the answer.
+    pub pointer: String,
+    pub message: String,
+}
 
 fn validator(schema: &Value) -> Result<Validator, String> {
     // Use the linear-time regex engine, because a backtracking pattern could run indefinitely.
@@ -23,13 +30,13 @@ pub fn schema_fault(schema: &Value) -> Option<String> {
 }
 
 /// Returns the errors from validating an answer against its schema.
-pub fn answer_faults(schema: &Value, answer: &Value) -> Vec<Fault> {
+pub fn answer_faults(schema: &Value, answer: &Value) -> Vec<Violation> {
     let validator = match validator(schema) {
         Ok(validator) => validator,
-        Err(message) => return vec![Fault { pointer: String::new(), message }],
+        Err(message) => return vec![Violation { pointer: String::new(), message }],
     };
     let errors = validator.iter_errors(answer).take(FAULTS_SHOWN);
-    let fault = |error: jsonschema::ValidationError<'_>| Fault {
+    let fault = |error: jsonschema::ValidationError<'_>| Violation {
         pointer: error.instance_path().as_str().to_owned(),
         message: error.to_string(),
     };
