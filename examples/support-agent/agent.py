@@ -3,7 +3,7 @@
 import asyncio
 
 import services
-from standfast import App
+from standfast import App, Rejected
 
 app = App()  # Connects on first use: STANDFAST_URL, else the local dev server.
 
@@ -18,11 +18,18 @@ async def refund(order: str, cents: int) -> dict:
     return await services.send_refund(order, cents)
 
 
+async def try_refund(call: dict) -> dict:
+    try:
+        return await refund(**call)
+    except Rejected as rejection:
+        return {"order": call["order"], "rejected": rejection.note}
+
+
 @app.task(lease={"limits": {"usd": 2}})
 async def support(ticket: str) -> str:
     messages = [{"role": "user", "content": ticket}]
     while (reply := await think(messages)).get("refunds"):
-        receipts = await asyncio.gather(*(refund(**call) for call in reply["refunds"]))
+        receipts = await asyncio.gather(*map(try_refund, reply["refunds"]))
         messages += [reply, {"role": "tool", "content": receipts}]
     return reply["content"]
 

@@ -12,13 +12,16 @@ async def ask_model(messages: list[dict]) -> dict:
     current_attempt().cost(usd=0.01)
     last = messages[-1]
     if last["role"] == "tool":
-        lines = [
-            f"Refunded ${r['cents'] / 100:.2f} for order {r['order']}." for r in last["content"]
-        ]
-        return {"role": "assistant", "content": " ".join(lines)}
+        return {"role": "assistant", "content": " ".join(map(describe, last["content"]))}
     if orders := re.findall(r"\d+", last["content"]):
         return {"role": "assistant", "refunds": [{"order": o, "cents": 1999} for o in orders]}
     return {"role": "assistant", "content": "Which order is this about?"}
+
+
+def describe(receipt: dict) -> str:
+    if "rejected" in receipt:
+        return f"We cannot refund order {receipt['order']}."
+    return f"Refunded ${receipt['cents'] / 100:.2f} for order {receipt['order']}."
 
 
 async def send_refund(order: str, cents: int) -> dict:

@@ -4,7 +4,6 @@ import unittest
 
 from agent import refund, support
 
-from standfast import Rejected
 from standfast.testing import Reject, crash_test, run_task
 
 TICKET = {"ticket": "Order 17 arrived broken"}
@@ -19,6 +18,6 @@ class SupportTest(unittest.TestCase):
 
     def test_a_rejected_refund_is_not_sent(self) -> None:
         approvals = {refund: Reject("already replaced")}
-        run = run_task(support, TICKET, fakes=FAKES, approvals=approvals, check=False)
-        self.assertIsInstance(run.error, Rejected)
+        run = run_task(support, TICKET, fakes=FAKES, approvals=approvals)
+        self.assertEqual(run.output, "We cannot refund order 17.")
         self.assertEqual(run.effects, [])

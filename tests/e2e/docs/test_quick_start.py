@@ -24,6 +24,10 @@ SYSTEM_PROGRAMS = "bash basename cat cksum dirname ln mkdir sed sleep".split()
 
 
 class QuickStart(unittest.TestCase):
+    target: Path
+    bare: dict[str, str]
+    environment: dict[str, str]
+
     @classmethod
     def setUpClass(cls) -> None:
         directory = tempfile.TemporaryDirectory(prefix="quick start ")
@@ -39,7 +43,7 @@ class QuickStart(unittest.TestCase):
         # The command must not start its task on the server that the user has configured.
         cls.environment = cls.bare | {"PATH": f"{system}:{python}", "STANDFAST_URL": "invalid"}
 
-    def spawn(self, stream: int, *arguments: str) -> subprocess.Popen[bytes]:
+    def spawn(self, stream: int, *arguments: str) -> subprocess.Popen[str]:
         process = subprocess.Popen(
             [COMMAND, "--binary", BINARY, *arguments],
             cwd=ROOT,
@@ -47,6 +51,7 @@ class QuickStart(unittest.TestCase):
             stdin=subprocess.DEVNULL if stream == subprocess.PIPE else stream,
             stdout=stream,
             stderr=subprocess.STDOUT,
+            encoding="utf-8",
             start_new_session=True,
         )
         self.addCleanup(process.wait)
@@ -60,7 +65,7 @@ class QuickStart(unittest.TestCase):
     def test_without_a_terminal_it_approves_and_leaves_nothing_running(self) -> None:
         before = self.refunds()
         process = self.spawn(subprocess.PIPE)
-        output = process.communicate(timeout=TIMEOUT_SECONDS)[0].decode()
+        output = process.communicate(timeout=TIMEOUT_SECONDS)[0]
         self.assertEqual(process.returncode, 0, output)
         self.assertRegex(output, r"console: http://127\.0\.0\.1:\d+\n")
         self.assertEqual(json.loads(output.splitlines()[-1]), RESULT)
