@@ -79,9 +79,10 @@ def targets(packages: Iterable[Any]) -> list[Target]:
 
 def named(patterns: list[str]) -> Iterator[str]:
     yield from (str(it) for it in targets(packages()) if any(map(it.may_match, patterns)))
-    for file in sorted((ROOT / PYTHON_SDK).glob("tests/**/test_*.py")):
-        names = " ".join([file.stem, *PYTHON_NAME.findall(file.read_text("utf-8"))])
-        if any(pattern in names for pattern in patterns):
+    for file in sorted((ROOT / PYTHON_SDK).glob("tests/**/*.py")):
+        tests = PYTHON_NAME.findall(file.read_text("utf-8"))
+        is_test_file = file.name.startswith(("test_", "long_"))
+        if is_test_file and any(it in name for it in patterns for name in [file.stem, *tests]):
             yield f"python {file.relative_to(ROOT / PYTHON_SDK)}"
     for package in (TYPESCRIPT_SDK, CONSOLE):
         for file in sorted((ROOT / package).glob("tests/**/*.test.ts*")):

@@ -8,7 +8,7 @@ select_tests() {
 
 # Prints the arguments of the selection's lines of one kind.
 selected() { # KIND SELECTION
-    sed -n "s/^$1 //p" <<<"$2"
+    sed -n "s|^$1 ||p" <<<"$2"
 }
 
 # Provides what a suite in tests/ uses, once per run.
@@ -33,6 +33,12 @@ build_programs() {
 suite_tests() { # SUITE [FILTER]…
     prepare_suite "$1"
     rust_tests --workspace --test "$1" -- "${@:2}"
+}
+
+# A few rule tests run much faster than the domain can be optimised or linted.
+rule_tests() { # CARGO_OPTION…
+    RUSTC_WORKSPACE_WRAPPER="" rust_tests "$@" --config profile.dev.package.standfast-domain.opt-level=0 \
+        -- "${FILTERS[@]}"
 }
 
 python_tests() { # PYTEST_ARGUMENT…
@@ -60,10 +66,13 @@ stage_named() {
     local selection package kind name files expression
     selection=$(select_tests named "${FILTERS[@]}")
     while read -r -u 3 package kind name; do
-        case "$kind" in
-            test) suite_tests "$name" "${FILTERS[@]}" ;;
-            lib) rust_tests -p "$package" --lib -- "${FILTERS[@]}" ;;
-            bin) rust_tests --workspace --bin "$name" -- "${FILTERS[@]}" ;;
+        case "$package/$kind/$name" in
+            standfast-domain/test/model) suite_tests "$name" "${FILTERS[@]}" ;;
+            standfast-domain/test/*) rule_tests --workspace --test "$name" ;;
+            standfast-domain/lib/*) rule_tests -p "$package" --lib ;;
+            */test/*) suite_tests "$name" "${FILTERS[@]}" ;;
+            */lib/*) rust_tests -p "$package" --lib -- "${FILTERS[@]}" ;;
+            */bin/*) rust_tests --workspace --bin "$name" -- "${FILTERS[@]}" ;;
         esac
     done 3< <(selected rust "$selection")
     files=$(selected python "$selection")

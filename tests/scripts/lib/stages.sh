@@ -38,7 +38,7 @@ stage_format() {
 
 # Clippy compiles the workspace crates, so one build serves the linter, tests and binaries.
 # Later stages must keep these variables, or Cargo rebuilds everything.
-export RUSTC_WORKSPACE_WRAPPER=clippy-driver
+export RUSTC_WORKSPACE_WRAPPER="$PWD/tests/scripts/lib/rustc-wrapper"
 export CLIPPY_ARGS="-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__"
 
 stage_build() {
@@ -93,8 +93,7 @@ count_long_tests() {
         rust=$(cargo nextest list --workspace --lib --bins --tests --examples --locked --cargo-quiet \
             --message-format json | select_tests audit)
     fi
-    python=$(cd "$PYTHON_SDK" && "$STANDFAST_TEST_PYTHON" -B -m pytest --collect-only -q -m long \
-        tests/agents/long_*.py | grep -c ::)
+    python=$(git grep --untracked -hcE '^ *def test' -- '*/long_*.py' | sum)
     typescript=$(git grep --untracked -hcE '^ *(test|it)[.(]' -- '*.long.test.ts' | sum)
     LEFT_FOR_LONG="$rust Rust, $python Python and $typescript TypeScript tests"
     LEFT_FOR_LONG="$LEFT_FOR_LONG, larger workloads, and the stages $LONG_STAGES"
@@ -150,7 +149,7 @@ stage_scripts() {
     local sdk=$PYTHON_SDK
     require_shellcheck
     shellcheck --external-sources --check-sourced .ci/run tests/run services/release/build \
-        examples/support-agent/run
+        examples/support-agent/run tests/scripts/lib/rustc-wrapper
     find tests/scripts -maxdepth 1 -type f -exec shellcheck --external-sources {} +
     find examples -name node_modules -prune -o -name '*.sh' -exec shellcheck --severity=warning {} +
     use_python
@@ -176,6 +175,11 @@ stage_compose() {
 }
 
 stage_installation() {
+    local clone="$TARGET/fresh-clone"
+    rm -rf "$clone"
+    git clone --quiet . "$clone"
+    env -u CARGO_TARGET_DIR -u RUSTC_WORKSPACE_WRAPPER "$clone/examples/support-agent/run" --yes
+    rm -rf "$clone"
     tests/scripts/installation
 }
 

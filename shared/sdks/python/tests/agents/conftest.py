@@ -1,6 +1,7 @@
 """The adapters' tests share one Standfast server and one scripted model.
 
-Run them with `python -m pytest tests/agents`. STANDFAST_TEST_LONG=1 adds the slow ones.
+Run them with `python -m pytest tests/agents`. STANDFAST_TEST_LONG=1 adds those in `long_*.py`,
+which need a real model.
 """
 
 from __future__ import annotations
@@ -16,13 +17,14 @@ from frameworks import FRAMEWORKS, RunAgent, Spec, Tool
 from harness import Server
 from scripted_model import ScriptedModel
 from standfast import Client
-from world import IS_LONG, World
+from world import World
 
 os.environ["OPENAI_AGENTS_DISABLE_TRACING"] = "1"
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    items[:] = [item for item in items if IS_LONG or not item.get_closest_marker("long")]
+def pytest_configure(config: pytest.Config) -> None:
+    if os.environ.get("STANDFAST_TEST_LONG") == "1":
+        config.addinivalue_line("python_files", "long_*.py")
 
 
 @pytest.fixture(scope="session")

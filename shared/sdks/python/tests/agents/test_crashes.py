@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 
 import crashing_agents
-import pytest
 
 from harness import PATIENCE_SECONDS, until
 from scripted_model import Reply, results

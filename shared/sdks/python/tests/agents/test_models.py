@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import json
+import os
 import threading
 from datetime import datetime
 from typing import Any
@@ -150,8 +151,8 @@ def test_deltas_are_streamed_to_clients(world: World, agent: Any) -> None:
     assert world.spent(handle)["usd"] == 0.04
 
 
-def test_200_turns_store_no_more_for_a_late_turn(world: World, agent: Any) -> None:
-    turns = 200
+def test_a_late_turn_stores_no_more_than_an_early_one(world: World, agent: Any) -> None:
+    turns = 200 if os.environ.get("STANDFAST_TEST_LONG") == "1" else 20
     calls = ([("echo", {"text": f"{n:03}" * 300})] for n in range(turns))
     prompt = world.model.script(*calls, "done")
     handle = world.start(agent(echo), prompt, lease={"limits": {"usd": 100}})

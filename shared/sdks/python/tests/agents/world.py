@@ -15,8 +15,6 @@ from harness import PATIENCE_SECONDS, PROGRAM, Server, until
 from scripted_model import ScriptedModel
 from standfast import App, Client, Task, TaskHandle, Worker
 
-IS_LONG = os.environ.get("STANDFAST_TEST_LONG") == "1"
-
 _numbers = itertools.count()
 
 
