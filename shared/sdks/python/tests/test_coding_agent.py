@@ -1,6 +1,6 @@
 """Runs examples/coding-agent, and kills its worker after it has installed the dependencies.
 
-With STANDFAST_TEST_LONG=1, the example also runs as written, which installs pytest from PyPI.
+The example also runs as written, which installs pytest from PyPI.
 """
 
 from __future__ import annotations
@@ -162,11 +162,9 @@ class CodingAgent(unittest.TestCase):
         for part, result in zip(expected, results, strict=True):
             self.assertIn(part, result)
 
-    if os.environ.get("STANDFAST_TEST_LONG") == "1":
-
-        def test_the_example_runs_as_written(self) -> None:
-            worker = self.python("agent.py")
-            self.assertIn("Using a scripted model", worker.stdout.readline())
-            start = self.python("start.py")
-            commit = self.approve(start.stdout.readline().split()[-2], start)
-            self.assertEqual(commit, "Strip dashes from slugs (scripted model)\n\nslugify.py\n")
+    def test_the_example_runs_as_written(self) -> None:
+        worker = self.python("agent.py")
+        self.assertIn("Using a scripted model", worker.stdout.readline())
+        start = self.python("start.py")
+        commit = self.approve(start.stdout.readline().split()[-2], start)
+        self.assertEqual(commit, "Strip dashes from slugs (scripted model)\n\nslugify.py\n")
