@@ -28,8 +28,8 @@ CONSOLE = "services/console"
 VECTORS = ("shared/attempt/vectors", "shared/sdks/vectors")
 # Changes to these affect every package.
 WORKSPACE_FILES = ("Cargo.toml", "Cargo.lock", "clippy.toml")
-# Tests and modules, including those that a macro generates from a function of the same name.
-RUST_NAME = re.compile(r"\b(?:fn|mod) (?:r#)?(\w+)")
+# Functions and modules, and the first argument of a macro such as `case!`, which names its test.
+RUST_NAME = re.compile(r"(?:\bfn |\bmod |\bcase!\(\s*)(?:r#)?(\w+)")
 PYTHON_NAME = re.compile(r"\bdef (test\w*)")
 
 

@@ -57,7 +57,7 @@ build_binary() {
 
 stage_tests() {
     use_python
-    rust_tests --workspace --lib --bins --tests --examples --
+    rust_tests --workspace --
     [ "$TESTS_PASSED" -gt 0 ] || fail "no tests ran"
     if [ "$NEXTEST_PROFILE" != long ]; then count_long_tests; fi
 }
@@ -90,8 +90,8 @@ has_nextest() {
 count_long_tests() {
     local rust=0 python typescript
     if has_nextest; then
-        rust=$(cargo nextest list --workspace --lib --bins --tests --examples --locked --cargo-quiet \
-            --message-format json | select_tests audit)
+        rust=$(cargo nextest list --workspace --locked --cargo-quiet --message-format json |
+            select_tests audit)
     fi
     python=$(git grep --untracked -hcE '^ *def test' -- '*/long_*.py' | sum)
     typescript=$(git grep --untracked -hcE '^ *(test|it)[.(]' -- '*.long.test.ts' | sum)
