@@ -50,9 +50,10 @@ stage_build() {
     [ -x "$STANDFAST_TEST_BINARY" ] || fail "the build did not produce $STANDFAST_TEST_BINARY"
 }
 
-# With --workspace, Cargo selects the same features as for the tests, and reuses their build.
+# With --workspace and an example, which enables dev-dependencies, Cargo selects the same features
+# as for the tests, and reuses their build.
 build_binary() {
-    cargo build --workspace --bin standfast --locked
+    cargo build --workspace --bin standfast --examples --locked
 }
 
 stage_tests() {
