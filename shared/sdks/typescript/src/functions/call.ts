@@ -30,6 +30,10 @@ export interface CallSpec {
   body?: Handler;
   /** Whether only the root function of a task may make this call. */
   needsRoot?: true;
+  /** Whether cancelling the call also ends its running attempt. */
+  isInterruptible?: boolean | undefined;
+  /** Whether the call still runs after its task was cancelled or has failed. */
+  isCleanup?: boolean | undefined;
   signal?: AbortSignal | undefined;
   /**
    * Decides whether a new call keeps `step.approval`. The call has its ID before that, and replay

@@ -40,6 +40,8 @@ export interface FunctionHost {
   runCall(claim: Schemas["Claim"], handler: Handler | undefined): Promise<Completion | undefined>;
 }
 
+type Request = Omit<SyncRequest, "from" | "recorded" | "runtime" | "cleanup">;
+
 export type Exit = Ending | "suspended" | "ended" | "handed_over";
 
 export class Driver {
@@ -187,7 +189,7 @@ export class Driver {
     return ms > 0 ? this.idle(ms) : this.reportMismatch({ missing: id });
   }
 
-  private async reportMismatch(request: Omit<SyncRequest, "from" | "recorded">): Promise<void> {
+  private async reportMismatch(request: Request): Promise<void> {
     await this.sync(request);
     if (!this.exit) throw new Error("the journal changed during replay");
   }
@@ -290,11 +292,11 @@ export class Driver {
     });
   }
 
-  private async sync(request: Omit<SyncRequest, "from" | "recorded">): Promise<void> {
+  private async sync(request: Request): Promise<void> {
     const { execution } = this;
     this.isBehind = false;
     const { received: from, recorded } = execution;
-    const response = await this.host.sync({ from, recorded, ...request });
+    const response = await this.host.sync({ from, recorded, ...request } as SyncRequest);
     if (response.status !== "running") this.exit = response.status;
     if (request.calls?.length) this.openAtClose = Infinity;
     execution.run = response.run;

@@ -5,7 +5,7 @@ import { type Base, Call, type CallSpec } from "./call.js";
 import { runInTask, runOutsideTask } from "./context.js";
 import type { TaskDefinition } from "./definitions.js";
 import { CallIds } from "./identity.js";
-import type { JournalEntry } from "./protocol.js";
+import { type JournalEntry, RUNTIME } from "./protocol.js";
 import { sizeOf } from "./sharing.js";
 
 /** The number of recent calls whose arguments are kept for sharing, in total and per handler. */
@@ -30,6 +30,8 @@ export class Execution implements Scope {
   /** The number of entries received. */
   received = 0;
   run: unknown;
+  /** The version of the replay rules that apply to the journal. */
+  runtime = RUNTIME;
   /** The most calls that the server has reported, by which it detects lost writes. */
   recorded = 0;
   ending: Ending | undefined;
@@ -69,6 +71,11 @@ export class Execution implements Scope {
 
   get nextEntry(): JournalEntry | undefined {
     return this.entries.get(this.delivered);
+  }
+
+  /** Whether the code is repeating what an earlier attempt did. */
+  get isReplaying(): boolean {
+    return this.expected.size > 0 || this.delivered < this.received;
   }
 
   /** Whether the code is certainly working or waiting outside the journal. */

@@ -3,6 +3,8 @@
 import type { Step } from "../plan.js";
 import type { Schemas } from "../types.js";
 
+/** The highest version of the replay rules that this SDK implements. */
+export const RUNTIME = 2;
 /** The limit on each list in a sync request. */
 export const BATCH_MAX = 25;
 /** The limit on a function's open calls. */
@@ -21,6 +23,7 @@ export interface CallMessage {
   seen: number;
   fingerprint: string;
   kind?: CallKind;
+  interruptible?: true;
   base?: string;
   shared?: Shared;
 }
@@ -28,6 +31,9 @@ export interface CallMessage {
 export interface SyncRequest {
   from: number;
   recorded: number;
+  runtime: number;
+  /** The names of the app's cleanup steps. */
+  cleanup: string[];
   calls?: CallMessage[];
   start?: string[];
   cancel?: string[];
@@ -44,6 +50,16 @@ export interface SyncResponse {
   open?: string[];
   claims?: Schemas["Claim"][];
   is_root?: boolean;
+  /** The version under which the journal was recorded. The default is 1. */
+  runtime?: number;
+  cleanup?: Cleanup | null;
+}
+
+/** What a cleanup step unwinds. Its journal starts with the first `at` entries of `function`. */
+export interface Cleanup {
+  function: string;
+  at: number;
+  reason: "cancelled" | "failed";
 }
 
 /** The response to the completion of a call. */
@@ -73,6 +89,8 @@ export interface Journal {
   task?: string;
   /** The function's step. The default is `main`. */
   step?: string;
+  /** The version under which the journal was recorded. The default is 1. */
+  runtime?: number;
   input: unknown;
   entries: JournalEntry[];
   /** The IDs of the calls that have not settled. */
