@@ -37,6 +37,12 @@ class Call:
         self.closure: Handler | None = None
         #: True for the call of `continue_as_new`.
         self.needs_root = False
+        #: Whether cancelling the call also ends its running attempt.
+        self.is_interruptible = False
+        #: Whether the call can be made after the task was cancelled or has failed.
+        self.is_cleanup = False
+        #: Replaces the worker's handler if the call runs in this process.
+        self.local: Handler | None = None
         self.id = ""
         self.seen = 0
         self.bases: tuple[Base, ...] = ()
@@ -48,6 +54,8 @@ class Call:
         message = {"step": step, "seen": self.seen, "fingerprint": self.fingerprint}
         if self.kind != "step":
             message["kind"] = self.kind
+        if self.is_interruptible:
+            message["interruptible"] = True
         if self.can_share and (base := best_base(self.bases, step["args"])):
             step["args"], shared = share(base.args, step["args"])
             if shared:

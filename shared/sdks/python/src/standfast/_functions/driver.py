@@ -237,7 +237,7 @@ class Driver:
         room = LOCAL_CALLS_MAX - len(self._running)
         for call in batch:
             del self.code.unsent[call.id]
-            handler = call.closure or self._host.handlers.get(call.step.get("uses", ""))
+            handler = call.closure or call.local or self._host.handlers.get(call.step.get("uses", ""))
             # The server declines the calls that belong to another queue.
             if handler and handler.defaults is None and len(local) < room:
                 local[call.id] = handler, call.step.get("args")

@@ -20,6 +20,9 @@ from .calls import Call
 from .identity import CallIds
 from .sharing import BASES_MAX, Base
 
+RUNTIME = 2
+"""The latest version of the replay rules."""
+
 TEARDOWN_CALLS_MAX = 100
 """Discarded code that keeps catching its cancellation is left waiting after this many calls."""
 
@@ -37,6 +40,8 @@ class Execution(Activity):
         super().__init__()
         self.attempt, self.definition = attempt, definition
         self.ids = CallIds(attempt.claim["step"])
+        #: The version of the replay rules under which the journal is recorded.
+        self.runtime = RUNTIME
         #: Set when the driver has something to do.
         self.changed = asyncio.Event()
         #: The calls whose entries have not been delivered, and subsets of them.
@@ -66,6 +71,11 @@ class Execution(Activity):
     @property
     def received(self) -> int:
         return self.seen + len(self.entries)
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether the code repeats what an earlier attempt did, or is being discarded."""
+        return self.is_frozen or bool(self.entries)
 
     def start(self, code: Callable[[], Awaitable[Any]]) -> None:
         async def main() -> None:
