@@ -1,6 +1,7 @@
 """Run Python functions as durable Standfast tasks."""
 
 from . import sync
+from .ambient import current_attempt, in_task
 from .app import App
 from .attempt import AsyncAttempt, Attempt
 from .client import AsyncClient, Client
@@ -9,7 +10,6 @@ from .durable import (
     call,
     checkpoint,
     continue_as_new,
-    current_attempt,
     now,
     patched,
     propose,
@@ -96,6 +96,7 @@ __all__ = [
     "checkpoint",
     "continue_as_new",
     "current_attempt",
+    "in_task",
     "now",
     "patched",
     "propose",

@@ -11,9 +11,10 @@ from typing_extensions import TypedDict, Unpack
 
 from ._client.plans import check_options, function_fields, schedule_fields
 from ._functions.acceptance import Acceptance, AcceptingHandler
+from ._functions.binding import DefinedStep
 from ._functions.cache import CACHE_BYTES, CACHE_SIZE, Cache
 from ._functions.handlers import StepHandler, TaskHandler
-from ._functions.steps import step_defaults
+from ._functions.steps import check_flag, step_defaults
 from ._worker.costs import NAME
 from ._worker.schedules import DeclaredSchedules
 from .client import Client
@@ -74,14 +75,27 @@ class App:
 
     @overload
     def step(
-        self, /, *, name: str | None = None, **options: Unpack[StepOptions]
+        self, /, *, name: str | None = None, cleanup: bool = False, **options: Unpack[StepOptions]
     ) -> _StepDecorator: ...
 
-    def step(self, function: Any = None, /, *, name: str | None = None, **options: Any) -> Any:
-        """Defines a step: a function that is retried on failure, and whose result is stored."""
+    def step(
+        self,
+        function: Any = None,
+        /,
+        *,
+        name: str | None = None,
+        cleanup: bool = False,
+        **options: Any,
+    ) -> Any:
+        """Defines a step: a function that is retried on failure, and whose result is stored.
+
+        With `cleanup`, a `finally` block can call it after the task was cancelled or has failed.
+        """
+        check_flag("cleanup", cleanup)
 
         def define(function: Callable[P, R]) -> Step[P, R]:
-            handler = StepHandler(function, name)
+            handler = DefinedStep(function, name)
+            handler.is_cleanup = cleanup
             step: Step[P, R] = Step(self, handler, options)
             handler.step_defaults = step_defaults(step._fields)
             self._register(handler, step, options.get("queue"))

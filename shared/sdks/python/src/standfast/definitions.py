@@ -16,11 +16,12 @@ from typing_extensions import Self, Unpack
 
 from ._client.plans import ROOT_OPTIONS, function_fields
 from ._client.submissions import batch_item
+from ._functions.binding import DefinedStep
 from ._functions.calls import Call
 from ._functions.context import make
 from ._functions.execution import Execution
 from ._functions.handlers import StepHandler
-from ._functions.steps import child_call, needs_approval, step_fields
+from ._functions.steps import check_cleanup, child_call, needs_approval, step_fields
 from ._transport.loops import block_on
 from ._worker.state import current
 from .errors import UsageError
@@ -90,9 +91,13 @@ class _Definition(ABC, Generic[P, R]):
 class Step(_Definition[P, R]):
     """Inside a task, a call runs as a durable step. Elsewhere it is a plain function call."""
 
-    def __init__(self, app: App, handler: StepHandler, options: Json) -> None:
+    _handler: DefinedStep
+
+    def __init__(self, app: App, handler: DefinedStep, options: Json) -> None:
         super().__init__(app, handler, step_fields(options))
         self._options = options
+        if handler.is_cleanup:
+            check_cleanup(self.name, self._fields)
 
     def options(self, **options: Unpack[StepOptions]) -> Self:
         """Returns a copy with other options: `refund.options(approval=cents > 500)(…)`."""
@@ -100,7 +105,10 @@ class Step(_Definition[P, R]):
 
     def _call(self, args: Json) -> Call:
         step = {"uses": self.name, "args": args, **self._fields}
-        return Call(self.name, self.name, args, step, self._handler.result)
+        call = Call(self.name, self.name, args, step, self._handler.result)
+        call.is_cleanup = self._handler.is_cleanup
+        call.is_interruptible = self._options.get("interruptible", False)
+        return call
 
     def _as_step(self) -> Json:
         """Returns its fields outside a function, where no code could handle its failure."""

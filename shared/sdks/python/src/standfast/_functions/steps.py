@@ -13,8 +13,14 @@ from .calls import Call
 
 def step_fields(options: Mapping[str, Any]) -> Json:
     """Converts `StepOptions` to the fields of a step."""
+    if "cleanup" in options:
+        raise TypeError(
+            "`cleanup` is part of a step's definition, because workers announce it; "
+            "use @app.step(cleanup=True)"
+        )
     check_options(options, StepOptions)
     fields = expand_step(options)
+    check_flag("interruptible", fields.pop("interruptible", False))
     if fields.pop("raise_on_failure", False):
         fields["on_failure"] = "continue"
     if "cost" in fields and "estimate" not in fields["cost"]:
@@ -27,6 +33,19 @@ def step_fields(options: Mapping[str, Any]) -> Json:
         fields["undo"] = fields["undo"]._as_undo()
     encoded: Json = encode(fields, "options")
     return encoded
+
+
+def check_flag(name: str, value: object) -> None:
+    if not isinstance(value, bool):
+        raise TypeError(f"`{name}` must be True or False, not {value!r:.80}")
+
+
+def check_cleanup(name: str, fields: Json) -> None:
+    """Rejects the options that cannot apply after a task has ended."""
+    if needs_approval(fields):
+        raise TypeError(f"cleanup step {name} cannot have an `approval`: it runs unattended")
+    if "undo" in fields:
+        raise TypeError(f"cleanup step {name} cannot have an `undo`: it runs after the undo steps")
 
 
 def step_defaults(fields: Json) -> Json:

@@ -171,6 +171,8 @@ class StepOptions(_StepFlow, total=False):
     raise_on_failure: bool
     #: Gives the step the task's directory as `attempt.workspace`.
     workspace: bool
+    #: Stop the running step when its caller cancels it. A step with an effect still finishes.
+    interruptible: bool
 
 
 class AcceptanceOptions(TypedDict, total=False):
