@@ -10,8 +10,9 @@ import {
   checkOneInput,
   type Registry,
   type Result,
+  type StepDefinitionOptions,
   type StepFunction,
-  type StepOptions,
+  splitCleanup,
   splitSchedule,
   stepFields,
   type TaskBody,
@@ -21,7 +22,8 @@ import {
   type TaskStartOptions,
   taskInput,
 } from "./functions/definitions.js";
-import { BUILT_IN, call, runPlain } from "./functions/operations.js";
+import { BUILT_IN } from "./functions/operations.js";
+import { call, runPlain } from "./functions/steps.js";
 import type { Handler } from "./handler.js";
 import { STEP_FIELDS } from "./plan.js";
 import { checkName } from "./worker/attempt.js";
@@ -33,7 +35,7 @@ export class App {
 
   // Truly private, so that logging an app does not reveal its token.
   readonly #options: ClientOptions;
-  private readonly registry: Registry = { steps: new Map(), tasks: new Map() };
+  private readonly registry: Registry = { steps: new Map(), tasks: new Map(), cleanup: [] };
 
   constructor(options: ClientOptions = {}) {
     this.#options = options;
@@ -44,13 +46,21 @@ export class App {
   step<Input, Output>(
     name: string,
     body: Handler<Input, Output>,
-    options: StepOptions<Result<NoInfer<Output>>> = {},
+    all: StepDefinitionOptions<Result<NoInfer<Output>>> = {},
   ): StepFunction<Input, Output> {
     this.check("step", name, body);
+    const { options, isCleanup } = splitCleanup(all);
     // Outside a function, no code could handle the step's failure.
     const { on_failure: _, ...fields } = stepFields(options);
-    const step = { name, options, run: asStep(body) as Handler<unknown>, [STEP_FIELDS]: fields };
+    const step = {
+      name,
+      options,
+      isCleanup,
+      run: asStep(body) as Handler<unknown>,
+      [STEP_FIELDS]: fields,
+    };
     this.registry.steps.set(name, step);
+    if (isCleanup) this.registry.cleanup.push(name);
     const invoke = (input: unknown, overrides?: object) => {
       if (activeTask()) return call(step, input, overrides);
       return runPlain(name, step.run, input, overrides);

@@ -1,6 +1,7 @@
 // Converts values to and from JSON. Everything that the SDK sends or receives passes through here.
 
 import { types } from "node:util";
+import { brand } from "./copies.js";
 import { EncodingError } from "./errors.js";
 import { parseExact as decode } from "./exact-json.js";
 
@@ -53,6 +54,7 @@ export class Snapshot {
     this.json = encode(value, name);
   }
 }
+brand(Snapshot, "Snapshot");
 
 /** Encodes a value as one line of JSON. Throws `EncodingError` with a path that starts at `name`. */
 export function encode(value: unknown, name: string): string {

@@ -1,5 +1,6 @@
 // Errors that the SDK throws, and errors that handlers throw to control retries.
 
+import { brand } from "./copies.js";
 import type { JournalEntry } from "./functions/protocol.js";
 import type { Schemas } from "./types.js";
 
@@ -123,9 +124,17 @@ export class TaskBlocked extends TaskFailed {
   override name = "TaskBlocked";
 }
 
-/** The task was cancelled. */
+/**
+ * The task was cancelled. Inside a task, calls throw it once the task was cancelled or has failed.
+ * Only steps with `cleanup: true` run after that.
+ */
 export class TaskCancelled extends TaskError {
   override name = "TaskCancelled";
+
+  /** Returns the error that unwinds a task's own code. */
+  static during(task: string, state: "cancelled" | "failed"): TaskCancelled {
+    return new TaskCancelled({ task, state, status: state });
+  }
 }
 
 /** The result was not available within `timeoutMs`. The task keeps running. */
@@ -299,3 +308,32 @@ export class NotSent extends Error {
 export class AttemptEnded extends Error {
   override name = "AttemptEnded";
 }
+
+// Keyed by name, because a minifier renames classes.
+const ERRORS = {
+  Unreachable,
+  ConfigurationError,
+  ApiError,
+  AlreadyRunning,
+  QueueFull,
+  TaskError,
+  TaskFailed,
+  TaskBlocked,
+  TaskCancelled,
+  ResultTimeout,
+  Permanent,
+  EncodingError,
+  NotAccepted,
+  CallError,
+  StepFailed,
+  Rejected,
+  Expired,
+  Skipped,
+  CallCancelled,
+  ChildFailed,
+  LimitReached,
+  RateLimited,
+  NotSent,
+  AttemptEnded,
+};
+for (const [name, type] of Object.entries(ERRORS)) brand(type, name);

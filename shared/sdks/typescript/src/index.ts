@@ -26,6 +26,7 @@ export type {
   AcceptanceOptions,
   Cancellable,
   ChildOptions,
+  StepDefinitionOptions,
   StepFunction,
   StepOptions,
   TaskContext,
@@ -35,14 +36,12 @@ export type {
   TaskStartOptions,
 } from "./functions/definitions.js";
 export {
-  call,
   checkpoint,
   type Duration,
   now,
   patched,
   random,
   requestInput,
-  runStep,
   scope,
   sleep,
   sleepUntil,
@@ -51,6 +50,7 @@ export {
   waitForSignal,
 } from "./functions/operations.js";
 export type { Journal, JournalEntry } from "./functions/protocol.js";
+export { call, runStep } from "./functions/steps.js";
 export { defineHandler, type Handler, type HandlerDefinition } from "./handler.js";
 export type { FunctionPlan, LeaseTerms, Plan, StartOptions, Step } from "./plan.js";
 export type { Address } from "./transport/address.js";

@@ -116,7 +116,7 @@ export const PLAN_OPTIONS = [
 const OPTIONS = ["key", "waitForHandlers", ...STEP_OPTIONS, ...PLAN_OPTIONS];
 
 /** The property of an `app.step` that holds its plan fields for use outside a function. */
-export const STEP_FIELDS = Symbol("step fields");
+export const STEP_FIELDS = Symbol.for("standfast.stepFields");
 
 /** Returns the plan that calls one handler with literal input. */
 export function callPlan(

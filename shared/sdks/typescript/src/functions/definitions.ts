@@ -57,10 +57,20 @@ export interface StepOptions<Output = never>
   undo?: HandlerDefinition<{ result: Output }> & { readonly options?: StepOptions };
   /** Throws `StepFailed` when retries are exhausted, instead of waiting for an operator. */
   throwOnFailure?: boolean;
+  /** Stops the running step when its caller cancels it. A step with an `effect` still finishes. */
+  interruptible?: boolean;
+}
+
+export interface StepDefinitionOptions<Output = never> extends StepOptions<Output> {
+  /** Lets the step run from `finally` or `catch` after its task was cancelled or has failed. */
+  cleanup?: boolean;
 }
 
 export interface Cancellable {
-  /** Cancels the call, which then throws `CallCancelled`. A step that is running still finishes. */
+  /**
+   * Cancels the call, which then throws `CallCancelled`. A step that is running still finishes,
+   * unless it is `interruptible`.
+   */
   signal?: AbortSignal | undefined;
 }
 
@@ -86,6 +96,8 @@ export interface TaskDefinition<Input = never, Output = unknown> {
 export interface Registry {
   readonly steps: Map<string, HandlerDefinition & { readonly options: StepOptions }>;
   readonly tasks: Map<string, TaskDefinition>;
+  /** The names of the steps with `cleanup: true`. */
+  readonly cleanup: string[];
 }
 
 /** The value that a caller receives from a body that returns `Output`. */
@@ -111,7 +123,10 @@ export interface TaskFunction<Input, Output> extends TaskDefinition<Input, Outpu
 
 const COMMON_OPTIONS = ["queue", "retry", "timeout", "approval", ...STEP_FLOW];
 const TASK_OPTIONS = [...COMMON_OPTIONS, ...PLAN_OPTIONS];
-const STEP_OPTIONS = [...COMMON_OPTIONS, "effect", "cost", "undo", "workspace", "throwOnFailure"];
+const STEP_OPTIONS = [
+  ...COMMON_OPTIONS,
+  ...["effect", "cost", "undo", "workspace", "throwOnFailure", "interruptible"],
+];
 const ANNOUNCED = ["approval", "effect", "undo", "workspace", ...STEP_FLOW];
 const SCHEDULE_OPTIONS = ["cron", "every", "timezone", "overlap", "catch_up", "jitter", "input"];
 
@@ -131,9 +146,39 @@ export function taskFields(options: TaskOptions): Record<string, unknown> {
   return expandAll(options);
 }
 
+/** Separates the options that only a step's definition can have from those of its calls. */
+export function splitCleanup(all: StepDefinitionOptions): {
+  options: StepOptions;
+  isCleanup: boolean;
+} {
+  checkOptions(all, [...STEP_OPTIONS, "cleanup"]);
+  const { cleanup = false, ...options } = all;
+  checkFlag("cleanup", cleanup);
+  if (cleanup) checkCleanup(options);
+  return { options, isCleanup: cleanup };
+}
+
+export function checkCleanup({ approval, undo }: StepOptions): void {
+  if (!approval && !undo) return;
+  throw new TypeError(
+    `a cleanup step cannot have \`${approval ? "approval" : "undo"}\`, because it runs after its ` +
+      "task has ended; use a separate step for the cleanup",
+  );
+}
+
+function checkFlag(name: string, value: unknown): void {
+  if (typeof value !== "boolean") throw new TypeError(`${name}: expected true or false`);
+}
+
 export function stepFields(options: StepOptions): Record<string, unknown> {
+  if (options && "cleanup" in options) {
+    throw new TypeError(
+      "cleanup: only a definition can have it; use app.step(name, body, options)",
+    );
+  }
   checkOptions(options, STEP_OPTIONS);
-  const { undo, throwOnFailure, ...rest } = options;
+  const { undo, throwOnFailure, interruptible = false, ...rest } = options;
+  checkFlag("interruptible", interruptible);
   const fields = expandAll(rest);
   if (throwOnFailure) fields.on_failure = "continue";
   if (!undo) return fields;
