@@ -21,6 +21,9 @@ const TYPES: [(&str, &str); 7] = [
     ("null", "null"),
 ];
 
+/// Starts the error for a number, boolean or null whose parameter has no known type.
+pub const UNKNOWN_TYPE: &str = "the parameter has no declared type";
+
 /// In `{function: NAME, arguments: {…}}`, replaces the arguments by the input that they stand for.
 pub fn to_input<'p>(
     plan: &'p Value,
@@ -50,15 +53,15 @@ fn convert(arguments: &Value, schema: &Value) -> Result<Value, Vec<Fault>> {
     let mut errors = FaultCollector::new();
     let mut input = Map::new();
     if !arguments.is_object() {
-        errors.push("/arguments", "expected an object of strings");
+        errors.push("/arguments", "expected an object");
     }
     for (name, text) in arguments.as_object().into_iter().flatten() {
         let parameter = schema["properties"].get(name);
         let value = match text.as_str() {
-            None => Err("expected a string; use `input` for JSON values".to_owned()),
-            Some(_) if parameter.is_none() && schema["additionalProperties"] == false => {
+            _ if parameter.is_none() && schema["additionalProperties"] == false => {
                 Err(unknown_parameter(schema))
             }
+            None => Ok(text.clone()),
             Some(text) => value(text, &types(parameter.unwrap_or(&Value::Null))),
         };
         match value {
@@ -112,6 +115,9 @@ fn value(text: &str, types: &[&str]) -> Result<Value, String> {
                 quoted(text)
             ))
         }
+        Ok(value) if types.is_empty() && is_literal(&value) => {
+            Err(format!("{UNKNOWN_TYPE}; send the JSON value {value}, or quote it for a string"))
+        }
         Ok(value) if has_type(&value, accepts) => Ok(value),
         // Well-formed but unsupported JSON, such as 1e999 or duplicate keys.
         Err(errors)
@@ -141,10 +147,14 @@ fn has_type(value: &Value, accepts: impl Fn(&str) -> bool) -> bool {
     }
 }
 
+/// Returns true for a value whose text could also be meant as a string.
+fn is_literal(value: &Value) -> bool {
+    matches!(value, Value::Null | Value::Bool(_) | Value::Number(_))
+}
+
 fn is_respelled(value: &Value, text: &str) -> bool {
-    let is_scalar = matches!(value, Value::Null | Value::Bool(_) | Value::Number(_));
     let canonical = value.to_string();
-    is_scalar && canonical != text
+    is_literal(value) && canonical != text
 }
 
 #[cfg(test)]
@@ -167,8 +177,7 @@ mod tests {
             ("False", &["boolean"], json!(false)),
             ("None", &["object", "null"], json!(null)),
             ("[1, {\"a\": null}]", &["array"], json!([1, { "a": null }])),
-            ("17", &[], json!(17)),
-            ("true", &[], json!(true)),
+            ("[17]", &[], json!([17])),
         ] {
             assert_eq!(value(text, types), Ok(expected), "{text} as {types:?}");
         }
@@ -187,6 +196,8 @@ mod tests {
             ("a,b", &["array"], "expected a JSON array, found"),
             ("1.10", &[], "is ambiguous: write 1.1, or '\"1.10\"'"),
             ("False", &[], "is ambiguous: write false"),
+            ("17", &[], UNKNOWN_TYPE),
+            ("true", &[], UNKNOWN_TYPE),
         ] {
             let error = value(text, types).unwrap_err();
             assert!(error.contains(expected), "{text} as {types:?}: {error}");
@@ -200,7 +211,7 @@ mod tests {
     fn arguments_replace_the_input_and_cannot_be_combined_with_it() {
         let convert =
             |plan: Value| to_input(&plan, &Functions::new(), |_| true).map(Cow::into_owned);
-        let converted = convert(json!({ "function": "f", "arguments": { "n": "1" } }));
+        let converted = convert(json!({ "function": "f", "arguments": { "n": 1 } }));
         assert_eq!(converted, Ok(json!({ "function": "f", "input": { "n": 1 } })));
         assert!(convert(json!({ "function": "f", "arguments": {}, "input": {} })).is_err());
         assert!(convert(json!({ "function": "f", "arguments": ["1"] })).is_err());
@@ -212,7 +223,7 @@ mod tests {
                              "additionalProperties": false });
         let errors = convert(&json!({ "ordr": "17", "note": 1 }), &schema).unwrap_err();
         let pointers = Vec::from_iter(errors.iter().map(|error| error.pointer.as_str()));
-        assert_eq!(pointers, ["/arguments/note", "/arguments/order", "/arguments/ordr"]);
-        assert_eq!(convert(&json!({ "any": "1" }), &Value::Null), Ok(json!({ "any": 1 })));
+        assert_eq!(pointers, ["/arguments/order", "/arguments/ordr"]);
+        assert_eq!(convert(&json!({ "any": "a" }), &Value::Null), Ok(json!({ "any": "a" })));
     }
 }

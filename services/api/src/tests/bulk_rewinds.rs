@@ -76,7 +76,7 @@ async fn what_has_failed_is_taken_back_once_and_page_by_page() {
     let first = world.post("/v1/rewinds", &rewind).await.json();
     assert!(first["next_cursor"].is_string(), "one page does not hold them: {first}");
     assert_eq!(first["rewound"], 200);
-    let rest = walk(&world, "/v1/rewinds", rewind.clone()).await; // begun anew after a break
+    let rest = walk(&world, "/v1/rewinds", rewind.clone()).await; // restarted after a break
     assert_eq!(sum(&rest, "rewound"), 55);
     assert_eq!(sum(&walk(&world, "/v1/rewinds", rewind).await, "rewound"), 0, "once");
 

@@ -48,7 +48,7 @@ async fn a_filter_stops_what_it_matches_once_and_page_by_page() {
     let stop = json!({ "filter": of("mine"), "expected": 449, "reason": "wrong branch" });
     let first = world.post("/v1/stops", &stop).await.json();
     assert!(first["next_cursor"].is_string(), "one page does not hold them: {first}");
-    let all = walk(&world, "/v1/stops", stop.clone()).await; // begun anew after a break
+    let all = walk(&world, "/v1/stops", stop.clone()).await; // restarted after a break
     assert_eq!(sum(&all, "stopped") + first["stopped"].as_u64().unwrap(), 449);
     assert_eq!(sum(&all, "already"), first["stopped"].as_u64().unwrap() + 1);
     let again = walk(&world, "/v1/stops", stop).await;
@@ -139,7 +139,7 @@ async fn a_stop_takes_the_holds_that_a_list_takes() {
     let stop = json!({ "filter": mine, "expected": 250, "mode": "drain" });
     let first = world.post("/v1/stops", &stop).await.json();
     assert!(first["next_cursor"].is_string(), "one page does not hold them: {first}");
-    let rest = walk(&world, "/v1/stops", stop).await; // begun anew: what was stopped waits no more
+    let rest = walk(&world, "/v1/stops", stop).await; // restarted: what was stopped waits no more
     assert_eq!(first["stopped"].as_u64().unwrap() + sum(&rest, "stopped"), 250);
     assert_eq!(sum(&rest, "already"), 0);
     let view = world.get(&format!("/v1/tasks/{}", held[249])).await.json();

@@ -24,7 +24,7 @@ fn plan(steps: usize, in_a_row: bool) -> Value {
 }
 
 /// Submits a plan and waits until as many of its steps are ready as can be: while some still
-/// become so, a reading of one moment may begin anew.
+/// become so, a reading of one moment may restart.
 async fn settled(world: &TestApi, plan: &Value, ready: usize) -> String {
     let task = world.submit(plan).await;
     let path = format!("/v1/tasks/{task}");

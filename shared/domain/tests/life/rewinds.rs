@@ -349,8 +349,8 @@ fn open_children_are_stopped_before_their_step_restarts_them() {
     assert_eq!(world.held(), [(id("each"), HoldReason::Task)], "two of them have not ended");
     let ended = [1, 2].map(|index| ended(&id("each"), index, 1, TaskOutcome::Cancelled));
     assert_eq!(world.tell(&id("each"), ChildrenCommand::End(ended.to_vec())), Ok(true));
-    let anew = world.children_of(&id("each"));
-    assert_eq!((anew.total, anew.open(), anew.round_before), (3, 3, 1));
+    let restarted = world.children_of(&id("each"));
+    assert_eq!((restarted.total, restarted.open(), restarted.round_before), (3, 3, 1));
     outcomes(&mut world, "ccc");
     world.move_children();
     assert_eq!(world.header().state, TaskState::Completed);
@@ -389,8 +389,8 @@ fn kept_children_are_detached_and_replaced() {
     rewind_tasks(&mut world, TasksChoice::Keep);
     assert_eq!(world.tell(&id("each"), ChildrenCommand::Detach), Ok(true));
     world.work("a", done());
-    let anew = world.children_of(&id("each"));
-    assert_eq!((anew.open(), anew.detached), (3, 0));
+    let restarted = world.children_of(&id("each"));
+    assert_eq!((restarted.open(), restarted.detached), (3, 0));
     let late = vec![ended(&id("each"), 1, 1, TaskOutcome::Completed)];
     assert_eq!(world.tell(&id("each"), ChildrenCommand::End(late)), Ok(false), "a detached child");
     world.drive();

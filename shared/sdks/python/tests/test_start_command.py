@@ -77,6 +77,17 @@ class StartCommand(StartTest):
         self.assertEqual(names, ["gift", "order", "ordr", "price", "tags"], errors)
         self.assertEqual(len(self.runs), 1)
 
+    def test_a_number_for_an_untyped_parameter_is_never_passed_silently(self) -> None:
+        @self.app.task
+        async def untyped(order: Any, note: Any) -> Any:
+            return [order, note]
+
+        self.serve()
+        output, warnings = self.start("untyped", "order=17", 'note="18"', "--wait", "--json")
+        self.assertEqual(json.loads(output)["result"]["output"], [17, "18"])
+        self.assertIn("warning: `order` has no declared type", warnings)
+        self.assertNotIn("`note`", warnings)
+
     def test_a_new_function_starts_with_its_lease_once_a_worker_registers_it(self) -> None:
         @self.app.task(lease={"limits": {"usd": 2}})
         async def late(version: str) -> str:

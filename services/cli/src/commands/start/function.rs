@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::{Map, Value, json};
+use standfast_domain::arguments::UNKNOWN_TYPE;
 use standfast_domain::time::Span;
 use standfast_protocol::problem::{Fault, ProblemKind};
 use standfast_protocol::tasks::{SubmitRequest, SubmitResponse};
@@ -30,8 +31,8 @@ Examples:
   standfast start report days=7 regions='[\"eu\", \"us\"]' dry_run=true
   TASK=$(standfast start support ticket=Hello --key ticket-42)
 
-Values are checked against a Python function's annotations. Without those, as in TypeScript, a value
-is JSON or else a string, and account='\"1042\"' passes digits as a string.
+Values are checked against the function's annotations or schema. Without those, a value is JSON or
+else a string, a number or boolean prints a warning, and account='\"1042\"' passes digits as a string.
 
 Starting the same function with the same arguments and key returns the same task.
 
@@ -111,7 +112,7 @@ async fn submit_once_registered(
     args: &StartArgs,
     plan: Value,
 ) -> Result<SubmitResponse, CliError> {
-    let request = SubmitRequest { plan, plan_dir: None };
+    let mut request = SubmitRequest { plan, plan_dir: None };
     let key = args.key.clone().unwrap_or_else(|| uuid::Uuid::now_v7().to_string());
     let deadline = Instant::now() + args.worker_timeout.to_std();
     let name = text::plain(&args.function);
@@ -120,6 +121,9 @@ async fn submit_once_registered(
         match client.submit_keyed(&request, &key).await {
             Ok(started) => return Ok(started),
             Err(Error::Problem(problem)) if problem.known() == Some(ProblemKind::InvalidPlan) => {
+                if pass_untyped_as_json(&mut request.plan, &problem.errors) {
+                    continue;
+                }
                 if !problem.errors.iter().any(is_unknown_function) {
                     return Err(invalid_arguments(&name, problem.errors));
                 }
@@ -136,6 +140,28 @@ async fn submit_once_registered(
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// The server does not guess whether `17` is a number. If that is its only objection, this replaces
+/// such arguments by their JSON values, with a warning. Returns true if it has replaced any.
+fn pass_untyped_as_json(plan: &mut Value, errors: &[Fault]) -> bool {
+    if !errors.iter().all(|error| error.message.starts_with(UNKNOWN_TYPE)) {
+        return false;
+    }
+    let mut has_replaced = false;
+    for Fault { pointer, .. } in errors {
+        if let Some(argument) = plan.pointer_mut(pointer)
+            && let Some(Ok(value)) = argument.as_str().map(str::parse::<Value>)
+        {
+            let name = text::plain(pointer.trim_start_matches("/arguments/"));
+            output::note(&format!(
+                "warning: `{name}` has no declared type, so it is passed as the JSON value \
+                 {value}; for a string, write {name}='\"{value}\"'"
+            ));
+            (*argument, has_replaced) = (value, true);
+        }
+    }
+    has_replaced
 }
 
 fn is_unknown_function(error: &Fault) -> bool {
