@@ -51,18 +51,25 @@ pub fn check_name(text: &str) -> Result<(), NameError> {
 /// Separates the step's name from the confirmation number in the ID of an undo step.
 const UNDO_MARK: &str = "~undo-";
 
-/// Validates the ID of a step or an undo step.
+/// Separates a function's ID from its round in the ID of its cleanup step.
+const CLEANUP_MARK: &str = "~cleanup-";
+
+/// Validates the ID of a step, an undo step, a cleanup step, or a call of a cleanup step.
 fn check_step(text: &str) -> Result<(), NameError> {
-    match text.split_once(UNDO_MARK) {
-        Some((step, number)) if number.parse::<u32>().is_ok_and(|n| n.to_string() == number) => {
-            check_name(step)
-        }
-        Some(_) | None => check_name(text),
+    let is_number = |text: &str| text.parse::<u32>().is_ok_and(|n| n.to_string() == text);
+    match (text.split_once(UNDO_MARK), text.split_once(CLEANUP_MARK)) {
+        (Some((step, number)), _) if is_number(number) => check_name(step),
+        (_, Some((step, round))) if is_number(round) => check_name(step),
+        (_, Some((step, rest))) => match rest.split_once('.') {
+            Some((round, call)) if is_number(round) => check_name(step).and(check_name(call)),
+            Some(_) | None => check_name(text),
+        },
+        (_, None) => check_name(text),
     }
 }
 
 impl StepId {
-    /// Validates a step ID chosen by a plan's author. The IDs of undo steps are rejected.
+    /// Validates a step ID chosen by a plan's author. Undo and cleanup IDs are rejected.
     pub fn from_author(text: impl AsRef<str>) -> Result<Self, NameError> {
         let text = text.as_ref();
         check_name(text)?;
@@ -79,6 +86,22 @@ impl StepId {
     pub fn undo_target(&self) -> Option<(Self, u32)> {
         let (step, confirmation) = self.0.split_once(UNDO_MARK)?;
         Some((Self(step.into()), confirmation.parse().ok()?))
+    }
+
+    /// Returns the ID of the step that runs this function's cleanup, if its task ends in `round`.
+    pub fn cleanup_step(&self, round: u32) -> Self {
+        Self(format_compact!("{}{CLEANUP_MARK}{round}", self.0))
+    }
+
+    /// Returns the function, if this is the ID of a cleanup step.
+    pub fn cleanup_target(&self) -> Option<Self> {
+        let (function, round) = self.0.split_once(CLEANUP_MARK)?;
+        (!round.contains('.')).then(|| Self(function.into()))
+    }
+
+    /// Returns true for a cleanup step and for its calls.
+    pub fn is_cleanup(&self) -> bool {
+        self.0.contains(CLEANUP_MARK)
     }
 }
 

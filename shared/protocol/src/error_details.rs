@@ -20,6 +20,9 @@ pub struct ErrorDetails {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "any_as_text")]
     pub cause: Option<String>,
+    /// The exception's data fields. They are dropped if they exceed 16 KiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<Value>,
 }
 
 /// Accepts any value, so that a malformed detail cannot invalidate a completion.

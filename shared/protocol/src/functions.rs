@@ -29,6 +29,12 @@ pub struct SyncRequest {
     /// fewer after a failover, the attempt is handed back and the function replays.
     #[serde(default)]
     pub recorded: u32,
+    /// The latest version of the replay rules that the SDK implements. The default is 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runtime: Option<u32>,
+    /// The names of the app's cleanup steps. Absent if the SDK cannot run a cleanup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cleanup: Option<Vec<String>>,
     /// New calls, in the order in which the code made them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub calls: Vec<FunctionCall>,
@@ -63,6 +69,9 @@ pub struct FunctionCall {
     /// How the call is executed.
     #[serde(default)]
     pub kind: CallKind,
+    /// Whether cancelling the call also ends its running attempt, unless it has a side effect.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub interruptible: bool,
     /// An earlier call whose arguments this one extends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base: Option<String>,
@@ -103,6 +112,24 @@ pub struct SyncResponse {
     pub claims: Vec<Claim>,
     /// Whether the function is the only planned step of a task without a parent.
     pub is_root: bool,
+    /// The version of the replay rules that recorded the journal, or the request's if it is empty.
+    #[serde(default)]
+    pub runtime: u32,
+    /// Set if this attempt runs the cleanup of a function.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cleanup: Option<FunctionCleanup>,
+}
+
+/// The function that a cleanup step replays and then cancels.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct FunctionCleanup {
+    /// The function's step ID.
+    pub function: String,
+    /// The number of leading journal entries that belong to the function.
+    pub at: u32,
+    /// `cancelled` or `failed`.
+    pub reason: String,
 }
 
 /// Whether a function's attempt continues.
@@ -184,4 +211,7 @@ pub struct JournalPage {
     pub entries: Vec<JournalEntry>,
     /// The IDs of the calls that have not settled.
     pub open: Vec<String>,
+    /// The version of the replay rules that recorded the journal.
+    #[serde(default)]
+    pub runtime: u32,
 }

@@ -108,6 +108,7 @@ impl<'a> Function<'a> {
         let request = FunctionRequest {
             received: 0,
             recorded: 0,
+            sdk: Default::default(),
             at: self.at.clone(),
             action,
             start,

@@ -8,9 +8,10 @@ use crate::views::text::plain;
 
 /// Converts stored details, which are already safe to print.
 pub(super) fn view(stored: &Stored) -> ErrorDetails {
-    let Stored { type_name, stack, cause } = stored.clone();
+    let Stored { type_name, stack, cause, data } = stored.clone();
     let mut details = ErrorDetails::default();
     (details.type_name, details.stack, details.cause) = (type_name, stack, cause);
+    details.data = data;
     details
 }
 

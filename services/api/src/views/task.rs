@@ -144,7 +144,8 @@ pub(crate) fn holds(summary: &TaskSummary) -> Vec<standfast_protocol::holds::Hol
 pub(crate) fn counts(summary: &TaskSummary) -> StepCounts {
     let header = &summary.records.header;
     let phase = &header.phase;
-    let total = u64::from(header.steps + header.undos) + summary.records.meta.finally.len() as u64;
+    let total = u64::from(header.steps + header.undos + header.cleanups)
+        + summary.records.meta.finally.len() as u64;
     let mut counts = StepCounts {
         total,
         succeeded: header.succeeded.into(),

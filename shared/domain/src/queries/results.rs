@@ -159,7 +159,7 @@ fn last_planned_step(view: &View) -> Result<&StepId, DecideError> {
         let names = view.names(&Key::Order(chunk))?;
         if chunk > 0 && names.len() < LIST_CHUNK {
             let first = view.definition(names.first().ok_or_else(|| removed(view))?)?;
-            if first.added_by.is_some() || first.undo_of.is_some() {
+            if first.added_by.is_some() || first.undo_of.is_some() || first.plan.id.is_cleanup() {
                 break;
             }
         }

@@ -405,7 +405,7 @@ pub fn decide(
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let mut decision = decide_command(view, command, given)?;
-    functions::cancel::after_return(view, &mut decision)?;
+    functions::cancel::after_return(view, &mut decision, given)?;
     if let Command::Restricted { ceiling, .. } = command {
         leases::restricted::check(view, ceiling, &decision)?;
     }

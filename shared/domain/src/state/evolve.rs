@@ -329,6 +329,7 @@ fn settle(view: &mut View, step: &StepId, status: StepStatus) -> Result<(), Deci
         StepGroup::Finally => decrement(&mut header.finally_open),
     })?;
     functions::call_settled(view, step, at)?;
+    functions::update_needs_cleanup(view, step)?;
     added::notify_awaiting(view, step)?;
     let mut next = Some(step.clone());
     while let Some(step) = next.take() {
@@ -495,6 +496,7 @@ fn reopen(view: &mut View, step: &StepId, round: u32, remaining: u32) -> Result<
             (request.modified_by, request.is_standing) = (None, false);
         }
     })?;
+    functions::update_needs_cleanup(view, step)?;
     if settled {
         let group = view.definition(step)?.step_group();
         view.edit_header(|header| match group {

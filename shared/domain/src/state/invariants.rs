@@ -114,7 +114,7 @@ impl<'r> InvariantCheck<'r> {
             let (all, open) = match definition.step_group() {
                 StepGroup::Main => (Some("steps"), "open"),
                 StepGroup::Undo => (Some("undos"), "undo_open"),
-                StepGroup::Finally => (None, "finally_open"),
+                StepGroup::Finally => (step.is_cleanup().then_some("cleanups"), "finally_open"),
             };
             all.into_iter().for_each(&mut count);
             if !state.is_settled() {
@@ -139,6 +139,7 @@ impl<'r> InvariantCheck<'r> {
             ("undos", header.undos),
             ("undo_open", header.undo_open),
             ("finally_open", header.finally_open),
+            ("cleanups", header.cleanups),
             ("active", header.active),
             ("waiting", header.waiting),
             ("blocked", header.blocked),

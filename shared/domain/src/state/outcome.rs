@@ -13,6 +13,8 @@ pub const MESSAGE_BYTES_MAX: usize = 2 * 1024;
 pub const STACK_BYTES_MAX: usize = 16 * 1024;
 /// Bytes kept of an exception's type: enough for a fully qualified name.
 pub const ERROR_TYPE_BYTES_MAX: usize = 256;
+/// The maximum size of an exception's data fields, as JSON. They are stored in an event.
+pub const ERROR_DATA_BYTES_MAX: usize = 16 * 1024;
 /// The maximum number of artifacts per attempt.
 pub const ARTIFACTS_MAX: usize = 100;
 
@@ -127,7 +129,7 @@ pub struct Success {
     pub result: Option<Payload>,
 }
 
-/// An exception that a handler raised. It is only displayed; no decision depends on it.
+/// An exception that a handler raised. It is displayed, and passed to a calling function.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorDetails {
     /// The exception's type, such as `KeyError`.
@@ -139,6 +141,9 @@ pub struct ErrorDetails {
     /// The type and message of the exception that caused this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
+    /// The exception's data fields, which the calling function can read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<Value>,
 }
 
 impl ErrorDetails {
@@ -151,6 +156,7 @@ impl ErrorDetails {
             type_name: clean(&self.type_name).map(|text| truncate(&text, ERROR_TYPE_BYTES_MAX)),
             stack: clean(&self.stack).map(shorten_stack),
             cause: clean(&self.cause).map(|text| truncate(&text, MESSAGE_BYTES_MAX)),
+            data: self.data.clone().filter(|data| data.to_string().len() <= ERROR_DATA_BYTES_MAX),
         };
         (details != Self::default()).then(|| Box::new(details))
     }

@@ -59,7 +59,7 @@ pub use effect::Effects;
 pub use effect::MAIN_EFFECT;
 pub use effect::effect_key;
 pub use flow::StepFlow;
-pub use function::{Call, CallKind, Delta, FunctionState, JOURNAL_CHUNK, Rejection};
+pub use function::{Call, CallKind, Delta, FunctionState, JOURNAL_CHUNK, Rejection, Runtime};
 pub use gate::{Gate, Stop, StopMode};
 pub use header::FIRST_HASH;
 pub use header::Header;
@@ -100,7 +100,7 @@ pub use crate::state::outcome::NotAppliedReason;
 pub use crate::state::outcome::Payload;
 
 /// The highest format version that this program reads. A higher one fails with an error naming it.
-pub const FORMAT: u32 = 11;
+pub const FORMAT: u32 = 13;
 /// The format that the first release can read and write back without loss.
 pub const FIRST_FORMAT: u32 = 1;
 /// The format of timers that a pause has suspended: an older program would never resume them.
@@ -129,6 +129,9 @@ pub const FLOW_FORMAT: u32 = 10;
 /// The format of workspaces, data sources and standing approvals. An older program would run steps
 /// without their files, and send effects that rely on outdated data.
 pub const AGENTS_FORMAT: u32 = 11;
+/// The format of replay versions, cleanup steps and error data. An older program would replay a
+/// journal under the wrong rules, and skip its cleanup. Format 12 introduced archives.
+pub const CLEANUP_FORMAT: u32 = 13;
 /// The maximum number of guards that a step stores. The nearest ones are kept.
 pub const GUARDS_MAX: usize = 16;
 /// The number of dependents stored in a step's definition. The rest are stored in chunks of this

@@ -268,11 +268,11 @@ impl View {
         }
     }
 
-    /// True if a step's attempt must end. A stop does not end `finally` and undo steps.
+    /// True if a step's attempt must end. A stop does not end `finally`, cleanup and undo steps.
     pub fn must_end(&self, step: &StepId) -> Result<bool, DecideError> {
         self.require([Key::Gate, Key::Definition(step.clone())])?;
         let is_over = self.claim(step)?.is_some_and(|claim| claim.is_over_limit);
-        Ok(is_over || self.gate()?.cancels(self.definition(step)?.step_group()))
+        Ok(is_over || self.definition(step)?.is_cancelled_by(&self.gate()?))
     }
 
     /// Returns the task's lease, if it has one.

@@ -221,6 +221,7 @@ fn sync(at: &Attempt, action: FunctionAction, start: &[&str]) -> Command {
     Command::Function(Box::new(FunctionRequest {
         received: 0,
         recorded: 0,
+        sdk: Default::default(),
         at,
         action,
         start,

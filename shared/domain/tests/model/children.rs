@@ -88,6 +88,7 @@ impl ModelScenario {
             position: ChildPosition { step: end.step.clone(), index: end.index, start: end.start },
             outcome: end.outcome,
             message: None,
+            error: None,
             cost_usd_micros: 0,
             meters: Amounts::default(),
         }];

@@ -255,9 +255,8 @@ async fn first_pending(
             Some(Record::Step(state)) => state.is_settled(),
             _ => false,
         };
-        let finally = &base.meta.finally;
-        pending
-            .extend(names.iter().filter(|step| !settled(step) && !finally.contains(step)).cloned());
+        let is_finally = |step: &StepId| base.meta.finally.contains(step) || step.is_cleanup();
+        pending.extend(names.iter().filter(|step| !settled(step) && !is_finally(step)).cloned());
         if pending.len() >= PENDING_MIN {
             break;
         }

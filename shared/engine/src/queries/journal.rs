@@ -4,7 +4,7 @@ use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::journal::{JournalEntry, page};
-use standfast_domain::state::record::{Payload, Record};
+use standfast_domain::state::record::{Payload, Record, Runtime};
 use standfast_domain::state::view::View;
 
 use crate::blobs::BlobStore;
@@ -27,6 +27,8 @@ pub struct Recording {
     pub entries: Vec<JournalEntry<Value>>,
     /// The calls that have not settled.
     pub open: Vec<StepId>,
+    /// The version of the replay rules that recorded it.
+    pub runtime: Runtime,
 }
 
 /// Reads a page of a function's journal. Returns `None` for any other step.
@@ -52,6 +54,7 @@ pub async fn recording(
             length: function.length,
             entries: Vec::new(),
             open: function.open.clone(),
+            runtime: function.runtime,
         }))
     };
     let Some(recording) = engine.query(task, read).await? else { return Ok(None) };

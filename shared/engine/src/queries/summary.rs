@@ -128,7 +128,7 @@ pub(crate) fn summary_cost(base: &TaskRecords) -> usize {
         Phase::Ended { .. } => 0,
         _ if none => 0,
         Phase::Main | Phase::Closing { .. } | Phase::Undoing { .. } | Phase::Finally { .. } => {
-            (header.steps + header.undos) as usize + base.meta.finally.len()
+            (header.steps + header.undos + header.cleanups) as usize + base.meta.finally.len()
         }
     }
 }

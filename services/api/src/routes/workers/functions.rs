@@ -4,13 +4,15 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
-use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::rules::functions::{CALLS_MAX, FunctionAction, FunctionRequest};
-use standfast_domain::state::record::{Call, CallKind as Kind};
+use standfast_domain::ids::{HandlerName, StepId, TaskId};
+use standfast_domain::rules::functions::{
+    CALLS_MAX, Cleanup, FunctionAction, FunctionRequest, SdkSupport,
+};
+use standfast_domain::state::record::{Call, CallKind as Kind, Runtime};
 use standfast_domain::state::view::Attempt;
 use standfast_engine::dispatch::claims::functions::{AttemptStatus, FunctionContext, RawCall};
 use standfast_protocol::functions::{
-    CallKind, FunctionCall, FunctionStatus, SyncRequest, SyncResponse,
+    CallKind, FunctionCall, FunctionCleanup, FunctionStatus, SyncRequest, SyncResponse,
 };
 use standfast_protocol::limits::COMPLETE_BYTES_MAX;
 use standfast_protocol::paths;
@@ -22,6 +24,9 @@ use crate::middleware::auth::{Authorized, Caller, required};
 use crate::middleware::extract::{self, PathParams, bad_parameter};
 use crate::middleware::problems::ApiError;
 use crate::{Api, views};
+
+/// The maximum number of cleanup steps in an app. Each function stores their names.
+const CLEANUP_STEPS_MAX: usize = 200;
 
 /// Makes, starts or cancels the calls of a function, or suspends it. Returns new results.
 #[utoipa::path(post, path = paths::SYNC, tag = "claims", request_body = SyncRequest,
@@ -56,6 +61,7 @@ pub(crate) async fn execute(
     let (claims, action) = (api.claims(), other_action(&request)?);
     let read = || Box::pin(claims.function_context(&task, &at.step));
     let context = found_or_fenced(path, context.get_or_try_init(read).await)?;
+    let sdk = sdk_support(&request)?;
     let SyncRequest { from, recorded, calls: sent, start, .. } = request;
     let mut calls = Vec::with_capacity(sent.len());
     for call in sent {
@@ -69,6 +75,7 @@ pub(crate) async fn execute(
         is_queue_paused: api.engine().is_queue_paused(context.queue()).await,
         received: from,
         recorded,
+        sdk,
     };
     let synced = claims.sync(&task, request, from, caller.principal().clone()).await;
     let (synced, now) = (found_or_fenced(path, synced)?, api.engine().now().await?);
@@ -83,7 +90,29 @@ pub(crate) async fn execute(
     response.open = synced.open.iter().map(ToString::to_string).collect();
     response.claims = synced.claims.into_iter().map(|it| claim_view(it, now)).collect();
     response.is_root = context.is_root;
+    response.runtime = synced.runtime.0;
+    response.cleanup = synced.cleanup.map(cleanup_view);
     Ok(response)
+}
+
+fn sdk_support(request: &SyncRequest) -> Result<SdkSupport, ApiError> {
+    let runtime = Runtime(request.runtime.unwrap_or_default()).max(Runtime::default());
+    let Some(names) = &request.cleanup else { return Ok(SdkSupport { runtime, cleanup: None }) };
+    if names.len() > CLEANUP_STEPS_MAX {
+        let message = format!("expected at most {CLEANUP_STEPS_MAX} steps, found {}", names.len());
+        return Err(bad_parameter("/cleanup", message));
+    }
+    let handlers: Result<Vec<_>, _> = names.iter().map(HandlerName::new).collect();
+    let mut handlers = handlers.map_err(|error| bad_parameter("/cleanup", error.to_string()))?;
+    handlers.sort();
+    Ok(SdkSupport { runtime, cleanup: Some(handlers) })
+}
+
+fn cleanup_view(cleanup: Cleanup) -> FunctionCleanup {
+    let mut view = FunctionCleanup::default();
+    (view.function, view.at) = (cleanup.function.to_string(), cleanup.at);
+    view.reason = if cleanup.is_cancelled { "cancelled" } else { "failed" }.to_owned();
+    view
 }
 
 /// Checks a request's limits, and returns its action unless that is making calls.
@@ -113,7 +142,7 @@ fn other_action(request: &SyncRequest) -> Result<Option<FunctionAction>, ApiErro
 }
 
 fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
-    let FunctionCall { step, seen, fingerprint, kind, base, shared, .. } = sent;
+    let FunctionCall { step, seen, fingerprint, kind, interruptible, base, shared, .. } = sent;
     extract::check_depth(&step, "/calls/step")?;
     let kind = match kind {
         CallKind::Inline => Kind::Inline,
@@ -125,7 +154,8 @@ fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
         None if shared.is_empty() => None,
         None => return Err(bad_parameter("/calls/base", "required with `shared`")),
     };
-    Ok(RawCall { step, call: Call { seen, fingerprint, kind, ..Call::default() }, extends })
+    let call = Call { seen, fingerprint, kind, is_interruptible: interruptible, ..Call::default() };
+    Ok(RawCall { step, call, extends })
 }
 
 fn step_id(pointer: &str, id: &str) -> Result<StepId, ApiError> {

@@ -70,7 +70,9 @@ pub(crate) async fn report(
             let effect = effects::declared_effect_end(effect)?;
             let cost = cost(cost_usd_micros);
             let error = error.map(|it| {
-                Box::new(ErrorDetails { type_name: it.type_name, stack: it.stack, cause: it.cause })
+                let data = it.data.filter(|data| extract::check_depth(data, "/error/data").is_ok());
+                let (type_name, stack, cause) = (it.type_name, it.stack, it.cause);
+                Box::new(ErrorDetails { type_name, stack, cause, data })
             });
             OutcomeReport::Failed { class, message, retry_after, output, cost, effect, error }
         }

@@ -57,8 +57,10 @@ pub(super) fn load_affected_steps(view: &View) -> Result<AffectedSteps<'_>, Deci
     let mut touched = Vec::new();
     for step in names {
         let state = state(view, step)?;
-        let at_the_end = finally.contains(step) || step.undo_target().is_some();
-        if is_touched(state) || at_the_end {
+        let at_the_end = finally.contains(step)
+            || step.undo_target().is_some()
+            || (step.is_cleanup() && state.is_some_and(|state| state.after_stop));
+        if is_touched(state) || at_the_end || header.needs_cleanup.contains(step) {
             touched.push((step, state));
         }
     }
@@ -147,11 +149,7 @@ impl AffectedSteps<'_> {
         }
         items.extend(self.holds(moment));
         items.extend(self.deadline(moment));
-        let finally = self.steps.iter().filter(|seen| seen.definition.finally);
-        items.extend(finally.map(|seen| {
-            let subject = StopSubject::Finally { step: seen.step.clone() };
-            PlanItem::new(subject, ItemState::Waiting, PlannedAction::Runs)
-        }));
+        items.extend(self.steps.iter().filter_map(|seen| seen.finally_item(self.header)));
         number_undos(&mut items);
         items
     }
@@ -252,6 +250,32 @@ impl AffectedSteps<'_> {
 }
 
 impl StepRecords<'_> {
+    /// Returns the item of a `finally` or cleanup step, or of the cleanup that a function will get.
+    fn finally_item(&self, header: &Header) -> Option<PlanItem> {
+        let function = self.state.and_then(|state| state.function.as_deref());
+        let handlers = function.and_then(|it| it.cleanup.as_deref()).unwrap_or_default();
+        let step = match self.state {
+            Some(state) if header.needs_cleanup.contains(self.step) && !handlers.is_empty() => {
+                self.step.cleanup_step(state.round)
+            }
+            Some(state) if self.step.is_cleanup() => {
+                // Without cleanup steps, it is only of interest if it reports a refused call.
+                let is_quiet = function.is_some()
+                    && handlers.is_empty()
+                    && matches!(
+                        state.status,
+                        StepStatus::Succeeded { .. } | StepStatus::Skipped { .. }
+                    );
+                (state.after_stop && !is_quiet).then(|| self.step.clone())?
+            }
+            _ => self.definition.finally.then(|| self.step.clone())?,
+        };
+        let names = Vec::from_iter(handlers.iter().map(HandlerName::as_str));
+        let says = (!names.is_empty()).then(|| format!("may call {}", names.join(", ")));
+        let subject = StopSubject::Finally { step };
+        Some(PlanItem { says, ..PlanItem::new(subject, ItemState::Waiting, PlannedAction::Runs) })
+    }
+
     /// Returns the number, worker and start time of the attempt that is running at `moment`.
     fn running_attempt(&self, moment: AsOf) -> Option<(u32, &WorkerId, Time)> {
         if let Some(claim) = self.claim {
@@ -267,6 +291,7 @@ impl StepRecords<'_> {
         if let Some((attempt, worker, since)) = self.running_attempt(moment) {
             let subject = StopSubject::Attempt { step: self.step.clone(), attempt };
             let action = match mode {
+                _ if self.definition.is_cleanup_call() => PlannedAction::MayFinish,
                 StopMode::Drain => PlannedAction::MayFinish,
                 StopMode::Halt | StopMode::Undo => PlannedAction::AskedToEnd,
             };

@@ -151,12 +151,11 @@ impl AffectedSteps<'_> {
             (StopSubject::Hold { .. } | StopSubject::Deadline, _) => {
                 ((ItemOutcome::Lapsed, stopped_at), false)
             }
-            (
-                StopSubject::Effect { .. }
-                | StopSubject::Attempt { .. }
-                | StopSubject::Finally { .. },
-                None,
-            ) => ((ItemOutcome::Cancelled, None), false),
+            // A cleanup step that has yet to be added.
+            (StopSubject::Finally { .. }, None) => ((ItemOutcome::Waiting, None), false),
+            (StopSubject::Effect { .. } | StopSubject::Attempt { .. }, None) => {
+                ((ItemOutcome::Cancelled, None), false)
+            }
         };
         let since_stop = seen.is_some_and(|seen| {
             let had_ended = self.header.cleans_again || seen.state.is_some_and(|it| it.round > 1);
@@ -330,10 +329,14 @@ impl StepRecords<'_> {
         let (name, generation) = match subject {
             StopSubject::Effect { name, generation, .. } => (name, generation),
             StopSubject::Step { .. } => return self.state.is_some_and(|state| state.after_stop),
-            StopSubject::Attempt { .. }
-            | StopSubject::Hold { .. }
-            | StopSubject::Deadline
-            | StopSubject::Finally { .. } => return false,
+            // A preview lists neither the calls of a cleanup step, nor one that may call nothing.
+            StopSubject::Finally { step } => {
+                let function = self.state.and_then(|state| state.function.as_deref());
+                return step.is_cleanup() && !function.is_some_and(|it| it.has_cleanup_steps());
+            }
+            StopSubject::Attempt { .. } | StopSubject::Hold { .. } | StopSubject::Deadline => {
+                return false;
+            }
         };
         let effect = self.effects.and_then(|effects| effects.get(name));
         let is_latest = |effect: &&Effect| effect.generation == *generation;

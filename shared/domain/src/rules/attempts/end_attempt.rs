@@ -150,10 +150,10 @@ fn silence(claim: &Claim) -> Failure {
 }
 
 /// Returns true once a step's attempts must end. From then on, only their side effects are
-/// recorded. A `drain` lets attempts finish, and undo and `finally` steps always finish.
+/// recorded. A `drain` lets attempts finish, and undo, cleanup and `finally` steps always finish.
 pub(crate) fn are_attempts_cancelled(view: &View, step: &StepId) -> Result<bool, DecideError> {
-    let group = view.definition(step)?.step_group();
-    Ok(is_closing(&view.header()?.phase) && view.gate()?.cancels(group))
+    let definition = view.definition(step)?;
+    Ok(is_closing(&view.header()?.phase) && definition.is_cancelled_by(&view.gate()?))
 }
 
 /// Returns true once an ancestor has cancelled the attempts of all its descendants.
@@ -286,14 +286,18 @@ pub(crate) fn fail_permanently(
     message: &str,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    apply_failure_policy(
-        view,
-        definition,
-        state,
-        &Failure::new(class, message),
-        FailureSource::Step,
-        given,
-    )
+    fail_without_attempt(view, definition, state, &Failure::new(class, message), given)
+}
+
+/// Like [`fail_permanently`], for a failure that may have error details.
+pub(crate) fn fail_without_attempt(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+    failure: &Failure,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    apply_failure_policy(view, definition, state, failure, FailureSource::Step, given)
 }
 
 /// Whether a step's final failure was reported by an attempt, or occurred without one.
@@ -319,6 +323,7 @@ fn apply_failure_policy(
         class: failure.class,
         message: message.clone(),
         unattempted: source == FailureSource::Step,
+        error: failure.error.clone().filter(|_| source == FailureSource::Step),
     };
     match definition.step_group() {
         StepGroup::Main => {}

@@ -27,7 +27,7 @@ use crate::plan::{
 };
 use crate::state::event::{Change, ChildCount, EndedChildren};
 use crate::state::hold::{Hold, HoldReason};
-use crate::state::outcome::{FailureClass, MESSAGE_BYTES_MAX, truncate};
+use crate::state::outcome::{ErrorDetails, Failure, FailureClass, MESSAGE_BYTES_MAX, truncate};
 use crate::state::record::{
     CHILDREN_CHUNK, CHILDREN_STARTED_MAX, ChildPosition, ChildrenState, Definition, JoinStatus,
     Key, Payload, Phase, Record, RewoundChildren, StepState, StepStatus, TaskOutcome,
@@ -41,6 +41,8 @@ pub struct EndedChild {
     pub outcome: TaskOutcome,
     /// The reason, unless it completed.
     pub message: Option<String>,
+    /// The exception that failed it, if a function has called it.
+    pub error: Option<Box<ErrorDetails>>,
     pub cost_usd_micros: u64,
     /// Its usage of meters other than `usd`.
     pub meters: Amounts,
@@ -349,9 +351,9 @@ fn end(
             decision.changes.push(Change::ChildrenLeft { step: step.clone(), stopped, on_stop });
         }
         let message = failure_message(view, &news, &after);
-        let class = FailureClass::Permanent;
-        let failed =
-            end_attempt::fail_permanently(view, definition, &state, class, &message, given)?;
+        let error = news.values().find_map(|child| child.error.clone());
+        let failure = Failure { error, ..Failure::new(FailureClass::Permanent, message) };
+        let failed = end_attempt::fail_without_attempt(view, definition, &state, &failure, given)?;
         decision.changes.extend(failed.changes);
         decision.payloads.extend(failed.payloads);
     }

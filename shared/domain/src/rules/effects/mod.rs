@@ -78,7 +78,8 @@ pub(super) fn intend(
 ) -> Result<Decision, DecideError> {
     view.require([Key::Effects(at.step.clone())])?;
     let (_, state) = view.attempt(at)?;
-    let is_of_plan = view.definition(&at.step)?.step_group() == StepGroup::Main;
+    let definition = view.definition(&at.step)?;
+    let is_of_plan = definition.step_group() == StepGroup::Main && !definition.is_cleanup_call();
     if let Some(ended) = end_before_sending(view, at, is_of_plan, given)? {
         return Ok(ended);
     }
@@ -86,14 +87,13 @@ pub(super) fn intend(
     if let Err(fault) = check_name(&intent.name) {
         return refuse(fault.to_string());
     }
-    let planned = view.definition(&at.step)?.plan.effect_class();
+    let planned = definition.plan.effect_class();
     if intent.name == MAIN_EFFECT && intent.class < planned {
         // The plan's class determines how an uncertain outcome is handled, so a worker may not
         // weaken it.
         let class = intent.class;
         return refuse(format!("the plan declares it as {planned}, but the worker as {class}"));
     }
-    let definition = view.definition(&at.step)?;
     if definition.approve.contains(&intent.class) && definition.plan.approval.is_none() {
         let class = intent.class;
         return refuse(format!("{class} effects require the step to be approved"));

@@ -31,7 +31,11 @@ impl Inheritance {
         let mut definitions = Vec::with_capacity(journal.len());
         for call in journal {
             let definition = task.definition(call)?;
-            let copy = Definition { inherits: true, ..self.adapt(definition, plan) };
+            let mut copy = Definition { inherits: true, ..self.adapt(definition, plan) };
+            if let Some(call) = &mut copy.call {
+                // The call that declared the cleanup steps may be open or withdrawn.
+                call.cleanup = state.cleanup.clone().filter(|_| definitions.is_empty());
+            }
             self.step(call, task.task()).call = Some(Box::new(copy));
             definitions.push(definition);
         }

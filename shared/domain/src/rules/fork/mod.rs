@@ -173,9 +173,10 @@ pub fn plan_of(task: &View) -> Result<PlanOfTask, DecideError> {
     Ok(PlanOfTask { plan, templated, named_in_if })
 }
 
-/// Returns the definitions of all steps except undo steps, in the order of their creation.
+/// Returns the definitions of all steps except undo and cleanup steps, oldest first.
 fn definitions(task: &View) -> Result<Vec<&Definition>, DecideError> {
-    Ok(task.definitions()?.into_iter().filter(|it| it.undo_of.is_none()).collect())
+    let is_wanted = |it: &&Definition| it.undo_of.is_none() && !it.plan.id.is_cleanup();
+    Ok(task.definitions()?.into_iter().filter(is_wanted).collect())
 }
 
 fn dependents(task: &View, of: &Definition) -> Result<Vec<Dependent>, DecideError> {

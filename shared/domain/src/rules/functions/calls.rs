@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::{invalid, mismatch};
+use super::{SdkSupport, cleanup, invalid, mismatch};
 use crate::error::DecideError;
 use crate::plan::read::STEPS_MAX;
 use crate::plan::{EffectClass, OnFailure, StepPlan, Uses};
 use crate::rules::approvals::ask;
 use crate::rules::steps::added_steps::{self, AddedStep};
 use crate::rules::{Decision, DecisionContext};
+use crate::state::event::Change;
+use crate::state::outcome::FailureClass;
 use crate::state::record::{
     Call, CallKind, Claim, Definition, Delta, Payload, StepState, StepVersion,
 };
@@ -42,6 +44,7 @@ pub(super) fn add(
     function: &Definition,
     claim: &Claim,
     calls: &[NewCall],
+    sdk: &SdkSupport,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let ids: BTreeSet<_> = calls.iter().map(|call| &call.plan.id).collect();
@@ -63,11 +66,27 @@ pub(super) fn add(
     check_limits(view, function, &new)?;
     let mut steps = Vec::with_capacity(new.len());
     for (index, call) in new.iter().enumerate() {
-        let version = StepVersion { definition: define(view, function, call)?, needs: Vec::new() };
+        let mut definition = define(view, function, call, sdk, index == 0)?;
+        if function.finally {
+            cleanup::restrict(view, &function.plan.id, &mut definition, given)?;
+        }
+        let version = StepVersion { definition, needs: Vec::new() };
         steps.push(AddedStep { index, version, waits: 0 });
     }
     let mut decision = added_steps::store(view, function, steps)?
         .map_err(|mut errors| invalid(errors.remove(0).message))?;
+    if let Some(target) = function.plan.id.cleanup_target() {
+        for call in new.iter().filter(|it| it.call.kind != CallKind::Value) {
+            let refusal = cleanup::refusal(view, &target, call)?;
+            decision.changes.extend(refusal.map(|message| Change::StepFailed {
+                step: call.plan.id.clone(),
+                class: FailureClass::Permanent,
+                message,
+                unattempted: true,
+                error: None,
+            }));
+        }
+    }
     for NewCall { plan, .. } in new.into_iter().filter(|it| it.call.kind == CallKind::Value) {
         // A repeated step belongs to the round that this decision opens.
         let round = if view.step(&plan.id).is_ok() { view.header()?.round + 1 } else { 1 };
@@ -83,7 +102,9 @@ pub(super) fn add(
 fn check_limits(view: &View, function: &Definition, new: &[&NewCall]) -> Result<(), DecideError> {
     let state = view.function(&function.plan.id)?;
     let new_ids = new.iter().filter(|call| view.definition(&call.plan.id).is_err()).count();
-    if view.header()?.steps as usize + new_ids > STEPS_MAX {
+    let header = view.header()?;
+    let steps = if function.finally { header.cleanups } else { header.steps };
+    if steps as usize + new_ids > STEPS_MAX {
         return Err(invalid(format!(
             "a task can have {STEPS_MAX} steps; use continue-as-new or child tasks for more"
         )));
@@ -94,6 +115,8 @@ fn check_limits(view: &View, function: &Definition, new: &[&NewCall]) -> Result<
     for NewCall { plan, call, .. } in new {
         let error = if call.seen > state.length {
             "`seen` exceeds the length of the journal"
+        } else if plan.id.is_cleanup() != function.finally {
+            "the ID of a cleanup step must start the IDs of its calls, and no others"
         } else if call.fingerprint.len() > FINGERPRINT_BYTES_MAX {
             "`fingerprint` must have at most 64 bytes"
         } else if !plan.needs.is_empty() || plan.condition.is_some() {
@@ -112,8 +135,21 @@ fn check_limits(view: &View, function: &Definition, new: &[&NewCall]) -> Result<
     Ok(())
 }
 
-fn define(view: &View, function: &Definition, new: &NewCall) -> Result<Definition, DecideError> {
+/// The first call of a request also records a change of the app's cleanup steps.
+fn define(
+    view: &View,
+    function: &Definition,
+    new: &NewCall,
+    sdk: &SdkSupport,
+    is_first: bool,
+) -> Result<Definition, DecideError> {
     let (mut plan, mut call) = (new.plan.clone(), new.call.clone());
+    call.runtime = sdk.runtime_of(view, &function.plan.id)?;
+    call.is_cleanup = call.kind == CallKind::Step
+        && sdk.cleanup.iter().flatten().any(|name| name.as_str() == plan.uses.as_str());
+    if is_first && sdk.cleanup != view.function(&function.plan.id)?.cleanup {
+        call.cleanup.clone_from(&sdk.cleanup);
+    }
     let state = view.step(&function.plan.id)?;
     if let Some(delta) = &new.delta {
         let base = view.definition(&delta.base)?;

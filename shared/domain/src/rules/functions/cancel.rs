@@ -2,11 +2,13 @@
 
 use crate::error::DecideError;
 use crate::ids::StepId;
-use crate::plan::Join;
+use crate::plan::{EffectClass, Join};
+use crate::rules::attempts::end_attempt;
 use crate::rules::children::{self, LeaveReason};
-use crate::rules::{Decision, step_keys};
+use crate::rules::{Decision, DecisionContext, step_keys};
 use crate::state::event::Change;
 use crate::state::hold::HoldReason;
+use crate::state::outcome::{Failure, FailureClass};
 use crate::state::record::{CallKind, Phase, SkipReason, StepStatus};
 use crate::state::view::View;
 
@@ -18,31 +20,52 @@ pub(super) fn named(
     view: &View,
     function: &StepId,
     calls: &[StepId],
+    given: &DecisionContext,
 ) -> Result<Vec<Change>, DecideError> {
     let open = view.function(function)?.open.iter();
-    cancel(view, open.filter(|call| calls.contains(call)).collect())
+    cancel(view, open.filter(|call| calls.contains(call)).collect(), given)
 }
 
-/// Cancels the waiting calls of a function that has returned. Queued calls still run.
-pub(super) fn waits(view: &View, function: &StepId) -> Result<Vec<Change>, DecideError> {
+/// Cancels the waiting and interruptible calls of a function that has returned. Other queued calls
+/// still run.
+pub(super) fn waits(
+    view: &View,
+    function: &StepId,
+    given: &DecisionContext,
+) -> Result<Vec<Change>, DecideError> {
     let open = &view.function(function)?.open;
     view.require_steps(open)?;
     let mut waiting = Vec::new();
     for call in open {
         let is_queued = matches!(view.step(call)?.status, StepStatus::Ready { .. });
-        if !is_queued || view.definition(call)?.is_call(CallKind::Inline) {
+        if !is_queued
+            || view.definition(call)?.is_call(CallKind::Inline)
+            || is_interruptible(view, call)?
+        {
             waiting.push(call);
         }
     }
-    cancel(view, waiting)
+    cancel(view, waiting, given)
 }
 
-fn cancel(view: &View, calls: Vec<&StepId>) -> Result<Vec<Change>, DecideError> {
+/// A call with a side effect is never interrupted, because its outcome would become uncertain.
+fn is_interruptible(view: &View, call: &StepId) -> Result<bool, DecideError> {
+    let definition = view.definition(call)?;
+    Ok(definition.call.as_ref().is_some_and(|call| call.is_interruptible)
+        && definition.plan.effect_class() == EffectClass::None
+        && view.step(call)?.effects == 0)
+}
+
+fn cancel(
+    view: &View,
+    calls: Vec<&StepId>,
+    given: &DecisionContext,
+) -> Result<Vec<Change>, DecideError> {
     view.require(calls.iter().copied().flat_map(step_keys))?;
     let mut cancellable = Vec::new();
     for call in calls {
         let (plan, state) = (&view.definition(call)?.plan, view.step(call)?);
-        let is_under_way = view.claim(call)?.is_some()
+        let is_under_way = (view.claim(call)?.is_some() && !is_interruptible(view, call)?)
             || state.effects_unresolved > 0
             || plan.uses.children().is_some_and(|children| children.join == Join::None)
             || matches!(&state.status,
@@ -51,6 +74,12 @@ fn cancel(view: &View, calls: Vec<&StepId>) -> Result<Vec<Change>, DecideError> 
     }
     let mut changes = Vec::new();
     for call in cancellable.into_iter().take(WAITS_MAX) {
+        if let Some(claim) = view.claim(call)? {
+            let failure = Failure::new(FailureClass::Cancelled, "interrupted by its function");
+            let cost = end_attempt::assumed_cost(view.definition(call)?, claim);
+            let ended = end_attempt::end_uncharged(view, call, claim, &failure, &cost, given)?;
+            changes.extend(end_attempt::mark_taken(view, ended.changes)?);
+        }
         changes.extend(children::leave(view, call, LeaveReason::Skipped)?);
         changes.push(Change::StepSkipped { step: call.clone(), reason: SkipReason::Cancelled });
     }
@@ -58,7 +87,11 @@ fn cancel(view: &View, calls: Vec<&StepId>) -> Result<Vec<Change>, DecideError> 
 }
 
 /// Extends any decision that settles a function, so that its waits end with it.
-pub(crate) fn after_return(view: &View, decision: &mut Decision) -> Result<(), DecideError> {
+pub(crate) fn after_return(
+    view: &View,
+    decision: &mut Decision,
+    given: &DecisionContext,
+) -> Result<(), DecideError> {
     let mut cancelled = Vec::new();
     for change in &decision.changes {
         match change {
@@ -67,9 +100,9 @@ pub(crate) fn after_return(view: &View, decision: &mut Decision) -> Result<(), D
             | Change::StepAnswered { step, .. }
             | Change::StepFailed { step, .. }
             | Change::StepSkipped { step, .. }
-                if view.header()?.phase == Phase::Main =>
+                if view.header()?.phase == Phase::Main || step.is_cleanup() =>
             {
-                cancelled.extend(waits(view, step)?)
+                cancelled.extend(waits(view, step, given)?)
             }
             _ => {}
         }

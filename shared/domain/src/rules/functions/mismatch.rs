@@ -31,7 +31,7 @@ pub(super) fn changed(
     let input = new.delta.clone().map_or(Ok(new.plan.with.clone()), |delta| view.expand(delta))?;
     let found = difference("args", Some(&*view.defined_input(recorded)?), Some(&input));
     let found = found.unwrap_or_else(|| "its target or prompt differs".to_owned());
-    Ok(hold(view, function, claim, id, &format!("changed on replay: {found}"), given))
+    hold(view, function, claim, id, &format!("changed on replay: {found}"), given)
 }
 
 /// Holds a function that did not repeat a call.
@@ -43,17 +43,12 @@ pub(super) fn missing(
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     view.require_steps([call])?;
-    if !view.definition(call).is_ok_and(|it| it.called_by() == Some(&function.plan.id)) {
+    let callers = [Some(function.plan.id.clone()), function.plan.id.cleanup_target()];
+    let caller = view.definition(call).ok().and_then(Definition::called_by);
+    if !callers.iter().flatten().any(|own| Some(own) == caller) {
         return Err(invalid(format!("`{call}` is not a call of this function")));
     }
-    Ok(hold(
-        view,
-        function,
-        claim,
-        call,
-        "is recorded, but the code did not make it on replay",
-        given,
-    ))
+    hold(view, function, claim, call, "is recorded, but the code did not make it on replay", given)
 }
 
 fn hold(
@@ -63,18 +58,31 @@ fn hold(
     call: &StepId,
     problem: &str,
     given: &DecisionContext,
-) -> Decision {
+) -> Result<Decision, DecideError> {
     let (task, step) = (view.task(), function.plan.id.clone());
+    if function.finally {
+        // An ending task cannot be rewound, so there is nothing to wait for.
+        let message = format!("the cleanup could not run, because call `{call}` {problem}");
+        let failure = Failure::new(FailureClass::Permanent, message);
+        return end_attempt::after_failure(
+            view,
+            &step,
+            claim,
+            &failure,
+            &Amounts::default(),
+            given,
+        );
+    }
     let message = format!(
         "call `{call}` {problem}. The code has changed or is not deterministic. To run the current \
          code from that call, use `standfast rewind {task}/{call}`"
     );
     let failure = Failure::new(FailureClass::Cancelled, &message);
-    Decision::from(vec![
+    Ok(Decision::from(vec![
         end_attempt::attempt_failed(&step, claim, &failure, &Amounts::default(), false),
         Change::JournalChanged(JournalChange::Mismatch { step: step.clone(), call: call.clone() }),
         Change::StepHeld { step, hold: Hold::new(HoldReason::ReplayMismatch, message, given.now) },
-    ])
+    ]))
 }
 
 /// Describes the first difference between two values.

@@ -9,21 +9,52 @@
 
 mod calls;
 pub(super) mod cancel;
+pub(super) mod cleanup;
 mod mismatch;
 
 use std::sync::Arc;
 
 pub use self::calls::{CALLS_MAX, NewCall};
+pub use self::cleanup::Cleanup;
 use super::attempts::{claim, end_attempt};
+use super::steps::release;
 use super::{Command, Decision, DecisionContext, flow};
+use crate::amounts::Amounts;
 use crate::error::{CommandRejection, DecideError};
-use crate::ids::StepId;
+use crate::ids::{HandlerName, StepId};
 use crate::plan::OnFailure;
 use crate::state::ceiling::Ceiling;
 use crate::state::event::{Change, Suspension};
-use crate::state::outcome::FailureClass;
-use crate::state::record::{CallKind, Claim, ClaimRequestId, Definition, Phase, StepStatus};
+use crate::state::outcome::{Failure, FailureClass};
+use crate::state::record::{CallKind, Claim, ClaimRequestId, Definition, Runtime, StepStatus};
 use crate::state::view::{Attempt, View};
+use crate::time::Span;
+
+/// The shortest and longest delay before a function is offered again after an SDK was too old.
+const OUTDATED_SDK_DELAY: (Span, Span) = (Span::from_secs(1), Span::from_secs(10 * 60));
+
+/// What the SDK that runs a function supports.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SdkSupport {
+    /// The latest version of the replay rules.
+    pub runtime: Runtime,
+    /// The app's cleanup steps. `None` if the SDK cannot run a cleanup.
+    pub cleanup: Option<Vec<HandlerName>>,
+}
+
+impl SdkSupport {
+    /// Returns the version that applies to a function: its journal's, or the SDK's for a new one.
+    pub fn runtime_of(&self, view: &View, step: &StepId) -> Result<Runtime, DecideError> {
+        let function = view.function(step)?;
+        let is_new = function.length == 0 && function.open.is_empty() && !step.is_cleanup();
+        Ok(if is_new { self.runtime } else { function.runtime })
+    }
+
+    fn can_run(&self, view: &View, step: &StepId) -> Result<bool, DecideError> {
+        Ok(self.runtime_of(view, step)? <= self.runtime
+            && (self.cleanup.is_some() || !step.is_cleanup()))
+    }
+}
 
 /// A request from a running function.
 #[derive(Clone, Debug, PartialEq)]
@@ -41,6 +72,7 @@ pub struct FunctionRequest {
     pub received: u32,
     /// How many calls, open or settled, the code knows to be stored.
     pub recorded: u32,
+    pub sdk: SdkSupport,
 }
 
 /// What a running function does.
@@ -48,7 +80,7 @@ pub struct FunctionRequest {
 pub enum FunctionAction {
     /// Makes calls. Idempotent.
     Call(Vec<NewCall>),
-    /// Cancels calls that are not running.
+    /// Cancels calls that are not running, and interruptible ones that are.
     Cancel(Vec<StepId>),
     /// Cancels some waiting calls, because the code has returned.
     Close,
@@ -116,19 +148,40 @@ pub(super) fn decide(
     if !function.plan.function {
         return Err(invalid(format!("step `{}` needs `function: true` to make calls", at.step)));
     }
-    if header.phase != Phase::Main {
+    if !release::may_progress(&header.phase, function) {
         return end_attempt::hand_back(view, at, "the task is ending", given);
+    }
+    if !request.sdk.can_run(view, &at.step)? {
+        return wait_for_newer_sdk(view, at, claim, given);
     }
     if request.relies_on_lost_calls(view)? {
         return end_attempt::hand_back(view, at, "the store has lost some of its calls", given);
     }
     match &request.action {
-        FunctionAction::Call(new) => calls::add(view, function, claim, new, given),
-        FunctionAction::Cancel(calls) => cancel::named(view, &at.step, calls).map(Decision::from),
-        FunctionAction::Close => cancel::waits(view, &at.step).map(Decision::from),
+        FunctionAction::Call(new) => calls::add(view, function, claim, new, &request.sdk, given),
+        FunctionAction::Cancel(calls) => {
+            cancel::named(view, &at.step, calls, given).map(Decision::from)
+        }
+        FunctionAction::Close => cancel::waits(view, &at.step, given).map(Decision::from),
         FunctionAction::Suspend(received) => suspend(view, at, claim, *received, given),
         FunctionAction::Missing(call) => mismatch::missing(view, function, claim, call, given),
     }
+}
+
+/// Hands a function back from an SDK that would replay it under the wrong rules. The delay grows
+/// with the wait, so it is short during a rolling deployment, and long after a rollback.
+fn wait_for_newer_sdk(
+    view: &View,
+    at: &Attempt,
+    claim: &Claim,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let waited = given.now.since(view.step(&at.step)?.first_ready_at.unwrap_or(given.now));
+    let (shortest, longest) = OUTDATED_SDK_DELAY;
+    let retry_after = Some(Span(waited.0 / 10).clamp(shortest, longest));
+    let message = format!("a newer SDK recorded its calls; upgrade worker {}", at.worker);
+    let failure = Failure { retry_after, ..Failure::new(FailureClass::Cancelled, message) };
+    end_attempt::end_without_charge(view, &at.step, claim, &failure, &Amounts::default(), given)
 }
 
 /// Suspends a function, unless it has something to do that it does not know about yet.

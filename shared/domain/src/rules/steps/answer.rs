@@ -117,7 +117,9 @@ fn apply(
             view.require([Key::Meta])?;
             let holds = view.gate()?.holds; // the task is ending, so release all of its holds
             changes.extend(holds.into_iter().map(released));
-            changes.extend(verify::finish(view, TaskOutcome::Completed, given)?);
+            let finished = verify::finish(view, TaskOutcome::Completed, given)?;
+            changes.extend(finished.changes);
+            return Ok(Decision { changes, ..finished });
         }
     }
     Ok(changes.into())

@@ -11,7 +11,7 @@ use crate::rules::children::tree;
 use crate::rules::{Decision, DecisionContext, flow, leases, stop};
 use crate::state::event::Change;
 use crate::state::hold::{Hold, HoldReason};
-use crate::state::record::{Gate, Key, Phase, StepState, StepStatus, StopMode};
+use crate::state::record::{Gate, Key, Phase, SkipReason, StepState, StepStatus, StopMode};
 use crate::state::view::View;
 use crate::time::Time;
 
@@ -209,6 +209,10 @@ fn queue_timed_out(
     let start_by = held_until.map(|until| until.after(most)).filter(|by| *by > given.now);
     if let Some(start_by) = start_by {
         return Ok(Change::StartPostponed { step: step.clone(), start_by }.into());
+    }
+    if step.cleanup_target().is_some() {
+        // Only a cleanup step that has no steps to call has a queue timeout.
+        return Ok(Change::StepSkipped { step: step.clone(), reason: SkipReason::Expired }.into());
     }
     let why = match state.throttled_by() {
         Some(limit) => format!(": it was waiting for {limit}"),

@@ -65,5 +65,5 @@ fn advance_stage(
     if let Some(undo) = undo::next_undo(view, ending, given)? {
         return Ok(undo);
     }
-    Ok(verify::finish(view, ending, given)?.into())
+    verify::finish(view, ending, given)
 }

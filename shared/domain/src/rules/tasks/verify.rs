@@ -4,7 +4,8 @@ use serde_json::Value;
 
 use super::results;
 use crate::error::DecideError;
-use crate::rules::{Decision, DecisionContext};
+use crate::rules::functions::cleanup;
+use crate::rules::{Decision, DecisionContext, flow};
 use crate::state::event::Change;
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::record::{Key, Payload, Phase, TaskOutcome};
@@ -36,7 +37,9 @@ pub(crate) fn decide(
         None => {}
     }
     if errors.is_empty() {
-        decision.changes.extend(finish(view, TaskOutcome::Completed, given)?);
+        let finished = finish(view, TaskOutcome::Completed, given)?;
+        decision.changes.extend(finished.changes);
+        decision.payloads.extend(finished.payloads);
     } else {
         let hold = Hold::new(HoldReason::Verification, errors.join("; "), given.now);
         decision.changes.push(Change::TaskHeld { hold });
@@ -52,16 +55,21 @@ pub(crate) fn unresolved_message(count: u32) -> String {
     )
 }
 
-/// Starts the `finally` steps, or ends the task if none is left.
+/// Starts the `finally` and cleanup steps, or ends the task if none is left.
 pub(crate) fn finish(
     view: &View,
     ending: TaskOutcome,
     given: &DecisionContext,
-) -> Result<Vec<Change>, DecideError> {
-    let has_finally = view.header()?.finally_open > 0 || view.header()?.cleans_again;
-    if has_finally && !crate::rules::flow::is_withdrawn(view)? {
-        return Ok(vec![Change::FinallyStarted { ending }]);
+) -> Result<Decision, DecideError> {
+    let header = view.header()?;
+    let mut decision = cleanup::add_steps(view)?;
+    let has_finally = header.finally_open > 0 || header.cleans_again;
+    if !decision.changes.is_empty() || (has_finally && !flow::is_withdrawn(view)?) {
+        if !matches!(header.phase, Phase::Finally { .. }) {
+            decision.changes.insert(0, Change::FinallyStarted { ending });
+        }
+        return Ok(decision);
     }
     let remove_at = given.now.after(view.meta()?.retention);
-    Ok(vec![Change::TaskEnded { ending, remove_at }])
+    Ok(Change::TaskEnded { ending, remove_at }.into())
 }

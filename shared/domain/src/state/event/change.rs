@@ -356,6 +356,9 @@ pub enum Change {
         /// timeout.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         unattempted: bool,
+        /// For a call that started a child task, the exception that failed the child.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        error: Option<Box<ErrorDetails>>,
     },
     /// A step's failure opened a new round for an earlier step and all steps between the two.
     RoundOpened {

@@ -11,8 +11,8 @@ use crate::plan::OnStop;
 use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::FailureClass;
 use crate::state::record::{
-    AGENTS_FORMAT, APPROVALS_FORMAT, CHILDREN_FORMAT, DecodeError, FIRST_FORMAT, FIRST_HASH,
-    FLOW_FORMAT, FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT, GUARDS_FORMAT, LEASE_FORMAT,
+    AGENTS_FORMAT, APPROVALS_FORMAT, CHILDREN_FORMAT, CLEANUP_FORMAT, DecodeError, FIRST_FORMAT,
+    FIRST_HASH, FLOW_FORMAT, FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT, GUARDS_FORMAT, LEASE_FORMAT,
     RESULTS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason,
 };
 
@@ -27,9 +27,19 @@ impl Change {
         }
     }
 
+    fn needs_cleanup_format(&self) -> bool {
+        match self {
+            Self::StepsAdded { steps, .. } => steps.iter().any(|(step, _)| step.is_cleanup()),
+            Self::AttemptFailed { error: Some(error), .. } => error.data.is_some(),
+            Self::StepFailed { error, .. } => error.is_some(),
+            _ => false,
+        }
+    }
+
     /// Returns the lowest format version that can represent the change.
     fn format(&self) -> u32 {
         match self {
+            _ if self.needs_cleanup_format() => CLEANUP_FORMAT,
             _ if self.needs_agents_format() => AGENTS_FORMAT,
             Self::StepThrottled(_) | Self::StepUnthrottled(_) | Self::StartReached => FLOW_FORMAT,
             Self::FunctionSuspended(_)

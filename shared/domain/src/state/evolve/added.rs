@@ -13,9 +13,14 @@ pub(super) fn steps_added(view: &mut View, steps: &[(StepId, u32)]) -> Result<()
     view.require_steps(steps.iter().map(|(step, _)| step))?;
     let count = u32::try_from(steps.len()).expect("fewer than the limit of steps");
     let after_stop = view.gate()?.stop.is_some();
+    let is_cleanup = steps.iter().any(|(step, _)| step.is_cleanup());
     view.edit_header(|header| {
-        header.steps += count;
-        header.open += count;
+        let (all, open) = match is_cleanup {
+            true => (&mut header.cleanups, &mut header.finally_open),
+            false => (&mut header.steps, &mut header.open),
+        };
+        *all += count;
+        *open += count;
         header.order_chunks += 1;
     })?;
     for (step, remaining) in steps {
@@ -25,6 +30,7 @@ pub(super) fn steps_added(view: &mut View, steps: &[(StepId, u32)]) -> Result<()
         }
         let state = StepState { after_stop, ..StepState::pending(*remaining) };
         view.put(Key::Step(step.clone()), Some(Record::Step(state)))?;
+        functions::cleanup_added(view, step)?;
         count_as_open(view, step)?;
         if *remaining == 0 {
             view.follow_ups.push_back(FollowUp::Release(step.clone()));

@@ -120,19 +120,19 @@ pub(super) fn step_succeeded(view: &mut View, event: &Event) -> Result<(), Decid
 }
 
 pub(super) fn step_failed(view: &mut View, event: &Event) -> Result<(), DecideError> {
-    let Change::StepFailed { step, class, message, unattempted } = &event.change else {
+    let Change::StepFailed { step, class, message, unattempted, error } = &event.change else {
         return Ok(());
     };
     // Keep the last attempt's failure: it explains the step's failure, and identifies a repeated
     // report. The code that made a call needs its final failure instead.
     if *unattempted && (view.step(step)?.failure.is_none() || view.definition(step)?.call.is_some())
     {
-        let (class, message, at) = (*class, message.clone(), event.at);
+        let (class, message, error, at) = (*class, message.clone(), error.clone(), event.at);
         view.edit_step(step, |state| {
             let attempt = state.attempt;
             let rejection = state.failure.take().and_then(|failure| failure.rejection);
             state.failure =
-                Some(Box::new(LastFailure { class, message, rejection, error: None, attempt, at }));
+                Some(Box::new(LastFailure { class, message, rejection, error, attempt, at }));
         })?;
     }
     settle(view, step, StepStatus::Failed { at: event.at, class: Some(*class) })

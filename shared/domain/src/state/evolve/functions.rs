@@ -8,9 +8,7 @@ use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::Uses;
 use crate::state::event::JournalChange;
-use crate::state::record::{
-    CallKind, FunctionState, JOURNAL_CHUNK, Key, Phase, Record, StepStatus,
-};
+use crate::state::record::{CallKind, FunctionState, JOURNAL_CHUNK, Key, Record, StepStatus};
 use crate::state::view::{FollowUp, View};
 use crate::time::Time;
 
@@ -25,13 +23,50 @@ fn edit(
 /// Lists a new or repeated step as open, if it is a call.
 pub(super) fn call_added(view: &mut View, step: &StepId) -> Result<(), DecideError> {
     let definition = view.definition(step)?;
-    let Some(function) = definition.called_by().cloned() else { return Ok(()) };
-    let is_inline = definition.is_call(CallKind::Inline);
+    let (Some(function), Some(call)) = (definition.added_by.clone(), &definition.call) else {
+        return Ok(());
+    };
+    let (is_inline, runtime) = (call.kind == CallKind::Inline, call.runtime);
+    let cleanup = call.cleanup.clone();
     view.edit_step(step, |state| state.failure = None)?;
     edit(view, &function, |function| {
         function.open.push(step.clone());
         function.inline.extend(is_inline.then(|| step.clone()));
+        function.runtime = runtime;
+        function.cleanup = cleanup.or(function.cleanup.take());
+    })?;
+    update_needs_cleanup(view, &function)
+}
+
+/// Lists a function in the header while an end of its task would have to run its cleanup.
+///
+/// Without cleanup steps, that only reports the calls in its `finally` blocks, which is pointless
+/// once it has failed.
+pub(super) fn update_needs_cleanup(view: &mut View, step: &StepId) -> Result<(), DecideError> {
+    let (state, function) = (view.step(step)?, view.function(step)?);
+    if function.cleanup.is_none() || step.is_cleanup() {
+        return Ok(());
+    }
+    let is_needed = match state.status {
+        StepStatus::Succeeded { .. } => false,
+        _ => !state.is_settled() || function.has_cleanup_steps(),
+    };
+    view.edit_header(|header| match is_needed {
+        true if header.needs_cleanup.contains(step) => {}
+        true => header.needs_cleanup.push(step.clone()),
+        false => header.needs_cleanup.retain(|other| other != step),
     })
+}
+
+/// Starts the journal of a cleanup step as a copy of its function's.
+pub(super) fn cleanup_added(view: &mut View, step: &StepId) -> Result<(), DecideError> {
+    let Some(target) = step.cleanup_target() else { return Ok(()) };
+    let FunctionState { length, tail, runtime, cleanup, .. } = view.function(&target)?.clone();
+    let journal =
+        FunctionState { length, tail, runtime, cleanup, replayed: length, ..Default::default() };
+    // SDKs assume that attempt 1 has no journal.
+    view.edit_step(step, |state| (state.attempt, state.function) = (2, Some(Box::new(journal))))?;
+    view.edit_header(|header| header.needs_cleanup.retain(|other| *other != target))
 }
 
 /// Wakes the function of an inline call, since no other worker can run it.
@@ -103,7 +138,9 @@ pub(super) fn suspend(view: &mut View, step: &StepId, at: Time) -> Result<(), De
 }
 
 fn wake(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideError> {
-    if !view.step(step)?.is_suspended() || view.header()?.phase != Phase::Main {
+    if !view.step(step)?.is_suspended()
+        || !view.header()?.phase.allows(view.definition(step)?.step_group())
+    {
         return Ok(());
     }
     let plan = &view.definition(step)?.plan;

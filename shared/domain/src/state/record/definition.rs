@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{ApprovalGuard, Call, CallKind, ForkOrigin, ParentLink, is_zero};
+use super::{ApprovalGuard, Call, CallKind, ForkOrigin, Gate, ParentLink, is_zero};
 use crate::ids::{Principal, StepId, TaskKind};
 use crate::plan::flow::TaskFlow;
 use crate::plan::{Deadline, EffectClass, StepPlan, present};
@@ -182,7 +182,7 @@ pub struct Definition {
     /// How many chunks of further dependents there are.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub dependents_chunks: u32,
-    /// True for `finally` steps.
+    /// True for `finally` steps, and for cleanup steps and their calls.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub finally: bool,
     /// The step whose outcome added this one.
@@ -284,6 +284,17 @@ impl Definition {
         self.call.as_ref().is_some_and(|call| call.kind == kind)
     }
 
+    /// Returns true for a call of a step that was declared with `cleanup`.
+    pub fn is_cleanup_call(&self) -> bool {
+        self.call.as_ref().is_some_and(|call| call.is_cleanup)
+    }
+
+    /// Returns true if the step's running attempt must end. Cleanup that has begun finishes even if
+    /// the task is ending.
+    pub fn is_cancelled_by(&self, gate: &Gate) -> bool {
+        gate.cancels(self.step_group()) && !(gate.closed && self.is_cleanup_call())
+    }
+
     /// Returns the step whose dependents wait for this added step. Ancestors without dependents
     /// are bypassed, like tail calls, so the end of a loop does not update each of its turns.
     pub fn waiter(&self) -> Option<&StepId> {
@@ -327,7 +338,7 @@ impl Meta {
 
     /// Returns the phase in which a step runs, without loading its definition.
     pub fn step_group(&self, step: &StepId) -> StepGroup {
-        match (self.finally.contains(step), step.undo_target()) {
+        match (self.finally.contains(step) || step.is_cleanup(), step.undo_target()) {
             (true, _) => StepGroup::Finally,
             (false, Some(_)) => StepGroup::Undo,
             (false, None) => StepGroup::Main,

@@ -5,12 +5,28 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Record, is_zero};
-use crate::ids::{Principal, StepId};
+use super::{Definition, LastFailure, Record, is_zero};
+use crate::ids::{HandlerName, Principal, StepId};
 use crate::plan::StepPlan;
 
 /// The number of entries in one journal record. The unfinished chunk is rewritten with every call.
 pub const JOURNAL_CHUNK: u32 = 32;
+
+/// A version of an SDK's replay rules. A journal replays under the version that recorded it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Runtime(pub u32);
+
+impl Default for Runtime {
+    fn default() -> Self {
+        Self(1)
+    }
+}
+
+impl Runtime {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
 
 /// The progress of a function.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +53,22 @@ pub struct FunctionState {
     /// The call that the last replay mismatch was about.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mismatch: Option<StepId>,
+    /// The version that recorded its calls.
+    #[serde(skip_serializing_if = "Runtime::is_default")]
+    pub runtime: Runtime,
+    /// The steps that its cleanup may call. `None` if its SDK cannot run a cleanup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cleanup: Option<Vec<HandlerName>>,
+    /// In a cleanup step, the number of leading journal entries that belong to its function.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub replayed: u32,
+}
+
+impl FunctionState {
+    /// Returns true if its app declares any cleanup step.
+    pub fn has_cleanup_steps(&self) -> bool {
+        self.cleanup.as_ref().is_some_and(|handlers| !handlers.is_empty())
+    }
 }
 
 /// How a call is executed.
@@ -67,6 +99,18 @@ pub struct Call {
     /// The journal position of that whole input.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub deltas_from: u32,
+    /// The version that made it.
+    #[serde(default, skip_serializing_if = "Runtime::is_default")]
+    pub runtime: Runtime,
+    /// Replaces [`FunctionState::cleanup`]. Only set if that has changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cleanup: Option<Vec<HandlerName>>,
+    /// Whether its handler is one of the function's cleanup steps.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cleanup: bool,
+    /// Whether cancelling it also ends its running attempt.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_interruptible: bool,
 }
 
 /// Arguments without the parts that an earlier call already has.
@@ -107,6 +151,39 @@ impl Record {
             _ => false,
         }
     }
+
+    /// Returns true if it contains a field that [`super::CLEANUP_FORMAT`] introduced.
+    pub(super) fn needs_cleanup_format(&self) -> bool {
+        match self {
+            Self::Header(header) => header.cleanups > 0 || !header.needs_cleanup.is_empty(),
+            Self::Definition(step) => has_versioned_call(step) || step.plan.id.is_cleanup(),
+            Self::Step(state) => {
+                let is_versioned =
+                    |it: &FunctionState| !it.runtime.is_default() || it.cleanup.is_some();
+                state.function.as_deref().is_some_and(is_versioned)
+                    || state.failure.as_deref().is_some_and(has_error_data)
+            }
+            Self::Inherited(step) => {
+                let failure = step.result.as_ref().and_then(|result| result.failure.as_ref());
+                step.call.as_deref().is_some_and(has_versioned_call)
+                    || failure.is_some_and(has_error_data)
+            }
+            _ => false,
+        }
+    }
+}
+
+fn has_versioned_call(step: &Definition) -> bool {
+    step.call.as_ref().is_some_and(|call| {
+        !call.runtime.is_default()
+            || call.cleanup.is_some()
+            || call.is_cleanup
+            || call.is_interruptible
+    })
+}
+
+fn has_error_data(failure: &LastFailure) -> bool {
+    failure.error.as_ref().is_some_and(|error| error.data.is_some())
 }
 
 fn runs_function(step: &StepPlan) -> bool {

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Cascade, LIST_CHUNK, StepGroup, WorkspaceHead, is_one, is_zero, is_zero_u64, one};
 use crate::flow::Rank;
+use crate::ids::StepId;
 use crate::time::Time;
 
 /// The hash that the first event's hash is chained to.
@@ -164,6 +165,13 @@ pub struct Header {
     /// `finally` steps not settled.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub finally_open: u32,
+    /// The functions whose cleanup must run if the task ends now. They have made a call and have
+    /// not succeeded, so the list is usually empty or has one entry.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub needs_cleanup: Vec<StepId>,
+    /// Cleanup steps and their calls. They count in `finally_open` rather than in `steps`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub cleanups: u32,
     /// Steps that are ready, running or waiting for a retry.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub active: u32,
@@ -337,6 +345,8 @@ impl Header {
             steps,
             open: steps,
             finally_open,
+            needs_cleanup: Vec::new(),
+            cleanups: 0,
             active: 0,
             waiting: 0,
             blocked: 0,

@@ -28,7 +28,11 @@ impl View {
         let function = self.function(step)?;
         let range = range.start.min(function.length)..range.end.min(function.length);
         let end = range.end.div_ceil(JOURNAL_CHUNK).min(function.length / JOURNAL_CHUNK);
-        let chunks = (range.start / JOURNAL_CHUNK..end).map(|n| Key::Journal(step.clone(), n));
+        let chunks = (range.start / JOURNAL_CHUNK..end).map(|n| {
+            // A cleanup step shares the full chunks of its function.
+            let owner = step.cleanup_target().filter(|_| n < function.replayed / JOURNAL_CHUNK);
+            Key::Journal(owner.unwrap_or_else(|| step.clone()), n)
+        });
         self.require(chunks.clone())?;
         let mut calls = Vec::new();
         for chunk in chunks {

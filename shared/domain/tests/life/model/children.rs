@@ -19,6 +19,7 @@ pub fn ended(step: &StepId, index: u32, start: u32, outcome: TaskOutcome) -> End
         position: ChildPosition { step: step.clone(), index, start },
         outcome,
         message: None,
+        error: None,
         cost_usd_micros: 1,
         meters: Amounts::default(),
     }

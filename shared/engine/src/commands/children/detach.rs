@@ -127,5 +127,13 @@ fn stop(task: &TaskId, own: &ChildrenStep) -> Command {
 
 fn never_created(position: ChildPosition) -> EndedChild {
     let (outcome, meters) = (TaskOutcome::Cancelled, Amounts::default());
-    EndedChild { position, outcome, message: None, cost_usd_micros: 0, meters, is_steered: false }
+    EndedChild {
+        position,
+        outcome,
+        message: None,
+        error: None,
+        cost_usd_micros: 0,
+        meters,
+        is_steered: false,
+    }
 }

@@ -6,11 +6,12 @@ use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::{IndexChange, IndexScope, Scope};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::queries::results::{self, ResultStatus};
 use standfast_domain::rules::{
     ChildrenCommand, EndedChild, has_replaced_approved_output, is_guard,
 };
 use standfast_domain::state::index::{INBOX, notice_member, parse_notice_member, task_range};
-use standfast_domain::state::record::{Key, Record};
+use standfast_domain::state::record::{Key, Record, TaskOutcome};
 
 use super::buffered;
 use crate::ports::{BATCH_MAX, IndexRange};
@@ -74,6 +75,26 @@ impl Engine {
         Ok(())
     }
 
+    /// Adds the exception that failed the child task of a call, so that its function can read it.
+    async fn add_error(
+        &self,
+        parent: &TaskId,
+        step: &StepId,
+        ended: &mut [EndedChild],
+    ) -> Result<(), EngineError> {
+        let [child @ EndedChild { outcome: TaskOutcome::Failed, .. }] = ended else {
+            return Ok(());
+        };
+        if self.query(parent, |view| Ok(view.definition(step)?.call.is_some())).await? {
+            child.error = match self.query(&child.position.task(parent), results::status).await {
+                Ok(ResultStatus::Failed(error)) => error.details.normalized(),
+                Ok(_) | Err(EngineError::Refused(_)) => None,
+                Err(error) => return Err(error),
+            };
+        }
+        Ok(())
+    }
+
     /// Applies one page of notices. Returns true if there may be more.
     async fn take_some_notices(&self, parent: &TaskId) -> Result<bool, EngineError> {
         let (after, before) = task_range(parent);
@@ -98,6 +119,7 @@ impl Engine {
                 position: notice.position,
                 outcome: notice.outcome,
                 message: notice.message,
+                error: None,
                 cost_usd_micros: notice.cost_usd_micros,
                 meters: notice.meters,
                 is_steered: false,
@@ -105,6 +127,7 @@ impl Engine {
         }
         let steps = ended.into_iter().map(|(step, mut ended)| async move {
             self.mark_steered(parent, &step, &mut ended).await?;
+            self.add_error(parent, &step, &mut ended).await?;
             self.command_children(parent, &step, ChildrenCommand::End(ended)).await
         });
         for taken in buffered(steps, BATCH_MAX).await {

@@ -13,8 +13,8 @@ use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::queries::journal::JournalEntry;
 use standfast_domain::rules::Command;
 use standfast_domain::rules::flow::needs_permit;
-use standfast_domain::rules::functions::{FunctionAction, FunctionRequest};
-use standfast_domain::state::record::{ClaimRequestId, Key};
+use standfast_domain::rules::functions::{Cleanup, FunctionAction, FunctionRequest};
+use standfast_domain::state::record::{ClaimRequestId, Key, Runtime};
 use standfast_domain::state::view::{Attempt, View};
 
 pub use self::calls::{FunctionContext, RawCall};
@@ -48,6 +48,10 @@ pub struct Synced {
     pub open: Vec<StepId>,
     /// The calls that were claimed for the worker. Input that it has just sent is null.
     pub claims: Vec<ClaimedAttempt>,
+    /// The version of the replay rules that applies.
+    pub runtime: Runtime,
+    /// Set in a cleanup step.
+    pub cleanup: Option<Cleanup>,
 }
 
 impl ClaimService {
@@ -77,6 +81,7 @@ impl ClaimService {
             is_queue_paused,
             received: from,
             recorded,
+            sdk: request.sdk.clone(),
         };
         let view = self.execute_request(task, request, actor).await?;
         let state = view.step(&at.step).map_err(view_error)?;
@@ -95,6 +100,8 @@ impl ClaimService {
             entries: Vec::new(),
             open: function.open.clone(),
             claims: Vec::new(),
+            runtime: starter.sdk.runtime_of(&view, &at.step).map_err(view_error)?,
+            cleanup: Cleanup::of(&view, &at.step).map_err(view_error)?,
         };
         let (limited, others): (Vec<_>, Vec<_>) =
             starter.start.iter().partition(|step| needs_permit(&view, step));

@@ -41,5 +41,6 @@ pub(crate) async fn page(
     (page.function, page.input, page.length) = (found.function, found.input, found.length);
     page.entries = found.entries.into_iter().map(views::journal::entry).collect();
     page.open = found.open.iter().map(ToString::to_string).collect();
+    page.runtime = found.runtime.0;
     Ok(Json(page))
 }

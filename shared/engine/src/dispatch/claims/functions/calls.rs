@@ -92,6 +92,26 @@ impl ClaimService {
         &self,
         task: &TaskId,
         context: &FunctionContext,
+        mut raw: RawCall,
+    ) -> Result<NewCall, EngineError> {
+        // A cleanup step prefixes the IDs of its calls with its own, which no plan could contain.
+        let id = raw.step["id"].as_str().unwrap_or_default().to_owned();
+        let prefix = Some(&context.steps.by).filter(|by| by.is_cleanup());
+        let Some(name) = prefix.and_then(|by| id.strip_prefix(by.as_str())?.strip_prefix('.'))
+        else {
+            return self.read_call(task, context, raw).await;
+        };
+        raw.step["id"] = name.into();
+        let mut call = self.read_call(task, context, raw).await?;
+        call.plan.id = StepId::new(&id).map_err(|error| invalid(&id, &error.to_string()))?;
+        Ok(call)
+    }
+
+    #[boxed]
+    async fn read_call(
+        &self,
+        task: &TaskId,
+        context: &FunctionContext,
         RawCall { mut step, call, extends }: RawCall,
     ) -> Result<NewCall, EngineError> {
         let Some(id) = step["id"].as_str().map(str::to_owned) else {
