@@ -1,0 +1,110 @@
+"""Takes one program through its life: starts it, signals it, ends it and judges the outcome."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+from collections.abc import Callable
+from random import Random
+from typing import Any
+
+from grammar import Program
+from oracle import Row, executions, violations
+from program_workers import RETRY, Workers
+from server import Api
+
+STATES = {"return": "completed", "cancel": "cancelled", "deadline": "failed"}
+
+
+class Run:
+    def __init__(self, program: Program, name: str, api: Api, workers: Workers) -> None:
+        self.program, self.name, self.api, self.workers = program, name, api, workers
+        self.random = Random(name)
+        self.task = ""
+        self.entries: list[Row] = []
+
+    @property
+    def rows(self) -> list[Row]:
+        return self.workers.ledger.rows(self.name)
+
+    async def judge(self, patience: float) -> list[str]:
+        """Returns the violations."""
+        plan: dict[str, Any] = {"function": self.program.dialect, "retry": RETRY}
+        plan["input"] = {"seed": self.program.seed, "run": self.name}
+        if self.program.ending == "deadline":
+            plan["deadline"] = f"{self.random.randint(200, 5000)}ms"
+        self.task = (await self.api.request("/tasks", plan))["id"]
+        drains = [node for node in self.program.body.walk() if node.kind == "drain"]
+        async with asyncio.TaskGroup() as group:
+            parties = [group.create_task(self.send(node.style, node.limit)) for node in drains]
+            parties.append(group.create_task(self.end()))
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self.ended(), patience)
+            for party in parties:
+                party.cancel()
+        state = await self.state()
+        self.entries = await self.api.journal(self.task)
+        steps = (await self.api.request(f"/tasks/{self.task}/steps?limit=200"))["steps"]
+        for step in steps:
+            if re.fullmatch(r"main~cleanup-\d+", step["id"]):
+                self.entries += (await self.api.journal(self.task, step["id"]))[len(self.entries) :]
+        found = list(violations(self.program, self.rows, self.entries))
+        if state != STATES[self.program.ending]:
+            result = await self.api.request(f"/tasks/{self.task}/result?wait_ms=0")
+            unsettled = {it["id"]: it["state"] for it in steps if it["state"] != "succeeded"}
+            found.append(f"{state}: {result.get('error')}; steps: {unsettled}")
+            await self.post("stop", {})
+        return list(dict.fromkeys(found))
+
+    async def state(self) -> str:
+        return str((await self.api.request(f"/tasks/{self.task}"))["state"])
+
+    async def ended(self) -> None:
+        path = f"/tasks/{self.task}/result?wait_ms=30000"
+        while (await self.api.request(path))["status"] == "pending":
+            pass
+        while await self.state() not in ("blocked", *STATES.values()):
+            await asyncio.sleep(0.2)
+
+    async def until(self, condition: Callable[[], Any]) -> Any:
+        while not (found := condition()):
+            await asyncio.sleep(0.05)
+        return found
+
+    async def post(self, action: str, body: Any) -> None:
+        # The task may have ended.
+        await self.api.request(f"/tasks/{self.task}/{action}", body, tolerate=409)
+
+    async def send(self, name: str, waits: int) -> None:
+        """Sends most signals soon after a wait begins, when they compete with its timers.
+
+        The program ends by reading signals until it gets number `waits` or a later one. Branches
+        that it abandoned may take up to `waits` of those.
+        """
+
+        def asked() -> int:
+            traces = executions(self.rows)
+            return max((sum(row["label"] == name for row in it) for it in traces), default=0)
+
+        for number in range(2 * waits + 1):
+            if self.random.random() < 0.8:
+                await self.until(lambda: asked() > number)  # noqa: B023
+            if number < waits:
+                await asyncio.sleep(self.random.choice([0, 0.03, 0.1, 0.25, 0.5]))
+            payload = {"signal": name, "number": number}
+            await self.post("signals", {"name": name, "payload": payload})
+
+    async def end(self) -> None:
+        """Lets the program end once another process must replay all of it, or cancels it sooner."""
+        if self.program.ending == "cancel" and self.random.random() < 0.7:
+            await self.until(lambda: self.rows)
+            await asyncio.sleep(self.random.uniform(0, 1.5))
+        else:
+            gate = await self.until(lambda: [it for it in self.rows if it["kind"] == "gate"])
+            self.workers.awaited.add(gate[0]["pid"])
+            await self.until(lambda: gate[0]["pid"] not in self.workers.alive)
+        if self.program.ending == "cancel":
+            await self.post("stop", {})
+        elif self.program.ending == "return":
+            await self.post("signals", {"name": "gate", "payload": "open"})

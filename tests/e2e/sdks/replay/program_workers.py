@@ -1,0 +1,128 @@
+"""Builds the programs, and keeps replacing the workers that run them."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+import subprocess
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from pathlib import Path
+from random import Random
+
+from commands import python_worker, typescript_worker
+from grammar import Program
+from oracle import Row
+from python_source import python_source
+from typescript_source import typescript_source
+
+#: A lost worker costs an attempt, and must not exhaust the retries.
+RETRY = {"max_attempts": 100, "backoff": "10ms", "factor": 1}
+#: A worker at whose gate a program waits is killed after this long without a step.
+IDLE_SECONDS = 0.4
+
+
+def source(program: Program) -> str:
+    return (typescript_source if program.dialect == "typescript" else python_source)(program)
+
+
+def build(language: str, programs: Sequence[Program], sdks: Path, folder: Path) -> list[str]:
+    """Writes the programs to the folder, and returns the command of their worker."""
+    for program in programs:
+        suffix = "py" if language == "python" else "ts"
+        (folder / f"program_{program.seed}.{suffix}").write_text(source(program), "utf-8")
+    if language == "python":
+        return python_worker("python_steps", sdks)
+    seeds = [program.seed for program in programs]
+    lines = [f'import {{ main as p{seed} }} from "./program_{seed}.ts";' for seed in seeds]
+    table = ", ".join(f"{seed}: p{seed}" for seed in seeds)
+    lines += ['import { serve } from "steps";', f"await serve({{ {table} }});"]
+    (folder / "worker.ts").write_text("\n".join(lines), "utf-8")
+    return typescript_worker(folder / "worker.ts", sdks, folder)
+
+
+class Ledger:
+    """The file to which all workers append, a line for each observation and each run of a step."""
+
+    def __init__(self, folder: Path) -> None:
+        (folder / "ledger").touch()
+        self._path, self._offset = folder / "ledger", 0
+        self._rows: dict[str, list[Row]] = defaultdict(list)
+        #: When each process last started a step.
+        self.active_at: dict[int, float] = {}
+
+    def rows(self, run: str) -> list[Row]:
+        if self._path.stat().st_size > self._offset:
+            with self._path.open("rb") as file:
+                file.seek(self._offset)
+                lines = file.read().split(b"\n")[:-1]
+            for line in lines:
+                self._offset += len(line) + 1
+                row = json.loads(line)
+                self._rows[row["run"]].append(row)
+                if row["kind"] == "ran":
+                    self.active_at[row["pid"]] = time.monotonic()
+        return self._rows[run]
+
+
+class Workers:
+    """Each process has its own hash seed and cache size, and ends itself at a random boundary."""
+
+    def __init__(
+        self, command: list[str], folder: Path, environment: dict[str, str], without: list[str]
+    ) -> None:
+        self.ledger = Ledger(folder)
+        self.alive: set[int] = set()
+        #: The processes whose end a program is waiting for.
+        self.awaited: set[int] = set()
+        self.restarts = 0
+        self._command, self._folder, self._without = command, folder, without
+        self._environment = {**os.environ, **environment}
+        # Workers start often, so they share compiled modules.
+        self._environment["PYTHONPYCACHEPREFIX"] = str(folder / "compiled")
+        self._environment.pop("PYTHONDONTWRITEBYTECODE", None)
+
+    async def keep_running(self, random: Random, width: int) -> None:
+        """`width` is the number of programs that run at once."""
+        while True:
+            settings = {
+                "boundary": random.randint(1, 8 + 3 * width),
+                "delay_ms": random.choice([0, random.randint(1, 40)]),
+                "signal": random.choice([signal.SIGKILL] * 4 + [signal.SIGTERM]),
+                "cache": random.choice([0, 3, 1000, 1000]),
+                "concurrency": 8 + 2 * width,
+                "retry": RETRY,
+                "without": self._without,
+            }
+            hash_seed = str(random.randrange(1, 1 << 32))
+            await self._run({"PROGRAM_SETTINGS": json.dumps(settings), "PYTHONHASHSEED": hash_seed})
+            self.restarts += 1
+
+    async def _run(self, environment: dict[str, str]) -> None:
+        log = self._folder / "workers.log"
+        with log.open("a") as output:
+            process = subprocess.Popen(
+                self._command,
+                cwd=self._folder,
+                env=self._environment | environment,
+                stdout=output,
+                stderr=output,
+            )
+        self.alive.add(process.pid)
+        try:
+            while process.poll() is None and not self._is_due(process.pid):
+                await asyncio.sleep(0.05)
+        finally:
+            process.kill()
+            process.wait()
+            self.alive.remove(process.pid)
+        if process.returncode not in (0, -signal.SIGKILL):
+            tail = log.read_text("utf-8")[-4000:]
+            raise RuntimeError(f"a worker exited with {process.returncode}:\n{tail}")
+
+    def _is_due(self, pid: int) -> bool:
+        idle_seconds = time.monotonic() - self.ledger.active_at.get(pid, 0)
+        return pid in self.awaited and idle_seconds > IDLE_SECONDS

@@ -1,0 +1,146 @@
+"""The worker of the generated Python programs, with their steps and their trace."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import itertools
+import json
+import os
+import re
+import secrets
+import threading
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from standfast import App, Permanent, current_attempt
+
+SETTINGS = json.loads(os.environ["PROGRAM_SETTINGS"])
+RETRY: Any = SETTINGS["retry"]
+SHARED = asyncio.Semaphore(2)
+
+app = App()
+_ledger = os.open("ledger", os.O_WRONLY | os.O_APPEND)
+_boundaries = itertools.count(1)
+
+
+def _write(kind: str, label: str | None, **fields: Any) -> None:
+    row = {"kind": kind, "label": label, "pid": os.getpid(), "ms": time.time() * 1000, **fields}
+    os.write(_ledger, f"{json.dumps(row, default=str)}\n".encode())
+
+
+def _boundary() -> None:
+    if next(_boundaries) == SETTINGS["boundary"]:
+        kill = (os.getpid(), SETTINGS["signal"])
+        if SETTINGS["delay_ms"]:
+            threading.Timer(SETTINGS["delay_ms"] / 1000, os.kill, kill).start()
+        else:
+            os.kill(*kill)
+
+
+class Trace:
+    """Writes down what one execution of a program observes."""
+
+    def __init__(self, run: str) -> None:
+        self.run, self.anyone, self.execution = run, f"{run}/anyone", secrets.token_hex(6)
+
+    def note(self, kind: str, label: str | None, value: Any = None) -> None:
+        _write(kind, label, run=self.run, execution=self.execution, value=value)
+
+    def asks(self, signal: str) -> str:
+        self.note("asks", signal)
+        return signal
+
+    def got(self, label: str | None, value: Any) -> Any:
+        self.note("got", label, value)
+        return value
+
+    def got_all(self, labels: list[str], values: list[Any]) -> None:
+        for label, value in zip(labels, values, strict=True):
+            self.got(label, value)
+
+
+def _begin(call: str) -> str:
+    attempt, result = current_attempt(), f"<{call}#{secrets.token_hex(6)}>"
+    run, step = re.split("[./]", call)[0], f"{attempt.task}/{attempt.step}"
+    _write("ran", call, run=run, value=result, step=step, number=attempt.number)
+    _boundary()
+    return result
+
+
+def _end(result: str, fails: str) -> str:
+    _boundary()
+    if fails == "always":
+        raise Permanent(result)
+    if fails == "once" and current_attempt().number == 1:
+        raise ConnectionError("try again")
+    return result
+
+
+async def perform(call: str, ms: int, fails: str = "never") -> str:
+    result = _begin(call)
+    await asyncio.sleep(ms / 1000)
+    return _end(result, fails)
+
+
+def perform_blocking(call: str, ms: int, fails: str) -> str:
+    result = _begin(call)
+    time.sleep(ms / 1000)
+    return _end(result, fails)
+
+
+class Job:
+    """A closure whose captured state cannot be encoded."""
+
+    def __init__(self, call: str, ms: int, fails: str) -> None:
+        self._arguments, self._lock = (call, ms, fails), threading.Lock()
+
+    async def run(self) -> str:
+        return await perform(*self._arguments)
+
+
+def _step(name: str, feature: str = "", **options: Any) -> Any:
+    if feature not in SETTINGS["without"]:
+        return app.step(name=name, retry=RETRY, **options)(perform)
+
+
+work = _step("work")
+talk = _step("talk", "interruption", interruptible=True)
+release = _step("release", "cleanup", cleanup=True)
+work_blocking = app.step(name="work_blocking", retry=RETRY)(perform_blocking)
+
+
+async def limited(room: asyncio.Semaphore, make: Callable[[str], Awaitable[Any]], at: str) -> Any:
+    async with room:
+        return await make(at)
+
+
+def unwrap(results: list[Any]) -> list[Any]:
+    for result in results:
+        if isinstance(result, BaseException):
+            raise result
+    return results
+
+
+@app.task(retry=RETRY)
+async def child(call: str, ms: int) -> Any:
+    return await work(call, ms)
+
+
+@app.task(name="async", retry=RETRY)
+async def run_async(seed: int, run: str) -> None:
+    trace = Trace(run)
+    await importlib.import_module(f"program_{seed}").main(trace, run)
+    trace.note("returned", run)
+
+
+@app.task(name="sync", retry=RETRY)
+def run_sync(seed: int, run: str) -> None:
+    trace = Trace(run)
+    importlib.import_module(f"program_{seed}").main(trace, run)
+    trace.note("returned", run)
+
+
+def serve() -> None:
+    app.run(concurrency=SETTINGS["concurrency"], cache_size=SETTINGS["cache"], grace=0.2)

@@ -1,0 +1,208 @@
+"""Writes a program as a TypeScript module. Cancellation is an `AbortSignal` passed downwards."""
+
+from __future__ import annotations
+
+from textwrap import indent
+
+from grammar import Node, Program
+
+HEADER = """\
+import { Expired, runStep, scope, sleep, StepFailed, uuid, waitForSignal } from "standfast";
+import { child, perform, release, retry, Semaphore, shared, talk, unwrap, work } from "steps";
+import { either, type Trace } from "steps";
+"""
+
+
+def typescript_source(program: Program) -> str:
+    writer = Writer()
+    writer.define("main", program.body)
+    return "\n".join([HEADER, *writer.functions])
+
+
+def label(node: Node) -> str:
+    return f"`${{at}}/{node.site}`"
+
+
+def nest(*lines: str) -> str:
+    return indent("\n".join(lines), "  ")
+
+
+def catching(body: list[str], condition: str, handler: str) -> list[str]:
+    check = f"if (!({condition})) throw error;"
+    return ["try {", nest(*body), "} catch (error) {", nest(check, handler), "}"]
+
+
+class Writer:
+    def __init__(self) -> None:
+        self.functions: list[str] = []
+
+    def define(self, name: str, node: Node) -> str:
+        head = f"export async function {name}(t: Trace, at: string, signal?: AbortSignal)"
+        self.functions.append(f"{head} {{\n{nest(self.statement(node))}\n}}\n")
+        return name
+
+    def branch(self, node: Node, signal: str = "signal") -> str:
+        """Returns an expression that makes a call, or calls a new helper function."""
+        if node.is_bare:
+            return self.call(node, signal)
+        return f"{self.define(f'branch{node.site}', node)}(t, at, {signal})"
+
+    def call(self, node: Node, signal: str = "signal") -> str:
+        input = f'{{ call: {label(node)}, ms: {node.ms}, fails: "{node.fails}" }}'
+        option = "signal" if signal == "signal" else f"signal: {signal}"
+        match node.kind, node.style:
+            case "step", "named":
+                return f"work({input}, {{ {option} }})"
+            case "step", "identical":
+                return f'work({{ call: t.anyone, ms: 20, fails: "{node.fails}" }}, {{ {option} }})'
+            case "step", "lambda":
+                return f'runStep("own", (it) => perform({input}, it), {{ retry, {option} }})'
+            case "interruptible", _:
+                return f"talk({input}, {{ {option} }})"
+            case "endless", _:
+                return f"talk({{ call: {label(node)}, ms: 3_600_000 }}, {{ {option} }})"
+            case "child", _:
+                return f"child({input}, {{ {option} }})"
+            case "sleep", _:
+                return f"sleep({node.ms}, {{ {option} }})"
+            case "timer", _:
+                return f"new Promise((resolve) => setTimeout(resolve, {node.ms}))"
+            case "value", _:
+                return "uuid()"
+            case "never", _:
+                return f'waitForSignal("never", {{ {option} }})'
+            case "signal", _:
+                timeout = f"timeout: {node.ms}, " if node.ms else ""
+                return f'waitForSignal(t.asks("{node.signal}"), {{ {timeout}{option} }})'
+        raise ValueError(node)
+
+    def statement(self, node: Node) -> str:
+        lines = [f"t.got({label(node)}, await {self.call(node)});"] if is_call(node) else []
+        if not lines:
+            lines = getattr(self, f"write_{node.kind}")(node)
+        elif node.fails == "always" and not node.raises:
+            lines = catching(lines, "error instanceof StepFailed", f"t.got({label(node)}, error);")
+        elif node.kind == "signal" and node.ms:
+            lines = catching(lines, "error instanceof Expired", f"t.got({label(node)}, error);")
+        return "\n".join(lines)
+
+    def write_sequence(self, node: Node) -> list[str]:
+        return [self.statement(child) for child in node.children]
+
+    def write_loop(self, node: Node) -> list[str]:
+        name = self.define(f"round{node.site}", node.children[0])
+        return [
+            f"for (let n = 0; n < {node.times}; n++) await {name}(t, `${{at}}.${{n}}`, signal);"
+        ]
+
+    def write_scope(self, node: Node) -> list[str]:
+        return [
+            f'await scope("s{node.site}", async () => {{',
+            nest(*self.write_sequence(node)),
+            "});",
+        ]
+
+    def write_shared(self, node: Node) -> list[str]:
+        return ["await shared.run(async () => {", nest(*self.write_sequence(node)), "});"]
+
+    def write_catch(self, node: Node) -> list[str]:
+        caught = f't.note("caught", {label(node)});'
+        return catching(self.write_sequence(node), "error instanceof StepFailed", caught)
+
+    def write_finally(self, node: Node) -> list[str]:
+        acquire = f"`${{at}}/{node.site}+`"
+        return [
+            f"t.got({acquire}, await work({{ call: {acquire}, ms: 0 }}, {{ signal }}));",
+            f't.note("entered", {label(node)});',
+            "try {",
+            nest(*self.write_sequence(node)),
+            "} finally {",
+            f"  t.got({label(node)}, await release({{ call: {label(node)}, ms: {node.ms} }}));",
+            "}",
+        ]
+
+    def write_drain(self, node: Node) -> list[str]:
+        wait = f'await waitForSignal(t.asks("{node.style}"))'
+        return [f"while (t.got({label(node)}, {wait}).number < {node.limit});"]
+
+    def write_gate(self, _: Node) -> list[str]:
+        return ['t.note("gate", at);', 't.got(at, await waitForSignal("gate"));']
+
+    def write_all(self, node: Node) -> list[str]:
+        makers = ", ".join(f"(at: string) => {self.branch(child)}" for child in node.children)
+        sites = [child.site for child in node.children] * node.times
+        call = f"makers[n % {len(node.children)}](`${{at}}.${{n}}`)"
+        lines = [
+            f"const makers = [{makers}];",
+            f"const labels = {sites}.map((site, n) => `${{at}}.${{n}}/${{site}}`);",
+        ]
+        if node.limit:
+            lines.append(f"const room = new Semaphore({node.limit});")
+            call = f"room.run(() => {call})"
+        lines.append(f"const calls = labels.map((_, n) => {call});")
+        if node.style == "pool":
+            lines += [
+                "const pending = new Map(calls.map((it, n) => [n, it.then((v) => [n, v])]));",
+                "while (pending.size > 0) {",
+                "  const [n, value] = await Promise.race(pending.values());",
+                "  pending.delete(n);",
+                "  t.got(labels[n], value);",
+                "}",
+            ]
+        elif node.style == "settled":
+            lines.append("t.gotAll(labels, unwrap(await Promise.allSettled(calls)));")
+        else:
+            lines.append("t.gotAll(labels, await Promise.all(calls));")
+        return ["{", nest(*lines), "}"]
+
+    def write_race(self, node: Node) -> list[str]:
+        inner = f"inner{node.site}" if node.cancels else "signal"
+        branches = ", ".join(self.branch(child, inner) for child in node.children)
+        race = f"t.got(null, await Promise.{node.style}([{branches}]));"
+        if not node.cancels:
+            return [race]
+        abort = f"  losers{node.site}.abort();"
+        return [*self.controller(node), "try {", nest(race), "} finally {", abort, "}"]
+
+    def write_timeout(self, node: Node) -> list[str]:
+        child, timeout = node.children[0], f"timeout{node.site}"
+        got = f"t.got({label(child)}, await {self.branch(child, f'either(signal, {timeout})')});"
+        return [
+            f't.note("timing", {label(node)});',
+            f"const {timeout} = AbortSignal.timeout({node.ms});",
+            *catching([got], f"{timeout}.aborted", f't.note("timeout", {label(node)});'),
+        ]
+
+    def write_background(self, node: Node) -> list[str]:
+        started, other = node.children
+        promise = f"promise{node.site}"
+        if not node.cancels:
+            start = f"const {promise} = {self.branch(started)};"
+            return [start, self.statement(other), f"t.got({label(started)}, await {promise});"]
+        # Node ends the process if a helper's promise rejects without a handler.
+        handler = "" if started.is_bare else ".catch(() => {})"
+        start = f"void {self.branch(started, f'inner{node.site}')}{handler};"
+        body = ["try {", nest(self.statement(other)), "} finally {"]
+        return [*self.controller(node), start, *body, f"  losers{node.site}.abort();", "}"]
+
+    def write_resume(self, node: Node) -> list[str]:
+        wait, other = node.children
+        promise, first = f"promise{node.site}", f"first{node.site}"
+        return [
+            f"const {promise} = {self.call(wait)};",
+            f"const {first} = await Promise.race([{promise}, sleep({node.ms}, {{ signal }})]);",
+            f"if (!{first}) {{",
+            nest(self.statement(other)),
+            "}",
+            f"t.got({label(wait)}, {first} ?? (await {promise}));",
+        ]
+
+    def controller(self, node: Node) -> list[str]:
+        return [
+            f"const losers{node.site} = new AbortController();",
+            f"const inner{node.site} = either(signal, losers{node.site}.signal);",
+        ]
+
+
+def is_call(node: Node) -> bool:
+    return not hasattr(Writer, f"write_{node.kind}")
