@@ -6,7 +6,7 @@ import contextlib
 import functools
 import inspect
 import re
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextvars import Context
 from inspect import Parameter, Signature
 from typing import Any, get_args, get_origin
@@ -31,6 +31,10 @@ class Handler:
     step_defaults: dict[str, Any] | None = None
     #: The context to run in, instead of the worker's.
     context: Context | None = None
+    #: The app's middleware, outermost first.
+    middleware: Sequence[Callable[[Any], Any]] = ()
+    #: The parameters whose default is `INJECTED`.
+    injected: Sequence[Parameter] = ()
 
     def __init__(self, function: Callable[..., Any], name: str | None = None) -> None:
         if not callable(function):
