@@ -52,9 +52,11 @@ from .errors import (
 )
 from .feedback import Feedback
 from .handles import AsyncTaskHandle, TaskHandle
+from .middleware import INJECTED, CallInfo
 from .worker import Worker
 
 __all__ = [
+    "INJECTED",
     "AlreadyRunning",
     "ApiError",
     "App",
@@ -65,6 +67,7 @@ __all__ = [
     "AttemptEnded",
     "BatchError",
     "CallError",
+    "CallInfo",
     "ChildFailed",
     "Client",
     "CodecError",

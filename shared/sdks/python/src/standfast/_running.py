@@ -68,6 +68,8 @@ class RunningAttempt(AttemptState):
     ) -> None:
         super().__init__(claim, link.mailbox)
         self._link, self._handler, self._on_end = link, handler, on_end
+        self.captures_logs = link.captures_logs
+        self.log_package = str(getattr(handler._declared, "__module__", "")).partition(".")[0]
         self._holder = {"worker": link.worker, "attempt": claim["attempt"], "epoch": claim["epoch"]}
         self._machine = AttemptMachine(claim, _random.choice(_SETTINGS), now_ms())
         self._timer: asyncio.TimerHandle | None = None
@@ -206,6 +208,8 @@ class RunningAttempt(AttemptState):
 
     def _handler_ended(self, completion: Json) -> None:
         self._invocation = None
+        if not self.is_function:  # A task's code stays in memory, and can log when it is discarded.
+            self.log_package = None
         if self._files:
             self._files.discard()
         self._completion = self._completion or completion

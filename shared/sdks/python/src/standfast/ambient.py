@@ -3,27 +3,43 @@
 from __future__ import annotations
 
 import asyncio
+import uuid
 from typing import cast
 
-from ._functions.execution import Execution
-from ._worker.state import AttemptState, current
+from ._direct import is_under_test, warn_once
+from ._worker.origins import owner
+from ._worker.state import AttemptState
 from .attempt import AsyncAttempt, Attempt
 from .testing._handlers import LocalAttempt
 
 
 def in_task() -> bool:
-    """Whether the caller runs in a task's own code, a step or a handler."""
-    return current.get() is not None
+    """Whether the caller runs in a task's own code, a step or a handler, or in their threads."""
+    return owner() is not None
 
 
 def current_attempt() -> AsyncAttempt:
     """Returns the attempt of the current step, for its cost, logs, artifacts and idempotency key.
 
-    In a task's own code it returns the task's attempt. Elsewhere, such as in a unit test, it
-    returns an attempt that stores nothing.
+    In a task's own code it returns the task's attempt. Where `in_task()` is false, it returns an
+    attempt that stores nothing, and logs a warning unless a test is running.
     """
-    owner = current.get()
-    state = owner.attempt if isinstance(owner, Execution) else owner
-    if not isinstance(state, AttemptState):
-        state = LocalAttempt(None, {})
-    return cast(AsyncAttempt, (AsyncAttempt if asyncio._get_running_loop() else Attempt)(state))
+    kind = AsyncAttempt if asyncio._get_running_loop() else Attempt
+    running = owner()
+    if running is None:
+        return cast(AsyncAttempt, kind(_unrecorded()))
+    if isinstance(running, AttemptState):
+        return cast(AsyncAttempt, kind(running))
+    return cast(AsyncAttempt, kind(running.attempt, running))
+
+
+def _unrecorded() -> AttemptState:
+    state = LocalAttempt(None, {})
+    if not is_under_test():
+        warn_once(
+            "`current_attempt()` was called outside a task, so its costs, logs and effects are "
+            "not recorded; check `standfast.in_task()` first"
+        )
+        # With a constant key, another system would take all such calls for one.
+        state.claim["task"] = f"direct-{uuid.uuid4().hex}"
+    return state

@@ -11,19 +11,23 @@ from typing_extensions import TypedDict, Unpack
 
 from ._client.plans import check_options, function_fields, schedule_fields
 from ._functions.acceptance import Acceptance, AcceptingHandler
-from ._functions.binding import DefinedStep
+from ._functions.binding import DefinedStep, injected_parameters, is_method
 from ._functions.cache import CACHE_BYTES, CACHE_SIZE, Cache
 from ._functions.handlers import StepHandler, TaskHandler
 from ._functions.steps import check_flag, step_defaults
+from ._worker.chain import Layer, as_layer
 from ._worker.costs import NAME
 from ._worker.schedules import DeclaredSchedules
 from .client import Client
-from .definitions import Step, Task
+from .definitions import Method, Step, Task
+from .middleware import CallInfo
 from .types import AcceptanceOptions, Json, ScheduleOptions, StepOptions, TaskOptions
 from .worker import Worker
 
 P = ParamSpec("P")
 R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+M = TypeVar("M", bound=Callable[[CallInfo], Any])
 
 _BUILT_IN = ("approval", "exec", "http", "input", "signal", "task", "timer")
 
@@ -37,13 +41,32 @@ class WorkerOptions(TypedDict, total=False):
     concurrency: int
     #: Seconds that running steps get to finish during a shutdown (20).
     grace: float
+    #: Whether the `logging` output of tasks and steps is stored in their logs (true).
+    capture_logs: bool
     #: How many waiting tasks stay in memory (1,000). The others are replayed when they resume.
     cache_size: int
     #: The limit on their estimated size (64 MiB).
     cache_bytes: int
 
 
+class _TakesSelf(Protocol[P, R_co]):
+    """Matches by the parameter's name, so that a method's step has its bound signature."""
+
+    def __call__(_, self: Any, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
+
+
+class _TakesCls(Protocol[P, R_co]):
+    def __call__(_, cls: Any, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
+
+
 class _StepDecorator(Protocol):
+    @overload
+    def __call__(self, function: _TakesSelf[P, R], /) -> Step[P, R]: ...
+
+    @overload
+    def __call__(self, function: _TakesCls[P, R], /) -> Step[P, R]: ...
+
+    @overload
     def __call__(self, function: Callable[P, R], /) -> Step[P, R]: ...
 
 
@@ -62,6 +85,7 @@ class App:
     ) -> None:
         self._url, self._token, self._queue = url, token, queue
         self._handlers: dict[str, StepHandler] = {}
+        self._middleware: list[Layer] = []
         self._schedules: dict[str, Json] = {}
         self._workers: weakref.WeakSet[Worker] = weakref.WeakSet()
 
@@ -69,6 +93,12 @@ class App:
     def client(self) -> Client:
         """The client that starts this app's tasks."""
         return Client(self._url, self._token)
+
+    @overload
+    def step(self, function: _TakesSelf[P, R], /) -> Step[P, R]: ...
+
+    @overload
+    def step(self, function: _TakesCls[P, R], /) -> Step[P, R]: ...
 
     @overload
     def step(self, function: Callable[P, R], /) -> Step[P, R]: ...
@@ -94,9 +124,11 @@ class App:
         check_flag("cleanup", cleanup)
 
         def define(function: Callable[P, R]) -> Step[P, R]:
-            handler = DefinedStep(function, name)
+            handler = DefinedStep(_undecorated_method(function), name)
             handler.is_cleanup = cleanup
-            step: Step[P, R] = Step(self, handler, options)
+            step: Step[P, R] = (Method if handler.is_method else Step)(self, handler, options)
+            if isinstance(step, Method):
+                step._is_class_method = isinstance(function, classmethod)
             handler.step_defaults = step_defaults(step._fields)
             self._register(handler, step, options.get("queue"))
             return step
@@ -138,12 +170,19 @@ class App:
         """
 
         def define(function: Callable[P, R]) -> Task[P, R]:
+            function = _undecorated_method(function)
+            if is_method(function):
+                raise TypeError(
+                    f"task {function.__qualname__} cannot be a method, because any worker may run "
+                    "it; use a function or a static method, and create the instance inside it"
+                )
             defaults = {"queue": self._queue, **function_fields(options)}
             handler = (
                 TaskHandler(function, name, defaults)
                 if acceptance is None
                 else AcceptingHandler(function, name, defaults, Acceptance.of(acceptance))
             )
+            handler.injected = injected_parameters(handler.signature.parameters.values())
             task: Task[P, R] = Task(self, handler, defaults)
             schedule = None if cron is None else _schedule(handler, cron)
             self._register(handler, task, defaults["queue"])
@@ -152,6 +191,18 @@ class App:
             return task
 
         return define if function is None else define(function)
+
+    def middleware(self, function: M) -> M:
+        """Wraps every attempt of a step, and every run of a task's own code.
+
+        `function` receives a `CallInfo` and yields once, where the code runs. It can be a
+        generator or an async generator, or return a context manager. The first one is outermost.
+
+        The code's exception is raised at the `yield`, and can be replaced but not suppressed. When
+        a worker discards a waiting task, that is `asyncio.CancelledError`, never an `Exception`.
+        """
+        self._middleware.append(as_layer(function))
+        return function
 
     def _register(self, handler: StepHandler, definition: object, queue: str | None) -> None:
         name = handler.name
@@ -163,6 +214,7 @@ class App:
         if name in self._handlers or name in _BUILT_IN:
             owner = "a built-in step" if name in _BUILT_IN else "another task or step"
             raise ValueError(f"{name!r} is the name of {owner}; choose another with `name=`")
+        handler.middleware = self._middleware
         handler.register([queue or self._queue], definition)
         self._handlers[name] = handler
 
@@ -187,11 +239,15 @@ class App:
         self.worker(**options).run()
 
     async def serve(self, **options: Unpack[WorkerOptions]) -> None:
-        """Runs a worker on the current event loop until it is cancelled."""
+        """Runs a worker on the current event loop until it is cancelled. See `Worker.serve`."""
         await self.worker(**options).serve()
 
     def _is_serving(self) -> bool:
         return any(worker._is_running for worker in self._workers)
+
+
+def _undecorated_method(function: Callable[P, R]) -> Callable[P, R]:
+    return function.__func__ if isinstance(function, (staticmethod, classmethod)) else function
 
 
 def _schedule(handler: TaskHandler, cron: str | ScheduleOptions) -> Json:

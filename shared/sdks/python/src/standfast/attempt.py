@@ -37,8 +37,8 @@ T = TypeVar("T")
 class _BaseAttempt:
     """The properties and methods that never wait."""
 
-    def __init__(self, state: AttemptState) -> None:
-        self._state = state
+    def __init__(self, state: AttemptState, execution: Any = None) -> None:
+        self._first_state, self._execution = state, execution
         claim = state.claim
         self.task: str = claim["task"]
         self.step: str = claim["step"]
@@ -60,6 +60,11 @@ class _BaseAttempt:
         self.effect_key = state.effect_key
         #: The meters that the task's lease limits, such as `usd`.
         self.limited: tuple[str, ...] = tuple(claim.get("limited", ()))
+
+    @property
+    def _state(self) -> AttemptState:
+        """A task's code can keep this object while it waits, and resume in a later attempt."""
+        return self._execution.attempt if self._execution else self._first_state
 
     @property
     def workspace(self) -> Path:
@@ -85,8 +90,9 @@ class _BaseAttempt:
         return self._state.holds_claim()
 
     def log(self, text: object) -> None:
-        """Appends a line to the attempt's log."""
-        self._state.mailbox.post(self._state.log, f"{text}\n".encode(errors="replace"))
+        """Appends a line to the attempt's log. A task's replay does not append it again."""
+        if not (self._execution and self._execution.is_replaying):
+            self._state.mailbox.post(self._state.log, f"{text}\n".encode(errors="replace"))
 
     def progress(self, text: object) -> None:
         """Reports progress and resets `timeout.heartbeat`. A retry sees it as `last_progress`."""

@@ -7,24 +7,42 @@ import copy
 import functools
 import inspect
 import sys
-import threading
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast, overload
+from collections.abc import Callable, Coroutine, Mapping
+from types import MethodType
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Generic,
+    NoReturn,
+    ParamSpec,
+    TypeVar,
+    cast,
+    overload,
+)
 
 from typing_extensions import Self, Unpack
 
 from ._client.plans import ROOT_OPTIONS, function_fields
 from ._client.submissions import batch_item
-from ._functions.binding import DefinedStep
+from ._direct import refuse_lost_call, warn_once
+from ._functions.binding import NO_INSTANCE, DefinedStep
 from ._functions.calls import Call
 from ._functions.context import make
+from ._functions.decorators import wrapper_frame
 from ._functions.execution import Execution
 from ._functions.handlers import StepHandler
-from ._functions.steps import check_cleanup, child_call, needs_approval, step_fields
+from ._functions.steps import (
+    check_cleanup,
+    child_call,
+    guards,
+    needs_approval,
+    remote_option,
+    step_fields,
+)
 from ._transport.loops import block_on
 from ._worker.state import current
-from .errors import UsageError
+from .errors import CodecError, UsageError
 from .handles import AsyncTaskHandle, TaskHandle
 from .types import Json, StepOptions, TaskOptions
 
@@ -53,14 +71,15 @@ class _Definition(ABC, Generic[P, R]):
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         if current.get() is None:
-            self._check_plain_call()
+            self._check_direct_call()
             return self.function(*args, **kwargs)
-        return cast(R, make(self._call(self._handler.arguments(args, kwargs))))
+        return cast(R, make(self._call_with(args, kwargs)))
 
     def aio(self, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         """Calls a synchronous function from async code, with the right static type."""
         if current.get() is None:
-            return asyncio.to_thread(self, *args, **kwargs)
+            self._check_direct_call()
+            return asyncio.to_thread(self.function, *args, **kwargs)
         return cast(Coroutine[Any, Any, R], self(*args, **kwargs))
 
     def blocking(
@@ -70,19 +89,20 @@ class _Definition(ABC, Generic[P, R]):
         result = self(*args, **kwargs)
         return asyncio.run(result) if current.get() is None else cast(T, result)
 
-    def _check_plain_call(self) -> None:
-        """Catches calls from a task's code that have lost its context."""
-        if not self._app._is_serving():
-            return
-        if isinstance(sys.exc_info()[1], GeneratorExit):  # A discarded generator is finalized.
-            raise asyncio.CancelledError
-        is_guarded = needs_approval(self._fields) or "effect" in self._fields
-        if is_guarded and threading.current_thread() is not threading.main_thread():
-            raise UsageError(
-                f"`{self.name}` was called on a thread that belongs to no task, which would skip "
-                "its approval and effect tracking; in a task, use `asyncio.gather` or "
-                f"`standfast.sync.parallel`, and elsewhere call `{self.name}.function(…)`"
-            )
+    def _check_direct_call(self) -> None:
+        if isinstance(sys.exc_info()[1], GeneratorExit) and self._app._is_serving():
+            raise asyncio.CancelledError  # A discarded generator is finalized.
+        warning = self._direct_call_warning()
+        refuse_lost_call(self.name, is_guarded=bool(warning))
+        if warning:
+            warn_once(f"{warning}, or call `{self.name}.function(…)` if that is intended")
+
+    @abstractmethod
+    def _direct_call_warning(self) -> str | None:
+        """Describes what a call outside a task skips, unless that is harmless."""
+
+    def _call_with(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Call:
+        return self._call(self._handler.arguments(args, kwargs))
 
     @abstractmethod
     def _call(self, args: Json) -> Call: ...
@@ -92,20 +112,55 @@ class Step(_Definition[P, R]):
     """Inside a task, a call runs as a durable step. Elsewhere it is a plain function call."""
 
     _handler: DefinedStep
+    _instance: Any = NO_INSTANCE
 
     def __init__(self, app: App, handler: DefinedStep, options: Json) -> None:
-        super().__init__(app, handler, step_fields(options))
-        self._options = options
-        if handler.is_cleanup:
+        super().__init__(app, handler, {})
+        self._configure(options)
+
+    def _configure(self, options: Json) -> None:
+        self._options, self._fields = options, step_fields(options)
+        if self._handler.is_cleanup:
             check_cleanup(self.name, self._fields)
 
     def options(self, **options: Unpack[StepOptions]) -> Self:
         """Returns a copy with other options: `refund.options(approval=cents > 500)(…)`."""
-        return type(self)(self._app, self._handler, {**self._options, **options})
+        step = copy.copy(self)
+        step._configure({**self._options, **options})
+        return step
 
-    def _call(self, args: Json) -> Call:
+    def _direct_call_warning(self) -> str | None:
+        if skipped := guards(self._fields):
+            return (
+                f"step `{self.name}` was called outside a task, which skips its "
+                f"`{'`, `'.join(skipped)}`; call it from a task"
+            )
+        return None
+
+    def _call_with(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Call:
+        return self._call(*self._split(args, kwargs))
+
+    def _split(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[Json, Json]:
+        try:
+            return self._handler.split(args, kwargs)
+        except CodecError:
+            if (wrapper := wrapper_frame(self)) is None:
+                raise
+        return self._handler.split(args, kwargs, wrapper)
+
+    def _call(self, args: Json, dependencies: Mapping[str, Any] | None = None) -> Call:
         step = {"uses": self.name, "args": args, **self._fields}
-        call = Call(self.name, self.name, args, step, self._handler.result)
+        handler = self._handler.for_caller(self._instance, dependencies or {})
+        is_inline = bool(dependencies) or self._handler.is_method
+        if dependencies and (option := remote_option(self._fields)):
+            raise UsageError(
+                f"step {self.name} has `{option}`, so another worker may run it, where its "
+                f"argument `{min(dependencies)}` does not exist; supply that in an "
+                "@app.middleware, or in a decorator below @app.step"
+            )
+        kind = "inline" if is_inline else "step"
+        call = Call(self.name, self.name, args, step, self._handler.result, kind)
+        call.closure, call.local = (handler, None) if is_inline else (None, handler)
         call.is_cleanup = self._handler.is_cleanup
         call.is_interruptible = self._options.get("interruptible", False)
         return call
@@ -136,6 +191,52 @@ class Step(_Definition[P, R]):
             raise TypeError(f"undo step {self.name} cannot require an approval")
         names = self._fields.keys() & {"queue", "retry", "timeout", "effect"}
         return {"uses": self.name, "with": given, **{k: self._fields[k] for k in sorted(names)}}
+
+
+class Method(Step[P, R]):
+    """A step in a class. It runs in its task's process, because the instance exists only there."""
+
+    _is_class_method = False
+
+    def _configure(self, options: Json) -> None:
+        super()._configure(options)
+        if option := remote_option(self._fields):
+            raise TypeError(
+                f"method {self.name} cannot have `{option}`, because another worker would not "
+                "have its instance; use a function or a static method"
+            )
+
+    def __get__(self, instance: object, owner: Any = None) -> Any:
+        if self._instance is not NO_INSTANCE:
+            return self
+        if self._is_class_method:
+            return self._bind(owner or type(instance))
+        return self if instance is None else self._bind(instance)
+
+    def _bind(self, instance: object) -> Self:
+        bound = copy.copy(self)
+        bound._instance = instance
+        bound.function = MethodType(self.function, instance)
+        vars(bound)["__wrapped__"] = bound.function
+        return bound
+
+    def _call_with(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Call:
+        if self._instance is not NO_INSTANCE or not args:
+            return super()._call_with(args, kwargs)
+        return self._bind(args[0])._call(*self._split(args[1:], kwargs))
+
+    def _call(self, args: Json, dependencies: Mapping[str, Any] | None = None) -> Call:
+        if self._instance is NO_INSTANCE:
+            raise UsageError(f"{self.name} is a method; call it on an instance")
+        return super()._call(args, dependencies)
+
+    def _refuse(self) -> NoReturn:
+        raise TypeError(
+            f"method {self.name} can only be called by a task that has its instance; for a plan, "
+            "`start`, `undo` or `check`, use a function or a static method"
+        )
+
+    _as_step = _as_check = _as_undo = _refuse
 
 
 class Task(_Definition[P, R]):
@@ -169,7 +270,7 @@ class Task(_Definition[P, R]):
 
         Inside a task, this is a durable call that starts a detached task exactly once.
         """
-        given = self._handler.arguments(args, kwargs)
+        given = self._start_arguments(args, kwargs)
         if isinstance(current.get(), Execution):
             return self._detach(TaskHandle, given)
         return block_on(self._submit(TaskHandle, given))
@@ -187,7 +288,18 @@ class Task(_Definition[P, R]):
     def start_async(self, /, *args: Any, **kwargs: Any) -> Any:
         """The asyncio version of `start`."""
         start = self._detach if isinstance(current.get(), Execution) else self._submit
-        return start(AsyncTaskHandle, self._handler.arguments(args, kwargs))
+        return start(AsyncTaskHandle, self._start_arguments(args, kwargs))
+
+    def _start_arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Json:
+        if current.get() is None:
+            refuse_lost_call(f"{self.name}.start", is_guarded=False)
+        return self._handler.arguments(args, kwargs)
+
+    def _direct_call_warning(self) -> str:
+        return (
+            f"task `{self.name}` was called directly, so it is not durable and its options do "
+            f"not apply; use `{self.name}.start(…)`"
+        )
 
     def _handle(self, kind: type[Any], task: Any) -> Any:
         return kind(self._app.client._operations, task, self._handler.output_type)

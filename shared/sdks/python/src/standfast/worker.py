@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import multiprocessing
+import signal
 import threading
 import uuid
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, TypeVar, overload
 
@@ -24,7 +25,8 @@ from ._transport.loops import Mailbox, new_loop, settle
 from ._transport.session import Session
 from ._worker.invocation import Executor
 from ._worker.link import Link
-from ._worker.process import close_loop, run_until, stop_on_signals
+from ._worker.log_capture import wrap_logging
+from ._worker.process import SIGNALS, close_loop, run_until, signals_without_host, stop_on_signals
 from ._worker.runner import Runner
 from ._worker.schedules import DeclaredSchedules
 
@@ -38,6 +40,7 @@ class Worker:
     """Runs up to `concurrency` steps from `queues` at a time. It connects when it is run.
 
     `url` and `token` have the same defaults as for `Client`. The token needs the `worker` role.
+    With `capture_logs`, the `logging` output of each handler is stored in its attempt's log.
     """
 
     def __init__(
@@ -48,6 +51,7 @@ class Worker:
         queues: str | Iterable[str] | None = None,
         concurrency: int = 8,
         grace: float = GRACE_SECONDS,
+        capture_logs: bool = True,
     ) -> None:
         if not isinstance(concurrency, int) or concurrency < 1:
             raise ValueError(f"`concurrency` must be an integer of at least 1, not {concurrency!r}")
@@ -55,6 +59,7 @@ class Worker:
         names = [queues] if isinstance(queues, str) else queues or ()
         self._queues = list(dict.fromkeys(names)) or ["default"]
         self._concurrency, self._grace = concurrency, float(grace)
+        self._captures_logs = capture_logs
         self._handlers: dict[str, Handler] = {}
         self._cache = Cache()
         self._schedules: DeclaredSchedules | None = None
@@ -112,7 +117,7 @@ class Worker:
         loop = asyncio.new_event_loop()
         asyncio.set_event_loop(loop)
         try:
-            with self._running(loop) as finished:
+            with self._running(loop, SIGNALS) as finished:
                 run_until(finished)
         finally:
             asyncio.set_event_loop(None)
@@ -121,19 +126,27 @@ class Worker:
     async def serve(self) -> None:
         """Like `run`, but `async` handlers run on the current event loop.
 
-        Cancelling it starts a graceful shutdown and waits for that.
+        Cancelling it starts a graceful shutdown and waits for that. Signals belong to the host
+        application, unless the program's main task awaits this and nothing else handles them.
         """
-        with self._running(asyncio.get_running_loop()) as finished:
-            try:
-                await asyncio.shield(finished)
-            except asyncio.CancelledError:
-                if not self._is_stopped:
-                    self.stop()
-                await asyncio.shield(finished)
-                raise
+        with self._running(asyncio.get_running_loop(), signals_without_host()) as finished:
+            cancellation = None
+            # A cancel scope, such as anyio's, cancels again at every `await`.
+            while not finished.done():
+                try:
+                    await asyncio.wait([finished])
+                except asyncio.CancelledError as error:
+                    cancellation = error
+                    if not self._is_stopped:
+                        self.stop()
+            finished.result()
+            if cancellation:
+                raise cancellation
 
     @contextlib.contextmanager
-    def _running(self, loop: asyncio.AbstractEventLoop) -> Iterator[asyncio.Future[None]]:
+    def _running(
+        self, loop: asyncio.AbstractEventLoop, signals: Sequence[signal.Signals]
+    ) -> Iterator[asyncio.Future[None]]:
         """Starts the worker's thread, and yields a future for its end."""
         if not self._handlers:
             raise ValueError("the worker has no handlers; register one with @worker.handler")
@@ -144,6 +157,7 @@ class Worker:
                 'with multiprocessing, run the worker under `if __name__ == "__main__":`'
             )
         self._is_running = True
+        wrap_logging()
         executor, finished = Executor(loop), loop.create_future()
 
         def work() -> None:
@@ -159,7 +173,7 @@ class Worker:
                 executor.mailbox.post(self._cache.clear)
                 executor.mailbox.post(settle, finished, failure)
 
-        with stop_on_signals(loop, self.stop):
+        with stop_on_signals(loop, self.stop, signals):
             threading.Thread(target=work, name="standfast-worker", daemon=True).start()
             try:
                 yield finished
@@ -171,6 +185,7 @@ class Worker:
         session = Session(self._target)
         # The ID is chosen here, so processes forked from one `Worker` each have their own.
         link = Link(f"py-{uuid.uuid4().hex}", session, mailbox, executor, self._concurrency)
+        link.captures_logs = self._captures_logs
         try:
             runner = Runner(link, self._handlers, self._queues, self._cache, self._schedules)
             self._active = mailbox, runner

@@ -1,8 +1,52 @@
-"""Separates a step's stored arguments from its instance and its injected dependencies."""
+"""Separates a step's stored arguments from its instance and its injected dependencies.
+
+Those exist only in the caller's process, so a call that has any is an inline call: only its task
+runs it. After a restart, the replay creates them again before the step is retried.
+"""
 
 from __future__ import annotations
 
+import contextvars
+import copy
+import dataclasses
+import functools
+import inspect
+import itertools
+import weakref
+from collections.abc import Callable, Collection, Iterable, Mapping
+from types import FrameType
+from typing import Any
+
+from .._codec import encode
+from .._handlers import Handler
+from ..errors import CodecError, Permanent
+from ..middleware import INJECTED
+from ..types import Json
+from .context import execution_for
+from .decorators import inserted_positions, was_passed_to
+from .execution import Execution
 from .handlers import StepHandler
+from .instances import unchanged
+
+NO_INSTANCE: Any = object()
+
+# The functions that this process has in memory, by task and step.
+_callers: weakref.WeakValueDictionary[tuple[str, str], Execution] = weakref.WeakValueDictionary()
+
+
+def is_method(function: Any) -> bool:
+    """Whether a function in a class body takes `self` or `cls`."""
+    scope = getattr(function, "__qualname__", "").rpartition(".")[0]
+    if not scope or scope.endswith("<locals>") or inspect.ismethod(inspect.unwrap(function)):
+        return False
+    try:
+        return next(iter(inspect.signature(function).parameters), None) in ("self", "cls")
+    except ValueError:
+        return False
+
+
+def injected_parameters(parameters: Iterable[inspect.Parameter]) -> list[inspect.Parameter]:
+    return [p for p in parameters if p.default is INJECTED]
 
 
 class DefinedStep(StepHandler):
@@ -10,3 +54,120 @@ class DefinedStep(StepHandler):
 
     #: Whether the step can run after its task was cancelled or has failed.
     is_cleanup = False
+
+    _instance: Any = NO_INSTANCE
+    _dependencies: Mapping[str, Any] = {}
+
+    def __init__(self, function: Callable[..., Any], name: str | None) -> None:
+        super().__init__(function, name)
+        self._definition_handler = self
+        if self.is_method and not name:  # Other classes often have a method of the same name.
+            self.name = ".".join(self._declared.__qualname__.split(".")[-2:]).lstrip("_")
+
+    def _bind(self, parameters: list[inspect.Parameter]) -> None:
+        self.is_method = is_method(self._declared)
+        for position in inserted_positions(self.function):
+            del parameters[position : position + 1]
+        parameters = parameters[self.is_method :]
+        self.injected = injected_parameters(parameters)
+        self._required = {
+            p.name for p in parameters if p.default is p.empty and p.kind is not p.VAR_KEYWORD
+        }
+        if self._declared is not self.function or hasattr(self.function, "__wrapped__"):
+            # A decorator may supply any parameter that the caller omits.
+            parameters = [
+                p.replace(default=INJECTED) if p.name in self._required else p for p in parameters
+            ]
+        super()._bind(parameters)
+
+    def split(
+        self, args: tuple[Any, ...], kwargs: Mapping[str, Any], wrapper: FrameType | None = None
+    ) -> tuple[Json, dict[str, Any]]:
+        """Returns the stored arguments and the dependencies of a call, perhaps from a decorator."""
+        if not self.injected and wrapper is None:
+            return self.arguments(args, kwargs), {}
+        try:
+            named = self.signature.bind(*args, **kwargs).arguments
+        except TypeError as error:
+            raise TypeError(f"{self.name}(): {error}") from None
+        named.update(named.pop(self._rest, {}))
+        marked = {p.name for p in self.injected}
+        dependencies = {
+            name: value
+            for name, value in named.items()
+            if name in marked or (wrapper and _is_live(value) and not was_passed_to(wrapper, value))
+        }
+        stored = {name: value for name, value in named.items() if name not in dependencies}
+        return self._without(dependencies).arguments((), stored), dependencies
+
+    def _without(self, names: Collection[str]) -> DefinedStep:
+        """Returns a handler that does not require these arguments."""
+        if self._required.isdisjoint(names):
+            return self
+        handler = copy.copy(self)
+        others = [p for p in self.signature.parameters.values() if p.name not in names]
+        handler.signature = inspect.Signature(others)
+        return handler
+
+    def for_caller(self, instance: Any, dependencies: Mapping[str, Any]) -> DefinedStep:
+        """Returns the handler of one call, which has the caller's context variables."""
+        handler = copy.copy(self)
+        handler.context = contextvars.copy_context()
+        handler._instance, handler._dependencies = instance, dependencies
+        execution = execution_for(self.name)
+        claim = execution.attempt.claim
+        _callers[claim["task"], claim["step"]] = execution
+        if instance is not NO_INSTANCE:
+            handler.function = functools.partial(self.function, instance)
+            handler.middleware = (
+                *self.middleware,
+                lambda _: unchanged(instance, self.name, execution),
+            )
+        return handler
+
+    def prepare(self, value: Any, attempt: object) -> Callable[[], Any]:
+        if self.is_method and self._instance is NO_INSTANCE:
+            raise Permanent(
+                f"{self.name} is a method, so only a task that has an instance can call it"
+            )
+        keywords = self._definition_handler._without(self._dependencies).keywords(value)
+        keywords.update(self._dependencies)
+        if self._required <= keywords.keys():
+            return functools.partial(self.function, **keywords)
+        # A decorator that adds positional arguments needs the caller's to be positional too.
+        leading = itertools.takewhile(
+            lambda p: p.kind is p.POSITIONAL_OR_KEYWORD and p.name in keywords,
+            self.signature.parameters.values(),
+        )
+        return functools.partial(_call_with, self.function, [p.name for p in leading], **keywords)
+
+
+def handler_for(claim: Json, handler: Handler) -> Handler:
+    """Returns the handler of the call behind a queued claim, if its task waits in this process."""
+    parts = claim["step"].split(".")
+    for function in ("main", *(".".join(parts[:count]) for count in range(1, len(parts)))):
+        execution = _callers.get((claim["task"], function))
+        call = execution.calls.get(claim["step"]) if execution else None
+        # After a rewind on another worker, the same ID can belong to a different call.
+        if call and call.local and call.local.name == handler.name:
+            if call.step.get("args") == claim.get("input"):
+                return call.local
+    return handler
+
+
+def _call_with(function: Callable[..., Any], positional: list[str], /, **keywords: Any) -> Any:
+    return function(*[keywords.pop(name) for name in positional], **keywords)
+
+
+def _is_live(value: Any) -> bool:
+    """Whether a value is an object such as a connection, rather than data with an error."""
+    kind = type(value)
+    if isinstance(value, (Collection, int, float)) and kind.__module__ == "builtins":
+        return False
+    if dataclasses.is_dataclass(kind) or hasattr(kind, "__get_pydantic_core_schema__"):
+        return False
+    try:
+        encode(value, "argument")
+    except CodecError:
+        return True
+    return False

@@ -16,6 +16,7 @@ from ..errors import Permanent, UsageError
 from ..types import Json
 from .driver import Driver, Host
 from .execution import Execution
+from .task_middleware import around_task
 from .threads import Branch
 
 
@@ -113,7 +114,7 @@ class TaskHandler(StepHandler):
         return functools.partial(driver.run, functools.partial(self._main, value))
 
     async def _main(self, value: Any) -> Any:
-        code = super().prepare(value, None)
+        code = around_task(self, super().prepare(value, None), is_blocking=self._is_blocking)
         if self._is_blocking:
             branch = Branch(cast(Execution, current.get()))
             output = await branch.run(code, contextvars.copy_context())

@@ -58,6 +58,17 @@ def needs_approval(fields: Json) -> bool:
     return fields.get("approval", False) is not False
 
 
+def guards(fields: Json) -> list[str]:
+    """Returns the options that protect something only if the server sees the call."""
+    names = ("approval", "effect", "concurrency", "rate")
+    return [name for name in names if fields.get(name, False) not in (False, {"class": "none"})]
+
+
+def remote_option(fields: Json) -> str | None:
+    """Returns an option with which a call has to go through a queue, if it has any."""
+    return next((name for name in ("queue", "concurrency", "rate") if name in fields), None)
+
+
 def child_call(
     name: str, fields: Json, args: Json, convert: Callable[[Any], Any], *, detached: bool = False
 ) -> Call:

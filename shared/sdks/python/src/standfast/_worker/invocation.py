@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import functools
 import inspect
 import os
 import threading
 import traceback
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from queue import SimpleQueue
 from typing import Any
 
@@ -19,6 +20,10 @@ from .._tracing import continue_trace
 from .._transport.loops import Mailbox
 from ..attempt import AsyncAttempt, Attempt
 from ..errors import Permanent
+from ..middleware import CallInfo
+from .chain import Layer, require_dependencies, run_async, run_blocking, wait_in_context
+from .origins import track_origins
+from .portal import Portal
 from .state import AttemptState, Returned, current
 
 
@@ -32,6 +37,7 @@ class Executor:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.mailbox = Mailbox(loop)
         self.context = contextvars.copy_context()
+        track_origins()
         self._idle: deque[SimpleQueue[Invocation | None]] = deque()
         self._threads: list[SimpleQueue[Invocation | None]] = []
 
@@ -75,7 +81,7 @@ class Invocation:
         self._context = (handler.context or executor.context).copy()
         self._context.run(current.set, state)
         self._context.run(continue_trace, state.claim.get("traceparent"))
-        self._task: asyncio.Task[None] | None = None
+        self._task: asyncio.Task[Any] | None = None
         self._attempt: object = None
         self._cancelled = False
         if handler.takes_attempt:
@@ -110,10 +116,50 @@ class Invocation:
 
     def _call(self) -> Any:
         call = self._handler.prepare(self._state.claim.get("input"), self._attempt)
+        layers = _middleware(self._handler)
+        if self._handler.defaults is not None or not (layers or self._handler.injected):
+            self._state.was_called = True
+            return call()
+        # The output is encoded inside the middleware, so that a failure rolls a transaction back.
+        code = functools.partial(call)
+        info = CallInfo(self._handler, self._state, code.keywords)
+        if self._handler.is_async:
+            return run_async(layers, info, lambda: self._finish_call(self._begin_call(info, code)))
+        portal = Portal(self._executor.mailbox)
+
+        def blocking() -> Any:
+            value = self._begin_call(info, code)
+            if inspect.isawaitable(value):
+                return wait_in_context(portal.wait, self._finish_for_thread(value))
+            return self._output(value)
+
+        try:
+            return run_blocking(layers, info, blocking, portal.wait)
+        finally:
+            portal.close()
+
+    def _begin_call(self, info: CallInfo, code: Callable[[], Any]) -> Any:
+        require_dependencies(info)
         self._state.was_called = True
-        return call()
+        return code()
+
+    async def _finish_call(self, value: Any) -> Returned:
+        while inspect.isawaitable(value):
+            value = await value
+        return self._output(value)
+
+    async def _finish_for_thread(self, value: Any) -> Returned:
+        self._task = asyncio.current_task()
+        if self._cancelled:
+            self._cancel()
+        try:
+            return await self._finish_call(value)
+        finally:
+            self._task = None
 
     def _output(self, value: Any) -> Returned:
+        if isinstance(value, Returned):  # The middleware's innermost layer has encoded it.
+            return value
         for method, name, call in self._state.must_await:
             if inspect.getcoroutinestate(call) != inspect.CORO_CLOSED:
                 raise Permanent(
@@ -143,10 +189,7 @@ class Invocation:
         if self._task:  # An eager task factory gets here before `_spawn` has the task.
             self._task.remove_done_callback(self._never_started)
         try:
-            value = call()
-            while inspect.isawaitable(value):
-                value = await value
-            returned = self._output(value)
+            returned = await self._finish_call(call())
         except BaseException as error:
             returned = Returned(error=self._handler.explain(error))
         self._finish(returned)
@@ -155,6 +198,14 @@ class Invocation:
         if os.getpid() != self._state.pid:
             _exit_forked_child(returned.error)
         self._done(returned)
+
+
+def _middleware(handler: Handler) -> Sequence[Layer]:
+    """A closure has the middleware of the task that created it."""
+    if handler.middleware or handler.context is None:
+        return handler.middleware
+    task = getattr(handler.context.get(current), "definition", handler)
+    return task.middleware
 
 
 def _exit_forked_child(error: BaseException | None) -> None:

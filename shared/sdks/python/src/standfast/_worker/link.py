@@ -24,6 +24,7 @@ class Link:
         self.socket: Socket | None = None
         #: True if the server predates worker connections, and rejects the fields added with them.
         self.is_legacy = False
+        self.captures_logs = False
         self.free_slots = slots
         self.changed = asyncio.Event()
 

@@ -9,7 +9,7 @@ import os
 import signal
 import threading
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
@@ -27,10 +27,29 @@ _previous: dict[signal.Signals, Any] = {}
 _forking = threading.local()
 
 
+def signals_without_host() -> list[signal.Signals]:
+    """Returns the signals to handle in a program like `asyncio.run(app.serve())`, and none else.
+
+    There, nothing would cancel the worker, and SIGTERM would kill its running steps.
+    """
+    callbacks = getattr(asyncio.current_task(), "_callbacks", None) or ()
+    is_main = len(asyncio.all_tasks()) == 1 or any(
+        getattr(callback, "__name__", "") == "_run_until_complete_cb" for callback, _ in callbacks
+    )
+    if not is_main or signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
+        return []
+    on_interrupt: Any = signal.getsignal(signal.SIGINT)
+    is_default = on_interrupt is signal.default_int_handler
+    module = getattr(getattr(on_interrupt, "func", None), "__module__", None)
+    return list(SIGNALS) if is_default or module == "asyncio.runners" else [signal.SIGTERM]
+
+
 @contextlib.contextmanager
-def stop_on_signals(loop: asyncio.AbstractEventLoop, stop: Callable[[], None]) -> Iterator[None]:
-    """Calls `stop` on SIGTERM and SIGINT, even while a handler blocks the loop."""
-    if threading.current_thread() is not threading.main_thread():
+def stop_on_signals(
+    loop: asyncio.AbstractEventLoop, stop: Callable[[], None], signals: Sequence[signal.Signals]
+) -> Iterator[None]:
+    """Calls `stop` on these signals, even while a handler blocks the loop."""
+    if not signals or threading.current_thread() is not threading.main_thread():
         yield
         return
 
@@ -40,7 +59,7 @@ def stop_on_signals(loop: asyncio.AbstractEventLoop, stop: Callable[[], None]) -
 
     _stops.append(stop)
     if not _previous:
-        _previous.update({number: signal.signal(number, _on_signal) for number in SIGNALS})
+        _previous.update({number: signal.signal(number, _on_signal) for number in signals})
     wake()
     try:
         yield

@@ -13,6 +13,7 @@ import uuid
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from .._functions.binding import handler_for
 from .._functions.cache import Cache
 from .._functions.running import RunningFunction
 from .._handlers import Handler
@@ -291,7 +292,7 @@ class Runner:
         claim["requested_at_ms"] = requested_at
         handler = self._handlers[claim["handler"]]
         if handler.defaults is None:
-            attempt = RunningAttempt(self._link, handler, claim, ended)
+            attempt = RunningAttempt(self._link, handler_for(claim, handler), claim, ended)
         else:
             attempt = RunningFunction(
                 self._link, self._handlers, claim, ended, self._cache, self._start_call

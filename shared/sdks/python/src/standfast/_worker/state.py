@@ -46,6 +46,10 @@ class AttemptState(ABC):
 
     #: True for the attempt that runs a durable function's own code.
     is_function = False
+    #: The handler's top-level package, for as long as `logging` output belongs to this attempt.
+    log_package: str | None = None
+    #: Whether that output is appended to the attempt's log.
+    captures_logs = False
 
     def __init__(self, claim: Json, mailbox: Mailbox) -> None:
         self.claim, self.mailbox = claim, mailbox

@@ -22,6 +22,8 @@ class Journal(TypedDict):
     entries: list[Json]
     open: list[str]
     step: NotRequired[str]
+    #: The version of the replay rules under which it was recorded. The default is 1.
+    runtime: NotRequired[int]
 
 
 class Submission(TypedDict):
