@@ -16,23 +16,32 @@ SIGNALS = ("a", "b")
 HOUR_MS = 3_600_000
 
 #: Constructs that can be left out, for an SDK that lacks them.
-FEATURES = ("cleanup", "interruption", "shared-semaphores", "signals", "timeouts", "timers")
+FEATURES = (
+    "cleanup",
+    "interruption",
+    "shared-semaphores",
+    "signals",
+    "threads",
+    "timeouts",
+    "timers",
+)
 
+STEPS = ["named", "named", "identical", "lambda", "lambda"]
 STYLES = {
     "async": {
-        "step": ["named", "named", "identical", "lambda", "lambda", "partial", "method", "thread"],
-        "all": ["gather", "settled", "group", "wait", "as_completed", "as_completed", "pool"],
+        "step": [*STEPS, *STEPS, "partial", "method", "volatile", "blocking", "to_thread"],
+        "all": ["gather", "settled", "group", "wait", "pool", "queue", *["as_completed"] * 3],
         "race": ["wait", "wait", "as_completed"],
         "timeout": ["timeout", "wait_for", "wait"],
         "resume": ["wait", "shield"],
     },
     "sync": {
-        "step": ["named", "identical", "lambda", "partial", "method", "thread"],
+        "step": [*STEPS, "partial", "method", "volatile", "blocking"],
         "all": ["parallel"],
         "race": ["race"],
     },
     "typescript": {
-        "step": ["named", "identical", "lambda"],
+        "step": STEPS,
         "all": ["all", "settled", "pool"],
         "race": ["race", "race", "any"],
         "timeout": ["signal"],
@@ -169,7 +178,10 @@ class Generator:
     def step(self, at: Position) -> Node:
         raises = at.is_caught and self.chance(0.3)
         fails = "always" if raises else self.random.choice(["never"] * 8 + ["once", "always"])
-        return self.node("step", ms=self.latency(), fails=fails, raises=raises)
+        node = self.node("step", ms=self.latency(), fails=fails, raises=raises)
+        if node.style == "to_thread" and "threads" not in self.features:
+            node.style = "named"
+        return node
 
     def wait(self, **fields: Any) -> Node:
         return self.node("signal", signal=self.random.choices(SIGNALS, [4, 1])[0], **fields)

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import re
 from collections.abc import Callable
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -15,6 +16,7 @@ from program_workers import RETRY, Workers
 from server import Api
 
 STATES = {"return": "completed", "cancel": "cancelled", "deadline": "failed"}
+ENDS = ("blocked", *STATES.values())
 
 
 class Run:
@@ -26,7 +28,7 @@ class Run:
 
     @property
     def rows(self) -> list[Row]:
-        return self.workers.ledger.rows(self.name)
+        return self.workers.ledger.rows[self.name]
 
     async def judge(self, patience: float) -> list[str]:
         """Returns the violations."""
@@ -39,21 +41,24 @@ class Run:
         async with asyncio.TaskGroup() as group:
             parties = [group.create_task(self.send(node.style, node.limit)) for node in drains]
             parties.append(group.create_task(self.end()))
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self.ended(), patience)
-            for party in parties:
-                party.cancel()
+            ends = [group.create_task(it) for it in (self.ended(), self.stall(patience))]
+            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+            for task in parties + ends:
+                task.cancel()
         state = await self.state()
         self.entries = await self.api.journal(self.task)
         steps = (await self.api.request(f"/tasks/{self.task}/steps?limit=200"))["steps"]
         for step in steps:
             if re.fullmatch(r"main~cleanup-\d+", step["id"]):
                 self.entries += (await self.api.journal(self.task, step["id"]))[len(self.entries) :]
+        self.workers.ledger.read()
         found = list(violations(self.program, self.rows, self.entries))
         if state != STATES[self.program.ending]:
             result = await self.api.request(f"/tasks/{self.task}/result?wait_ms=0")
             unsettled = {it["id"]: it["state"] for it in steps if it["state"] != "succeeded"}
-            found.append(f"{state}: {result.get('error')}; steps: {unsettled}")
+            found.append(
+                f"{state if state in ENDS else 'stuck'}: {result.get('error')}; {unsettled}"
+            )
             await self.post("stop", {})
         return list(dict.fromkeys(found))
 
@@ -64,13 +69,20 @@ class Run:
         path = f"/tasks/{self.task}/result?wait_ms=30000"
         while (await self.api.request(path))["status"] == "pending":
             pass
-        while await self.state() not in ("blocked", *STATES.values()):
+        while await self.state() not in ENDS:
             await asyncio.sleep(0.2)
 
-    async def until(self, condition: Callable[[], Any]) -> Any:
-        while not (found := condition()):
-            await asyncio.sleep(0.05)
-        return found
+    async def stall(self, patience: float) -> None:
+        """Returns once no execution has got any further for `patience` seconds."""
+        furthest = 0
+        with contextlib.suppress(TimeoutError):
+            while True:
+                async with asyncio.timeout(patience):
+                    await self.until(lambda rows: progress(rows) > furthest)  # noqa: B023
+                furthest = progress(self.rows)
+
+    async def until(self, condition: Callable[[list[Row]], Any]) -> Any:
+        return await self.workers.ledger.until(self.name, condition)
 
     async def post(self, action: str, body: Any) -> None:
         # The task may have ended.
@@ -82,14 +94,9 @@ class Run:
         The program ends by reading signals until it gets number `waits` or a later one. Branches
         that it abandoned may take up to `waits` of those.
         """
-
-        def asked() -> int:
-            traces = executions(self.rows)
-            return max((sum(row["label"] == name for row in it) for it in traces), default=0)
-
         for number in range(2 * waits + 1):
             if self.random.random() < 0.8:
-                await self.until(lambda: asked() > number)  # noqa: B023
+                await self.until(partial(has_asked, name, number))
             if number < waits:
                 await asyncio.sleep(self.random.choice([0, 0.03, 0.1, 0.25, 0.5]))
             payload = {"signal": name, "number": number}
@@ -98,13 +105,20 @@ class Run:
     async def end(self) -> None:
         """Lets the program end once another process must replay all of it, or cancels it sooner."""
         if self.program.ending == "cancel" and self.random.random() < 0.7:
-            await self.until(lambda: self.rows)
+            await self.until(bool)
             await asyncio.sleep(self.random.uniform(0, 1.5))
         else:
-            gate = await self.until(lambda: [it for it in self.rows if it["kind"] == "gate"])
-            self.workers.awaited.add(gate[0]["pid"])
-            await self.until(lambda: gate[0]["pid"] not in self.workers.alive)
+            gate = await self.until(lambda rows: [it for it in rows if it["kind"] == "gate"])
+            await self.workers.outlive(gate[0]["pid"])
         if self.program.ending == "cancel":
             await self.post("stop", {})
         elif self.program.ending == "return":
             await self.post("signals", {"name": "gate", "payload": "open"})
+
+
+def progress(rows: list[Row]) -> int:
+    return max(map(len, executions(rows)), default=0)
+
+
+def has_asked(signal: str, times: int, rows: list[Row]) -> bool:
+    return any(sum(row["label"] == signal for row in it) > times for it in executions(rows))

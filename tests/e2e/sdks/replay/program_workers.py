@@ -9,9 +9,10 @@ import signal
 import subprocess
 import time
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from random import Random
+from typing import TypeVar
 
 from commands import python_worker, typescript_worker
 from grammar import Program
@@ -21,8 +22,11 @@ from typescript_source import typescript_source
 
 #: A lost worker costs an attempt, and must not exhaust the retries.
 RETRY = {"max_attempts": 100, "backoff": "10ms", "factor": 1}
-#: A worker at whose gate a program waits is killed after this long without a step.
-IDLE_SECONDS = 0.4
+CLAIM_SECONDS = 2
+#: After this much silence, no program is still waiting for the claim of a dead worker to expire.
+QUIET_SECONDS = CLAIM_SECONDS + 1
+
+T = TypeVar("T")
 
 
 def source(program: Program) -> str:
@@ -50,22 +54,25 @@ class Ledger:
     def __init__(self, folder: Path) -> None:
         (folder / "ledger").touch()
         self._path, self._offset = folder / "ledger", 0
-        self._rows: dict[str, list[Row]] = defaultdict(list)
-        #: When each process last started a step.
-        self.active_at: dict[int, float] = {}
+        self.rows: dict[str, list[Row]] = defaultdict(list)
+        self._grown: dict[str, asyncio.Event] = defaultdict(asyncio.Event)
+        self.grown_at = time.monotonic()
 
-    def rows(self, run: str) -> list[Row]:
-        if self._path.stat().st_size > self._offset:
-            with self._path.open("rb") as file:
-                file.seek(self._offset)
-                lines = file.read().split(b"\n")[:-1]
-            for line in lines:
-                self._offset += len(line) + 1
-                row = json.loads(line)
-                self._rows[row["run"]].append(row)
-                if row["kind"] == "ran":
-                    self.active_at[row["pid"]] = time.monotonic()
-        return self._rows[run]
+    def read(self) -> None:
+        with self._path.open("rb") as file:
+            file.seek(self._offset)
+            lines = file.read().split(b"\n")[:-1]
+        for line in lines:
+            self._offset += len(line) + 1
+            row = json.loads(line)
+            self.rows[row["run"]].append(row)
+            self._grown.pop(row["run"], asyncio.Event()).set()
+            self.grown_at = time.monotonic()
+
+    async def until(self, run: str, condition: Callable[[list[Row]], T]) -> T:
+        while not (found := condition(self.rows[run])):
+            await self._grown[run].wait()
+        return found
 
 
 class Workers:
@@ -75,10 +82,11 @@ class Workers:
         self, command: list[str], folder: Path, environment: dict[str, str], without: list[str]
     ) -> None:
         self.ledger = Ledger(folder)
-        self.alive: set[int] = set()
-        #: The processes whose end a program is waiting for.
-        self.awaited: set[int] = set()
+        #: The number of programs that are running.
+        self.programs = 0
         self.restarts = 0
+        self._ended: dict[int, asyncio.Event] = {}
+        self._awaited: list[int] = []
         self._command, self._folder, self._without = command, folder, without
         self._environment = {**os.environ, **environment}
         # Workers start often, so they share compiled modules.
@@ -89,7 +97,7 @@ class Workers:
         """`width` is the number of programs that run at once."""
         while True:
             settings = {
-                "boundary": random.randint(1, 8 + 3 * width),
+                "boundary": random.randint(1, 20 + 4 * width),
                 "delay_ms": random.choice([0, random.randint(1, 40)]),
                 "signal": random.choice([signal.SIGKILL] * 4 + [signal.SIGTERM]),
                 "cache": random.choice([0, 3, 1000, 1000]),
@@ -111,18 +119,28 @@ class Workers:
                 stdout=output,
                 stderr=output,
             )
-        self.alive.add(process.pid)
+        self._ended[process.pid] = asyncio.Event()
         try:
             while process.poll() is None and not self._is_due(process.pid):
-                await asyncio.sleep(0.05)
+                await asyncio.sleep(0.03)
         finally:
             process.kill()
             process.wait()
-            self.alive.remove(process.pid)
+            self._ended[process.pid].set()
         if process.returncode not in (0, -signal.SIGKILL):
             tail = log.read_text("utf-8")[-4000:]
             raise RuntimeError(f"a worker exited with {process.returncode}:\n{tail}")
 
     def _is_due(self, pid: int) -> bool:
-        idle_seconds = time.monotonic() - self.ledger.active_at.get(pid, 0)
-        return pid in self.awaited and idle_seconds > IDLE_SECONDS
+        """Killing a worker whenever one program waits for that would starve the others."""
+        self.ledger.read()
+        is_quiet = time.monotonic() - self.ledger.grown_at > QUIET_SECONDS
+        return pid in self._awaited and (is_quiet or 2 * len(self._awaited) >= self.programs)
+
+    async def outlive(self, pid: int) -> None:
+        """Waits until a worker has ended."""
+        self._awaited.append(pid)
+        try:
+            await self._ended[pid].wait()
+        finally:
+            self._awaited.remove(pid)

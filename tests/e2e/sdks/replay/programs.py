@@ -20,7 +20,7 @@ from commands import SDKS
 from grammar import FEATURES, Program, generate
 from oracle import executions
 from program_run import Run
-from program_workers import Workers, build, source
+from program_workers import CLAIM_SECONDS, Workers, build, source
 from server import server
 
 #: With two, a function can resume in a process that has cached an earlier state of it.
@@ -39,7 +39,7 @@ def parse() -> argparse.Namespace:
     add("--seed", type=int, default=seed, help="run `count` copies of this program")
     add("--print", action="store_true", help="print the programs instead of running them")
     add("--width", type=int, default=60, help="how many programs run at once")
-    add("--patience", type=float, default=120, help="the seconds that a program may take")
+    add("--patience", type=float, default=120, help="seconds that a program may stall")
     add("--sdks", type=Path, default=SDKS, help="another version of shared/sdks")
     add("--without", nargs="+", default=[], choices=FEATURES, help="constructs to leave out")
     return parser.parse_args()
@@ -68,7 +68,9 @@ async def run_all(programs: list[Program], options: argparse.Namespace, folder: 
     async def run_some() -> None:
         for index, program in queue:
             run = Run(program, f"r{index}", api, workers)
+            workers.programs += 1
             found = await run.judge(options.patience)
+            workers.programs -= 1
             counts.update(executions=len(executions(run.rows)), calls=len(run.entries))
             if found:
                 counts["failed"] += 1
@@ -78,7 +80,10 @@ async def run_all(programs: list[Program], options: argparse.Namespace, folder: 
                     print(details(run, options))
                 (folder / f"failure-{program.seed}.txt").write_text(details(run, options), "utf-8")
 
-    async with server(folder, "--claim-length", "2s") as api, asyncio.TaskGroup() as group:
+    async with (
+        server(folder, "--claim-length", f"{CLAIM_SECONDS}s") as api,
+        asyncio.TaskGroup() as group,
+    ):
         workers = Workers(command, folder, api.environment, options.without)
         randoms = [Random(f"{programs[0].seed}/{number}") for number in range(WORKERS)]
         keepers = [group.create_task(workers.keep_running(it, width)) for it in randoms]

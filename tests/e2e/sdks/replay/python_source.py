@@ -57,8 +57,12 @@ class Writer:
         match node.kind, node.style:
             case "step", "named":
                 return f"work({arguments})"
-            case "step", "thread":
+            case "step", "blocking":
                 return f"work_blocking({arguments})"
+            case "step", "to_thread":
+                return f"asyncio.to_thread(work_blocking.blocking, {arguments})"
+            case "step", "volatile":
+                return f'run_step("own", volatile({arguments}), retry=RETRY)'
             case "step", "identical":
                 return f'work(t.anyone, 20, "{node.fails}")'
             case "step", "lambda":
@@ -162,6 +166,8 @@ class Writer:
             case "as_completed":
                 lines.append(f"for result in asyncio.as_completed({calls}):")
                 lines.append("    t.got(None, await result)")
+            case "queue":
+                lines.append("await consume(t, zip(makers, paths, labels))")
             case "wait":
                 lines += [tasks, "done, _ = await asyncio.wait(tasks)", *each_done]
             case "pool":

@@ -11,7 +11,7 @@ import re
 import secrets
 import threading
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
 from standfast import App, Permanent, current_attempt
@@ -100,6 +100,12 @@ class Job:
         return await perform(*self._arguments)
 
 
+def volatile(call: str, ms: int, fails: str) -> Callable[[], Awaitable[str]]:
+    """Returns a closure that captures a value which differs on replay, such as a start time."""
+    began = time.monotonic()
+    return lambda: perform(call, ms if began else 0, fails)
+
+
 def _step(name: str, feature: str = "", **options: Any) -> Any:
     if feature not in SETTINGS["without"]:
         return app.step(name=name, retry=RETRY, **options)(perform)
@@ -114,6 +120,21 @@ work_blocking = app.step(name="work_blocking", retry=RETRY)(perform_blocking)
 async def limited(room: asyncio.Semaphore, make: Callable[[str], Awaitable[Any]], at: str) -> Any:
     async with room:
         return await make(at)
+
+
+async def consume(t: Trace, jobs: Iterable[tuple[Callable[[str], Any], str, str]]) -> None:
+    """Runs jobs from a queue, two at a time."""
+    queue: asyncio.Queue[tuple[Callable[[str], Any], str, str] | None] = asyncio.Queue(1)
+
+    async def consumer() -> None:
+        while job := await queue.get():
+            make, at, label = job
+            t.got(label, await make(at))
+
+    async with asyncio.TaskGroup() as group:
+        consumers = [group.create_task(consumer()) for _ in range(2)]
+        for job in [*jobs, *(None for _ in consumers)]:
+            await queue.put(job)
 
 
 def unwrap(results: list[Any]) -> list[Any]:
