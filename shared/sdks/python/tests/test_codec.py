@@ -19,7 +19,7 @@ from pydantic import BaseModel, Field
 from typing_extensions import NotRequired, TypedDict
 
 from standfast import CodecError
-from standfast._codec import decode, dumps, encode, json_types
+from standfast._codec import decode, dumps, encode, json_schema
 
 T = TypeVar("T")
 OrderId = NewType("OrderId", UUID)
@@ -157,4 +157,4 @@ class Codec(unittest.TestCase):
             (int | BaseModel, []),
         ]
         for annotation, expected in cases:
-            self.assertEqual(json_types(annotation), expected, annotation)
+            self.assertEqual(json_schema(annotation).get("type", []), expected, annotation)

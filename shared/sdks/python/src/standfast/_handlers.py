@@ -6,15 +6,19 @@ import contextlib
 import functools
 import inspect
 import re
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+import sys
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextvars import Context
 from inspect import Parameter, Signature
+from types import FrameType, MappingProxyType
 from typing import Any, get_args, get_origin
 
-from ._codec.decoding import decode, resolve
+from ._codec import Channel, decode, pack
+from ._codec.annotations import resolve
 from .errors import Permanent
 
 _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+_NONE: Mapping[str, Any] = MappingProxyType({})
 _VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _ATTEMPT_AS_DATA = re.compile(r"\b(Async)?Attempt\b(?!\.)")
 
@@ -45,6 +49,7 @@ class Handler:
         #: The queue that `start` uses unless it is given one.
         self.queue: str | None = None
         self._declared = _undecorated(function)
+        self._local_types = _local_types(_innermost(self._declared))
         self.name = name or _name(self._declared)
         #: Whether the call itself belongs on the event loop.
         self.is_async = inspect.iscoroutinefunction(_target(function))
@@ -54,7 +59,7 @@ class Handler:
 
     def _bind(self, parameters: list[Parameter]) -> None:
         positional = [p for p in parameters if p.kind in _POSITIONAL]
-        self._input = positional[0] if positional else None
+        self._input: Parameter | None = positional[0] if positional else None
         others = [p for p in parameters if p is not self._input and p.kind not in _VARIADIC]
         self._attempt = next((p for p in others if _is_attempt(p)), None)
         second = positional[1] if len(positional) > 1 else None
@@ -86,18 +91,26 @@ class Handler:
 
     @functools.cached_property
     def input_type(self) -> Any:
-        return resolve_annotation(self._input.annotation, self._declared) if self._input else Any
+        return self._resolve(self._input.annotation) if self._input else Any
 
     @functools.cached_property
     def output_type(self) -> Any:
-        return return_type(self._declared)
+        return _awaited(self._resolve(_signature(self._declared).return_annotation))
+
+    def _resolve(self, annotation: Any) -> Any:
+        return resolve_annotation(annotation, self._declared, self._local_types)
+
+    def output(self, value: Any, claim: dict[str, Any]) -> Any:
+        """Returns the JSON to store for what the function returned."""
+        return pack(value, self.output_type, "output")
 
     def prepare(self, value: Any, attempt: object) -> Callable[[], Any]:
         """Decodes the input and returns the call of the function."""
         if self._input and self._attempt and isinstance(value, dict):
             if self._input.name in value and self._attempt.name in value and self._is_suspect():
                 raise Permanent(self._usage())
-        arguments = (decode(value, self.input_type, "input"), attempt)[: self._count]
+        given = decode(value, self.input_type, "input", Channel.EXTERNAL, may_guess=True)
+        arguments = (given, attempt)[: self._count]
         keywords = {self._keyword: attempt} if self._keyword else {}
         return functools.partial(self.function, *arguments, **keywords)
 
@@ -124,12 +137,12 @@ class Handler:
 
 def return_type(function: Callable[..., Any]) -> Any:
     """Returns the annotated type of a function's result, after awaiting it."""
-    found = resolve_annotation(_signature(function).return_annotation, function)
-    return (
-        get_args(found)[-1]
-        if get_origin(found) in (Awaitable, Coroutine) and get_args(found)
-        else found
-    )
+    return _awaited(resolve_annotation(_signature(function).return_annotation, function))
+
+
+def _awaited(annotation: Any) -> Any:
+    is_awaitable = get_origin(annotation) in (Awaitable, Coroutine) and get_args(annotation)
+    return get_args(annotation)[-1] if is_awaitable else annotation
 
 
 def _identity(function: Any) -> tuple[int, int]:
@@ -199,8 +212,35 @@ def _undecorated(function: Any, depth: int = 8) -> Any:
     return function
 
 
-def resolve_annotation(annotation: Any, function: Any) -> Any:
+def _local_types(function: Any) -> dict[str, Any]:
+    """Returns the variables of enclosing functions that string annotations name.
+
+    They are not in the closure, and so are reachable only while those functions run.
+    """
+    if "<locals>" not in getattr(function, "__qualname__", ""):
+        return {}
+    try:
+        names = set(re.findall(r"\w+", str(list(function.__annotations__.values()))))
+        code = function.__code__
+    except (AttributeError, NameError):
+        return {}
+    found: dict[str, Any] = {}
+    frame: FrameType | None = sys._getframe()
+    while frame and names:
+        if any(constant is code for constant in frame.f_code.co_consts):
+            if frame.f_locals is not frame.f_globals:
+                found = {k: frame.f_locals[k] for k in names if k in frame.f_locals} | found
+            code = frame.f_code
+        frame = frame.f_back
+    return found
+
+
+def resolve_annotation(
+    annotation: Any, function: Any, local_types: Mapping[str, Any] = _NONE
+) -> Any:
     if annotation is Parameter.empty:
         return Any
     inner = _innermost(function)
-    return resolve(annotation, {**getattr(inner, "__globals__", {}), **_closure(inner)})
+    return resolve(
+        annotation, {**getattr(inner, "__globals__", {}), **local_types, **_closure(inner)}
+    )

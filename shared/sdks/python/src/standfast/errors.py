@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any
 
@@ -96,6 +97,21 @@ class CodecError(StandfastError, TypeError, ValueError):
     """
 
 
+class IncompleteReceipt(CodecError):
+    """A step performed its effect, but its result cannot be stored in full."""
+
+    def __init__(self, message: str, receipt: Any = None) -> None:
+        super().__init__(message)
+        #: The result's JSON form, with `None` for the parts that cannot be stored.
+        self.receipt = receipt
+
+
+def _data(error: Mapping[str, Any]) -> dict[str, Any]:
+    from ._codec.exceptions import read_data  # The codec imports this module.
+
+    return read_data(error.get("data"))
+
+
 class RemoteTraceback(Exception):
     """The `__cause__` of a `TaskError`, which makes Python print the handler's traceback."""
 
@@ -114,6 +130,8 @@ class TaskError(StandfastError):
         self.step = error.get("step")
         #: The class name of the handler's exception, such as `KeyError`.
         self.type = error.get("type")
+        #: The data fields of that exception.
+        self.data = _data(error)
         self.traceback = error.get("stack")
         self.cause = error.get("cause")
         where = f" at step {self.step}" if self.step else ""
@@ -215,6 +233,8 @@ class CallError(Permanent):
         error = entry.get("error") or {}
         #: The class name of the original exception, such as `KeyError`, if there was one.
         self.type: str | None = error.get("type")
+        #: The data fields of that exception, such as `{"code": "card_declined"}`.
+        self.data = _data(error)
         self.traceback: str | None = error.get("stack")
         is_repeated = self.message == self.status or self.message.startswith(f"{self.status} by ")
         text = self.message if is_repeated else f"{self.status}: {self.message}"

@@ -6,14 +6,14 @@ import builtins
 import contextlib
 import dataclasses
 import json
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from datetime import datetime
 from typing import Any, TypeVar, cast
 
 from typing_extensions import Unpack
 
 from .. import types
-from .._codec import dumps, encode
+from .._codec import Channel, dumps, encode, pack
 from .._tracing import trace_fields
 from .._transport.endpoint import Target
 from .._transport.session import RESPONSE_SECONDS, Call, path
@@ -30,6 +30,7 @@ from .plans import (
 )
 from .results import WAIT_SECONDS, timed_out
 from .streams import read_stream
+from .submissions import batch_item
 
 T = TypeVar("T")
 
@@ -45,8 +46,17 @@ def _get(*segments: str, **params: Any) -> Call:
     return Call("GET", path(*segments), params=query, timeout=timeout)
 
 
+def _field(value: Any, name: str) -> Any:
+    if name == "payload":
+        return pack(value, Any, name, Channel.EXTERNAL)
+    if name in ("input", "output", "receipt"):
+        # This refuses secrets. Its result would escape the markers of an edited, stored value.
+        pack(value, Any, name)
+    return encode(value, name)
+
+
 def _post(*segments: str, **fields: Any) -> Call:
-    body = {name.rstrip("_"): encode(value, name) for name, value in _given(**fields).items()}
+    body = {name.rstrip("_"): _field(value, name) for name, value in _given(**fields).items()}
     return Call("POST", path(*segments), dumps(body))
 
 
@@ -83,6 +93,17 @@ class Operations:
 
     async def _submit(self, item: bytes) -> types.Submission:
         return await (await self._connections.get()).submissions.submit(item)
+
+    async def _start(
+        self, plan: Json, key: str | None, released_input: Callable[[], Json | None]
+    ) -> types.Submission:
+        """Submits a function. A key may have been used by an SDK that sent another input form."""
+        try:
+            return await self._submit(batch_item(plan, key))
+        except ApiError as error:
+            if error.type != "key_reused" or (released := released_input()) is None:
+                raise
+        return await self._submit(batch_item({**plan, "input": released}, key))
 
     async def _submit_all(
         self, items: builtins.list[bytes]

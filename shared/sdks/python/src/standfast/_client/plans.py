@@ -11,7 +11,7 @@ from datetime import datetime, timedelta, tzinfo
 from types import MappingProxyType
 from typing import Any
 
-from .._codec import encode
+from .._codec import encode, pack
 from .._handlers import Handler
 from ..errors import ApiError
 from ..types import Json, ScheduleDefinition, StartOptions, TaskOptions
@@ -55,9 +55,9 @@ class HandlerCall:
     ) -> None:
         self._step: Json = {"id": "main", **step_target(handler)}
         self._plan: Json = {"kind": self._step["uses"]}
-        self.result_type: Any = result_type or (
-            Any if isinstance(handler, str) else Handler.of(handler).output_type
-        )
+        target = None if isinstance(handler, str) else Handler.of(handler)
+        self._input_type = target.input_type if target else Any
+        self.result_type: Any = result_type or (target.output_type if target else Any)
         for name, value in options.items():
             if name not in StartOptions.__annotations__:
                 known = ", ".join(StartOptions.__annotations__)
@@ -72,7 +72,8 @@ class HandlerCall:
             self._plan["priority"] = self._step["priority"]
 
     def plan(self, value: Any) -> Json:
-        return {**self._plan, "steps": [{**self._step, "args": encode(value, "input")}]}
+        args = pack(value, self._input_type, "input")
+        return {**self._plan, "steps": [{**self._step, "args": args}]}
 
 
 def check_options(options: Mapping[str, Any], known: type) -> None:
@@ -87,7 +88,7 @@ def function_fields(options: Mapping[str, Any]) -> Json:
 
 
 def function_plan(name: str, input: Any, options: Mapping[str, Any]) -> Json:
-    return {"function": name, "input": input, **function_fields(options)}
+    return {"function": name, "input": pack(input, Any, "input"), **function_fields(options)}
 
 
 def schedule_fields(options: Mapping[str, Any]) -> Json:
@@ -96,7 +97,7 @@ def schedule_fields(options: Mapping[str, Any]) -> Json:
     fields = _expand("schedule", options)
     if isinstance(fields.get("timezone"), tzinfo):
         fields["timezone"] = str(fields["timezone"])
-    return {k: encode(v, k) for k, v in fields.items() if v is not None}
+    return {k: pack(v, Any, k) for k, v in fields.items() if v is not None}
 
 
 def step_target(handler: str | Callable[..., Any]) -> Json:

@@ -1,11 +1,13 @@
-"""Converts between Python values and plain JSON, at every boundary of the SDK.
+"""Converts between Python values and JSON, at every boundary of the SDK.
 
-The JSON has no type tags, so templates, approvers and other languages can read it. Type
-annotations drive the conversion back.
+`encode` returns a value's plain JSON form. `pack` adds a marker wherever `decode` could not
+restore the value from that form and its annotation, and raises if no marker would help.
 """
 
 from .decoding import decode
 from .encoding import clip, dumps, encode
-from .schemas import json_types
+from .markers import Channel
+from .packing import pack
+from .schemas import json_schema
 
-__all__ = ["clip", "decode", "dumps", "encode", "json_types"]
+__all__ = ["Channel", "clip", "decode", "dumps", "encode", "json_schema", "pack"]

@@ -1,32 +1,48 @@
-"""JSON to the Python type that an annotation names."""
+"""JSON to the Python type that an annotation or a marker names."""
 
 from __future__ import annotations
 
-import base64
-import dataclasses
+import contextlib
+import copy
 import inspect
 import json
-import re
-import sys
-from collections import abc, deque
-from datetime import date, datetime, time, timedelta
-from decimal import Decimal
-from enum import Enum
-from fractions import Fraction
-from functools import lru_cache
-from pathlib import PurePath
-from types import NoneType, SimpleNamespace, UnionType
-from typing import Annotated, Any, Literal, Union, get_args, get_origin
-from uuid import UUID
+from collections import abc, defaultdict, deque
+from types import GenericAlias, NoneType
+from typing import Any, Literal, Union
 
-from typing_extensions import get_type_hints, is_typeddict
+from typing_extensions import is_typeddict
 
 from ..errors import CodecError
-from .encoding import Invalid
+from . import records
+from .annotations import (
+    PRIMITIVES,
+    Shape,
+    converts,
+    entry_types,
+    field_types,
+    is_collection,
+    is_custom,
+    is_named_tuple,
+    is_open,
+    is_pydantic,
+    is_record,
+    item_types,
+    labelled_members,
+    members,
+    pydantic_fields,
+    split,
+    unresolved,
+)
+from .classes import BUILT_IN, find_class
+from .comparison import is_same
+from .encoding import Invalid, json_form
+from .markers import Channel, Marker, has_markers, mark, unmark
+from .scalars import SCALARS, parse
+from .warnings import warn_once
 
-_SCALARS = (Enum, date, time, timedelta, Decimal, Fraction, UUID, PurePath, bytes, bytearray)
-_COLLECTIONS = (tuple, abc.Set, deque)
-_ABSTRACT_LISTS = (abc.Iterable, abc.Collection, abc.Sequence, abc.MutableSequence)
+FACTORIES = {cls.__name__: cls for cls in (list, dict, set, int, float, str)}
+"""The default factories of a `defaultdict` that a marker can name."""
+
 _JSON_NAMES = {
     NoneType: "null",
     bool: "a boolean",
@@ -36,244 +52,406 @@ _JSON_NAMES = {
     list: "an array",
     dict: "an object",
 }
-_DURATION = re.compile(r"(-)?P(?=.*\d)(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d+)M)?(?:([\d.]+)S)?)?")
 
 
-def decode(value: Any, annotation: Any, name: str) -> Any:
+def decode(
+    data: Any,
+    annotation: Any,
+    name: str,
+    channel: Channel = Channel.OUTPUT,
+    *,
+    may_guess: bool = False,
+) -> Any:
     """Converts JSON to `annotation`. `name` is the root of the path in an error.
 
     An annotation made only of JSON types needs no conversion and, as elsewhere in Python, is not
-    enforced.
+    enforced. With `may_guess`, an object that fits several members of a union is the first.
     """
-    if annotation is Any:
-        return value
+    is_marked = has_markers(data)
+    if annotation is Any and not is_marked:
+        return data
+    decoder = Decoder(channel, name, is_marked=is_marked, may_guess=may_guess)
+    if channel is Channel.EXTERNAL and (unknown := unresolved(annotation)):
+        warn_once(
+            f"`{name}` is not converted to its type, because {unknown.reason}; "
+            "import or define the type at module level, outside `if TYPE_CHECKING`"
+        )
+    is_enforced = converts(annotation)
     try:
-        converts = _cached_converts(annotation)
-    except TypeError:  # The annotation is not hashable.
-        converts = _converts(annotation)
-    try:
-        return _decode(value, annotation) if converts else value
+        if is_enforced or is_marked or channel is Channel.EXTERNAL:
+            return decoder.decode(data, annotation)
     except Invalid as error:
-        message = f"the {name} does not fit its type: {name}{error.path}: {error}"
-        raise CodecError(message) from None
+        if is_enforced or isinstance(error, Unknown):
+            message = f"the {name} does not fit its type: {name}{error.path}: {error}"
+            raise CodecError(message) from None
+        if channel is Channel.EXTERNAL:
+            warn_once(f"the {name} does not fit its type: {name}{error.path}: {error}")
+        return decode(data, Any, name, channel)
+    return data
 
 
-def resolve(annotation: Any, names: dict[str, Any]) -> Any:
-    """Resolves forward references. Returns `Any` for names that only a type checker can see."""
-    try:
-        return get_type_hints(SimpleNamespace(__annotations__={"it": annotation}), names, {})["it"]
-    except Exception:
-        return Any
+class Unknown(Invalid):
+    """A marker names a type that this process does not have."""
 
 
-@lru_cache(maxsize=1024)
-def _fields(cls: Any) -> dict[str, Any]:
-    fields = {}
-    for base in reversed(cls.__mro__):
-        module = getattr(sys.modules.get(base.__module__), "__dict__", {})
-        names = {**vars(base), **module, base.__name__: base}
-        for name, annotation in inspect.get_annotations(base).items():
-            fields[name] = resolve(annotation, names)
-    return fields
+class Decoder:
+    def __init__(
+        self,
+        channel: Channel,
+        name: str,
+        *,
+        is_marked: bool = True,
+        may_guess: bool = False,
+        is_trial: bool = False,
+    ) -> None:
+        self._channel, self._name = channel, name
+        self._is_marked, self._may_guess = is_marked, may_guess
+        #: True if the packer is checking its own output, which nobody receives.
+        self._is_trial = is_trial
+        #: False inside a Pydantic class, which applies the metadata of its own fields.
+        self._checks_constraints = channel is not Channel.VERSION_1 and not is_trial
 
+    def decode(self, data: Any, annotation: Any) -> Any:
+        shape = split(annotation)
+        if shape.constrained is not None:
+            return self._constrained(data, annotation, shape)
+        return self._marked(data, annotation, shape)
 
-def _split(annotation: Any) -> tuple[Any, tuple[Any, ...]]:
-    """Returns a type's origin and arguments, looking through aliases."""
-    if get_origin(annotation) is Annotated:
-        return _split(get_args(annotation)[0])
-    if hasattr(annotation, "__supertype__"):
-        return _split(annotation.__supertype__)
-    if type(annotation).__name__ == "TypeAliasType":
-        return _split(annotation.__value__)
-    return get_origin(annotation) or annotation, get_args(annotation)
-
-
-def _converts(annotation: Any, parents: tuple[Any, ...] = ()) -> bool:
-    if annotation in parents:
-        return False
-    cls, arguments = _split(annotation)
-    if is_typeddict(cls):
-        arguments = tuple(_fields(cls).values())
-    elif isinstance(cls, type) and (
-        issubclass(cls, _SCALARS + _COLLECTIONS)
-        or dataclasses.is_dataclass(cls)
-        or hasattr(cls, "model_validate")
-        or (issubclass(cls, abc.Mapping) and arguments and arguments[0] in (int, float, bool))
-    ):
-        return True
-    return any(_converts(argument, (*parents, annotation)) for argument in arguments)
-
-
-_cached_converts = lru_cache(maxsize=1024)(_converts)
-
-
-def _decode(value: Any, annotation: Any) -> Any:
-    cls, arguments = _split(annotation)
-    if cls in (Union, UnionType):
-        return _union(value, arguments)
-    if cls is Literal:
-        for option in arguments:
-            if value == getattr(option, "value", option):
-                return option
-        raise Invalid(f"expected one of {list(arguments)}")
-    if not isinstance(cls, type):
-        return value
-    if cls in (NoneType, bool, int, float, str):
-        if cls is int and type(value) is float and value.is_integer():
-            return int(value)
-        return value if cls is float and type(value) is int else _expect(value, cls)
-    if hasattr(cls, "model_validate"):
-        return _model(value, cls)
-    if issubclass(cls, _SCALARS):
-        return _scalar(value, cls)
-    if dataclasses.is_dataclass(cls) or is_typeddict(cls) or hasattr(cls, "_fields"):
-        return _record(value, cls, arguments)
-    if issubclass(cls, abc.Mapping):
-        keys, values = (*arguments, Any, Any)[:2]
-        return {_key(k, keys): _child(v, values, k) for k, v in _expect(value, dict).items()}
-    if issubclass(cls, (*_COLLECTIONS, list)) or cls in _ABSTRACT_LISTS:
-        return _collection(_expect(value, list), cls, arguments)
-    return value
-
-
-def _expect(value: Any, cls: type) -> Any:
-    if type(value) is not cls:
-        raise Invalid(f"expected {_JSON_NAMES[cls]}, found {_JSON_NAMES[type(value)]}")
-    return value
-
-
-def _child(value: Any, annotation: Any, key: str | int) -> Any:
-    try:
-        return _decode(value, annotation)
-    except Invalid as error:
-        raise error.within(key) from None
-
-
-def _key(key: str, annotation: Any) -> Any:
-    try:
-        return _child(key, annotation, key)
-    except Invalid as error:
+    def child(self, data: Any, annotation: Any, key: str | int) -> Any:
         try:
-            return _child(json.loads(key), annotation, key)
-        except ValueError:
-            raise error from None
-
-
-def _union(value: Any, options: tuple[Any, ...]) -> Any:
-    if type(value) in options and not isinstance(value, (dict, list)):
-        return value
-    errors = []
-    for option in options:
-        try:
-            return _decode(value, option)
+            return self.decode(data, annotation)
         except Invalid as error:
-            errors.append(error)
-    raise max(errors, key=lambda error: len(error.path))
+            raise error.within(key) from None
 
-
-@lru_cache(maxsize=1024)
-def _model_options(cls: Any) -> dict[str, bool]:
-    """Models are encoded by field name, so a model with aliases must accept those names too."""
-    supported = inspect.signature(cls.model_validate).parameters
-    return {"by_name": True} if "by_name" in supported else {}
-
-
-def _model(value: Any, cls: Any) -> Any:
-    options = _model_options(cls)
-    try:
+    def _constrained(self, data: Any, annotation: Any, shape: Shape) -> Any:
+        if self._channel is Channel.VERSION_1 and not converts(annotation.__origin__):
+            return self.decode(data, Any)
+        if not self._checks_constraints or not records.adapter(shape.constrained):
+            return self._marked(data, annotation, shape)
+        is_external = self._channel is Channel.EXTERNAL
+        if is_external and not has_markers(data) and _reads_own_form(shape):
+            return records.validate_json(shape.constrained, data)
         try:
-            return cls.model_validate(value, **options)
-        except ValueError:
-            if not hasattr(cls, "model_validate_json"):
+            value = self._marked(data, annotation, shape)
+        except Invalid:
+            if has_markers(data):
                 raise
-            # Strict models accept strings for dates and UUIDs only in JSON mode.
-            return cls.model_validate_json(json.dumps(value), **options)
-    except ValueError as error:
-        raise Invalid(str(error)) from None
+            return records.validate_json(shape.constrained, data)  # A validator may convert it.
+        validated = records.validate(shape.constrained, _copy(value))
+        return validated if is_external else value
 
+    def _marked(self, data: Any, annotation: Any, shape: Shape) -> Any:
+        body, marker = unmark(data)
+        if "type" in marker:
+            name = marker.pop("type")
+            if (named := self._named(name, annotation)) is not None:
+                if not marker:
+                    return self.decode(body, named)
+                shape = split(named)
+            elif self._channel is Channel.EXTERNAL and not (":" in name or name in BUILT_IN):
+                body, marker = data, {}  # Data from elsewhere, which no one has escaped.
+            elif not marker:
+                return self.decode(body, annotation)
+        if shape.cls is Union:
+            return self._union(body, marker, shape.arguments)
+        return self._plain(body, marker, shape)
 
-def _scalar(value: Any, cls: Any) -> Any:
-    expected = f"a {cls.__name__}"
-    try:
-        if issubclass(cls, Enum):
-            expected = f"one of {[member.value for member in cls]}"
-            return cls(tuple(value) if isinstance(value, list) else value)
-        if issubclass(cls, (date, time)):
-            expected = f"an ISO 8601 {cls.__name__}"
-            if issubclass(cls, (datetime, time)):  # Python 3.10 does not accept `Z`.
-                value = re.sub("Z$", "+00:00", value)
-            return cls.fromisoformat(value)
-        if issubclass(cls, timedelta):
-            expected = "seconds or an ISO 8601 duration such as PT90S"
-            return _duration(value)
-        if issubclass(cls, (bytes, bytearray)):
-            expected = "a Base64 string"
-            return cls(base64.b64decode(value, validate=True))
-        return cls(str(value) if issubclass(cls, (Decimal, Fraction)) else _expect(value, str))
-    except (ValueError, TypeError, ArithmeticError):
-        raise Invalid(f"expected {expected}") from None
-
-
-def _duration(value: Any) -> timedelta:
-    match = _DURATION.fullmatch(value) if isinstance(value, str) else None
-    if match is None:
-        return timedelta(seconds=value)
-    days, hours, minutes, seconds = (Fraction(part or 0) for part in match.groups()[1:])
-    micros = round((((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 1_000_000)
-    return timedelta(microseconds=-micros if match[1] else micros)
-
-
-def _record(value: Any, cls: Any, arguments: tuple[Any, ...]) -> Any:
-    """Decodes a dataclass, a named tuple or a `TypedDict`."""
-    if issubclass(cls, tuple) and isinstance(value, list) and len(value) <= len(cls._fields):
-        value = dict(zip(cls._fields, value, strict=False))
-    types = _fields(cls)
-    if arguments:
-        bound = dict(zip(cls.__parameters__, arguments, strict=False))
-        types = {name: _substitute(annotation, bound) for name, annotation in types.items()}
-    fields = {k: _child(v, types.get(k, Any), k) for k, v in _expect(value, dict).items()}
-    if is_typeddict(cls):
-        return fields
-    declared = dataclasses.fields(cls) if dataclasses.is_dataclass(cls) else ()
-    late = {f.name: fields.pop(f.name) for f in declared if not f.init and f.name in fields}
-    try:
-        record = cls(**fields)
-    except (TypeError, ValueError) as error:
-        raise _field_error(cls, fields) or Invalid(str(error)) from None
-    for name, item in late.items():
-        object.__setattr__(record, name, item)
-    return record
-
-
-def _field_error(cls: Any, fields: dict[str, Any]) -> Invalid | None:
-    """Names an unknown or missing field, if that is why a constructor failed."""
-    known = inspect.signature(cls).parameters
-    if any(p.kind in (p.VAR_KEYWORD, p.VAR_POSITIONAL) for p in known.values()):
+    def _named(self, name: str, annotation: Any) -> Any:
+        """Returns the annotation for a marker's type, or `None` to ignore the marker."""
+        if name in (options := labelled_members(annotation)):
+            return options[name]
+        shapes = [split(member) for member in members(annotation)]
+        classes = [it for it in shapes if isinstance(it.cls, type) and not is_open(it.cls)]
+        if cls := BUILT_IN.get(name):
+            for shape in classes:
+                if not is_typeddict(shape.cls) and issubclass(cls, shape.cls):
+                    return _specialized(cls, shape)
+            is_allowed = any(is_open(shape.cls) for shape in shapes)
+            return cls if is_allowed or self._channel is not Channel.EXTERNAL else None
+        declared = [shape for shape in classes if is_record(shape.cls)]
+        if ":" in name:
+            for shape in classes:
+                if shape.cls.__module__ not in ("builtins", "collections.abc"):
+                    if cls := find_class(name, shape.cls):
+                        return _specialized(cls, shape) if cls is shape.cls else cls
+            if self._channel is Channel.CALL and (cls := find_class(name, object)):
+                return cls
+        if self._channel is Channel.CALL and (":" in name or declared):
+            raise Unknown(
+                f"it was stored as {name}, which is not defined here; define or import that "
+                "class at module level, under the same name"
+            )
+        if ":" in name and not (declared or self._is_trial or self._channel is Channel.VERSION_1):
+            warn_once(
+                f"`{self._name}` contains a {name.partition(':')[2]}, which arrives in its JSON "
+                "form; to get the class, name it in the annotation or in `result_type`"
+            )
         return None
-    if unknown := fields.keys() - known.keys():
-        names = ", ".join(known) or "no fields"
-        return Invalid(f"unknown field; {cls.__name__} has {names}").within(min(unknown))
-    for name, parameter in known.items():
-        if name not in fields and parameter.default is parameter.empty:
-            return Invalid(f"missing field `{name}`, which {cls.__name__} requires")
-    return None
+
+    def _plain(self, data: Any, marker: Marker, shape: Shape) -> Any:
+        cls = shape.cls
+        if marker.get("pairs") and (is_open(cls) or is_typeddict(cls)):
+            return self._mapping(data, marker, Shape(dict))
+        if is_open(cls):
+            return self._open(data)
+        if cls is Literal:
+            return _literal(data, shape.arguments)
+        if cls in (int, float) and marker.get("text"):
+            return _build(cls, _expect(data, str))
+        if cls in PRIMITIVES:
+            return _primitive(data, cls)
+        if is_record(cls):
+            return self._record(data, marker, shape)
+        if issubclass(cls, SCALARS):
+            return parse(data, cls, marker)
+        if is_custom(cls):
+            if self._channel is Channel.VERSION_1 and not hasattr(cls, "model_validate"):
+                return data
+            return records.validate_json(cls, data)
+        if is_typeddict(cls):
+            return self.fields(data, shape)
+        if is_named_tuple(cls):
+            if isinstance(data, list) and len(data) <= len(cls._fields):
+                data = dict(zip(cls._fields, data, strict=False))
+            return records.construct(cls, self.fields(data, shape))
+        if issubclass(cls, abc.Mapping):
+            return self._mapping(data, marker, shape)
+        if is_collection(cls):
+            return self._collection(_expect(data, list), marker, shape)
+        for primitive in (str, int, float):
+            if issubclass(cls, primitive):
+                return _build(cls, _primitive(data, primitive))
+        return self._open(data)
+
+    def _open(self, data: Any) -> Any:
+        if not self._is_marked:
+            return data
+        if type(data) is dict:
+            return {key: self.child(item, Any, key) for key, item in data.items()}
+        if type(data) is list:
+            return [self.child(item, Any, index) for index, item in enumerate(data)]
+        return data
+
+    def fields(self, data: Any, shape: Shape) -> dict[str, Any]:
+        types = field_types(shape.cls, shape.arguments)
+        decoder = self
+        if is_pydantic(shape.cls):
+            decoder = copy.copy(self)
+            decoder._checks_constraints = False
+        return {k: decoder.child(v, types.get(k, Any), k) for k, v in _expect(data, dict).items()}
+
+    def _mapping(self, data: Any, marker: Marker, shape: Shape) -> Any:
+        keys, values = entry_types(shape)
+        if marker.get("pairs"):
+            if not all(type(pair) is list and len(pair) == 2 for pair in _expect(data, list)):
+                raise Invalid("expected an array of keys and values")
+            pairs = [(self.decode(k, keys), self.child(v, values, str(k))) for k, v in data]
+        else:
+            entries = _expect(data, dict).items()
+            pairs = [(self.key(k, keys), self.child(v, values, k)) for k, v in entries]
+        found = _build(dict, pairs)
+        if shape.cls is defaultdict:
+            factory = marker.get("factory") or getattr(split(values).cls, "__name__", "")
+            return defaultdict(FACTORIES.get(factory), found)
+        if shape.cls is dict or inspect.isabstract(shape.cls):
+            return found
+        return _build(shape.cls, found)
+
+    def key(self, key: str, annotation: Any) -> Any:
+        try:
+            return self.child(key, annotation, key)
+        except Invalid as error:
+            try:
+                return self.child(json.loads(key), annotation, key)
+            except ValueError:
+                raise error from None
+
+    def _collection(self, data: list[Any], marker: Marker, shape: Shape) -> Any:
+        types = item_types(shape, len(data))
+        if len(types) != len(data):
+            raise Invalid(f"expected {len(types)} items, found {len(data)}")
+        items = [self.child(item, types[index], index) for index, item in enumerate(data)]
+        if shape.cls is deque:
+            return _build(deque, items, marker.get("maxlen"))
+        return _build(concrete(shape.cls), items)
+
+    def _union(self, data: Any, marker: Marker, options: tuple[Any, ...]) -> Any:
+        if type(data) in options and not marker and not isinstance(data, (dict, list)):
+            return data
+        fitting = self._fitting(data, marker, options)
+        first = next(fitting)
+        if self._channel is Channel.VERSION_1:
+            return first
+        if not isinstance(data, (dict, list)):
+            # `datetime` also reads a date, but would not have written it.
+            ranked = [(type(it) is type(data), _has_form(it, data), it) for it in (first, *fitting)]
+            return max(ranked, key=lambda option: option[:2])[2]
+        if not is_record(type(first)) or not isinstance(data, dict):
+            return first
+        found = [first, *(it for it in fitting if is_record(type(it)))]
+        best = min(found, key=lambda it: _distance(it, data))
+        tied = [it for it in found if _distance(it, data) == _distance(best, data)]
+        if len(names := dict.fromkeys(type(it) for it in tied)) > 1:
+            self._doubt(
+                f"the object fits {' and '.join(cls.__name__ for cls in names)} equally; give "
+                f'each class a `Literal` field, or add "$python": "{type(best).__name__}"'
+            )
+        return best
+
+    def _doubt(self, problem: str) -> None:
+        if not self._may_guess:
+            raise Invalid(problem)
+        warn_once(f"`{self._name}` may not be the value that was sent: {problem}")
+
+    def _fitting(self, data: Any, marker: Marker, options: tuple[Any, ...]) -> abc.Iterator[Any]:
+        """Yields the value for each member that accepts the data, and raises if none does."""
+        errors = []
+        for option in options:
+            try:
+                yield self.decode(mark(data, marker), option)
+            except Invalid as error:
+                errors.append(error)
+        if len(errors) == len(options):
+            raise max(errors, key=lambda error: (isinstance(error, Unknown), len(error.path)))
+
+    def _record(self, data: Any, marker: Marker, shape: Shape) -> Any:
+        cls = shape.cls
+        is_old = self._channel is Channel.VERSION_1 and not records.is_model(cls)
+        if "form" in marker:
+            record = self._from_state(data, marker, shape)
+        elif is_pydantic(cls) and not is_old:
+            generic = GenericAlias(cls, shape.arguments) if shape.arguments else cls
+            record = records.validate_json(generic, data)
+        else:
+            record = records.construct(cls, self.fields(data, shape))
+        if unset := {it for it in marker.get("unset", ()) if isinstance(it, str)}:
+            _unset(record, data if "form" not in marker else None, unset)
+        if private := marker.get("private"):
+            if self._channel is not Channel.EXTERNAL:
+                records.assign_private(record, self._open(private))
+            else:
+                self._doubt(
+                    f"the private attribute `{min(private)}` of {cls.__name__} is not accepted "
+                    "from outside the application; make it a field"
+                )
+        return record
+
+    def _from_state(self, data: Any, marker: Marker, shape: Shape) -> Any:
+        """Builds a record whose fields are stored as they were after its validation."""
+        cls, state = shape.cls, data
+        if "fields" in marker:
+            visible = data if isinstance(data, dict) and not records.is_root_model(cls) else {}
+            known = records.field_names(cls)
+            state = {k: v for k, v in visible.items() if k in known} | marker["fields"]
+        # Only the model's validators can read the fields that only its serializers can write.
+        dumped = marker.get("dumped", {})
+        fields = self.fields(
+            {k: v for k, v in _expect(state, dict).items() if k not in dumped}, shape
+        )
+        is_trusted = self._channel is not Channel.EXTERNAL
+        if marker["form"] == "unvalidated" and is_trusted:
+            record = records.allocate(cls, fields)
+        else:
+            record = records.construct(cls, _copy(dumped | fields))
+            if is_trusted:
+                records.assign(record, fields)
+            else:
+                _require_unchanged(record, fields)
+        if records.is_model(cls):
+            given = (dumped | fields).keys() & records.fields_of(record).keys()
+            object.__setattr__(record, "__pydantic_fields_set__", given)
+        return record
 
 
-def _substitute(annotation: Any, bound: dict[Any, Any]) -> Any:
-    if variables := getattr(annotation, "__parameters__", ()):
-        return annotation[tuple(bound.get(variable, Any) for variable in variables)]
-    return bound.get(annotation, annotation)
+def concrete(cls: type) -> type:
+    """Returns the class that an annotation such as `Sequence` is decoded as."""
+    if not inspect.isabstract(cls):
+        return cls
+    return dict if issubclass(cls, abc.Mapping) else set if issubclass(cls, abc.Set) else list
 
 
-def _collection(value: list[Any], cls: Any, arguments: tuple[Any, ...]) -> Any:
-    if cls is not tuple or not arguments or arguments[-1] is ...:
-        arguments = (arguments[:1] or (Any,)) * len(value)
-    if len(arguments) != len(value):
-        raise Invalid(f"expected {len(arguments)} items, found {len(value)}")
-    items = [_child(item, arguments[index], index) for index, item in enumerate(value)]
-    if inspect.isabstract(cls):
-        cls = set if issubclass(cls, abc.Set) else list
+def _reads_own_form(shape: Shape) -> bool:
+    """Pydantic reads bytes as UTF-8, and would not notice an ambiguous union."""
+    is_discriminated = any(
+        getattr(it, "discriminator", None) for it in shape.constrained.__metadata__
+    )
+    return is_discriminated or shape.cls in PRIMITIVES
+
+
+def _specialized(cls: type, declared: Shape) -> Any:
+    """Gives a class the type arguments of the annotation that it is an instance of."""
+    if not declared.arguments:
+        return cls
+    is_variadic = cls is tuple and declared.cls is not tuple
+    return GenericAlias(cls, (declared.arguments[0], ...) if is_variadic else declared.arguments)
+
+
+def _expect(data: Any, cls: type) -> Any:
+    if type(data) is not cls:
+        raise Invalid(f"expected {_JSON_NAMES[cls]}, found {_JSON_NAMES[type(data)]}")
+    return data
+
+
+def _build(cls: Any, *arguments: Any) -> Any:
     try:
-        return cls(items)
-    except TypeError as error:
+        return cls(*arguments)
+    except (TypeError, ValueError) as error:
         raise Invalid(str(error)) from None
+
+
+def _primitive(data: Any, cls: type) -> Any:
+    if cls is int and type(data) is float and data.is_integer():
+        return int(data)
+    return data if cls is float and type(data) is int else _expect(data, cls)
+
+
+def _literal(data: Any, options: tuple[Any, ...]) -> Any:
+    equal = [option for option in options if json_form(option) == data]
+    if not equal:
+        raise Invalid(f"expected one of {list(options)}")
+    return next((option for option in equal if type(option) is type(data)), equal[0])
+
+
+def _has_form(value: Any, data: Any) -> bool:
+    with contextlib.suppress(Invalid):
+        return bool(json_form(value) == data)
+    return False
+
+
+def _distance(record: Any, data: dict[str, Any]) -> tuple[int, int]:
+    """Counts the keys that a record ignores, and then its fields that the data lacks."""
+    cls = type(record)
+    names = {name: {name} for name in records.field_names(cls)}
+    for name, field in pydantic_fields(cls).items():
+        names[name] |= {it for it in (field.alias, field.validation_alias) if isinstance(it, str)}
+    known = set(getattr(cls, "model_computed_fields", ())).union(*names.values())
+    return len(data.keys() - known), sum(not keys & data.keys() for keys in names.values())
+
+
+def _copy(value: Any) -> Any:
+    """Protects a value from validators and constructors that change their input."""
+    try:
+        return copy.deepcopy(value)
+    except TypeError:  # A record has a private attribute such as a lock.
+        if type(value) is dict:
+            return {key: _copy(item) for key, item in value.items()}
+        return list(map(_copy, value)) if type(value) is list else copy.copy(value)
+
+
+def _unset(record: Any, data: Any, pointers: set[str]) -> None:
+    parts = [(record, data, "")] if data is None else records.align(record, data)
+    for model, _, pointer in parts:
+        if records.is_model(type(model)):
+            names = model.__pydantic_fields_set__
+            names -= {name for name in names if records.child_pointer(pointer, name) in pointers}
+
+
+def _require_unchanged(record: Any, fields: dict[str, Any]) -> None:
+    validated = records.fields_of(record)
+    for name, item in fields.items():
+        if name in validated and not is_same(item, validated[name], Channel.OUTPUT):
+            raise Invalid(
+                f"validating {type(record).__name__} again changes this field, and data from "
+                "outside the application is always validated; make the validator idempotent, "
+                "or send the input from which the value is built"
+            ).within(name)

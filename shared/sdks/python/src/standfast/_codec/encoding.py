@@ -1,4 +1,7 @@
-"""Python values to JSON."""
+"""Python values to their plain JSON form.
+
+The fingerprints of runtime version 1 and the digests of effects depend on this exact form.
+"""
 
 from __future__ import annotations
 
@@ -30,6 +33,11 @@ from ..errors import CodecError
 
 DEPTH_MAX = 64
 """The server's limit on nesting."""
+
+SECRET = (
+    "secret values are never stored; pass the secret's name instead, "
+    "and read its value inside the step that uses it"
+)
 
 _serialize = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
@@ -66,6 +74,11 @@ def encode(value: Any, name: str, *, lossy: bool = False) -> Any:
         raise CodecError(f"cannot encode {name}{error.path}: {error}") from error.__cause__
 
 
+def json_form(value: Any) -> Any:
+    """Like `encode`, for a part of a value: raises `Invalid`."""
+    return _encode(value, [], False)
+
+
 def _encode(value: Any, parents: list[int], lossy: bool) -> Any:
     kind = type(value)
     try:
@@ -96,11 +109,11 @@ def _compound(value: Any, parents: list[int], lossy: bool) -> Any:
         raise Invalid(f"the value is nested more than {DEPTH_MAX} levels deep")
     parents = [*parents, id(value)]
     if type(value) not in (dict, list):
-        value = _simplify(value)
+        value = simplify(value)
     if isinstance(value, dict):
         fields = {}
         for key, item in value.items():
-            name = key if type(key) is str and key.isascii() else _key(key)
+            name = key if type(key) is str and key.isascii() else key_form(key)
             if name in fields:
                 raise Invalid(f"two keys are both encoded as {name!r}")
             try:
@@ -118,22 +131,22 @@ def _compound(value: Any, parents: list[int], lossy: bool) -> Any:
             error.within(len(items))
             raise
         # A set's order differs between processes, which would change request digests.
-        return items if isinstance(value, list) else sorted(items, key=_order)
+        return items if isinstance(value, list) else sorted(items, key=set_order)
     return _encode(value, parents, lossy)
 
 
-def _order(item: Any) -> tuple[str, float]:
+def set_order(item: Any) -> tuple[str, float]:
     return ("", item) if isinstance(item, (int, float)) else (_serialize(item), 0)
 
 
-def _key(key: Any) -> str:
+def key_form(key: Any) -> str:
     encoded = _encode(key, [], False)
     if isinstance(encoded, (dict, list)):
         raise Invalid(f"a {type(key).__name__} cannot be a key; use a string")
     return encoded if isinstance(encoded, str) else _serialize(encoded)
 
 
-def _simplify(value: Any) -> Any:
+def simplify(value: Any) -> Any:
     """Converts the outermost layer of a value."""
     if isinstance(value, Enum):
         return value.value
@@ -163,9 +176,15 @@ def _simplify(value: Any) -> Any:
         return value
     if hasattr(type(value), "tolist"):  # NumPy arrays and scalars
         return value.tolist()
+    if is_secret(value):
+        raise Invalid(SECRET)
     advice = "use JSON types, a dataclass or a Pydantic model"
     if inspect.isawaitable(value):
         advice = "await it first"
     elif isinstance(value, (Iterator, AsyncIterator)):
         advice = "collect its items in a list"
     raise Invalid(f"the type {type(value).__name__} is not supported; {advice}")
+
+
+def is_secret(value: Any) -> bool:
+    return hasattr(type(value), "get_secret_value")

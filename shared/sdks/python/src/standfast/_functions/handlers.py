@@ -9,8 +9,11 @@ from collections.abc import Callable, Mapping
 from typing import Any, cast
 
 from .._client.continuations import CONTINUED_AS, successor
-from .._codec import decode, encode, json_types
-from .._handlers import Handler, resolve_annotation
+from .._codec import Channel, decode, encode, json_schema, pack
+from .._codec.identity import identity_of
+from .._codec.markers import MARKER
+from .._codec.packing import Packer
+from .._handlers import Handler
 from .._worker.state import AttemptState, current
 from ..errors import Permanent, UsageError
 from ..types import Json
@@ -18,13 +21,14 @@ from .driver import Driver, Host
 from .execution import Execution
 from .task_middleware import around_task
 from .threads import Branch
+from .values import Arguments, Stored, channel_here, input_channel, output_channel
 
 
 class StepHandler(Handler):
     """A function whose input is an object with one field per parameter."""
 
     def _bind(self, parameters: list[inspect.Parameter]) -> None:
-        self._attempt, self.takes_attempt = None, False
+        self._input, self._attempt, self.takes_attempt = None, None, False
         self.signature = inspect.Signature(parameters)
         self._rest = next((p.name for p in parameters if p.kind is p.VAR_KEYWORD), "")
         if inspect.isgeneratorfunction(self.function) or inspect.isasyncgenfunction(self.function):
@@ -39,7 +43,11 @@ class StepHandler(Handler):
     @functools.cached_property
     def _types(self) -> dict[str, Any]:
         parameters = self.signature.parameters.values()
-        return {p.name: resolve_annotation(p.annotation, self._declared) for p in parameters}
+        marked = {p.name for p in self.injected}
+        return {p.name: self._resolve(p.annotation) for p in parameters if p.name not in marked}
+
+    def _type(self, name: str) -> Any:
+        return self._types.get(name, self._types.get(self._rest, Any))
 
     def arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Json:
         """Encodes a call. Defaults are omitted, so adding a parameter does not break replay."""
@@ -48,7 +56,24 @@ class StepHandler(Handler):
         except TypeError as error:
             raise TypeError(f"{self.name}(): {error}") from None
         named.update(named.pop(self._rest, {}))
-        return cast(Json, encode(named, self.name))
+        channel, packed = channel_here(Channel.CALL), Arguments()
+        packed.identity, packed.values_given = {}, named
+        for name, value in named.items():
+            packed[name], packed.identity[name] = self._argument(name, value, channel)
+        return packed
+
+    def _argument(self, name: str, value: Any, channel: Channel) -> tuple[Any, Any]:
+        """Returns the JSON to store, and the JSON that the fingerprint covers."""
+        if isinstance(value, Stored):
+            return value.data, value.data
+        # These never need a marker, and are passed while the annotations may still be undefined.
+        annotation = Any if value is None or type(value) is str else self._type(name)
+        packer = Packer(channel, f"{self.name}.{name}")
+        data = packer.run(value, annotation)
+        if packer.was_plain:
+            return data, data
+        identity = identity_of(value)
+        return data, {MARKER: sorted(packer.choices), "": identity} if packer.choices else identity
 
     def keywords(self, value: Any) -> Json:
         """Decodes the result of `arguments`."""
@@ -61,12 +86,22 @@ class StepHandler(Handler):
             raise Permanent(
                 f"the input of {self.name}({names}) must be an object of its arguments{detail}"
             ) from None
-        other = self._types.get(self._rest, Any)
-        return {k: decode(v, self._types.get(k, other), k) for k, v in value.items()}
+        channel = input_channel(_claim())
+        # A step may have been called by a function of runtime version 1, which sends no markers.
+        may_guess = self.defaults is None
+        return {
+            name: decode(item, self._type(name), name, channel, may_guess=may_guess)
+            for name, item in value.items()
+        }
+
+    def output(self, value: Any, claim: Json) -> Any:
+        return pack(value, self.output_type, "output", output_channel(claim))
 
     def result(self, output: Any) -> Any:
         # An operator may confirm an effect without a receipt.
-        return None if output is None else decode(output, self.output_type, "result")
+        if output is None:
+            return None
+        return decode(output, self.output_type, "result", channel_here(Channel.CALL))
 
     def prepare(self, value: Any, attempt: object) -> Callable[[], Any]:
         return functools.partial(self.function, **self.keywords(value))
@@ -81,6 +116,25 @@ class InlineHandler(Handler):
 
     def prepare(self, value: Any, attempt: object) -> Callable[[], Any]:
         return self.function
+
+    def output(self, value: Any, claim: Json) -> Any:
+        return encode(value, "output")
+
+
+class ClosureHandler(InlineHandler):
+    """The closure of `run_step`, whose result keeps its type."""
+
+    def __init__(self, function: Callable[..., Any], name: str, result_type: Any) -> None:
+        super().__init__(function, name)
+        self._channel = channel_here(Channel.CALL)
+        if result_type:
+            self.output_type = result_type
+
+    def output(self, value: Any, claim: Json) -> Any:
+        return pack(value, self.output_type, "output", self._channel)
+
+    def result(self, output: Any) -> Any:
+        return decode(output, self.output_type, "result", self._channel)
 
 
 class TaskHandler(StepHandler):
@@ -97,13 +151,19 @@ class TaskHandler(StepHandler):
     def announced_options(self) -> Json:
         """Adds the schema with which the server converts the arguments of `standfast start`."""
         named = [p for p in self.signature.parameters.values() if p.name != self._rest]
-        types = {p.name: json_types(self._types[p.name]) for p in named}
         schema = {
-            "properties": {name: {"type": it} if it else {} for name, it in types.items()},
+            "properties": {p.name: json_schema(self._types.get(p.name, Any)) for p in named},
             "required": [p.name for p in named if p.default is p.empty],
             "additionalProperties": bool(self._rest),
         }
         return {**self.defaults, "parameters": schema}
+
+    def output(self, value: Any, claim: Json) -> Any:
+        return value  # `_main` has packed it.
+
+    def pack_result(self, value: Any, name: str) -> Any:
+        """Packs what the task returns or proposes. Call it in the task's own code."""
+        return pack(value, self.output_type, name, output_channel(_claim()), owner=self.name)
 
     def prepare(self, value: Any, attempt: object) -> Callable[[], Any]:
         state = current.get()
@@ -122,7 +182,12 @@ class TaskHandler(StepHandler):
             output = code()
         while inspect.isawaitable(output):
             output = await output
-        output = encode(output, "output")
+        output = self.pack_result(output, "output")
         if successor(output):
             raise UsageError(f"a task cannot return the reserved field `{CONTINUED_AS}`")
         return output
+
+
+def _claim() -> Json:
+    owner = current.get()
+    return cast(Json, getattr(getattr(owner, "attempt", owner), "claim", {}))

@@ -9,6 +9,7 @@ from datetime import timedelta
 from typing import Any
 
 from .._codec import clip
+from .._codec.exceptions import data_of
 from ..errors import (
     ApiError,
     AttemptEnded,
@@ -61,7 +62,10 @@ def completion_of(error: BaseException) -> Json:
             delay: Any = error.retry_after
             seconds = delay.total_seconds() if isinstance(delay, timedelta) else float(delay)
             outcome["retry_after_ms"] = max(int(seconds * 1000), 0)
-    details = {"type": type(error).__name__, "stack": stack}
+    details: Json = {"type": type(error).__name__, "stack": stack}
+    with contextlib.suppress(Exception):  # Reading attributes runs user code.
+        if data := data_of(error):
+            details["data"] = data
     cause = error.__cause__ if error.__suppress_context__ else error.__context__
     if cause is not None:
         details["cause"] = clip(_summary(cause), MESSAGE_BYTES_MAX)

@@ -1,0 +1,78 @@
+"""Names classes in markers, and finds them again among those that the program has defined.
+
+A name comes from data, so nothing here imports a module or evaluates an attribute.
+"""
+
+from __future__ import annotations
+
+import sys
+import weakref
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Iterator
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from fractions import Fraction
+from pathlib import Path, PurePosixPath, PureWindowsPath
+from typing import Any
+from uuid import UUID
+
+from .annotations import PRIMITIVES, is_custom, is_named_tuple, is_record
+
+_CONTAINERS = (list, tuple, set, frozenset, deque, dict, OrderedDict, defaultdict, Counter)
+_SCALARS = (datetime, date, time, timedelta, Decimal, Fraction, UUID, bytes, bytearray)
+
+BUILT_IN: dict[str, Any] = {
+    **{cls.__name__: cls for cls in (*PRIMITIVES, *_CONTAINERS, *_SCALARS)},
+    "Path": type(Path()),
+    "PurePosixPath": PurePosixPath,
+    "PureWindowsPath": PureWindowsPath,
+}
+BUILT_IN_NAMES: dict[Any, str] = {cls: name for name, cls in BUILT_IN.items()}
+
+# Finds the classes that functions define, and spares the others a search.
+_named: weakref.WeakValueDictionary[str, type] = weakref.WeakValueDictionary()
+
+
+def is_nameable(cls: type) -> bool:
+    """Whether the class is data by declaration. A marker can name no other class."""
+    return is_record(cls) or issubclass(cls, Enum) or is_named_tuple(cls) or is_custom(cls)
+
+
+def class_name(cls: type) -> str:
+    name = f"{cls.__module__}:{cls.__qualname__}"
+    _named[name] = cls
+    return name
+
+
+def find_class(name: str, base: type) -> type | None:
+    """Returns `base` or the subclass that `name` stands for.
+
+    Another module is accepted if only one class has the name, because a script is `__main__` in
+    one process and has its own name in others.
+    """
+    module, _, path = name.partition(":")
+    for found in (_declared(module, path), _named.get(name)):
+        if isinstance(found, type) and base in found.__mro__ and is_nameable(found):
+            return found
+    alike = {cls for cls in _family(base) if cls.__qualname__ == path and is_nameable(cls)}
+    alike = {cls for cls in alike if cls.__module__ == module} or alike
+    if len(alike) == 1:
+        _named[name] = found = alike.pop()
+        return found
+    # Pydantic creates `Page[int]` on first use, which this process may not have reached.
+    return find_class(name.partition("[")[0], base) if "[" in name else None
+
+
+def _declared(module: str, path: str) -> Any:
+    found: Any = sys.modules.get(module)
+    for part in path.split("."):
+        found = getattr(found, "__dict__", {}).get(part)
+    return found
+
+
+def _family(base: type) -> Iterator[type]:
+    yield base
+    subclasses: list[type] = type.__subclasses__(base)
+    for cls in subclasses:
+        yield from _family(cls)

@@ -1,0 +1,79 @@
+"""Chooses the codec's channel for the values that a function sends and receives."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from .._codec import Channel, decode, encode, pack
+from .._codec.markers import has_markers
+from .._worker.state import current
+from ..types import Json
+
+CALL_ENCODING = "python"
+"""The `encoding` of a call whose arguments and result are both Python's."""
+
+INPUT_ENCODING = "python-input"
+"""The `encoding` of a task that Python code starts. Anyone may read its result."""
+
+
+@dataclass(frozen=True)
+class Stored:
+    """An argument that is already packed."""
+
+    data: Any
+
+
+class Arguments(dict[str, Any]):
+    """The packed arguments of a call, by name."""
+
+    #: What the call's fingerprint covers.
+    identity: Json
+    #: The values before packing.
+    values_given: Json
+
+
+def channel_here(channel: Channel) -> Channel:
+    """Returns `channel`, unless the current function's journal requires the old rules."""
+    return Channel.VERSION_1 if getattr(current.get(), "runtime", None) == 1 else channel
+
+
+def call_encoding() -> Json:
+    """Returns the field that tells a step or a child task that its caller is Python code."""
+    return {"encoding": CALL_ENCODING} if channel_here(Channel.CALL) is Channel.CALL else {}
+
+
+def start_encoding(args: Json) -> Json:
+    """Returns the field that tells a task that its input comes from Python code."""
+    is_needed = channel_here(Channel.CALL) is Channel.CALL and has_markers(args)
+    return {"encoding": INPUT_ENCODING} if is_needed else {}
+
+
+def input_channel(claim: Json) -> Channel:
+    is_own = claim.get("encoding") in (CALL_ENCODING, INPUT_ENCODING)
+    return channel_here(Channel.CALL if is_own else Channel.EXTERNAL)
+
+
+def output_channel(claim: Json) -> Channel:
+    return channel_here(Channel.CALL if claim.get("encoding") == CALL_ENCODING else Channel.OUTPUT)
+
+
+def external_decoder(result_type: Any) -> Callable[[Any], Any]:
+    """Decodes a signal, an answer, or the result of a handler that was called by name."""
+    channel = channel_here(Channel.EXTERNAL)
+    return lambda output: decode(output, result_type or Any, "result", channel)
+
+
+def external_input(value: Any, name: str) -> Any:
+    """Packs the input of a handler that may be in any language."""
+    return pack(value, Any, name, channel_here(Channel.OUTPUT))
+
+
+def released_form(args: Json) -> Json | None:
+    """Returns the input that SDKs before runtime version 2 sent, if it was another."""
+    try:
+        released: Json = encode(getattr(args, "values_given", args), "input")
+    except ValueError:
+        return None
+    return None if released == args else released
