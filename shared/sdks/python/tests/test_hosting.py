@@ -72,6 +72,29 @@ class Hosting(FunctionTest):
             self.assertEqual(processes[mode].communicate(timeout=PATIENCE_SECONDS), (expected, ""))
             self.assertEqual(processes[mode].returncode, 0)
 
+    def test_a_loop_that_closes_hands_its_attempts_back(self) -> None:
+        began = asyncio.Event()
+
+        @self.app.step
+        async def forever() -> None:
+            began.set()
+            await asyncio.Event().wait()
+
+        @self.app.task
+        async def job() -> None:
+            await forever()
+
+        async def host() -> asyncio.Task[None]:
+            serving = asyncio.create_task(self.app.serve())
+            await asyncio.wait_for(began.wait(), PATIENCE_SECONDS)
+            return serving
+
+        handle = job.start()
+        with self.assertNoLogs("standfast", logging.WARNING):
+            asyncio.run(host())
+        charged = [self.client.step(handle.id, id)["charged"] for id in ("main", "forever-1")]
+        self.assertEqual(charged, [0, 0])
+
     def test_direct_calls_warn_once_outside_a_test(self) -> None:
         output, errors = self.launch("direct").communicate(timeout=PATIENCE_SECONDS)
         self.assertEqual(output, "2 False None None\n")
@@ -79,7 +102,7 @@ class Hosting(FunctionTest):
         self.assertRegex(guarded, r"`refund` .* skips its `approval`, `effect`.*hosting_app.py:\d")
         self.assertIn("`current_attempt()` was called outside a task", attempt)
         self.assertIn("use `support.start(…)`", task)
-        with self.assertNoLogs("standfast"):
+        with self.assertNoLogs("standfast", logging.WARNING):
             self.app.step(name="pay", approval=True)(lambda: sf.current_attempt())()
 
     def test_each_line_is_logged_once_with_its_task(self) -> None:

@@ -100,6 +100,47 @@ class MethodsOnServer(FunctionTest):
         self.answer(by_name, "main", "approve")
         self.assertIn("is a method", str(self.blocked(by_name)))
 
+    def test_a_step_cannot_change_state_that_a_replay_creates_again(self) -> None:
+        class Totals:
+            count = 0
+
+        @dataclass
+        class Cart:
+            items: list[str] = field(default_factory=list)
+            totals: Totals = field(default_factory=Totals)
+            db: Database | None = None
+
+            @self.app.step
+            def add(self, item: str) -> None:
+                self.items.append(item)
+                self.totals.count += 1
+
+            @self.app.step
+            def size(self) -> int:
+                self.db = self.db or Database()
+                return len(self.items)
+
+        service, items, totals = Cart(), ["salt"], Totals()
+        carts: dict[str, Callable[[], Cart]] = {
+            "shared": lambda: service,
+            "shared parts": lambda: Cart(items, totals),
+            "self.items": lambda: Cart(totals=totals),
+            "self.totals.count": lambda: Cart(items),
+        }
+
+        @self.app.task
+        def shop(kind: str) -> int:
+            cart = carts[kind]()
+            cart.items.append(str(cart.size()))
+            cart.add("tea")
+            return cart.size()
+
+        self.serve()
+        self.assertEqual(self.finish(shop.start("shared")), 2)
+        self.assertEqual(self.finish(shop.start("shared parts")), 3)
+        for path in ("self.items", "self.totals.count"):
+            self.assertIn(f"Cart.add changed `{path}`", str(self.blocked(shop.start(path))))
+
 
 class Methods(unittest.TestCase):
     def setUp(self) -> None:
@@ -154,34 +195,6 @@ class Methods(unittest.TestCase):
         self.assertEqual(run.output, calls())
         self.assertEqual(run.steps[0], ("Shop.price", {"n": 1}))
         self.assertEqual(list(inspect.signature(Shop().price).parameters), ["n"])
-
-    def test_a_step_cannot_change_an_instance_that_a_replay_creates_again(self) -> None:
-        @dataclass
-        class Cart:
-            items: list[str] = field(default_factory=list)
-            db: Database | None = None
-
-            @self.app.step
-            async def add(self, item: str) -> None:
-                self.items.append(item)
-
-            @self.app.step
-            async def total(self) -> int:
-                self.db = self.db or Database()
-                return len(self.items)
-
-        services = {"cart": Cart()}
-
-        @self.app.task
-        async def shop(is_shared: bool) -> int:
-            cart = services["cart"] if is_shared else Cart()
-            cart.items.append(str(await cart.total()))
-            await cart.add("tea")
-            return await cart.total()
-
-        self.assertEqual(run_task(shop, {"is_shared": True}).output, 2)
-        with self.assertRaisesRegex(sf.StepFailed, r"Cart\.add changed `self\.items`"):
-            run_task(shop, {"is_shared": False})
 
     def test_forms_that_need_an_instance_on_another_worker_are_refused_at_once(self) -> None:
         class Shop:

@@ -171,6 +171,19 @@ class RunningAttempt(AttemptState):
         self.handle({"type": "effect_requested", "effect": HANDLER_EFFECT, **terms})
 
     def _done(self, returned: Returned) -> None:
+        if isinstance(returned.error, asyncio.CancelledError) and not self.cancelled:
+            # A loop that closes cancels all its tasks, and `serve` may be the last to notice.
+            self._link.executor.mailbox.post(self._cancelled_by_host, returned)
+        else:
+            self._complete(returned)
+
+    def _cancelled_by_host(self, returned: Returned) -> None:
+        if self._link.is_stopped():
+            self.cancelled = True
+            self.mailbox.post(self.handle, {"type": "force_shutdown"})
+        self._complete(returned)
+
+    def _complete(self, returned: Returned) -> None:
         """Runs on the handler's thread, because formatting an exception calls user code."""
         if returned.error is None:
             outcome = {"status": "succeeded", "output": returned.value, **self.on_success}

@@ -185,7 +185,7 @@ class Worker:
         session = Session(self._target)
         # The ID is chosen here, so processes forked from one `Worker` each have their own.
         link = Link(f"py-{uuid.uuid4().hex}", session, mailbox, executor, self._concurrency)
-        link.captures_logs = self._captures_logs
+        link.captures_logs, link.is_stopped = self._captures_logs, lambda: self._is_stopped
         try:
             runner = Runner(link, self._handlers, self._queues, self._cache, self._schedules)
             self._active = mailbox, runner

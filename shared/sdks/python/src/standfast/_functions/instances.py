@@ -14,118 +14,155 @@ import dataclasses
 import datetime
 import decimal
 import enum
+import functools
 import gc
 import itertools
 import pathlib
+import threading
 import types
 import uuid
 from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
+from .._handlers import Handler
+from .._transport.loops import Mailbox
+from .._worker.state import AttemptState
 from ..errors import UsageError
 from .execution import Execution
 
 VALUES_MAX = 1000
-"""How much of an attribute is compared. Beyond that, only the lengths of containers are."""
+"""How many of an instance's values are compared. Beyond that, only the lengths of containers."""
 
-OBJECTS_MAX = 100_000
-"""How many objects the search for a shared instance visits, which takes about 50 ms."""
+OBJECTS_MAX = 1_000_000
+"""How many objects the search for shared state visits, which takes about a second."""
 
 SHARED_MAX = 256
-"""How many shared instances are remembered, so that each is searched for only once."""
+"""How many shared objects are remembered, so that each is searched for only once."""
 
 _SCALARS = (
-    *(str, bytes, int, float, type(None), enum.Enum, decimal.Decimal, uuid.UUID),
+    *(str, bytes, int, float, enum.Enum, decimal.Decimal, uuid.UUID),
     *(datetime.date, datetime.time, datetime.timedelta, pathlib.PurePath),
 )
+_SEQUENCES = (list, tuple, set, frozenset, deque, bytearray)
 _TASK_STATE = (
     *(types.FrameType, types.CoroutineType, types.GeneratorType, types.TracebackType),
-    *(asyncio.Future, asyncio.AbstractEventLoop, contextvars.Context, Execution),
+    *(asyncio.Future, asyncio.AbstractEventLoop, contextvars.Context, threading.Thread),
+    *(Execution, AttemptState, Handler, Mailbox),
 )
-_OBJECT = object()
-"""Stands for anything but plain data, such as a client that is opened on first use."""
 
 _shared: OrderedDict[int, object] = OrderedDict()
 
 
+class _Part(NamedTuple):
+    """An object within the instance, and the data that it directly holds."""
+
+    path: str
+    holder: object
+    data: dict[Any, Any]
+
+
 @contextlib.contextmanager
 def unchanged(instance: object, step: str, execution: Execution) -> Iterator[None]:
-    """Raises `UsageError` if the block changes the data of an instance that belongs to the task."""
-    if isinstance(instance, type) or id(instance) in _shared:
-        yield
-        return
-    seen, before = execution.seen, _state(instance)
+    """Raises `UsageError` if the block changes data in `instance` that belongs to the task."""
+    seen, parts = execution.seen, [] if isinstance(instance, type) else _parts(instance)
     yield
     # After another result, the task's own code may have made the change.
     if execution.seen != seen:
         return
-    after = _state(instance)
-    changed = [
-        name
-        for name in before.keys() | after.keys()
-        if before.get(name) != after.get(name) and after.get(name) != [_OBJECT]
-    ]
-    if changed and not _is_shared(instance, [execution.definition.function, type(instance)]):
+    changes = {id(part.holder): path for part in parts if (path := _change(part))}
+    if changes:
+        roots = [execution.definition.function, type(instance)]
+        for found in _reachable(roots):
+            if found is instance or changes.pop(id(found), None):
+                _remember_shared(found)
+                if found is instance or not changes:
+                    return
         raise UsageError(
-            f"step {step} changed `self.{min(changed)}`, which would be lost when the task is "
-            "replayed after a restart; return the value, and assign it in the task"
+            f"step {step} changed `{min(changes.values())}`, which would be lost when the task is "
+            "replayed after a restart; return the value and assign it in the task, or create "
+            "the object outside the task if it is only a cache or a client"
         )
 
 
-def _state(instance: object) -> dict[str, list[Any]]:
-    return {
-        name: list(itertools.islice(_flatten(value), VALUES_MAX))
-        for name, value in _attributes(instance).items()
-        if not hasattr(getattr(type(instance), name, None), "attrname")  # A `cached_property`.
-    }
+def _parts(instance: object) -> list[_Part]:
+    package, room = _package(instance), VALUES_MAX
+    pending = deque([("self", instance)])
+    parts: dict[int, _Part] = {}
+    while pending and room > 0:
+        path, holder = pending.popleft()
+        if id(holder) in parts or id(holder) in _shared:
+            continue
+        members = _members(holder)
+        parts[id(holder)] = _Part(path, holder, _data(holder, members))
+        room -= len(members) + 1
+        for key, value in members.items():
+            if _is_composite(value) or (_package(value) == package and not callable(value)):
+                pending.append((_path(path, holder, key), value))
+    return list(parts.values())
 
 
-def _attributes(instance: object) -> dict[str, Any]:
-    members = (item for cls in type(instance).__mro__ for item in vars(cls).items())
-    slots = [
-        name
-        for name, member in members
-        if isinstance(member, types.MemberDescriptorType) and not name.startswith("__")
-    ]
-    values = {name: getattr(instance, name, None) for name in slots}
-    values.update(getattr(instance, "__pydantic_private__", None) or {})
-    values.update(getattr(instance, "__dict__", {}))
-    return values
+def _change(part: _Part) -> str | None:
+    data = _data(part.holder, _members(part.holder))
+    for key in (*data, *part.data):
+        old, new = part.data.get(key), data.get(key)
+        if old is not new and not (isinstance(old, _SCALARS) and old == new):
+            return _path(part.path, part.holder, key)
+    return None
 
 
-def _flatten(root: Any) -> Iterator[Any]:
-    """Yields the plain data in a value, breadth first."""
-    pending = deque([root])
-    while pending:
-        value = pending.popleft()
-        if isinstance(value, _SCALARS):
-            yield value
-        elif isinstance(value, (dict, list, tuple, set, frozenset, deque, bytearray)):
-            yield len(value)
-            items = value.items() if isinstance(value, dict) else value
-            # One call, so that another thread cannot change the container meanwhile.
-            pending.extend(list(itertools.islice(items, max(VALUES_MAX - len(pending), 0))))
-        elif dataclasses.is_dataclass(type(value)) or hasattr(type(value), "model_fields"):
-            yield type(value)
-            pending.extend(_attributes(value).values())
-        else:
-            yield _OBJECT
+def _members(holder: Any) -> dict[Any, Any]:
+    if isinstance(holder, dict):
+        return dict(itertools.islice(dict.items(holder), VALUES_MAX))
+    if isinstance(holder, _SEQUENCES):
+        return dict(enumerate(itertools.islice(holder, VALUES_MAX)))
+    attributes = dict(getattr(holder, "__dict__", {}))
+    for cls in type(holder).__mro__:
+        for name, member in vars(cls).items():
+            if isinstance(member, functools.cached_property):
+                attributes.pop(name, None)
+            elif isinstance(member, types.MemberDescriptorType) and not name.startswith("__"):
+                attributes[name] = getattr(holder, name, None)
+    if hasattr(type(holder), "__pydantic_private__"):
+        attributes.update(holder.__pydantic_private__ or {})
+    return attributes
 
 
-def _is_shared(instance: object, roots: Iterable[object]) -> bool:
-    """Whether a global or captured variable leads to the instance, other than through a task."""
+def _data(holder: Any, members: dict[Any, Any]) -> dict[Any, Any]:
+    """Omits objects such as a client that a step opens on first use, as a later step can again."""
+    data = {k: v for k, v in members.items() if isinstance(v, _SCALARS) or _is_composite(v)}
+    if isinstance(holder, _SEQUENCES) or (isinstance(holder, dict) and len(holder) >= VALUES_MAX):
+        data[len] = len(holder)
+    return data
+
+
+def _is_composite(value: object) -> bool:
+    kind = type(value)
+    is_record = dataclasses.is_dataclass(kind) or hasattr(kind, "__pydantic_private__")
+    return is_record or issubclass(kind, (dict, *_SEQUENCES))
+
+
+def _package(value: object) -> str:
+    return type(value).__module__.partition(".")[0]
+
+
+def _path(path: str, holder: object, key: object) -> str:
+    return path if isinstance(holder, (dict, *_SEQUENCES)) else f"{path}.{key}"
+
+
+def _reachable(roots: Iterable[object]) -> Iterator[object]:
+    """Yields what global and captured variables lead to, other than through a running task."""
     pending = deque(roots)
     visited: set[int] = set()
     while pending and len(visited) < OBJECTS_MAX:
         for found in gc.get_referents(pending.popleft()):
-            if found is instance:
-                _shared[id(instance)] = instance
-                if len(_shared) > SHARED_MAX:
-                    _shared.popitem(last=False)
-                return True
-            if id(found) not in visited and gc.is_tracked(found):
+            if id(found) not in visited and not issubclass(type(found), _SCALARS + _TASK_STATE):
                 visited.add(id(found))
-                if not issubclass(type(found), _TASK_STATE):
-                    pending.append(found)
-    return False
+                pending.append(found)
+                yield found
+
+
+def _remember_shared(found: object) -> None:
+    _shared[id(found)] = found
+    if len(_shared) > SHARED_MAX:
+        _shared.popitem(last=False)

@@ -25,6 +25,8 @@ class Link:
         #: True if the server predates worker connections, and rejects the fields added with them.
         self.is_legacy = False
         self.captures_logs = False
+        #: Whether a shutdown was requested. Unlike the rest, any thread can call it.
+        self.is_stopped: Callable[[], bool] = lambda: False
         self.free_slots = slots
         self.changed = asyncio.Event()
 
