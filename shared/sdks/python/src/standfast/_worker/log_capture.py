@@ -15,7 +15,7 @@ import sysconfig
 from typing import Any
 
 from .origins import owner
-from .state import AttemptState
+from .state import AttemptState, current
 
 _LIBRARY_FOLDERS = ("site-packages", "dist-packages", sysconfig.get_path("stdlib"))
 
@@ -76,6 +76,9 @@ def _attempt(logger: logging.Logger) -> AttemptState | None:
     """Returns the attempt that a record of this logger belongs to."""
     running = owner()
     if running is None or logger.name.partition(".")[0] == "standfast":
+        return None
+    # A thread that outlives the task's code, such as a client's, now works for the application.
+    if current.get() is None and getattr(running, "is_frozen", False):
         return None
     attempt: AttemptState = getattr(running, "attempt", running)
     # Callbacks that upload the log inherit the context of the code that wrote to it.
