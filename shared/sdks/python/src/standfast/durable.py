@@ -18,19 +18,17 @@ from typing_extensions import TypeVar, Unpack
 
 from ._client.continuations import CONTINUED_AS
 from ._client.plans import NO_INPUT, duration_field
-from ._codec import decode, encode
+from ._codec import encode
 from ._functions.acceptance import proposals
 from ._functions.calls import Call
 from ._functions.context import dispatch, execution_for, make, scopes
-from ._functions.execution import Execution
-from ._functions.handlers import InlineHandler
+from ._functions.handlers import ClosureHandler
 from ._functions.identity import valid_name
 from ._functions.steps import child_call, step_fields
-from ._worker.state import AttemptState, Returned, current
-from .attempt import AsyncAttempt, Attempt
+from ._functions.values import external_decoder, external_input
+from ._worker.state import Returned, current
 from .errors import UsageError
 from .feedback import Feedback
-from .testing._handlers import LocalAttempt
 from .types import Duration, Json, StepOptions
 
 T = TypeVar("T", default=Any)
@@ -41,10 +39,6 @@ _SCHEMA_TYPES: dict[Any, str] = {str: "string", bool: "boolean", int: "integer",
 
 def _make(call: Call) -> Pending[Any]:
     return cast(Pending[Any], make(call))
-
-
-def _decoder(result_type: Any) -> Callable[[Any], Any]:
-    return lambda output: decode(output, result_type or Any, "result")
 
 
 def _value(name: str, value: Any, convert: Callable[[Any], Any], **fields: Any) -> Call:
@@ -94,7 +88,7 @@ def wait_for_signal(
     fields = {"name": _literal("name", name), **_wait_fields(timeout, by)}
     key = encode(key, "key")
     step = {"uses": "signal", "with": fields, **({} if key is None else {"args": {"key": key}})}
-    return _make(Call(f"signal.{name}", f"signal:{name}", key, step, _decoder(result_type)))
+    return _make(Call(f"signal.{name}", f"signal:{name}", key, step, external_decoder(result_type)))
 
 
 def request_input(
@@ -115,10 +109,13 @@ def request_input(
         schema = {"type": _SCHEMA_TYPES[result_type]}
     elif schema is None:
         schema = getattr(result_type, "model_json_schema", dict)()
-    args = {"schema": schema, **({} if suggested is None else {"suggested": suggested})}
+    args = {
+        "schema": schema,
+        **({} if suggested is None else {"suggested": external_input(suggested, "suggested")}),
+    }
     fields = {"says": question, **_wait_fields(timeout, by)}
     step = encode({"uses": "input", "with": fields, "args": args}, "request_input")
-    return _make(Call("input", "input", question, step, _decoder(result_type)))
+    return _make(Call("input", "input", question, step, external_decoder(result_type)))
 
 
 def propose(result: Any) -> Pending[Feedback | None]:
@@ -129,7 +126,7 @@ def propose(result: Any) -> Pending[Feedback | None]:
     execution, own = execution_for("propose"), proposals.get()
     if own is None:
         raise UsageError('`propose` needs a task with @app.task(acceptance={"check": …})')
-    work = own.propose(encode(result, "result"))
+    work = own.propose(execution.definition.pack_result(result, "result"))
     return cast(Pending[Feedback | None], dispatch(execution, work))
 
 
@@ -172,11 +169,10 @@ def run_step(
         raise UsageError("a closure cannot run on another `queue`; define it with @app.step")
     if options.keys() & {"concurrency", "rate"}:
         raise UsageError("a closure cannot have `concurrency` or `rate`; define it with @app.step")
-    handler = InlineHandler(closure, name)
+    handler = ClosureHandler(closure, name, result_type)
     step = {"uses": valid_name(name), **step_fields(options)}
-    convert = _decoder(result_type or handler.output_type)
-    inline = Call(name, f"inline:{name}", None, step, convert, "inline")
-    inline.closure = handler
+    inline = Call(name, f"inline:{name}", None, step, handler.result, "inline")
+    inline.closure, inline.is_interruptible = handler, bool(options.get("interruptible"))
     return _make(inline)
 
 
@@ -188,14 +184,16 @@ def call(
     **options: Unpack[StepOptions],
 ) -> Pending[T]:
     """Calls a handler by name, on any queue and in any language. `args` is its literal input."""
-    given = encode(args, "args")
+    given = external_input(args, "args")
     step = {"uses": handler, "args": given, **step_fields(options)}
-    return _make(Call(handler, handler, given, step, _decoder(result_type)))
+    named = Call(handler, handler, given, step, external_decoder(result_type))
+    named.is_interruptible = bool(options.get("interruptible"))
+    return _make(named)
 
 
 def now() -> Pending[datetime]:
     """Returns the current time in UTC. A replay returns the same value."""
-    return _make(_value("now", datetime.now(timezone.utc).isoformat(), _decoder(datetime)))
+    return _make(_value("now", datetime.now(timezone.utc).isoformat(), external_decoder(datetime)))
 
 
 def random() -> Pending[float]:
@@ -217,7 +215,8 @@ def patched(name: str) -> Pending[bool]:
         return cast(Pending[bool], asyncio.sleep(0, True) if asyncio._get_running_loop() else True)
     execution = execution_for("patched")
     marker = _value(f"patched.{name}", True, bool)
-    marker.id = execution.ids.next(*scopes.get(), marker.name)
+    marker.path = (*scopes.get(), marker.name)
+    marker.id = execution.ids.next(*marker.path)
     key = (*scopes.get(), name)
 
     async def decide() -> bool:
@@ -234,10 +233,7 @@ def patched(name: str) -> Pending[bool]:
 
 @contextlib.contextmanager
 def scope(name: str) -> Iterator[None]:
-    """Prefixes the IDs of the calls in a `with` block, and counts them separately.
-
-    Give parallel branches their own scopes if their timing depends on more than durable calls.
-    """
+    """Prefixes the IDs of the calls in a `with` block, and counts them separately."""
     token = scopes.set((*scopes.get(), str(name)))
     try:
         yield
@@ -254,7 +250,8 @@ def continue_as_new(*args: Any, **kwargs: Any) -> Pending[NoReturn]:
     task = execution.definition
     fields = {k: v for k, v in task.defaults.items() if k not in ("queue", "labels", "lease")}
     start = child_call(task.name, fields, task.arguments(args, kwargs), str, detached=True)
-    start.id, start.needs_root = execution.ids.next(*scopes.get(), task.name), True
+    start.needs_root = True
+    execution.identify(start, (*scopes.get(), task.name))
 
     async def restart() -> None:
         execution.finish(Returned({CONTINUED_AS: await execution.perform(start)}))
@@ -262,16 +259,3 @@ def continue_as_new(*args: Any, **kwargs: Any) -> Pending[NoReturn]:
 
     work = execution.unawaited[start.id] = restart()
     return cast(Pending[NoReturn], dispatch(execution, work))
-
-
-def current_attempt() -> AsyncAttempt:
-    """Returns the attempt of the current step, for its cost, logs, artifacts and idempotency key.
-
-    In a task's own code it returns the task's attempt, and a replay repeats what you report to it.
-    Elsewhere, such as in a unit test, it returns an attempt that stores nothing.
-    """
-    owner = current.get()
-    state = owner.attempt if isinstance(owner, Execution) else owner
-    if not isinstance(state, AttemptState):
-        state = LocalAttempt(None, {})
-    return cast(AsyncAttempt, (AsyncAttempt if asyncio._get_running_loop() else Attempt)(state))

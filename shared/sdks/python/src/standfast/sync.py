@@ -9,10 +9,11 @@ from typing import Any, ParamSpec, TypeVar, cast
 
 from typing_extensions import Unpack
 
-from . import durable
+from . import ambient, durable
 from ._functions.context import dispatch, execution_for
 from ._functions.threads import Branch
 from ._worker.state import current
+from .ambient import in_task as in_task
 from .attempt import Attempt
 from .durable import scope as scope
 from .types import StepOptions
@@ -37,7 +38,7 @@ sleep = _blocking(durable.sleep)
 sleep_until = _blocking(durable.sleep_until)
 uuid = _blocking(durable.uuid)
 wait_for_signal = _blocking(durable.wait_for_signal)
-current_attempt = cast(Callable[[], Attempt], durable.current_attempt)
+current_attempt = cast(Callable[[], Attempt], ambient.current_attempt)
 
 
 def run_step(

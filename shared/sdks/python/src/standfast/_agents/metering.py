@@ -11,8 +11,8 @@ from typing import Any
 
 from .._functions.execution import Execution
 from .._worker.state import AttemptState, current
+from ..ambient import current_attempt
 from ..attempt import AsyncAttempt
-from ..durable import current_attempt
 from ..errors import Permanent, UsageError
 from .prices import ModelName, Usage, find_price
 

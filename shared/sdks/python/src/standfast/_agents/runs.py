@@ -163,7 +163,8 @@ class Run:
             return await send()
 
         shown = {"model": models[0].name, **self._shown}
-        output = await _step(id, MODEL, [id, self._prompt], shown, fields, body)
+        is_interruptible = options.get("interruptible", True)
+        output = await _step(id, MODEL, [id, self._prompt], shown, fields, body, is_interruptible)
         if parts is not None and (counted := counted_tokens(output)):
             self._counted[models] = parts, counted
         return output
@@ -176,7 +177,8 @@ class Run:
 async def call_tool(call: ToolCall, args: Json, body: Body) -> Any:
     """Runs a tool as a step. `body` receives `args`, or the approver's version of them."""
     check_step_options(f"tool {call.name}", call.options)
-    return await _step(call.id, _handler_name(call.name), call.sent, args, call.fields(), body)
+    uses, is_interruptible = _handler_name(call.name), call.options.get("interruptible", False)
+    return await _step(call.id, uses, call.sent, args, call.fields(), body, is_interruptible)
 
 
 async def admit(call: ToolCall, args: Json) -> Json:
@@ -199,6 +201,7 @@ async def call_definition(
     if isinstance(definition, Step):
         made = definition._call(given)
         made.id, made.step = call.id, made.step | _estimated(call.fields(definition._fields))
+        made.is_interruptible = call.options.get("interruptible", made.is_interruptible)
     elif call.is_flagged or call.options:
         made = definition._call(await admit(call, given))
     else:
@@ -234,8 +237,17 @@ class _BodyHandler(InlineHandler):
         return functools.partial(self.function, value)
 
 
-async def _step(id: str, uses: str, identity: Any, args: Any, fields: Json, body: Body) -> Any:
+async def _step(
+    id: str,
+    uses: str,
+    identity: Any,
+    args: Any,
+    fields: Json,
+    body: Body,
+    is_interruptible: bool = False,
+) -> Any:
     step = {"uses": uses, **({} if args is None else {"args": args}), **_estimated(fields)}
     call = Call(uses, f"inline:{uses}", identity, step, lambda output: output, "inline")
     call.id, call.closure = id, _BodyHandler(body, uses)
+    call.is_interruptible = is_interruptible
     return await make(call)

@@ -18,6 +18,7 @@ from .context import make
 from .handlers import InlineHandler, TaskHandler
 from .identity import canonical
 from .steps import step_fields
+from .values import Stored
 
 ROUNDS = 3
 """The default for `rounds`."""
@@ -138,7 +139,7 @@ class Proposals:
     async def _check(self, result: Any) -> Feedback | None:
         if self._acceptance.check is None:
             return None
-        call = self._acceptance.check(result)
+        call = self._acceptance.check(Stored(result))
         entry = await make(_CheckCall(call.name, call.name, call.step["args"], call.step, _ignore))
         verdict, self._is_check_kept = entry.get("output"), not entry.get("fingerprint")
         if verdict is None or verdict is True:

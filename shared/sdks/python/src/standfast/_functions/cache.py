@@ -33,7 +33,7 @@ class Cache:
     def put(self, key: Key, execution: Execution, size: int) -> None:
         self._evict(key)
         # Blocked threads belong to a pool that other functions need.
-        if size > self._bytes_max or execution.blocked_threads:
+        if size > self._bytes_max or execution.waits.blocked_threads:
             execution.close()
             return
         execution.is_suspended = True
@@ -45,6 +45,16 @@ class Cache:
     def clear(self) -> None:
         for key in list(self._items):
             self._evict(key)
+
+    def release_locks(self, *, threads_only: bool) -> int:
+        """Evicts the functions that may hold a lock, and returns their number.
+
+        Unwinding releases their locks, and they take them again when they replay.
+        """
+        keys = [key for key, (code, _) in self._items.items() if code.threads or not threads_only]
+        for key in keys:
+            self._evict(key)
+        return len(keys)
 
     def _evict(self, key: Key) -> None:
         if execution := self.take(key):

@@ -4,15 +4,44 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 from .._handlers import Handler
 from ..errors import CallError, ChildFailed, Expired, Rejected, Skipped, StepFailed
 from ..types import Json
+from .captures import Captures
 from .identity import canonical, digest
 from .sharing import SHARED_BYTES_MIN, Base, best_base, share
 
 _ERRORS: dict[str, type[CallError]] = {"rejected": Rejected, "expired": Expired, "skipped": Skipped}
+
+
+class Hint(NamedTuple):
+    """Stored with a call, so that a replay can recognize it and its point in time."""
+
+    seen: int
+    events_seen: int
+    #: The Unix time at which the code received the last entry.
+    time: float
+    position: str
+    label: str
+    captures: Captures
+
+    def __str__(self) -> str:
+        point = f"{self.seen} {self.events_seen} {self.time:.3f}"
+        return " ".join([point, self.position, self.label, *map(",".join, self.captures)])
+
+    @staticmethod
+    def parse(text: str | None) -> Hint | None:
+        if not text or len(parts := text.split(" ")) != 7:
+            return None
+        seen, events_seen, time, position, label, *groups = parts
+        captures = Captures(*(tuple(group.split(",")) if group else () for group in groups))
+        return Hint(int(seen), int(events_seen), float(time), position, label, captures)
+
+    @property
+    def tokens(self) -> tuple[str, ...]:
+        return (self.label, *self.captures.constants, *self.captures.others)
 
 
 class Call:
@@ -28,6 +57,8 @@ class Call:
         kind: str = "step",
     ) -> None:
         self.name, self.step, self.convert, self.kind = name, step, convert, kind
+        # Packed arguments are identified without their markers and defaults.
+        identity = getattr(identity, "identity", identity)
         content = canonical(target, identity)
         self.fingerprint, self.size = digest(content), len(content)
         self.can_share = (
@@ -44,9 +75,26 @@ class Call:
         #: Replaces the worker's handler if the call runs in this process.
         self.local: Handler | None = None
         self.id = ""
+        #: Its scopes and its name.
+        self.path: tuple[str, ...] = (name,)
+        #: Its place in its branch, that branch's label, and what its closure captures.
+        self.position, self.label, self.captures = "", "", Captures()
+        self.hint = ""
         self.seen = 0
+        self.is_cancelled = False
+        #: True for a cleanup step that was pending when the function was cancelled.
+        self.is_shielded = False
+        self.task: asyncio.Task[Any] | None = None
         self.bases: tuple[Base, ...] = ()
         self.entry: asyncio.Future[Json]
+
+    @property
+    def stem(self) -> str:
+        return self.id.rpartition("-")[0]
+
+    @property
+    def tokens(self) -> tuple[str, ...]:
+        return (self.label, *self.captures.constants, *self.captures.others)
 
     def message(self) -> Json:
         """Returns the call as an item of a sync request."""
@@ -54,6 +102,8 @@ class Call:
         message = {"step": step, "seen": self.seen, "fingerprint": self.fingerprint}
         if self.kind != "step":
             message["kind"] = self.kind
+        if self.hint:
+            message["hint"] = self.hint
         if self.is_interruptible:
             message["interruptible"] = True
         if self.can_share and (base := best_base(self.bases, step["args"])):

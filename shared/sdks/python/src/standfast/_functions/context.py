@@ -35,8 +35,8 @@ def execution_for(name: str) -> Execution:
 def make(call: Call) -> Any:
     """Returns a coroutine to async code, and the result to synchronous code."""
     execution = execution_for(call.name)
-    # The ID is taken now because `asyncio.as_completed` starts coroutines in an arbitrary order.
-    call.id = call.id or execution.ids.next(*scopes.get(), call.name)
+    # The ID is taken now, because coroutines may be started in another order than they are made.
+    execution.identify(call, (*scopes.get(), call.name))
     work = execution.unawaited[call.id] = execution.perform(call)
     return dispatch(execution, work)
 
@@ -59,11 +59,11 @@ def dispatch(execution: Execution, work: Coroutine[Any, Any, Any]) -> Any:
 
 async def _for_thread(execution: Execution, work: Coroutine[Any, Any, Any]) -> Any:
     """Serves an async task that uses `asyncio.to_thread`."""
-    execution.blocked_threads += 1
+    execution.waits.blocked_threads += 1
     try:
         return await work
     finally:
-        execution.blocked_threads -= 1
+        execution.waits.blocked_threads -= 1
 
 
 async def _on_own_loop(branch: Branch, work: Coroutine[Any, Any, Any]) -> Any:

@@ -6,6 +6,7 @@ import asyncio
 import contextvars
 import inspect
 import logging
+import time
 from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
@@ -15,13 +16,24 @@ from .._transport.loops import settle
 from .._worker.state import AttemptState, Returned, current
 from ..errors import UsageError
 from ..types import Json
-from .activity import Activity
-from .calls import Call
+from .calls import Call, Hint
+from .captures import captures
+from .cleanup import Cleanup
+from .events import Events
 from .identity import CallIds
+from .origins import current_origin, origin
+from .replay import Record, Replay
+from .scheduler import Scheduler
 from .sharing import BASES_MAX, Base
+from .signals import Signals
+from .tasks import FunctionTask, OwnFuture
 
 RUNTIME = 2
-"""The latest version of the replay rules."""
+"""The latest version of the replay rules.
+
+Version 1 matches calls by ID alone, gives a signal only to the wait that the server chose, and does
+not record native timers.
+"""
 
 TEARDOWN_CALLS_MAX = 100
 """Discarded code that keeps catching its cancellation is left waiting after this many calls."""
@@ -33,18 +45,20 @@ THREAD_BYTES = 256 << 10
 log = logging.getLogger("standfast")
 
 
-class Execution(Activity):
+class Execution(Scheduler):
     """Collects the code's calls and delivers their results. It sends nothing itself."""
 
-    def __init__(self, attempt: AttemptState, definition: Any) -> None:
-        super().__init__()
+    def __init__(self, attempt: AttemptState, definition: Any, seed: int) -> None:
+        super().__init__(seed)
         self.attempt, self.definition = attempt, definition
         self.ids = CallIds(attempt.claim["step"])
         #: The version of the replay rules under which the journal is recorded.
         self.runtime = RUNTIME
-        #: Set when the driver has something to do.
-        self.changed = asyncio.Event()
-        #: The calls whose entries have not been delivered, and subsets of them.
+        self.replay, self.events, self.signals = Replay(), Events(self), Signals(self)
+        self.cleanup: Cleanup | None = None
+        self.main: FunctionTask
+        #: The calls whose entries have not been delivered, and subsets of them. During a replay, a
+        #: call is in `replay` until it is known which record it belongs to, if any.
         self.calls: dict[str, Call] = {}
         self.unsent: OrderedDict[str, Call] = OrderedDict()
         self.inline: dict[str, Call] = {}
@@ -54,16 +68,29 @@ class Execution(Activity):
         #: The entries that have been received but not delivered.
         self.entries: deque[Json] = deque()
         self.open: set[str] = set()
-        self.seen = self.threads = 0
+        #: How many entries have been delivered, and how many events since the last of them.
+        self.seen = self.events_seen = 0
+        #: The value of `seen` after the last entry of one of the code's own calls.
+        self.last_result = 0
+        #: The number of threads of a synchronous function, and those that are not in a call.
+        self.threads = 0
+        self.running_threads: set[object] = set()
         self.run: object = None
         #: The most calls that the server has reported, by which it detects lost writes.
         self.recorded = 0
         self.patches: dict[tuple[str, ...], bool] = {}
         self.returned: Returned | None = None
+        #: True until the code has reached the end of what earlier attempts recorded.
+        self.is_catching_up = False
         #: Once set, the code gets no more results and its calls are ignored.
         self.is_frozen = False
         self.is_suspended = False
+        self._is_closed = False
+        #: The Unix time at which the last entry was delivered, on the code's clock.
+        self._delivered_at = 0.0
         self._passed_over: dict[str, Json] = {}
+        #: The IDs that calls have given up for those of their records, by stem.
+        self._spare_ids: dict[str, deque[str]] = {}
         self._bases: tuple[Base, ...] = ()
         self._output_bytes = 0
         self._teardown_calls = 0
@@ -73,9 +100,33 @@ class Execution(Activity):
         return self.seen + len(self.entries)
 
     @property
+    def has_calls(self) -> bool:
+        return bool(self.calls or self.replay.unmatched)
+
+    @property
     def is_replaying(self) -> bool:
-        """Whether the code repeats what an earlier attempt did, or is being discarded."""
-        return self.is_frozen or bool(self.entries)
+        """Whether the code does what an earlier attempt did, or what a later one will repeat."""
+        if self._is_closed:
+            return not self.returned and bool(self.recorded)
+        if self.cleanup and not self.cleanup.has_begun:
+            return True
+        if frontier := self.replay.frontier:
+            return (self.seen, self.events_seen) <= frontier
+        return self.is_catching_up and bool(self.replay.records)
+
+    def pending_calls(self) -> list[Call]:
+        """Returns the calls that the code is waiting for."""
+        return [c for c in (*self.calls.values(), *self.replay.unmatched) if not c.is_cancelled]
+
+    def call_later(self, delay: float, callback: Any, args: Any, context: Any) -> Any:
+        if self._is_closed:
+            return None
+        if self.is_suspended and self.events.is_durable:
+            self.wake()
+        return self.events.add_timer(delay, callback, args, context)
+
+    def run_in_executor(self, submit: Any, executor: Any, function: Any, args: Any) -> Any:
+        return self.events.add_job(submit, executor, function, args)
 
     def start(self, code: Callable[[], Awaitable[Any]]) -> None:
         async def main() -> None:
@@ -84,73 +135,183 @@ class Execution(Activity):
             except BaseException as error:
                 self.finish(Returned(error=error))
 
+        self.is_catching_up = bool(self.replay.ids)
+        self.events.is_durable = self.runtime > 1
+        if (then := self.replay.time_at(0)) is not None:
+            self.clock_offset = min(then - time.time(), 0)
+        self._advance_clock()
         context = contextvars.copy_context()
         context.run(current.set, self)
-        context.run(self.loop.create_task, main())
+        context.run(origin.set, None)
+        self.main = self.create_task(main(), None, context)
+
+    def _advance_clock(self) -> None:
+        """Replays the passing of time too, so that a timeout keeps its original deadline."""
+        now = time.time()
+        if self.clock_offset < 0:
+            then = self.replay.time_at(self.seen) if self.is_catching_up else None
+            self.clock_offset = min(max(self.clock_offset, (then or now) - now), 0)
+        self._delivered_at = now + self.clock_offset
+
+    def end_replay(self) -> None:
+        self.is_catching_up = False
+        self.clock_offset = max(self.clock_offset, 0)
+        self.events.end_replay()
 
     def finish(self, returned: Returned) -> None:
-        if not self.returned and not self.is_frozen:
+        if self.cleanup:
+            self.cleanup.ended = self.cleanup.ended or returned
+        elif not self.returned and not self.is_frozen:
             self.returned = returned
-            self.changed.set()
+        if self.is_suspended:
+            self.wake()
+        self.changed.set()
+
+    def wake(self) -> None:
+        """Asks the server for another attempt, because something else has woken the code."""
+        getattr(self.attempt, "wake", int)()
+
+    def identify(self, call: Call, path: tuple[str, ...]) -> None:
+        """Numbers a call. One that brings its own ID is matched by that alone."""
+        call.path = path
+        if call.id:
+            return
+        call.id = self.ids.next(*path)
+        if self.runtime > 1:
+            own = current_origin()
+            call.position, call.label = own.position(call.stem), own.label
+            if call.closure:
+                call.captures = captures(call.closure.function)
 
     async def perform(self, call: Call) -> Any:
         """Makes a call and waits for its result."""
         self.unawaited.pop(call.id, None)
         if self.is_frozen:
+            if call.is_cleanup and self.returned and not self.returned.error:
+                log.warning(
+                    "task %s has returned, so %s was not run; wait for the branch that calls it",
+                    self.attempt.claim["task"],
+                    call.id,
+                )
             await self.halt()
+        if self.cleanup:
+            await self.cleanup.admit(call)
         if entry := self._passed_over.pop(call.id, None):
             return call.result(entry)
         if self.is_suspended:
-            log.warning(
-                "task %s called %s after it was suspended, so the call waits until it resumes; "
-                "move slow work into a step, and use `standfast.sleep` to wait",
-                self.attempt.claim["task"],
-                call.id,
-            )
-        call.seen, call.bases, call.entry = self.seen, self._bases, self.loop.create_future()
+            self.wake()
+        call.entry, call.task = OwnFuture(loop=self.loop), asyncio.current_task()
+        self.submit(call)
+        while True:
+            try:
+                if self._is_signal(call) and isinstance(call.task, FunctionTask):
+                    return await self.signals.receive(call, call.task)
+                return call.result(await call.entry)
+            except asyncio.CancelledError:
+                if not (self.cleanup and call.task and call.is_shielded) or self.is_frozen:
+                    if self.is_suspended:  # The journal does not explain this, so replay instead.
+                        self.close()
+                    self.cancel(call)
+                    raise
+                self.cleanup.postpone(call.task)
+                if call.entry.cancelled():
+                    call.entry = OwnFuture(loop=self.loop)
+
+    def _is_signal(self, call: Call) -> bool:
+        return self.runtime > 1 and call.kind == "step" and call.step["uses"] == "signal"
+
+    def submit(self, call: Call) -> None:
+        call.seen, call.bases = self.seen, () if self.cleanup else self._bases
+        if self.runtime > 1:
+            point = self.seen, self.events_seen, self._delivered_at
+            call.hint = str(Hint(*point, call.position, call.label, call.captures))
+        if self.replay.records or self.replay.unmatched:
+            self.replay.add(call)
+        else:
+            self._add_new(call)
+        self.changed.set()
+
+    def cancel(self, call: Call) -> None:
+        call.is_cancelled = True
+        if self.calls.get(call.id) is call and not self.is_frozen:
+            self.cancelled.add(call.id)
+            self.changed.set()
+
+    def match(self, record: Record, call: Call) -> None:
+        """Gives a call the ID of its record."""
+        self.replay.match(record, call)
+        if call.id not in self.replay.ids:
+            self._spare_ids.setdefault(call.stem, deque()).append(call.id)
+        call.id = record.id
+        self._add(call)
+
+    def release(self, call: Call) -> None:
+        """Accepts that a call has no record."""
+        self.replay.remove(call)
+        if not call.is_cancelled:
+            self._add_new(call)
+
+    def _add_new(self, call: Call) -> None:
+        self.replay.check_swap(call)
+        if call.id in self.replay.ids:
+            spare = self._spare_ids.get(call.stem)
+            call.id = spare.popleft() if spare else self.unused_id(call.path)
+        self._add(call)
+
+    def _add(self, call: Call) -> None:
         self.calls[call.id] = self.unsent[call.id] = call
         if call.closure:
             self.inline[call.id] = call
-        self.changed.set()
-        return call.result(await self._wait(call))
+        if call.is_cancelled:
+            self.cancelled.add(call.id)
 
-    async def _wait(self, call: Call) -> Json:
-        task = asyncio.current_task()
-        assert task
-        self.active.pop(task, None)
-        try:
-            return await call.entry
-        except asyncio.CancelledError:
-            if self.is_suspended:  # The journal does not explain this, so replay instead.
-                self.close()
-            elif not self.is_frozen:
-                self.cancelled.add(call.id)
-                self.changed.set()
-            raise
-        finally:
-            if task in self.tasks:
-                self.active[task] = None
+    def unused_id(self, path: tuple[str, ...]) -> str:
+        while (id := self.ids.next(*path)) in self.replay.ids:
+            pass
+        return id
+
+    def withdraw_calls(self) -> list[Call]:
+        """Forgets all calls, and returns those that the code is waiting for."""
+        pending = self.pending_calls()
+        for call in list(self.replay.unmatched):
+            self.replay.remove(call)
+        for table in (self.calls, self.unsent, self.inline, self.cancelled):
+            table.clear()
+        return pending
 
     async def halt(self) -> None:
         """Never returns. Raises `CancelledError` when the code is discarded."""
         if self._teardown_calls > 0:
             self._teardown_calls -= 1
             raise asyncio.CancelledError
-        await self.loop.create_future()
+        await OwnFuture(loop=self.loop)
 
     def receive(self, entry: Json) -> None:
         self.entries.append(entry)
         self.open.discard(entry["step"])
 
+    def next_entry(self) -> Json:
+        entry = self.entries.popleft()
+        self.seen, self.events_seen = self.seen + 1, 0
+        self.replay.records.pop(entry["step"], None)
+        self.replay.timers.pop(entry["step"], None)
+        self._advance_clock()
+        self.expect_activity()
+        return entry
+
     def deliver(self) -> None:
         """Passes the next entry to the code."""
-        entry = self.entries.popleft()
-        self.seen += 1
+        entry = self.next_entry()
+        self.last_result, self.events.wakes = self.seen, 0
         self._output_bytes += len(dumps(entry.get("output")))
         call = self.drop(entry["step"])
         if call is None:
             self._passed_over[entry["step"]] = entry
-        elif not self.is_frozen:
+        elif self.is_frozen:
+            pass
+        elif self._is_signal(call):
+            self.signals.settle(call, entry)
+        else:
             if call.can_share and entry.get("fingerprint"):
                 base = Base(call.id, call.step["args"], call.size)
                 self._bases = (base, *self._bases[: BASES_MAX - 1])
@@ -163,27 +324,47 @@ class Execution(Activity):
 
     def history(self) -> set[str]:
         """Returns the recorded calls that the code has yet to make."""
-        return {*self.open, *(entry["step"] for entry in self.entries)} - self.calls.keys()
+        replay = self.replay
+        return {id for id, record in replay.records.items() if not replay.was_made(record)}
 
     def can_mark(self, id: str) -> bool:
         """Whether a version marker is recorded, or the history requires no other call."""
-        history = self.history()
+        unmade = self.history()
+        if self.cleanup and not self.cleanup.has_begun:
+            unmade = {it for it in unmade if not it.startswith(self.attempt.claim["step"])}
         kept = {entry["step"] for entry in self.entries if not entry.get("fingerprint")}
-        return id in history or id in self._passed_over or history <= kept
+        return id in self.replay.ids or unmade <= kept
 
     def freeze(self, returned: Returned) -> None:
         """Stops the remaining branches after the code has returned."""
+        if not returned.error and not self.cleanup and (id := self._forgotten_call()):
+            returned.error = UsageError(
+                f"call {id} was never awaited; in an async task, await every durable call"
+            )
+        if not returned.error:
+            for call in self.pending_calls():
+                if call.is_interruptible:
+                    self.cancel(call)
         self.is_frozen = True
+
+    def _forgotten_call(self) -> str | None:
         for id, coroutine in self.unawaited.items():
-            if not returned.error and inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
-                returned.error = UsageError(
-                    f"call {id} was never awaited; in an async task, await every durable call"
-                )
+            if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
+                return id
+        # Returning would cancel it, unlike a call that can start at once.
+        for call in self.pending_calls() if self.runtime > 1 else ():
+            if call.step.get("approval", False) is not False:
+                if isinstance(task := call.task, FunctionTask) and not task.was_used:
+                    if task is not self.main:
+                        return call.id
+        return None
 
     def close(self) -> None:
         """Discards the code. Its `finally` blocks run, but their calls do not."""
-        self.is_frozen, self.is_suspended = True, False
+        self.is_frozen, self.is_suspended, self._is_closed = True, False, True
         self._teardown_calls = TEARDOWN_CALLS_MAX * (len(self.tasks) + 1)
+        self.events.release()
+        self.clock_offset = 0
         for task in self.tasks:
             task.cancel()
 

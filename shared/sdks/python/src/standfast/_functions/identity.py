@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import base64
 import functools
 import hashlib
+import itertools
 import json
 import re
+from collections.abc import Iterator
 from typing import Any
 
 STEM_CHARS_MAX = 53
@@ -17,15 +20,17 @@ _serialize = json.JSONEncoder(ensure_ascii=False, sort_keys=True, separators=(",
 class CallIds:
     """The counters of one function."""
 
-    def __init__(self, step: str) -> None:
+    def __init__(self, step: str, verbatim: str = "") -> None:
+        """`verbatim` is put before each ID as it is."""
+        self._verbatim = verbatim
         self._prefix = () if step == "main" else (step,)
-        self._counts: dict[str, int] = {}
+        self._counters: dict[str, Iterator[int]] = {}
 
     def next(self, *path: str) -> str:
         """Returns the next ID for a name, which follows its scopes in `path`."""
         stem = valid_name(*self._prefix, *path)
-        count = self._counts[stem] = self._counts.get(stem, 0) + 1
-        return f"{stem}-{count}"
+        count = next(self._counters.setdefault(stem, itertools.count(1)))  # Safe in threads.
+        return f"{self._verbatim}{stem}-{count}"
 
 
 @functools.lru_cache(maxsize=1024)
@@ -44,3 +49,9 @@ def canonical(target: str, args: Any) -> bytes:
 
 def digest(content: bytes) -> str:
     return hashlib.sha256(content).hexdigest()[:16]
+
+
+def token(*parts: str) -> str:
+    """Returns a digest of eight characters, for a call's hint."""
+    content = "\0".join(parts).encode(errors="replace")
+    return base64.b64encode(hashlib.blake2s(content, digest_size=6).digest()).decode()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import itertools
 from collections.abc import Callable, Mapping
 
 from .._codec import encode
@@ -22,6 +23,9 @@ from .driver import Driver, Local
 
 StartCall = Callable[[Handler, Json, Callable[[Json], None]], None]
 """Runs a claim without a slot. The callback receives the response to its completion."""
+
+WAKE_TRIES = 20
+"""If the server is unavailable for longer, the function waits until one of its calls settles."""
 
 _PROGRESS = {"type": "progress", "details": True}
 
@@ -46,6 +50,11 @@ class RunningFunction(RunningAttempt):
         self.driver: Driver | None = None
         self._start_call = start_call
         self._calls = 0
+        self._has_woken = False
+
+    @property
+    def is_full(self) -> bool:
+        return self._link.free_slots <= 0
 
     def sync(self, request: Json, local: Local) -> asyncio.Future[Json]:
         """Called on the application's event loop."""
@@ -56,6 +65,22 @@ class RunningFunction(RunningAttempt):
     def hand_back(self) -> None:
         """Called on the application's event loop."""
         self.mailbox.post(self.handle, {"type": "force_shutdown"})
+
+    def wake(self) -> None:
+        """Makes the function ready again after this attempt has suspended it."""
+        if not self._has_woken:
+            self._has_woken = True
+            self.mailbox.post(lambda: self._tasks.spawn(self._request_wake()))
+
+    async def _request_wake(self) -> None:
+        for delay in itertools.islice(backoff(), WAKE_TRIES):
+            try:
+                await self._post({"from": 0, "wake": True}, "sync")
+                return
+            except StandfastError as error:
+                if report_answer(error) != "unreachable":  # It is awake already.
+                    return
+            await asyncio.sleep(delay)
 
     def handle(self, event: Json) -> None:
         if event["type"] == "shutdown":

@@ -9,13 +9,23 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import sys
 import threading
 from collections.abc import Awaitable, Callable
 from queue import SimpleQueue
 from typing import Any
 
+from .._transport.loops import settle
 from .._worker.state import Returned
 from .execution import Execution
+from .origins import origin
+from .tasks import OwnFuture
+from .waits import Wait
+
+CHECK_SECONDS = 0.02
+TURN_SECONDS = 1.0
+"""How often a running thread is checked for a wait on a lock, and how long it may keep the other
+branches waiting. It may be waiting for one of them."""
 
 _local = threading.local()
 
@@ -23,9 +33,12 @@ _local = threading.local()
 class Branch:
     def __init__(self, execution: Execution) -> None:
         self._execution = execution
-        self._requests: asyncio.Queue[Awaitable[Any] | Returned] = asyncio.Queue()
         self._responses: SimpleQueue[Returned] = SimpleQueue()
-        self._is_cancelled = False
+        self._request: Awaitable[Any] | Returned = Returned()
+        self._yielded: asyncio.Future[None]
+        self._thread: threading.Thread
+        self._watchdog: asyncio.TimerHandle
+        self._has_turn = self._is_cancelled = False
 
     @staticmethod
     def current() -> Branch | None:
@@ -37,16 +50,16 @@ class Branch:
         return self._responses.get().unwrap()
 
     async def run(self, code: Callable[[], Any], context: contextvars.Context) -> Any:
-        thread = threading.Thread(
-            target=context.copy().run, args=[self._main, code], name="standfast-task", daemon=True
+        context = context.copy()
+        context.run(origin.set, origin.get())
+        self._thread = threading.Thread(
+            target=context.run, args=[self._main, code], name="standfast-task", daemon=True
         )
         self._execution.threads += 1
         try:
-            async with self._execution.turn:
-                thread.start()
-                request = await self._uninterrupted(self._requests.get)
-            while not isinstance(request, Returned):
-                request = await self._resume(await self._serve(request))
+            self._thread.start()
+            while not isinstance(request := await self._take_turn(), Returned):
+                self._responses.put(await self._serve(request))
         finally:
             self._execution.threads -= 1
         return request.unwrap()
@@ -60,21 +73,51 @@ class Branch:
         except (Exception, asyncio.CancelledError, SystemExit) as error:
             return Returned(error=error)
 
-    async def _resume(self, response: Returned) -> Any:
-        await self._uninterrupted(self._execution.turn.acquire)
-        try:
-            self._responses.put(response)
-            return await self._uninterrupted(self._requests.get)
-        finally:
-            self._execution.turn.release()
-
-    async def _uninterrupted(self, wait: Callable[[], Awaitable[Any]]) -> Any:
-        """A thread cannot be interrupted, so a cancellation applies to its next call."""
-        while True:
+    async def _take_turn(self) -> Awaitable[Any] | Returned:
+        """Holds the other branches back until the thread makes its next request."""
+        execution = self._execution
+        execution.pause()
+        execution.running_threads.add(self)
+        self._has_turn = True
+        self._watch(0)
+        while self in execution.running_threads:
+            self._yielded = OwnFuture(loop=execution.loop)
             try:
-                return await wait()
+                await self._yielded
             except asyncio.CancelledError:
+                # A thread cannot be interrupted, so a cancellation applies to its next call.
                 self._is_cancelled = True
+        return self._request
+
+    def _watch(self, elapsed: float) -> None:
+        self._watchdog = self._execution.loop.call_later(
+            CHECK_SECONDS, self._check, elapsed + CHECK_SECONDS, context=self._execution.outside
+        )
+
+    def _check(self, elapsed: float) -> None:
+        execution = self._execution
+        frame = sys._current_frames().get(self._thread.ident or 0)
+        caller = frame and frame.f_back
+        is_locked = caller and caller.f_code is threading.Semaphore.acquire.__code__
+        if not is_locked and elapsed < TURN_SECONDS:
+            self._watch(elapsed)
+        # Version 1 identifies calls by their order, which overlapping threads would change.
+        elif execution.runtime > 1 or execution.threads == 1:
+            execution.waits.add(self, Wait.LOCK if is_locked else Wait.THREAD)
+            self._end_turn()
+
+    def _end_turn(self) -> None:
+        if self._has_turn:
+            self._has_turn = False
+            self._execution.resume()
+
+    def _requested(self, request: Awaitable[Any] | Returned) -> None:
+        self._request = request
+        self._watchdog.cancel()
+        self._execution.running_threads.remove(self)
+        self._execution.waits.forget(self)
+        settle(self._yielded, None)
+        self._end_turn()
 
     def _main(self, code: Callable[[], Any]) -> None:
         _local.branch = self
@@ -84,5 +127,6 @@ class Branch:
             self._post(Returned(error=error))
 
     def _post(self, request: Awaitable[Any] | Returned) -> None:
+        loop, outside = self._execution.loop, self._execution.outside
         with contextlib.suppress(RuntimeError):  # The worker has stopped and closed the loop.
-            self._execution.loop.call_soon_threadsafe(self._requests.put_nowait, request)
+            loop.call_soon_threadsafe(self._requested, request, context=outside)

@@ -1,0 +1,136 @@
+"""Replays a function whose task was cancelled or has failed, and then unwinds its code."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Collection
+from typing import TYPE_CHECKING
+
+from .._worker.state import Returned
+from ..errors import Permanent
+from ..types import Json
+from .calls import Call
+from .identity import CallIds
+
+if TYPE_CHECKING:
+    from .execution import Execution
+
+REFUSALS_MAX = 100
+"""Code that keeps catching its cancellation is abandoned after this many calls."""
+
+log = logging.getLogger("standfast")
+
+
+class Cleanup:
+    """The code sees the function's journal, a cancellation, and the cleanup step's journal."""
+
+    def __init__(self, code: Execution, terms: Json, steps: Collection[str]) -> None:
+        self._code, self._steps = code, steps
+        #: The length of the function's journal.
+        self.at: int = terms["at"]
+        self.has_begun = False
+        #: The outcome of the function's main task.
+        self.ended: Returned | None = None
+        self._prefix = f"{code.attempt.claim['step']}."
+        self._had_ended = self._has_cancelled_tasks = False
+        #: The calls that were pending at the cancellation and will never be sent.
+        self._stale: list[Call] = []
+        self._refused: list[str] = []
+        #: The tasks whose cancellation was postponed because they were running a cleanup step.
+        self._postponed: set[object] = set()
+        code.ids = CallIds(terms["function"])
+
+    def begin(self) -> None:
+        code = self._code
+        self.has_begun, self._had_ended = True, self.ended is not None
+        code.ids = CallIds("main", self._prefix)
+        code.events_seen += 1
+        code.events.release(keep=lambda timer: timer.is_sleep)
+        code.clock_offset = 0
+        for call in code.withdraw_calls():
+            if self._is_cleanup(call):
+                call.is_shielded = True
+                self._rename(call)
+                code.submit(call)
+            else:
+                self._stale.append(call)
+        code.expect_activity()
+        code.main.cancel()
+
+    def advance(self) -> bool:
+        """Cancels what the main task's cancellation has not reached. The code must be idle."""
+        code = self._code
+        if self._stale:
+            while self._stale:
+                self._stale.pop(0).entry.cancel()
+        elif self.ended and not self._has_cancelled_tasks:
+            self._has_cancelled_tasks = True
+            for call in code.pending_calls():
+                call.is_shielded = True
+            for task in code.tasks:
+                task.cancel()
+        else:
+            return False
+        code.expect_activity()
+        return True
+
+    def postpone(self, task: asyncio.Task[object]) -> None:
+        """Takes back a cancellation. The task gets it at its next call that is not allowed."""
+        self._postponed.add(task)
+        getattr(task, "uncancel", int)()
+
+    async def admit(self, call: Call) -> None:
+        """Raises the cancellation again unless the call is allowed."""
+        if not self.has_begun:
+            return
+        if self._is_cleanup(call) or call.kind == "value":
+            return self._rename(call)
+        if (task := asyncio.current_task()) in self._postponed:
+            self._postponed.remove(task)
+            raise asyncio.CancelledError
+        if call.name not in self._refused:
+            log.warning(
+                "task %s has ended, so its call of %s was not made; "
+                "declare steps that must run then with @app.step(cleanup=True)",
+                self._code.attempt.claim["task"],
+                call.name,
+            )
+        self._refused.append(call.name)
+        if len(self._refused) >= REFUSALS_MAX:
+            self.ended = self.ended or Returned()
+            await self._code.halt()
+        raise asyncio.CancelledError
+
+    def outcome(self) -> Returned:
+        assert self.ended
+        if self._refused:
+            names = ", ".join(f"`{name}`" for name in dict.fromkeys(self._refused))
+            return Returned(
+                error=Permanent(
+                    f"the code called {names} after the task had ended, which did not run; "
+                    "declare steps that must run then with @app.step(cleanup=True)"
+                )
+            )
+        error = self.ended.error
+        if self._had_ended or error is None or _is_cancellation(error):
+            return Returned()
+        if isinstance(error, Permanent):
+            return Returned(error=error)
+        failure = Permanent(f"the cleanup raised {type(error).__name__}: {error}")
+        failure.__cause__ = error
+        return Returned(error=failure)
+
+    def _is_cleanup(self, call: Call) -> bool:
+        return call.is_cleanup or (call.kind == "step" and call.step["uses"] in self._steps)
+
+    def _rename(self, call: Call) -> None:
+        if not call.id.startswith(self._prefix):
+            call.id = self._code.ids.next(*call.path)
+
+
+def _is_cancellation(error: BaseException) -> bool:
+    members = getattr(error, "exceptions", None)  # An exception group.
+    if isinstance(members, tuple):
+        return all(map(_is_cancellation, members))
+    return isinstance(error, asyncio.CancelledError)

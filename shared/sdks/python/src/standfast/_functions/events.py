@@ -1,0 +1,368 @@
+"""Native timers and the results of threads, which a replay must see at their original points.
+
+They happen only when the driver says so, between journal entries. Those that have happened are
+recorded with the next request, so a timer that is cancelled in time costs nothing, and one that
+fires costs no request of its own. A timer that is pending at a suspension becomes a `timer` call.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import functools
+import heapq
+import itertools
+import re
+import sys
+from collections import defaultdict, deque
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from .calls import Call
+from .origins import Origin, current_origin, origin
+from .tasks import OwnFuture
+from .waits import Wait
+
+if TYPE_CHECKING:
+    from .execution import Execution
+
+SHORT_SECONDS = 1.0
+"""Waiting for a timer that is due sooner is cheaper than suspending."""
+
+DELAY_SECONDS_MAX = 10 * 365 * 86400.0
+"""A longer delay, such as infinity, means that the timer never fires."""
+
+DURABLE_TIMERS_MAX = 25
+"""Only the earliest timers need a call. The function records the next ones when it resumes."""
+
+RECORD_EVENTS_MAX = 2000
+"""Keeps a record below the size limit of a value."""
+
+FREE_WAKES = {True: 10, False: 1000}
+BACKOFF_SECONDS_MAX = 3600
+"""A polling loop would use up the task's steps during a long wait. After it has woken the function
+this often without any result, its short or long timers are delayed, by up to this duration."""
+
+_OWN_ID = re.compile(r"(?:^|\.)asyncio\.(timer|events)-\d+$")
+
+
+def own_kind(id: str) -> str | None:
+    """Returns `timer` or `events` for a call that the runtime made and the code did not."""
+    return found[1] if "asyncio." in id and (found := _OWN_ID.search(id)) else None
+
+
+class Key(NamedTuple):
+    """Identifies an event in a replay."""
+
+    position: str
+    label: str
+    #: The number of entries that had been delivered when the code created it.
+    seen: int
+    #: Negative for a thread.
+    delay_ms: int
+
+    def __str__(self) -> str:
+        return " ".join(map(str, self))
+
+    @staticmethod
+    def parse(text: str) -> Key:
+        position, label, seen, delay_ms = text.split(" ")
+        return Key(position, label, int(seen), int(delay_ms))
+
+
+class Timer(asyncio.TimerHandle):
+    def __init__(self, events: Events, key: Key, when: float, *call: Any) -> None:
+        callback, args, context = call
+        super().__init__(when, callback, args, events.code.loop, context)
+        self.key, self.call, self._events = key, call, events
+        self.is_sleep = getattr(callback, "__name__", "") == "_set_result_unless_cancelled"
+        self.is_short_sleep = self.is_sleep and key.delay_ms < SHORT_SECONDS * 1000
+        #: The ID of its `timer` call.
+        self.id = ""
+        #: The loop's own timer, once the function no longer decides when it fires.
+        self.native: asyncio.TimerHandle | None = None
+
+    __hash__ = object.__hash__
+    __eq__ = object.__eq__
+
+    def cancel(self) -> None:
+        asyncio.Handle.cancel(self)
+        self.call = ()
+        self._events.remove(self)
+
+
+class Job:
+    """A function that runs in an executor."""
+
+    def __init__(self, key: Key, inner: asyncio.Future[Any]) -> None:
+        self.key, self.inner = key, inner
+        self.outer = OwnFuture(loop=inner.get_loop())
+
+    def deliver(self) -> None:
+        if self.outer.done():
+            return
+        if self.inner.cancelled():
+            self.outer.cancel()
+        elif (error := self.inner.exception()) is not None:
+            self.outer.set_exception(error)
+        else:
+            self.outer.set_result(self.inner.result())
+
+
+Event = Timer | Job
+
+
+class Events:
+    def __init__(self, code: Execution) -> None:
+        self.code = code
+        #: If false, events happen in real time and are not recorded.
+        self.is_durable = True
+        self.timers: dict[Timer, None] = {}
+        #: The jobs whose results the code has yet to receive.
+        self.finished: dict[Job, None] = {}
+        #: The open `timer` calls. One without a timer only wakes the function.
+        self.calls: dict[str, Timer | None] = {}
+        #: How many `timer` calls have ended since the code last received a result.
+        self.wakes = 0
+        #: The events that have happened but are not recorded, by the number of entries seen.
+        self.unrecorded: dict[int, list[tuple[int, str]]] = {}
+        self._heap: list[tuple[float, int, Timer]] = []
+        self._numbers = itertools.count()
+        self._alarm: asyncio.TimerHandle | None = None
+        self._alarm_for: Timer | None = None
+        self._jobs = 0
+        #: Every event that the code has created during a replay, even if it is over.
+        self._by_position: dict[str, Event] = {}
+        self._by_seen: defaultdict[int, deque[Event]] = defaultdict(deque)
+
+    def now(self) -> float:
+        """Returns `loop.time()` as the code sees it."""
+        return self.code.outside.copy().run(self.code.loop.time) + self.code.clock_offset
+
+    def add_timer(self, delay: float, callback: Any, args: Any, context: Any) -> Timer:
+        delay = min(max(delay, 0), DELAY_SECONDS_MAX)
+        name = getattr(callback, "__name__", "")
+        # Timers that come and go with I/O must not shift the positions of the code's own.
+        key = self._key(f"{_library()} {name} {delay < SHORT_SECONDS}", round(delay * 1000))
+        context = contextvars.copy_context() if context is None else context
+        timer = Timer(self, key, self.now() + delay, callback, args, context)
+        self.timers[timer] = None
+        self._remember(timer)
+        if not self.is_durable:
+            self._release(timer)
+        elif delay < DELAY_SECONDS_MAX:
+            if len(self._heap) > 2 * len(self.timers) + 64:
+                self._heap = [item for item in self._heap if item[2] in self.timers]
+                heapq.heapify(self._heap)
+            heapq.heappush(self._heap, (timer.when(), next(self._numbers), timer))
+        return timer
+
+    def add_job(self, submit: Any, executor: Any, function: Any, args: Any) -> Any:
+        if self.code.runtime > 1 and (executor is None or isinstance(executor, ThreadPoolExecutor)):
+            # With the function's context, a step that the thread calls is recorded.
+            context = contextvars.copy_context()
+            context.run(origin.set, Origin.of(current_origin(), None))
+            function = functools.partial(context.run, function)
+        if not self.is_durable:
+            return submit(executor, function, *args)
+        job = Job(self._key(f"{_library()} job", -1), submit(executor, function, *args))
+        self._jobs += 1
+        self._remember(job)
+        self.code.waits.add(job, Wait.IO)
+        job.inner.add_done_callback(lambda _: self._job_ended(job))
+        job.outer.add_done_callback(lambda _: self._job_delivered(job))
+        return job.outer
+
+    def _key(self, kind: str, delay_ms: int) -> Key:
+        own = current_origin()
+        return Key(own.position(kind), own.label, self.code.seen, delay_ms)
+
+    def _remember(self, event: Event) -> None:
+        if self.code.is_catching_up:
+            self._by_position[event.key.position] = event
+            self._by_seen[event.key.seen].append(event)
+
+    def _job_ended(self, job: Job) -> None:
+        code = self.code
+        code.waits.forget(job)
+        has_rivals = self._jobs > 1 or self.timers or len(code.tasks) > 1 or code.has_calls
+        if self.is_durable and has_rivals and not job.outer.done():
+            self.finished[job] = None
+        else:
+            job.deliver()
+
+    def _job_delivered(self, job: Job) -> None:
+        self._jobs -= 1
+        self.finished.pop(job, None)
+        job.inner.cancel()
+
+    def remove(self, timer: Timer) -> None:
+        self.timers.pop(timer, None)
+        if timer.native:
+            timer.native.cancel()
+        if self.calls.pop(timer.id, None):
+            self.code.cancelled.add(timer.id)
+
+    def earliest(self) -> Timer | None:
+        while self._heap and self._heap[0][2] not in self.timers:
+            heapq.heappop(self._heap)
+        return self._heap[0][2] if self._heap else None
+
+    def has_timer_within(self, seconds: float) -> bool:
+        timers = filter(None, [self.earliest()]) if self.is_durable else self.timers
+        return any(timer.when() - self.now() < seconds for timer in timers) and seconds > 0
+
+    def due(self) -> Event | None:
+        """Returns an event that can happen now, or else sets an alarm for the next timer."""
+        if self.finished:
+            return next(iter(self.finished))
+        if not (timer := self.earliest()):
+            return None
+        if (remaining := timer.when() - self.now()) <= 0:
+            return timer
+        if self._alarm_for is not timer:
+            self.disarm()
+            self._alarm_for = timer
+            self._alarm = self.code.loop.call_later(remaining, self._ring)
+        return None
+
+    def _ring(self) -> None:
+        self._alarm_for = None
+        self.code.changed.set()
+
+    def disarm(self) -> None:
+        if self._alarm:
+            self._alarm.cancel()
+        self._alarm = self._alarm_for = None
+
+    def fire(self, event: Event) -> None:
+        self.code.expect_activity()
+        if isinstance(event, Job):
+            self.finished.pop(event, None)
+            event.deliver()
+        elif event in self.timers:
+            self.remove(event)
+            if self.is_durable:  # anyio compares the clock with its deadline.
+                self.code.clock_offset += max(event.when() - self.now() + 1e-6, 0)
+            self.code.call_soon(*event.call)
+
+    def fire_and_record(self, event: Event) -> None:
+        code = self.code
+        self.unrecorded.setdefault(code.seen, []).append((code.events_seen, str(event.key)))
+        code.events_seen += 1
+        self.fire(event)
+        if len(self.unrecorded[code.seen]) >= RECORD_EVENTS_MAX:
+            self.record()
+
+    def record(self) -> None:
+        """Puts the unrecorded events ahead of the unsent calls, which may depend on them."""
+        # A rewind withdraws calls by `seen`, so each value of it has its own record.
+        for seen, events in reversed(self.unrecorded.items()):
+            args = {"seen": seen, "events": [list(event) for event in events]}
+            self._send("events", {"args": args}, "value", seen)
+        self.unrecorded.clear()
+
+    def make_durable(self, room: int, *, is_exact: bool) -> bool:
+        """Adds calls for the earliest timers. `is_exact` ignores the time that has passed."""
+        live = (item for item in self._heap if item[2] in self.timers)
+        earliest = (timer for _, _, timer in heapq.nsmallest(DURABLE_TIMERS_MAX, live))
+        timers = [timer for timer in earliest if not timer.id][: max(room, 0)]
+        for timer in reversed(timers):
+            seconds = timer.key.delay_ms / 1000 if is_exact else timer.when() - self.now()
+            excess = self.wakes - FREE_WAKES[timer.key.delay_ms < SHORT_SECONDS * 1000]
+            if excess >= 0 and self.code.has_calls and timer.key.seen > self.code.last_result:
+                seconds = max(seconds, _backoff(excess))
+            timer.id = self._send_timer(seconds, timer)
+        return bool(timers)
+
+    def add_wake(self) -> bool:
+        """Makes sure that the function resumes soon, even if none of its calls settles."""
+        if None in self.calls.values():
+            return False
+        self._send_timer(_backoff(self.wakes + 2), None)
+        return True
+
+    def _send_timer(self, seconds: float, timer: Timer | None) -> str:
+        step = {"uses": "timer", "with": {"for": f"{max(round(seconds * 1000), 1)}ms"}}
+        call = self._send("timer", step, "step", timer.key.seen if timer else self.code.seen)
+        call.hint, self.calls[call.id] = str(timer.key) if timer else "", timer
+        return call.id
+
+    def _send(self, name: str, step: Any, kind: str, seen: int) -> Call:
+        id = self.code.unused_id(("asyncio", name))
+        call = Call(name, f"asyncio:{name}", id, step, lambda _: None, kind)
+        call.id, call.seen = id, seen
+        self.code.unsent[id] = call
+        self.code.unsent.move_to_end(id, last=False)
+        return call
+
+    def find(self, key: Key, *, is_last_chance: bool) -> Event | None:
+        """Returns the event of this run that a recorded key stands for."""
+        event = self._by_position.get(key.position)
+        if event and event.key.label == key.label:
+            return event
+        if not is_last_chance:
+            return None
+        # The branches were started in another order, or the code has changed.
+        similar = [it for it in self._by_seen.get(key.seen, ()) if it.key.delay_ms == key.delay_ms]
+        similar.sort(
+            key=lambda it: it.outer.done() if isinstance(it, Job) else it not in self.timers
+        )
+        same_label = (it for it in similar if it.key.label == key.label)
+        return next(same_label, None) or event or next(iter(similar), None)
+
+    def adopt(self, id: str, timer: Event | None) -> None:
+        """Connects an open `timer` call to its timer, or cancels it."""
+        if isinstance(timer, Timer) and timer in self.timers and not timer.id:
+            timer.id, self.calls[id] = id, timer
+        else:
+            self.code.cancelled.add(id)
+
+    def settled(self, id: str, status: str, timer: Event | None) -> None:
+        """Handles the entry of a `timer` call."""
+        self.calls.pop(id, None)
+        if status != "cancelled":
+            self.wakes += 1
+            if timer:
+                self.fire(timer)
+        elif isinstance(timer, Timer) and timer.id == id:
+            timer.id = ""
+
+    def end_replay(self) -> None:
+        self._by_position.clear()
+        self._by_seen.clear()
+
+    def release(self, keep: Callable[[Timer], bool] = lambda _: True) -> None:
+        """Leaves events to real time from now on. A timer may belong to a shared client."""
+        was_durable, self.is_durable = self.is_durable, False
+        self.disarm()
+        self._heap.clear()
+        self.calls.clear()
+        for timer in list(self.timers):
+            if not keep(timer):
+                self.remove(timer)
+            elif was_durable:
+                self._release(timer)
+        for job in list(self.finished):
+            job.deliver()
+
+    def _release(self, timer: Timer) -> None:
+        call_later, delay = self.code.loop.call_later, timer.when() - self.now()
+        timer.native = self.code.outside.copy().run(call_later, delay, self.fire, timer)
+
+
+def _backoff(count: int) -> float:
+    return float(min(2 ** min(count, 20), BACKOFF_SECONDS_MAX))
+
+
+def _library() -> str:
+    """Returns the installed package that is calling asyncio, if it is one."""
+    frame = sys._getframe(1)
+    while frame.f_back and frame.f_globals.get("__name__", "").startswith(_PLUMBING):
+        frame = frame.f_back
+    is_installed = "-packages" in frame.f_code.co_filename
+    return str(frame.f_globals.get("__package__")).partition(".")[0] if is_installed else ""
+
+
+_PLUMBING = ("asyncio.", "standfast.")

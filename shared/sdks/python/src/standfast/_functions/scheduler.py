@@ -1,0 +1,202 @@
+"""Runs one function's asyncio callbacks from a queue of its own, on the application's event loop.
+
+The loop stays the same object, so the application's clients and locks work in a function. Its
+scheduling methods are wrapped to divert whatever belongs to a function, which the context of a
+callback tells. The function is idle exactly when its queue is empty.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+from .._worker.state import current
+from .origins import Origin, origin
+from .tasks import FunctionTask
+from .waits import Waits, track_primitives
+
+TURNS_MAX = 1000
+"""Code that is still runnable after this many turns polls with `sleep(0)`. It counts as idle."""
+
+TURNS_PER_ITERATION = 16
+"""How many turns a function gets before the rest of the application has one."""
+
+# The garbage collector must not finalize a task: its `finally` blocks would run outside its
+# context, where steps are plain functions.
+_alive: dict[int, FunctionTask] = {}
+
+
+class Scheduler(ABC):
+    """Owns the callbacks and tasks that are created while `current` is this object."""
+
+    def __init__(self, seed: int) -> None:
+        self.loop = asyncio.get_running_loop()
+        #: The unfinished tasks, in the order of their creation.
+        self.tasks: dict[FunctionTask, None] = {}
+        self.waits = Waits()
+        #: Set when the driver has something to do.
+        self.changed = asyncio.Event()
+        #: For callbacks that act on the function from outside.
+        self.outside = contextvars.Context()
+        #: How far the function's `loop.time()` is ahead of the loop's. Negative during a replay.
+        self.clock_offset = 0.0
+        self._seed = seed
+        self._ready: deque[tuple[asyncio.Handle, object]] = deque()
+        self._is_scheduled = self._is_paused = False
+        self._turns = 0
+        _divert(self.loop)
+
+    @abstractmethod
+    def call_later(
+        self, delay: float, callback: Any, args: Any, context: contextvars.Context | None
+    ) -> Any:
+        """Returns the handle of a timer, or `None` to leave it to the loop."""
+
+    @abstractmethod
+    def run_in_executor(self, submit: Any, executor: Any, function: Any, args: Any) -> Any:
+        """Returns the future of a job. `submit` is the loop's own method."""
+
+    def call_soon(
+        self, callback: Any, args: Any, context: contextvars.Context | None
+    ) -> asyncio.Handle:
+        handle = asyncio.Handle(callback, args, self.loop, context)
+        self._ready.append((handle, getattr(callback, "__self__", None)))
+        self._schedule()
+        return handle
+
+    def create_task(
+        self, coroutine: Any, name: str | None, context: contextvars.Context | None
+    ) -> FunctionTask:
+        parent = origin.get() if context is None else context.get(origin)
+        task = FunctionTask(coroutine, self.loop, name, context, Origin.of(parent, coroutine))
+        task.use_hash(self._seed)
+        _alive[id(task)], self.tasks[task] = task, None
+        asyncio.Task.add_done_callback(task, self._forget, context=task.context)
+        return task
+
+    def _forget(self, task: Any) -> None:
+        del _alive[id(task)], self.tasks[task]
+        self.waits.forget(task)
+        task.ended()
+
+    @property
+    def is_spinning(self) -> bool:
+        return self._turns >= TURNS_MAX
+
+    async def idle(self) -> None:
+        """Lets the code run until all its branches wait."""
+        while self._is_paused or (self._ready and not self.is_spinning):
+            self.changed.clear()
+            await self.changed.wait()
+
+    def expect_activity(self) -> None:
+        """Gives code that polls its turns again, so that it can react to a result."""
+        self._turns = 0
+
+    def pause(self) -> None:
+        """Holds callbacks back while one of the function's threads runs in their place."""
+        self._is_paused = True
+
+    def resume(self) -> None:
+        self._is_paused = False
+        self._schedule()
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self.loop.call_soon(self._run, context=self.outside)
+
+    def _run(self) -> None:
+        was_spinning = self.is_spinning
+        try:
+            for _ in range(TURNS_PER_ITERATION):
+                if self._is_paused or not self._ready:
+                    break
+                self._turn()
+        finally:
+            self._is_scheduled = False
+            if not self._ready:
+                self._turns = 0
+            elif not self._is_paused:
+                self._schedule()
+            if not self._is_paused and (not self._ready or self.is_spinning != was_spinning):
+                self.changed.set()
+
+    def _turn(self) -> None:
+        self._turns += 1
+        for _ in range(len(self._ready)):
+            handle, owner = self._ready.popleft()
+            if not handle.cancelled():
+                if type(owner) is FunctionTask:
+                    self.waits.touch(owner)
+                handle._run()
+            if self._is_paused:
+                return
+
+
+def _divert(loop: Any) -> None:
+    """Wraps the scheduling methods of a loop, once."""
+    if getattr(loop.call_soon, "__module__", None) == __name__:
+        return
+    soon, later, at, clock = loop.call_soon, loop.call_later, loop.call_at, loop.time
+    spawn, submit = loop.create_task, loop.run_in_executor
+
+    def owner_of(context: contextvars.Context | None) -> Scheduler | None:
+        owner = current.get() if context is None else context.get(current)
+        # Unlike `isinstance`, this does not go through the abstract class's registry.
+        return owner if getattr(owner, "loop", None) is loop else None  # type: ignore[return-value]
+
+    def call_soon(callback: Any, *args: Any, context: Any = None) -> Any:
+        if owner := owner_of(context):
+            return owner.call_soon(callback, args, context)
+        return soon(callback, *args, context=context)
+
+    def call_later(delay: float, callback: Any, *args: Any, context: Any = None) -> Any:
+        owner = owner_of(context)
+        timer = owner and owner.call_later(delay, callback, args, context)
+        return timer or later(delay, callback, *args, context=context)
+
+    def call_at(when: float, callback: Any, *args: Any, context: Any = None) -> Any:
+        owner = owner_of(context)
+        timer = owner and owner.call_later(when - time(), callback, args, context)
+        return timer or at(when, callback, *args, context=context)
+
+    def time() -> float:
+        now: float = clock()
+        return now + owner.clock_offset if (owner := owner_of(None)) else now
+
+    def create_task(coro: Any, **options: Any) -> Any:
+        if owner := owner_of(options.get("context")):
+            return owner.create_task(coro, options.get("name"), options.get("context"))
+        return spawn(coro, **options)
+
+    def run_in_executor(executor: Any, func: Callable[..., Any], *args: Any) -> Any:
+        if owner := owner_of(None):
+            return owner.run_in_executor(submit, executor, func, args)
+        return submit(executor, func, *args)
+
+    for method in (call_soon, call_later, call_at, time, create_task, run_in_executor):
+        setattr(loop, method.__name__, method)
+    # `as_completed` and `wait` start coroutines in the order of a set, which is that of their
+    # addresses. Shadowing the built-in in their module also reaches names that were imported early.
+    vars(asyncio.tasks)["set"] = _set
+    track_primitives()
+
+
+def _set(items: Iterable[Any] = ()) -> set[Any]:
+    return _OrderedSet(items) if items and isinstance(current.get(), Scheduler) else set(items)
+
+
+class _OrderedSet(set[Any]):
+    """Iterates in the order of its argument. asyncio does not change these sets."""
+
+    def __init__(self, items: Iterable[Any]) -> None:
+        self._order = dict.fromkeys(items)
+        super().__init__(self._order)
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self._order)

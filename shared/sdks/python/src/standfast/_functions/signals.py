@@ -1,0 +1,217 @@
+"""Passes each signal to the code exactly once.
+
+The server gives a signal to the oldest open wait, which the code may have cancelled or abandoned by
+then. Such a signal goes to the next wait instead. Every decision depends only on the journal and on
+the code, so a replay repeats it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import functools
+import itertools
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from ..types import Json
+from .calls import Call
+from .identity import token
+from .tasks import FunctionTask, signal_given_away
+
+if TYPE_CHECKING:
+    from .execution import Execution
+
+_WRAPPERS = ("Execution.perform", "wait_for")
+"""The coroutines that return a wait's result unchanged."""
+
+
+@dataclass(eq=False)
+class _Wait:
+    number: int
+    #: Its latest call. All of them share one future.
+    call: Call
+    task: FunctionTask
+    signal: _Signal | None = None
+
+
+@dataclass(eq=False)
+class _Signal:
+    position: int
+    entry: Json
+    #: The call for which the server accepted it.
+    call: Call
+
+    def suits(self, wait: _Wait) -> bool:
+        """Whether a wait allows every sender that this signal may have come from."""
+        accepted, allowed = _senders(self.call), _senders(wait.call)
+        return accepted == allowed or (bool(accepted) and accepted <= allowed)
+
+
+@dataclass(eq=False)
+class _Receipt:
+    signals: Signals
+    signal: _Signal
+    wait: _Wait
+    value: Any
+    #: The point at which the task received it. `None` if it has received several.
+    moment: object
+
+    def task_ended(self, task: FunctionTask) -> None:
+        if self.moment != self.signals.moment or task.cancelled() or _has_failed(task):
+            return
+        result = asyncio.Task.result(task)
+        # A task that returns nothing of the signal has put it to use itself.
+        if self.is_result_of(task) or not (result is None or isinstance(result, bool)):
+            self.signals.unread.setdefault(self.signal.call.fingerprint, {})[task] = self
+
+    def task_read(self, task: FunctionTask) -> None:
+        _discard(self.signals.unread, self.signal.call.fingerprint, task)
+        if isinstance(reader := asyncio.current_task(), FunctionTask):
+            self.signals.hand_to(reader, self.signal, self.wait, self.value)
+
+    def is_result_of(self, task: FunctionTask) -> bool:
+        if getattr(task.get_coro(), "__qualname__", "") in _WRAPPERS:
+            return True
+        return self.value is not None and asyncio.Task.result(task) is self.value
+
+
+class Signals:
+    """Its tables are keyed by fingerprint, which stands for a signal's name and key."""
+
+    def __init__(self, code: Execution) -> None:
+        self._code = code
+        self._numbers = itertools.count()
+        self._waits: dict[str, dict[asyncio.Future[Json], _Wait]] = {}
+        self._buffered: dict[str, dict[_Signal, None]] = {}
+        #: The tasks that ended with a signal, and whose results the code has not read.
+        self.unread: dict[str, dict[FunctionTask, _Receipt]] = {}
+        self._handed = 0
+
+    @property
+    def moment(self) -> object:
+        return self._code.seen, self._code.events_seen, self._handed
+
+    async def receive(self, call: Call, task: FunctionTask) -> Any:
+        """Waits for the result of a call that has been made."""
+        wait = _Wait(next(self._numbers), call, task)
+        self._waits.setdefault(call.fingerprint, {})[call.entry] = wait
+        try:
+            entry = await call.entry
+        except asyncio.CancelledError:
+            if wait.signal:  # It arrived in the turn in which the task was cancelled.
+                self._buffer(wait.signal)
+            elif wait.call is not call:
+                self._code.cancel(wait.call)
+            raise
+        finally:
+            _discard(self._waits, call.fingerprint, call.entry)
+        value = call.result(entry)
+        if wait.signal:
+            self.hand_to(task, wait.signal, wait, value)
+        return value
+
+    def hand_to(self, task: FunctionTask, signal: _Signal, wait: _Wait, value: Any) -> None:
+        task.receipt = _Receipt(self, signal, wait, value, None if task.receipt else self.moment)
+
+    def settle(self, call: Call, entry: Json) -> None:
+        """Handles the entry of a wait's call."""
+        own = self._waits.get(call.fingerprint, {}).get(call.entry)
+        if own and (own.call is not call or call.entry.done()):
+            own = None
+        if entry["status"] != "succeeded":
+            if own:
+                call.entry.set_result(entry)
+            return
+        signal = _Signal(self._code.seen, entry, call)
+        if own is None:
+            self._buffer(signal)
+        elif rival := self._rival(signal, own, own.task):
+            self._give(signal, rival)
+            own.call = self._repeat(call)
+            self._code.submit(own.call)
+        else:
+            self._give(signal, own)
+
+    def hand_over(self) -> bool:
+        """Gives one signal that the code has not received to a wait. The code must be idle."""
+        if not self._waits or not (self._buffered or self.unread):
+            return False
+        names = (self._waits.keys() & self._buffered) | (self._waits.keys() & self.unread)
+        offers = [offer for name in names for offer in self._offers(name)]
+        if not offers:
+            return False
+        signal, wait, holder = min(offers, key=lambda offer: offer[0].position)
+        if holder:
+            self._take_from(holder)
+        _discard(self._buffered, signal.call.fingerprint, signal)
+        self._give(signal, wait)
+        return True
+
+    def _offers(self, name: str) -> list[tuple[_Signal, _Wait, FunctionTask | None]]:
+        offers: list[tuple[_Signal, _Wait, FunctionTask | None]] = []
+        for signal in self._buffered.get(name, ()):
+            waits = self._suitable(signal)
+            if wait := min(waits, key=lambda it: it.task.is_abandoned(), default=None):
+                offers.append((signal, wait, None))
+        for task, receipt in self.unread.get(name, {}).items():
+            if wait := self._rival(receipt.signal, receipt.wait, task):
+                offers.append((receipt.signal, wait, task))
+        return offers
+
+    def _suitable(self, signal: _Signal) -> list[_Wait]:
+        waits = self._waits.get(signal.call.fingerprint, {}).values()
+        return [it for it in waits if not it.call.entry.done() and signal.suits(it)]
+
+    def _rival(self, signal: _Signal, own: _Wait, task: FunctionTask) -> _Wait | None:
+        """Returns the oldest live wait for which the code has abandoned a task."""
+        if not task.is_abandoned(self._code.main):
+            return None
+        for wait in self._suitable(signal):
+            later = wait.task if wait.number > own.number else None
+            if wait is not own and task.is_abandoned(later) and not wait.task.is_abandoned():
+                return wait
+        return None
+
+    def _buffer(self, signal: _Signal) -> None:
+        self._buffered.setdefault(signal.call.fingerprint, {})[signal] = None
+
+    def _give(self, signal: _Signal, wait: _Wait) -> None:
+        self._handed += 1
+        self._code.expect_activity()
+        wait.signal = signal
+        wait.call.entry.set_result(signal.entry)
+        self._code.cancel(wait.call)
+
+    def _take_from(self, task: FunctionTask) -> None:
+        receipt = self.unread[name := task.receipt.signal.call.fingerprint][task]  # type: ignore
+        _discard(self.unread, name, task)
+        call = receipt.wait.call if receipt.is_result_of(task) else None
+        task.receipt, task.restart = None, functools.partial(self._restart, call)
+
+    def _restart(self, call: Call | None) -> asyncio.Future[Any]:
+        if call is None:
+            raise signal_given_away()
+        return self._code.loop.create_task(self._code.perform(self._repeat(call)))
+
+    def _repeat(self, call: Call) -> Call:
+        repeated = copy.copy(call)
+        repeated.id, repeated.is_cancelled = self._code.ids.next(*call.path), False
+        repeated.position = token(call.position, "again")
+        return repeated
+
+
+def _has_failed(task: FunctionTask) -> bool:
+    """Does not mark the exception as retrieved."""
+    return getattr(task, "_exception", None) is not None
+
+
+def _senders(call: Call) -> set[str]:
+    return set(call.step["with"].get("by", ()))
+
+
+def _discard(table: dict[str, dict[Any, Any]], name: str, key: object) -> None:
+    if items := table.get(name):
+        items.pop(key, None)
+        if not items:
+            del table[name]

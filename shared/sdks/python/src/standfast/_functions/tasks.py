@@ -1,0 +1,202 @@
+"""The asyncio tasks of a function."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import sys
+from collections.abc import Callable, Generator
+from dataclasses import dataclass
+from types import BuiltinMethodType
+from typing import Any, Protocol
+
+from ..errors import UsageError
+from .origins import Origin, origin
+
+
+class Receipt(Protocol):
+    """A signal that a task has received, and that is lost if nobody reads the task's result."""
+
+    def task_ended(self, task: FunctionTask) -> None: ...
+
+    def task_read(self, task: FunctionTask) -> None: ...
+
+
+class OwnFuture(asyncio.Future[Any]):
+    """A future that the function's runtime resolves."""
+
+
+class FunctionTask(asyncio.Task[Any]):
+    """Has a repeatable hash, and knows whether the code still wants its result.
+
+    If the code abandons a task that ended with a signal, the signal goes to another wait. Should
+    the code return to the task after all, the task stands for a `successor` that waits again.
+    """
+
+    _hash: int | None = None
+    receipt: Receipt | None = None
+    #: True once the code has awaited, raced, polled or cancelled it.
+    was_used = False
+    #: Starts the successor. Set when the task has given up its signal.
+    restart: Callable[[], asyncio.Future[Any]] | None = None
+    _successor: asyncio.Future[Any] | None = None
+    _was_raced = False
+
+    def __init__(
+        self,
+        coroutine: Any,
+        loop: asyncio.AbstractEventLoop,
+        name: str | None,
+        context: contextvars.Context | None,
+        own: Origin,
+    ) -> None:
+        self.context = contextvars.copy_context() if context is None else context
+        self._origin = own
+        self._watchers: list[Any] = []
+        with contextlib.suppress(RuntimeError):  # The caller shares its running context.
+            self.context.run(origin.set, own)
+        if sys.version_info >= (3, 11):
+            super().__init__(coroutine, loop=loop, name=name, context=self.context)
+        else:
+            self.context.run(super().__init__, coroutine, loop=loop, name=name)
+
+    def use_hash(self, seed: int) -> None:
+        """Makes sets of tasks iterate alike in every process.
+
+        asyncio has registered the task under its address by now, so equal tasks of other functions
+        do not collide there.
+        """
+        self._hash = seed ^ int.from_bytes(self._origin.path.encode(), "big") % (2**61 - 1)
+
+    def __hash__(self) -> int:
+        return id(self) >> 4 if self._hash is None else self._hash
+
+    def ended(self) -> None:
+        if self.receipt:
+            self.receipt.task_ended(self)
+
+    def is_abandoned(self, rival: FunctionTask | None = None) -> bool:
+        """Whether the code raced this task and no longer waits for it.
+
+        An `as_completed` loop does not say when it is left. A later `rival` outside it shows that.
+        """
+        return self._was_raced and not any(self._is_waiting(it, rival) for it in self._watchers)
+
+    def _is_waiting(self, callback: Any, rival: FunctionTask | None) -> bool:
+        owner, name = getattr(callback, "__self__", None), getattr(callback, "__qualname__", "")
+        if isinstance(owner, asyncio.Task):
+            return not super().done()
+        if name.startswith("TaskGroup."):
+            return not getattr(owner, "_aborting", False)
+        if name.startswith("gather."):
+            outer = _captured(callback, "outer")
+            return outer is None or not outer.done()
+        if name.startswith(("as_completed.", "_AsCompletedIterator.")):
+            queue = getattr(owner, "_done", None) or _captured(callback, "done")
+            was_yielded = super().done() and self not in getattr(queue, "_queue", ())
+            return was_yielded or rival is None or callback in rival._watchers
+        return not isinstance(callback, BuiltinMethodType)  # Such as a set's `discard`.
+
+    def _read(self) -> None:
+        if receipt := self.receipt:
+            self.receipt = None
+            receipt.task_read(self)
+
+    def _current(self) -> asyncio.Future[Any]:
+        if self._successor is None:
+            assert self.restart
+            self._successor = self.restart()
+        return self._successor
+
+    def add_done_callback(self, fn: Any, /, *, context: Any = None) -> None:
+        if self.restart:
+            return self._current().add_done_callback(_Relay(fn, self), context=context)
+        watcher = fn.callback if isinstance(fn, _Relay) else fn
+        self._watchers.append(watcher)
+        is_awaited = isinstance(getattr(watcher, "__self__", None), asyncio.Task)
+        if is_awaited or not isinstance(watcher, BuiltinMethodType):
+            self.was_used = self._was_raced = True
+        if context is None:
+            context = contextvars.copy_context()
+        super().add_done_callback(fn, context=context)
+
+    def remove_done_callback(self, fn: Any, /) -> int:
+        if self._successor:
+            return self._successor.remove_done_callback(_Relay(fn, self))
+        watcher = fn.callback if isinstance(fn, _Relay) else fn
+        self._watchers = [it for it in self._watchers if it != watcher]
+        return super().remove_done_callback(fn)
+
+    def cancel(self, msg: Any = None) -> bool:
+        self.was_used = self._was_raced = True
+        if self.restart:
+            self._successor = self._successor or OwnFuture(loop=self.get_loop())
+            return self._successor.cancel(msg)
+        return super().cancel(msg)
+
+    def cancelled(self) -> bool:
+        return self._successor.cancelled() if self._successor else super().cancelled()
+
+    def done(self) -> bool:
+        if (
+            sys._getframe(1).f_code.co_name in ("all_tasks", "<setcomp>", "_abort")
+            and _is_asyncio()
+        ):
+            return super().done()
+        self.was_used = True
+        if self.restart:
+            return self._current().done()
+        if is_done := super().done():
+            self._read()
+        return is_done
+
+    def exception(self) -> BaseException | None:
+        return self._successor.exception() if self._successor else super().exception()
+
+    def result(self) -> Any:
+        if self._successor:
+            return self._successor.result()
+        if self.restart:
+            raise signal_given_away()
+        # Waking a task that awaits this one calls this too, even if that task is being cancelled.
+        if self.receipt and super().done() and sys._getframe(1).f_code.co_name != "_run":
+            self._read()
+        return super().result()
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        if self.restart:
+            return (yield from self._current().__await__())
+        value = yield from super().__await__()
+        self._read()
+        return value
+
+    __iter__ = __await__
+
+
+def signal_given_away() -> UsageError:
+    return UsageError(
+        "the code returned to an asyncio task whose signal has gone to a later wait, because "
+        "nothing was waiting for that task; read its result before waiting for the signal again"
+    )
+
+
+@dataclass(frozen=True)
+class _Relay:
+    """Passes a task to a callback when its successor ends."""
+
+    callback: Any
+    task: FunctionTask
+
+    def __call__(self, successor: object) -> None:
+        self.callback(self.task)
+
+
+def _is_asyncio() -> bool:
+    """Whether asyncio itself called the calling method."""
+    return str(sys._getframe(2).f_globals.get("__name__")).startswith("asyncio.")
+
+
+def _captured(function: Any, name: str) -> Any:
+    names = function.__code__.co_freevars
+    return function.__closure__[names.index(name)].cell_contents if name in names else None
