@@ -12,7 +12,7 @@ import os
 import subprocess
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -20,7 +20,7 @@ from unittest import mock
 
 import standfast as sf
 from function_harness import FunctionTest
-from harness import PATIENCE_SECONDS
+from harness import PATIENCE_SECONDS, until
 from standfast.testing import run_task
 
 app = sf.App()
@@ -63,6 +63,10 @@ class Hosting(FunctionTest):
     def stored(self, handle: sf.TaskHandle[Any], step: str) -> list[str]:
         attempts = range(1, self.client.step(handle.id, step)["attempt"] + 1)
         return "".join(self.client.logs(handle.id, step, attempt=n) for n in attempts).splitlines()
+
+    def is_cleaned_up(self, handle: sf.TaskHandle[Any]) -> bool:
+        states = {step["id"]: step["state"] for step in self.client.steps(handle.id)}
+        return states.get("main~cleanup-1") == "succeeded"
 
     def test_serve_leaves_signals_to_a_host_and_drains(self) -> None:
         processes = {mode: self.launch(mode) for mode in ("host", "alone")}
@@ -142,6 +146,46 @@ class Hosting(FunctionTest):
             )
             self.assertEqual(self.stored(handle, "pack-1"), [f"INFO {name}: packed"])
         self.assertEqual(len(output.getvalue().splitlines()), 8)
+
+    def test_a_cleanup_repeats_neither_the_tasks_logs_nor_its_error(self) -> None:
+        logger, output = self.logger(logging.INFO)
+        reported: list[str] = []
+
+        @self.app.middleware
+        def report(call: sf.CallInfo) -> Iterator[None]:
+            try:
+                yield
+            except Exception as error:
+                reported.append(repr(error))
+                raise
+
+        @self.app.step(cleanup=True)
+        async def release() -> None:
+            logger.info("released")
+
+        @self.app.task(on_failure="fail", retry=1)
+        async def job(fails: bool) -> None:
+            logger.info("booked")
+            await self.echo(1)
+            if fails:
+                logger.info("failing")
+                raise KeyError
+            try:
+                await sf.wait_for_signal("go")
+            finally:
+                logger.info("leaving")
+                await release()
+
+        self.serve()
+        failing = job.start(True)
+        until("the cleanup", lambda: self.is_cleaned_up(failing))
+        cancelled = job.start(False)
+        self.suspended(cancelled, "signal.go-1")
+        cancelled.cancel()
+        until("the cleanup", lambda: self.is_cleaned_up(cancelled))
+        lines = [line.split()[-1] for line in output.getvalue().splitlines()]
+        self.assertEqual(lines, ["booked", "failing", "booked", "leaving", "released"])
+        self.assertEqual(reported, ["KeyError()"])
 
     def test_info_is_stored_without_configuration_and_the_host_does_not_see_it(self) -> None:
         logger, output = self.logger(logging.NOTSET, "%(standfast_step)s %(message)s")

@@ -196,6 +196,24 @@ class Methods(unittest.TestCase):
         self.assertEqual(run.steps[0], ("Shop.price", {"n": 1}))
         self.assertEqual(list(inspect.signature(Shop().price).parameters), ["n"])
 
+    def test_siblings_that_differ_only_in_their_instance_get_their_own_results(self) -> None:
+        @dataclass
+        class Shop:
+            rate: int
+
+            @self.app.step
+            async def price(self, n: int) -> int:
+                return self.rate * n
+
+        async def priced(rate: int) -> tuple[int, int]:
+            return rate, await Shop(rate).price(10)
+
+        @self.app.task
+        async def compare() -> list[tuple[int, int]]:
+            return sorted([await one for one in asyncio.as_completed(map(priced, range(4)))])
+
+        self.assertEqual(crash_test(compare).output, [(n, n * 10) for n in range(4)])
+
     def test_forms_that_need_an_instance_on_another_worker_are_refused_at_once(self) -> None:
         class Shop:
             @self.app.step

@@ -9,7 +9,7 @@ import threading
 import traceback
 from types import FrameType
 
-from ._worker.origins import origin
+from ._worker.handoffs import handoff
 from ._worker.state import Returned
 from .errors import UsageError
 
@@ -25,7 +25,7 @@ def refuse_lost_call(name: str, *, is_guarded: bool) -> None:
 
     A step's result covers all of its work, so only guarded calls are refused on its behalf.
     """
-    found = origin()
+    found = handoff()
     if found is None or (found.is_step and not is_guarded):
         return
     if found.is_step:

@@ -7,7 +7,7 @@ import uuid
 from typing import cast
 
 from ._direct import is_under_test, warn_once
-from ._worker.origins import owner
+from ._worker.handoffs import owner
 from ._worker.state import AttemptState
 from .attempt import AsyncAttempt, Attempt
 from .testing._handlers import LocalAttempt

@@ -74,7 +74,8 @@ def unchanged(instance: object, step: str, execution: Execution) -> Iterator[Non
     if changes:
         roots = [execution.definition.function, type(instance)]
         for found in _reachable(roots):
-            if found is instance or changes.pop(id(found), None):
+            if found is instance or id(found) in changes:
+                changes.pop(id(found), None)
                 _remember_shared(found)
                 if found is instance or not changes:
                     return

@@ -54,11 +54,16 @@ async def _resolve(output: Any) -> Any:
 
 @contextlib.contextmanager
 def _discarding_as_cancellation(execution: Execution) -> Iterator[None]:
-    """Whatever discarded code returns or raises is ignored, so it is neither success nor error."""
+    """An outcome that is ignored is neither a success nor an error to report."""
     try:
         yield
     except Exception:
-        if not execution.is_frozen:
+        if not _is_outcome_ignored(execution):
             raise
-    if execution.is_frozen:
+    if _is_outcome_ignored(execution):
         raise asyncio.CancelledError
+
+
+def _is_outcome_ignored(execution: Execution) -> bool:
+    """True for discarded code, and for a cleanup's replay of the failure that ended the task."""
+    return execution.is_frozen or bool(execution.cleanup and not execution.cleanup.has_begun)

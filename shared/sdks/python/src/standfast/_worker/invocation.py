@@ -22,7 +22,7 @@ from ..attempt import AsyncAttempt, Attempt
 from ..errors import Permanent
 from ..middleware import CallInfo
 from .chain import Layer, require_dependencies, run_async, run_blocking, wait_in_context
-from .origins import track_origins
+from .handoffs import track_handoffs
 from .portal import Portal
 from .state import AttemptState, Returned, current
 
@@ -37,7 +37,7 @@ class Executor:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.mailbox = Mailbox(loop)
         self.context = contextvars.copy_context()
-        track_origins()
+        track_handoffs()
         self._idle: deque[SimpleQueue[Invocation | None]] = deque()
         self._threads: list[SimpleQueue[Invocation | None]] = []
 

@@ -14,7 +14,7 @@ import logging
 import sysconfig
 from typing import Any
 
-from .origins import owner
+from .handoffs import owner
 from .state import AttemptState, current
 
 _LIBRARY_FOLDERS = ("site-packages", "dist-packages", sysconfig.get_path("stdlib"))

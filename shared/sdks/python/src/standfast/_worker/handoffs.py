@@ -24,8 +24,8 @@ from .state import AttemptState, current
 _POOL_METHODS = ("apply_async", "_map_async", "imap", "imap_unordered")
 
 
-class Origin:
-    """An `Execution` or `AttemptState`. Other processes get only its description."""
+class Handoff:
+    """The task or step that handed work over. Other processes get only its description."""
 
     def __init__(self, owner: Any) -> None:
         self.is_step = isinstance(owner, AttemptState)
@@ -41,22 +41,22 @@ class Origin:
         return self._owner() if self._owner and self._pid == os.getpid() else None
 
 
-_origin: ContextVar[Origin | None] = ContextVar("standfast.origin", default=None)
+_handoff: ContextVar[Handoff | None] = ContextVar("standfast.handoff", default=None)
 _is_submitting = ContextVar("standfast.is_submitting", default=False)
 
 
-def origin() -> Origin | None:
+def handoff() -> Handoff | None:
     """Returns the task or step that code without a context works for, if any."""
-    return _origin.get() or getattr(multiprocessing.current_process(), "_standfast_origin", None)
+    return _handoff.get() or getattr(multiprocessing.current_process(), "_standfast_handoff", None)
 
 
 def owner() -> Any:
     """Returns the `Execution` or `AttemptState` that the caller runs in or works for, if any."""
-    return current.get() or ((found := _origin.get()) and found.owner())
+    return current.get() or ((found := _handoff.get()) and found.owner())
 
 
 @functools.cache
-def track_origins() -> None:
+def track_handoffs() -> None:
     _wrap(threading.Thread, "start", _start_thread)
     _wrap(BaseProcess, "start", _start_process)
     _wrap(ThreadPoolExecutor, "submit", _submit)
@@ -71,7 +71,7 @@ def _wrap(cls: type, name: str, replacement: Callable[..., Any]) -> None:
 
     @functools.wraps(method)
     def wrapper(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        found = _origin.get() if (running := current.get()) is None else Origin(running)
+        found = _handoff.get() if (running := current.get()) is None else Handoff(running)
         if found is None or _is_submitting.get():
             return method(self, *args, **kwargs)
         return replacement(found, functools.partial(method, self), *args, **kwargs)
@@ -80,24 +80,24 @@ def _wrap(cls: type, name: str, replacement: Callable[..., Any]) -> None:
 
 
 class _Work:
-    """A function with its origin. It can be pickled if the function can."""
+    """A function with its handoff. It can be pickled if the function can."""
 
-    def __init__(self, origin: Origin, function: Callable[..., Any]) -> None:
-        self._origin, self.__wrapped__ = origin, function
+    def __init__(self, handoff: Handoff, function: Callable[..., Any]) -> None:
+        self._handoff, self.__wrapped__ = handoff, function
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        token, inherited = _origin.set(self._origin), _is_submitting.set(False)
+        token, inherited = _handoff.set(self._handoff), _is_submitting.set(False)
         try:
             return self.__wrapped__(*args, **kwargs)
         finally:
             _is_submitting.reset(inherited)
-            _origin.reset(token)
+            _handoff.reset(token)
 
 
-def _start_thread(origin: Origin, start: functools.partial[None]) -> None:
+def _start_thread(handoff: Handoff, start: functools.partial[None]) -> None:
     thread = start.args[0]
     if thread.ident is None:
-        work = _Work(origin, thread.run)
+        work = _Work(handoff, thread.run)
 
         def run() -> None:
             del thread.run  # Breaks the reference cycle.
@@ -107,29 +107,29 @@ def _start_thread(origin: Origin, start: functools.partial[None]) -> None:
     start()
 
 
-def _start_process(origin: Origin, start: functools.partial[None]) -> None:
-    start.args[0]._standfast_origin = origin
-    _hand_over(origin, start)
+def _start_process(handoff: Handoff, start: functools.partial[None]) -> None:
+    start.args[0]._standfast_handoff = handoff
+    _hand_over(handoff, start)
 
 
-def _add_callback(origin: Origin, add: Callable[..., None], fn: Callable[..., Any]) -> None:
-    add(_Work(origin, fn))
+def _add_callback(handoff: Handoff, add: Callable[..., None], fn: Callable[..., Any]) -> None:
+    add(_Work(handoff, fn))
 
 
-def _submit(origin: Origin, submit: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+def _submit(handoff: Handoff, submit: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     if args:
-        args = _Work(origin, args[0]), *args[1:]
+        args = _Work(handoff, args[0]), *args[1:]
     elif "func" in kwargs:
-        kwargs["func"] = _Work(origin, kwargs["func"])
-    return _hand_over(origin, functools.partial(submit, *args, **kwargs))
+        kwargs["func"] = _Work(handoff, kwargs["func"])
+    return _hand_over(handoff, functools.partial(submit, *args, **kwargs))
 
 
-def _hand_over(origin: Origin, action: Callable[[], Any]) -> Any:
+def _hand_over(handoff: Handoff, action: Callable[[], Any]) -> Any:
     def run() -> Any:
         # A pool starts its workers on demand, and they also serve the host application.
         _is_submitting.set(True)
-        _origin.set(None)
-        if not origin.is_step:  # A forked copy of a task's code could never get a result.
+        _handoff.set(None)
+        if not handoff.is_step:  # A forked copy of a task's code could never get a result.
             current.set(None)
         return action()
 
