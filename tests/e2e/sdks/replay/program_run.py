@@ -35,7 +35,7 @@ class Run:
         plan: dict[str, Any] = {"function": self.program.dialect, "retry": RETRY}
         plan["input"] = {"seed": self.program.seed, "run": self.name}
         if self.program.ending == "deadline":
-            plan["deadline"] = f"{self.random.randint(200, 5000)}ms"
+            plan["deadline"] = {"in": f"{self.random.randint(500, 8000)}ms", "then": "fail"}
         self.task = (await self.api.request("/tasks", plan))["id"]
         drains = [node for node in self.program.body.walk() if node.kind == "drain"]
         async with asyncio.TaskGroup() as group:
