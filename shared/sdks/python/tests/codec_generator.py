@@ -286,7 +286,8 @@ def describe(value: Any, *, details: bool = True) -> Any:
 
     name = type(value).__name__
     if isinstance(value, pydantic.BaseModel):
-        state = {**vars(value), **(value.model_extra or {})}
+        state = {k: v for k, v in vars(value).items() if k in type(value).model_fields}
+        state |= value.model_extra or {}
         hidden = (sorted(value.model_fields_set), value.__pydantic_private__) if details else ()
         return name, inner(state), hidden
     if dataclasses.is_dataclass(value):

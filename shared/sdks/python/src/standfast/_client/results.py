@@ -52,7 +52,8 @@ def timed_out(task: str, timeout: float | None) -> ResultTimeout:
 def output_of(result: TaskResult, result_type: Any) -> Any:
     """Returns the decoded output of a completed task, or raises its error."""
     if result["status"] == "completed":
-        return decode(result.get("output"), result_type, "result")
+        # The outputs of earlier SDKs have no markers, and must stay readable.
+        return decode(result.get("output"), result_type, "result", may_guess=True)
     errors = {"blocked": TaskBlocked, "cancelled": TaskCancelled}
     raise errors.get(result["status"], TaskFailed)(result)
 

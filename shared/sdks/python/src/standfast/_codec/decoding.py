@@ -37,6 +37,7 @@ from .classes import BUILT_IN, find_class
 from .comparison import is_same
 from .encoding import Invalid, json_form
 from .markers import Channel, Marker, has_markers, mark, unmark
+from .model_dumps import tidy_dump
 from .scalars import SCALARS, parse
 from .warnings import warn_once
 
@@ -61,16 +62,19 @@ def decode(
     channel: Channel = Channel.OUTPUT,
     *,
     may_guess: bool = False,
+    may_be_edited: bool = False,
 ) -> Any:
     """Converts JSON to `annotation`. `name` is the root of the path in an error.
 
     An annotation made only of JSON types needs no conversion and, as elsewhere in Python, is not
     enforced. With `may_guess`, an object that fits several members of a union is the first.
+    With `may_be_edited`, an unset field that differs from its default was set by an approver.
     """
     is_marked = has_markers(data)
     if annotation is Any and not is_marked:
         return data
     decoder = Decoder(channel, name, is_marked=is_marked, may_guess=may_guess)
+    decoder.may_be_edited = may_be_edited
     if channel is Channel.EXTERNAL and (unknown := unresolved(annotation)):
         warn_once(
             f"`{name}` is not converted to its type, because {unknown.reason}; "
@@ -81,7 +85,9 @@ def decode(
         if is_enforced or is_marked or channel is Channel.EXTERNAL:
             return decoder.decode(data, annotation)
     except Invalid as error:
-        if is_enforced or isinstance(error, Unknown):
+        if annotation is Any and channel is Channel.EXTERNAL:
+            return data  # It only looks like a marker.
+        if is_enforced or annotation is Any or isinstance(error, Unknown):
             message = f"the {name} does not fit its type: {name}{error.path}: {error}"
             raise CodecError(message) from None
         if channel is Channel.EXTERNAL:
@@ -108,8 +114,14 @@ class Decoder:
         self._is_marked, self._may_guess = is_marked, may_guess
         #: True if the packer is checking its own output, which nobody receives.
         self._is_trial = is_trial
-        #: False inside a Pydantic class, which applies the metadata of its own fields.
-        self._checks_constraints = channel is not Channel.VERSION_1 and not is_trial
+        #: True inside a Pydantic class, which validates whatever its fields are decoded as.
+        self._is_in_model = False
+        self.may_be_edited = False
+
+    @property
+    def _trusts_built_ins(self) -> bool:
+        """Whether a marker may yield a type, or a NaN, that no annotation names."""
+        return self._channel is not Channel.EXTERNAL or self._is_in_model
 
     def decode(self, data: Any, annotation: Any) -> Any:
         shape = split(annotation)
@@ -126,7 +138,8 @@ class Decoder:
     def _constrained(self, data: Any, annotation: Any, shape: Shape) -> Any:
         if self._channel is Channel.VERSION_1 and not converts(annotation.__origin__):
             return self.decode(data, Any)
-        if not self._checks_constraints or not records.adapter(shape.constrained):
+        is_checked = not (self._is_in_model or self._is_trial or self._channel is Channel.VERSION_1)
+        if not is_checked or not records.adapter(shape.constrained):
             return self._marked(data, annotation, shape)
         is_external = self._channel is Channel.EXTERNAL
         if is_external and not has_markers(data) and _reads_own_form(shape):
@@ -166,8 +179,7 @@ class Decoder:
             for shape in classes:
                 if not is_typeddict(shape.cls) and issubclass(cls, shape.cls):
                     return _specialized(cls, shape)
-            is_allowed = any(is_open(shape.cls) for shape in shapes)
-            return cls if is_allowed or self._channel is not Channel.EXTERNAL else None
+            return cls if self._trusts_built_ins else None
         declared = [shape for shape in classes if is_record(shape.cls)]
         if ":" in name:
             for shape in classes:
@@ -196,7 +208,7 @@ class Decoder:
             return self._open(data)
         if cls is Literal:
             return _literal(data, shape.arguments)
-        if cls in (int, float) and marker.get("text"):
+        if cls in (int, float) and marker.get("text") and self._trusts_built_ins:
             return _build(cls, _expect(data, str))
         if cls in PRIMITIVES:
             return _primitive(data, cls)
@@ -237,7 +249,7 @@ class Decoder:
         decoder = self
         if is_pydantic(shape.cls):
             decoder = copy.copy(self)
-            decoder._checks_constraints = False
+            decoder._is_in_model = True
         return {k: decoder.child(v, types.get(k, Any), k) for k, v in _expect(data, dict).items()}
 
     def _mapping(self, data: Any, marker: Marker, shape: Shape) -> Any:
@@ -325,7 +337,7 @@ class Decoder:
         else:
             record = records.construct(cls, self.fields(data, shape))
         if unset := {it for it in marker.get("unset", ()) if isinstance(it, str)}:
-            _unset(record, data if "form" not in marker else None, unset)
+            _unset(record, data if "form" not in marker else None, unset, self.may_be_edited)
         if private := marker.get("private"):
             if self._channel is not Channel.EXTERNAL:
                 records.assign_private(record, self._open(private))
@@ -357,6 +369,8 @@ class Decoder:
                 records.assign(record, fields)
             else:
                 _require_unchanged(record, fields)
+                if "fields" in marker or dumped:
+                    _require_as_shown(record, data)
         if records.is_model(cls):
             given = (dumped | fields).keys() & records.fields_of(record).keys()
             object.__setattr__(record, "__pydantic_fields_set__", given)
@@ -438,12 +452,28 @@ def _copy(value: Any) -> Any:
         return list(map(_copy, value)) if type(value) is list else copy.copy(value)
 
 
-def _unset(record: Any, data: Any, pointers: set[str]) -> None:
+def _unset(record: Any, data: Any, pointers: set[str], may_be_edited: bool) -> None:
     parts = [(record, data, "")] if data is None else records.align(record, data)
     for model, _, pointer in parts:
         if records.is_model(type(model)):
             names = model.__pydantic_fields_set__
-            names -= {name for name in names if records.child_pointer(pointer, name) in pointers}
+            unset = {name for name in names if records.child_pointer(pointer, name) in pointers}
+            names -= {name for name in unset if not (may_be_edited and _is_edited(model, name))}
+
+
+def _is_edited(model: Any, name: str) -> bool:
+    default = records.default_of(type(model), name)
+    return type(default) in PRIMITIVES and not is_same(vars(model).get(name), default)
+
+
+def _require_as_shown(record: Any, data: Any) -> None:
+    """Approvers and templates read the visible fields, so a marker must not contradict them."""
+    dump, _ = tidy_dump(record, Channel.OUTPUT)
+    if isinstance(dump, dict) and isinstance(data, dict):
+        computed = getattr(type(record), "model_computed_fields", ())
+        dump, data = ({k: v for k, v in it.items() if k not in computed} for it in (dump, data))
+    if dump != data:
+        raise Invalid("the `$python` field contradicts the other fields; remove it")
 
 
 def _require_unchanged(record: Any, fields: dict[str, Any]) -> None:

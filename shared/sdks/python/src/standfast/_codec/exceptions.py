@@ -62,7 +62,7 @@ def read_data(stored: Any) -> dict[str, Any]:
     if isinstance(data.get(MARKER), dict):
         for name, packed in data.pop(MARKER).items():
             with contextlib.suppress(ValueError):
-                data[name] = decode(packed, Any, name, Channel.EXTERNAL)
+                data[name] = decode(packed, Any, name, Channel.OUTPUT)
     return data
 
 

@@ -53,5 +53,6 @@ def _record(record: Any) -> Any:
         try:
             fields[name] = identity_of(item)
         except Invalid:  # Only the model knows how to serialize this field.
-            fields[name] = records.dump(record).get(name)
+            dump = records.dump(record)
+            fields[name] = dump.get(name, dump) if isinstance(dump, dict) else dump
     return fields

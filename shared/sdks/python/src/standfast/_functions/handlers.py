@@ -88,9 +88,9 @@ class StepHandler(Handler):
             ) from None
         channel = input_channel(_claim())
         # A step may have been called by a function of runtime version 1, which sends no markers.
-        may_guess = self.defaults is None
+        is_step = self.defaults is None
         return {
-            name: decode(item, self._type(name), name, channel, may_guess=may_guess)
+            name: decode(item, self._type(name), name, channel, may_guess=is_step, may_be_edited=is_step)
             for name, item in value.items()
         }
 
