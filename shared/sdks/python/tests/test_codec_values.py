@@ -146,7 +146,7 @@ class Login(BaseModel):
 
 
 class Account(BaseModel):
-    pin: int = Field(0, exclude=True)
+    pin: int = Field(default=0, exclude=True)
 
 
 class Measured(BaseModel):
@@ -226,7 +226,7 @@ CASES: list[tuple[Any, Any]] = [
     (Account, Account()),
     (Measured, Measured(mean=math.nan, raw=b"\xff", count=2**70)),
     (Ticket, built(Ticket, url="https://example.com/a", config='{"a": 1}')),
-    (Order, Order.model_construct(cents=-1, currency=None)),  # type: ignore[arg-type]
+    (Order, Order.model_construct(cents=-1, currency=None)),
     (pydantic.RootModel[list[Order]], pydantic.RootModel[list[Order]]([Order(cents=1)])),
     (pydantic.RootModel[list[Order]], pydantic.RootModel[list[Order]]([GIFT])),
     (Page[date], Page[date](items=[DAY])),

@@ -239,6 +239,7 @@ class Attempt(_BaseAttempt):
         """
         intent = self._intent(kind, request, check, target=target, says=says)
         functions: Json = {"send": send, "check": check}
+        annotation = receipt_type or return_type(send)
         mailbox = self._state.mailbox
         calls: SimpleQueue[tuple[str, str, asyncio.Future[Returned]] | None] = SimpleQueue()
 
@@ -253,11 +254,12 @@ class Attempt(_BaseAttempt):
         for function, key, reply in iter(calls.get, None):
             try:
                 value = functions[function](key)
-                returned = Returned(asyncio.run(value) if inspect.iscoroutine(value) else value)
+                value = asyncio.run(value) if inspect.iscoroutine(value) else value
+                returned = Returned(value, annotation=annotation)
             except BaseException as error:
                 returned = Returned(error=error)
             mailbox.post(settle, reply, returned)
-        return cast(T, _receipt(future.result(), receipt_type, send))
+        return cast(T, _receipt(future.result(), annotation))
 
 
 class AsyncAttempt(_BaseAttempt):
@@ -316,20 +318,22 @@ class AsyncAttempt(_BaseAttempt):
 
         async def effect() -> T:
             intent = self._intent(kind, request, check, target=target, says=says)
-            returned = await self._perform(name, intent, {"send": send, "check": check})
-            return cast(T, _receipt(returned, receipt_type, send))
+            annotation = receipt_type or return_type(send)
+            returned = await self._perform(name, intent, {"send": send, "check": check}, annotation)
+            return cast(T, _receipt(returned, annotation))
 
         call = effect()
         self._state.must_await.append(("effect", name, call))
         return call
 
-    async def _perform(self, name: str, intent: Json, functions: Json) -> Returned:
+    async def _perform(self, name: str, intent: Json, functions: Json, annotation: Any) -> Returned:
         loop, context = asyncio.get_running_loop(), contextvars.copy_context()
 
         async def call(function: str, key: str) -> Returned:
             try:
                 value = functions[function](key)
-                return Returned(await value if inspect.isawaitable(value) else value)
+                value = await value if inspect.isawaitable(value) else value
+                return Returned(value, annotation=annotation)
             except BaseException as error:
                 return Returned(error=error)
 
@@ -350,12 +354,12 @@ def _name(kind: str, name: object) -> str:
     return text
 
 
-def _receipt(returned: Returned, receipt_type: Any, send: Callable[..., Any]) -> Any:
+def _receipt(returned: Returned, annotation: Any) -> Any:
     if returned.error is not None:
         raise returned.error
     # An operator may confirm an effect without a receipt.
     if returned.stored and returned.value is not None:
-        return decode(returned.value, receipt_type or return_type(send), "receipt")
+        return decode(returned.value, annotation, "receipt", may_guess=True)
     return returned.value
 
 

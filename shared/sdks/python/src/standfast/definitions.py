@@ -24,7 +24,6 @@ from typing import (
 from typing_extensions import Self, Unpack
 
 from ._client.plans import ROOT_OPTIONS, function_fields
-from ._client.submissions import batch_item
 from ._direct import refuse_lost_call, warn_once
 from ._functions.binding import NO_INSTANCE, DefinedStep
 from ._functions.calls import Call
@@ -40,6 +39,7 @@ from ._functions.steps import (
     remote_option,
     step_fields,
 )
+from ._functions.values import call_encoding, released_form, start_encoding
 from ._transport.loops import block_on
 from ._worker.state import current
 from .errors import CodecError, UsageError
@@ -149,7 +149,7 @@ class Step(_Definition[P, R]):
         return self._handler.split(args, kwargs, wrapper)
 
     def _call(self, args: Json, dependencies: Mapping[str, Any] | None = None) -> Call:
-        step = {"uses": self.name, "args": args, **self._fields}
+        step = {"uses": self.name, "args": args, **call_encoding(), **self._fields}
         handler = self._handler.for_caller(self._instance, dependencies or {})
         is_inline = bool(dependencies) or self._handler.is_method
         if dependencies and (option := remote_option(self._fields)):
@@ -306,7 +306,9 @@ class Task(_Definition[P, R]):
 
     async def _submit(self, kind: type[Any], args: Json) -> Any:
         plan = {"function": self.name, "input": args, "wait_for_handlers": True, **self._fields}
-        submission = await self._app.client._operations._submit(batch_item(plan, self._key))
+        submission = await self._app.client._operations._start(
+            plan | start_encoding(args), self._key, lambda: released_form(args)
+        )
         return self._handle(kind, submission)
 
     def _detach(self, kind: type[Any], args: Json) -> Any:

@@ -7,7 +7,7 @@ restore the value from that form and its annotation, and raises if no marker wou
 from .decoding import decode
 from .encoding import clip, dumps, encode
 from .markers import Channel
-from .packing import pack
+from .packing import Stored, pack
 from .schemas import json_schema
 
-__all__ = ["Channel", "clip", "decode", "dumps", "encode", "json_schema", "pack"]
+__all__ = ["Channel", "Stored", "clip", "decode", "dumps", "encode", "json_schema", "pack"]

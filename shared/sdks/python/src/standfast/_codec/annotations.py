@@ -137,11 +137,13 @@ def is_collection(cls: type) -> bool:
     return issubclass(cls, COLLECTIONS) or cls in ABSTRACT_LISTS
 
 
+@cached
 def is_pydantic(cls: type) -> bool:
     """Whether a class is a Pydantic model or a Pydantic dataclass."""
     return "__pydantic_validator__" in vars(cls)
 
 
+@cached
 def is_record(cls: type) -> bool:
     return dataclasses.is_dataclass(cls) or is_pydantic(cls)
 

@@ -81,10 +81,13 @@ class _Comparison:
         return (one == other) is True
 
     def same_fields(self, one: Any, other: Any) -> bool:
+        if origin_of(type(one)) is not origin_of(type(other)):
+            return False
+        fields, others = fields_of(one), fields_of(other)
         return (
-            origin_of(type(one)) is origin_of(type(other))
-            and extra_of(one).keys() == extra_of(other).keys()
-            and self.same(fields_of(one), fields_of(other))
+            extra_of(one).keys() == extra_of(other).keys()
+            and fields.keys() == others.keys()
+            and all(self.same(item, others[name]) for name, item in fields.items())
             and (self._channel is Channel.OUTPUT or unset_of(one) == unset_of(other))
         )
 

@@ -36,7 +36,7 @@ from .annotations import (
 from .classes import BUILT_IN, find_class
 from .comparison import is_same
 from .encoding import Invalid, json_form
-from .markers import Channel, Marker, has_markers, mark, unmark
+from .markers import VALUE, Channel, Marker, has_markers, mark, unmark
 from .model_dumps import tidy_dump
 from .scalars import SCALARS, parse
 from .warnings import warn_once
@@ -161,13 +161,21 @@ class Decoder:
                 if not marker:
                     return self.decode(body, named)
                 shape = split(named)
-            elif self._channel is Channel.EXTERNAL and not (":" in name or name in BUILT_IN):
-                body, marker = data, {}  # Data from elsewhere, which no one has escaped.
+            elif self._may_be_data(data, name, annotation):
+                body, marker = data, {}
             elif not marker:
                 return self.decode(body, annotation)
         if shape.cls is Union:
             return self._union(body, marker, shape.arguments)
         return self._plain(body, marker, shape)
+
+    def _may_be_data(self, data: dict[str, Any], name: str, annotation: Any) -> bool:
+        """Whether an unknown marker may be a field from a writer that escapes nothing."""
+        if self._channel in (Channel.CALL, Channel.OUTPUT) or VALUE in data:
+            return False
+        classes = (split(member).cls for member in members(annotation))
+        is_declared = any(isinstance(cls, type) and is_record(cls) for cls in classes)
+        return not (is_declared or ":" in name or name in BUILT_IN)
 
     def _named(self, name: str, annotation: Any) -> Any:
         """Returns the annotation for a marker's type, or `None` to ignore the marker."""

@@ -68,6 +68,13 @@ def pack(
     return Packer(channel, name, owner).run(value, annotation)
 
 
+@dataclasses.dataclass(frozen=True)
+class Stored:
+    """A whole value that is already packed, so its markers must not be escaped."""
+
+    data: Any
+
+
 class _NotPlain(Exception):
     pass
 
@@ -102,6 +109,8 @@ class Packer:
         self._record: type | None = None
 
     def run(self, value: Any, annotation: Any) -> Any:
+        if isinstance(value, Stored):
+            return value.data
         if self._channel is Channel.VERSION_1:
             return encode(value, self._name)
         if not converts(annotation):

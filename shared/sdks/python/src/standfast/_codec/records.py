@@ -11,29 +11,33 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Set
 from typing import Any
 
-from .annotations import cached, is_pydantic, is_record, pydantic_fields
+from .annotations import PRIMITIVES, cached, is_pydantic, is_record, pydantic_fields
 from .encoding import Invalid
 
 MISSING: Any = dataclasses.MISSING
 
 
+@cached
 def is_model(cls: type) -> bool:
     return is_pydantic(cls) and not dataclasses.is_dataclass(cls)
 
 
+@cached
 def is_root_model(cls: type) -> bool:
     return bool(getattr(cls, "__pydantic_root_model__", False))
 
 
+@cached
 def origin_of(cls: type) -> type:
     """Returns `Page` for the Pydantic model `Page[int]`."""
     return getattr(cls, "__pydantic_generic_metadata__", {}).get("origin") or cls
 
 
-def field_names(cls: Any) -> list[str]:
+@cached
+def field_names(cls: Any) -> tuple[str, ...]:
     if is_model(cls):
-        return list(pydantic_fields(cls))
-    return [field.name for field in dataclasses.fields(cls)]
+        return tuple(pydantic_fields(cls))
+    return tuple(field.name for field in dataclasses.fields(cls))
 
 
 def fields_of(record: Any) -> dict[str, Any]:
@@ -65,7 +69,7 @@ def private_of(record: Any) -> dict[str, Any]:
 def unset_of(record: Any) -> set[str]:
     if not is_model(type(record)):
         return set()
-    return set(pydantic_fields(type(record)).keys() - record.__pydantic_fields_set__)
+    return set(field_names(type(record))).difference(record.__pydantic_fields_set__)
 
 
 def default_of(cls: Any, name: str) -> Any:
@@ -91,7 +95,7 @@ def dump(record: Any) -> Any:
 
 def align(value: Any, data: Any, pointer: str = "") -> Iterator[tuple[Any, Any, str]]:
     """Pairs the parts of a value with those of its dump, as far as their structures agree."""
-    if type(value) in (str, int, float, bool) or value is None:
+    if type(value) in PRIMITIVES:
         return
     if is_root_model(type(value)):
         yield from align(value.root, data, pointer)
@@ -101,13 +105,17 @@ def align(value: Any, data: Any, pointer: str = "") -> Iterator[tuple[Any, Any, 
             yield from align(item, part, f"{pointer}/{index}")
     elif isinstance(data, dict) and is_record(type(value)):
         for name, item in fields_of(value).items():
-            alias = getattr(pydantic_fields(type(value)).get(name), "serialization_alias", None)
-            if (key := name if name in data else alias) in data:
+            key = name if name in data else _serialization_alias(type(value), name)
+            if type(item) not in PRIMITIVES and key in data:
                 yield from align(item, data[key], child_pointer(pointer, name))
     elif isinstance(data, dict) and isinstance(value, Mapping):
         for (key, part), item in zip(data.items(), value.values(), strict=False):
             yield from align(item, part, child_pointer(pointer, key))
     yield value, data, pointer
+
+
+def _serialization_alias(cls: type, name: str) -> Any:
+    return getattr(pydantic_fields(cls).get(name), "serialization_alias", None)
 
 
 def child_pointer(pointer: str, name: str) -> str:

@@ -21,7 +21,7 @@ from .driver import Driver, Host
 from .execution import Execution
 from .task_middleware import around_task
 from .threads import Branch
-from .values import Arguments, Stored, channel_here, input_channel, output_channel
+from .values import Arguments, channel_here, input_channel, output_channel
 
 
 class StepHandler(Handler):
@@ -64,8 +64,6 @@ class StepHandler(Handler):
 
     def _argument(self, name: str, value: Any, channel: Channel) -> tuple[Any, Any]:
         """Returns the JSON to store, and the JSON that the fingerprint covers."""
-        if isinstance(value, Stored):
-            return value.data, value.data
         # These never need a marker, and are passed while the annotations may still be undefined.
         annotation = Any if value is None or type(value) is str else self._type(name)
         packer = Packer(channel, f"{self.name}.{name}")
@@ -90,7 +88,9 @@ class StepHandler(Handler):
         # A step may have been called by a function of runtime version 1, which sends no markers.
         is_step = self.defaults is None
         return {
-            name: decode(item, self._type(name), name, channel, may_guess=is_step, may_be_edited=is_step)
+            name: decode(
+                item, self._type(name), name, channel, may_guess=is_step, may_be_edited=is_step
+            )
             for name, item in value.items()
         }
 

@@ -9,6 +9,7 @@ from .._client.plans import ROOT_OPTIONS, check_options, expand_step
 from .._codec import encode
 from ..types import Json, StepOptions
 from .calls import Call
+from .values import call_encoding, start_encoding
 
 
 def step_fields(options: Mapping[str, Any]) -> Json:
@@ -80,6 +81,7 @@ def child_call(
 
     fields = {k: v for k, v in fields.items() if k not in ROOT_OPTIONS}
     plan = {"function": name, "wait_for_handlers": True, **fields}
+    plan |= start_encoding(args) if detached else call_encoding()
     if not detached:
         plan.pop("retention", None)  # A child task is kept as long as its parent.
     join = "none" if detached else "all"

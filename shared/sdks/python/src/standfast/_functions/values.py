@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any
 
 from .._codec import Channel, decode, encode, pack
+from .._codec import Stored as Stored
 from .._codec.markers import has_markers
 from .._worker.state import current
 from ..types import Json
@@ -16,13 +16,6 @@ CALL_ENCODING = "python"
 
 INPUT_ENCODING = "python-input"
 """The `encoding` of a task that Python code starts. Anyone may read its result."""
-
-
-@dataclass(frozen=True)
-class Stored:
-    """An argument that is already packed."""
-
-    data: Any
 
 
 class Arguments(dict[str, Any]):

@@ -6,8 +6,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from .._codec import Stored
 from .._transport.loops import settle
-from ..errors import LimitReached, NotSent, Permanent, RateLimited
+from ..errors import IncompleteReceipt, LimitReached, NotSent, Permanent, RateLimited
 from ..types import Json
 from .effects import EffectExchange
 from .outcomes import completion_of, failed
@@ -64,7 +65,9 @@ class DeclaredEffect:
             self._done(unsaved or completion)
             return
         if error is None:
-            settle(self._sent, Returned(_receipt(completion)))
+            settle(self._sent, Returned(Stored(_receipt(completion))))
+        elif isinstance(error, IncompleteReceipt):
+            settle(self._sent, Returned(Stored(_receipt({"outcome": {"output": error.receipt}}))))
         elif isinstance(error, (NotSent, RateLimited, LimitReached)) or not self._state.was_called:
             settle(self._sent, Returned(error=error if isinstance(error, NotSent) else NotSent()))
         else:

@@ -7,7 +7,8 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from .._codec import encode
+from .._codec import pack
+from .._codec.salvage import salvage
 from .._transport.loops import settle
 from ..errors import ApiError, AttemptEnded, CodecError, NotSent, Permanent, StandfastError
 from ..types import Json
@@ -115,10 +116,10 @@ class EffectExchange:
         """Records that the effect happened, even if its receipt cannot be stored in full."""
         incomplete = f"effect {self._name} happened, but its stored receipt is incomplete"
         try:
-            receipt = encode(self._returned.value, "receipt")
+            receipt = pack(self._returned.value, self._returned.annotation, "receipt")
         except CodecError as error:
             self._returned.error = CodecError(f"{incomplete}: {error}")
-            receipt = encode(self._returned.value, "receipt", lossy=True)
+            receipt = salvage(self._returned.value)
         try:
             await self._post({"receipt": receipt}, "effects", self._name, "receipt")
         except ApiError as error:

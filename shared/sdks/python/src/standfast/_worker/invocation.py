@@ -14,12 +14,12 @@ from collections.abc import Callable, Sequence
 from queue import SimpleQueue
 from typing import Any
 
-from .._codec import encode
+from .._codec.salvage import salvage
 from .._handlers import Handler
 from .._tracing import continue_trace
 from .._transport.loops import Mailbox
 from ..attempt import AsyncAttempt, Attempt
-from ..errors import Permanent
+from ..errors import CodecError, IncompleteReceipt, Permanent
 from ..middleware import CallInfo
 from .chain import Layer, require_dependencies, run_async, run_blocking, wait_in_context
 from .handoffs import track_handoffs
@@ -165,7 +165,14 @@ class Invocation:
                 raise Permanent(
                     f"{method} {name} was not awaited; write `await attempt.{method}(…)`"
                 )
-        return Returned(encode(value, "output"))
+        claim = self._state.claim
+        try:
+            return Returned(self._handler.output(value, claim))
+        except CodecError as error:
+            if not claim.get("effect"):
+                raise
+            message = f"the step's effect happened, but its stored receipt is incomplete: {error}"
+            raise IncompleteReceipt(message, salvage(value)) from error
 
     def _schedule(self, call: Callable[[], Any]) -> None:
         self._executor.mailbox.post(self._context.run, self._spawn, call)

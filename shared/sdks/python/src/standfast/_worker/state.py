@@ -30,6 +30,8 @@ class Returned:
     error: BaseException | None = None
     #: True if the value is the stored receipt of an earlier attempt.
     stored: bool = False
+    #: The type that a later attempt decodes the value as, if it is a receipt.
+    annotation: Any = Any
 
     def unwrap(self) -> Any:
         if self.error is not None:
