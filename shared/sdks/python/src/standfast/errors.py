@@ -268,10 +268,16 @@ class Skipped(CallError):
 
 
 class ChildFailed(CallError):
-    """A child task failed or was cancelled."""
+    """A child task failed or was cancelled.
+
+    If the child did not catch the failure of a call, `type` and `data` describe that failure.
+    """
 
     def __init__(self, entry: dict[str, Any]) -> None:
         super().__init__(entry)
+        cause = re.match(r"(\w+): ", (entry.get("error") or {}).get("cause") or "")
+        if cause and self.type in ("StepFailed", "ChildFailed") and cause[1] != "RemoteTraceback":
+            self.type = cause[1]
         child = re.match(r"task (\S+), 1 of 1, ", self.message)
         #: The ID of the child task, unless it could not be started.
         self.task: str | None = child[1] if child else None

@@ -13,6 +13,7 @@ from .._codec.exceptions import data_of
 from ..errors import (
     ApiError,
     AttemptEnded,
+    CallError,
     CodecError,
     LimitReached,
     NotSent,
@@ -67,7 +68,10 @@ def completion_of(error: BaseException) -> Json:
         if data := data_of(error):
             details["data"] = data
     cause = error.__cause__ if error.__suppress_context__ else error.__context__
-    if cause is not None:
+    if isinstance(error, CallError) and error.type:  # `ChildFailed` reads the type from this.
+        message = error.message.removeprefix(f"{error.type}: ")
+        details["cause"] = clip(f"{error.type}: {message}", MESSAGE_BYTES_MAX)
+    elif cause is not None:
         details["cause"] = clip(_summary(cause), MESSAGE_BYTES_MAX)
     return {"outcome": outcome, "error": details}
 
