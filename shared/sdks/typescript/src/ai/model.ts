@@ -107,6 +107,7 @@ class ModelSteps {
       args: new Snapshot({ conversation }, "prompt"),
       step: { uses: name, ...this.fields, cost, args: new Snapshot(args, "prompt") },
       body: asStep(async (_, attempt) => pack(await send(model, budget, attempt))),
+      isInterruptible: true,
       signal: request.abortSignal,
     });
     const reply = unpack(output) as Reply;

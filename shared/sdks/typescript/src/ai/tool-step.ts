@@ -7,8 +7,8 @@ import { CallError, Expired, Permanent, Rejected, Skipped, StepFailed } from "..
 import { type CallSpec, outputOf } from "../functions/call.js";
 import { activeAttempt, activeTask, asStep, type TaskScope } from "../functions/context.js";
 import { type StepOptions, stepFields, taskFields } from "../functions/definitions.js";
-import { runPlain } from "../functions/operations.js";
 import type { JournalEntry } from "../functions/protocol.js";
+import { runPlain } from "../functions/steps.js";
 import type { Handler } from "../handler.js";
 import { expand } from "../plan.js";
 import type { Attempt } from "../worker/attempt.js";

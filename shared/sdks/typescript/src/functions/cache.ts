@@ -29,6 +29,11 @@ export class ExecutionCache {
     return item?.execution;
   }
 
+  /** Discards all functions. */
+  clear(): void {
+    for (const key of this.items.keys()) this.take(key)?.discard();
+  }
+
   put(key: string, execution: Execution): void {
     const { bytes } = execution;
     this.take(key)?.discard();

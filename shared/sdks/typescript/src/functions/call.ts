@@ -1,11 +1,14 @@
 // One call that a function has made.
 
+import { AsyncResource } from "node:async_hooks";
 import { decode, type Snapshot } from "../codec.js";
 import { CallCancelled, Expired, Rejected, Skipped, StepFailed } from "../errors.js";
 import type { Handler } from "../handler.js";
 import type { Step } from "../plan.js";
 import { fingerprint } from "./identity.js";
 import type { CallKind, CallMessage, JournalEntry } from "./protocol.js";
+import type { Trace } from "./recorded.js";
+import type { Result } from "./result.js";
 import { difference, SHARED_BYTES_MIN } from "./sharing.js";
 
 const ERRORS = {
@@ -28,6 +31,8 @@ export interface CallSpec {
   isHandler?: true;
   /** The closure of an inline call. */
   body?: Handler;
+  /** The function of `runStep`, whose captured values tell it from its siblings. */
+  closure?: (...args: never) => unknown;
   /** Whether only the root function of a task may make this call. */
   needsRoot?: true;
   /** Whether cancelling the call also ends its running attempt. */
@@ -40,7 +45,7 @@ export interface CallSpec {
    * skips the check, so the check may do I/O.
    */
   needsApproval?: (() => boolean | PromiseLike<boolean>) | undefined;
-  /** Converts the entry to the call's result, or throws. */
+  /** Converts the entry to the call's result, or throws. It may return a promise. */
   read?: (entry: JournalEntry) => unknown;
 }
 
@@ -52,51 +57,48 @@ export interface Base {
   bytes: number;
 }
 
-/** Reports when the code uses it. `await` would bypass the `then` of a native promise. */
-class CallPromise extends Promise<unknown> {
-  static override readonly [Symbol.species] = Promise;
-  onAwait: (() => void) | undefined;
-
-  // biome-ignore lint/suspicious/noThenProperty: this is a promise
-  override then<A = unknown, B = never>(
-    onValue?: ((value: unknown) => A | PromiseLike<A>) | null,
-    onError?: ((error: unknown) => B | PromiseLike<B>) | null,
-  ): Promise<A | B> {
-    this.onAwait?.();
-    return super.then(onValue, onError);
-  }
-}
+/** Receives the outcome of a call. */
+export type Receiver = Pick<Result, "settle" | "reject"> & Partial<Pick<Result, "node">>;
 
 export class Call {
-  readonly promise: CallPromise;
+  /** Empty until replay knows which recorded call this is, if any. */
+  id = "";
   readonly fingerprint: string;
-  /** Set if the arguments are worth sharing. */
-  readonly base: Base | undefined;
   /** Whether the call was found on the server, rather than created by this execution. */
   isRecorded = false;
+  isCancelled = false;
+  /** The caller's `AsyncLocalStorage` values, for a step that runs in this process. */
+  readonly context: AsyncResource | undefined;
+  onAbort: (() => void) | undefined;
 
-  private resolve!: (value: unknown) => void;
-  private reject!: (error: unknown) => void;
+  /** Set if the arguments are worth sharing. */
+  private readonly shareable: unknown;
 
   constructor(
-    readonly id: string,
+    /** Includes the scopes. */
+    readonly name: string,
+    readonly stem: string,
     readonly spec: CallSpec,
+    readonly receiver: Receiver,
+    public trace: Trace,
     private readonly seen: number,
     private readonly bases: readonly Base[],
-    private readonly onAbort: () => void,
   ) {
-    const { target, isHandler, signal } = spec;
-    const { bytes } = this;
+    const { target, isHandler, body } = spec;
     const args = spec.args ? decode(spec.args.json) : null;
     this.fingerprint = fingerprint(target, args);
-    this.base = isHandler && bytes >= SHARED_BYTES_MIN ? { id, target, args, bytes } : undefined;
-    this.promise = new CallPromise((resolve, reject) => {
-      this.resolve = resolve;
-      this.reject = reject;
-    });
-    // The call may fail while the code awaits another one, or has abandoned this one.
-    this.promise.catch(() => {});
-    signal?.addEventListener("abort", onAbort);
+    this.shareable = isHandler && this.bytes >= SHARED_BYTES_MIN ? args : undefined;
+    this.context = isHandler || body ? new AsyncResource("standfast.call") : undefined;
+  }
+
+  get base(): Base | undefined {
+    const { id, spec, shareable: args, bytes } = this;
+    return args === undefined ? undefined : { id, target: spec.target, args, bytes };
+  }
+
+  /** Whether the call does no work, so that nothing is lost if it is dropped. */
+  get isWait(): boolean {
+    return this.spec.kind === "value" || ["timer", "signal"].includes(this.spec.step.uses ?? "");
   }
 
   get bytes(): number {
@@ -104,15 +106,17 @@ export class Call {
   }
 
   /** Returns the call as it is sent, relative to the base that saves the most. */
-  message(): CallMessage {
+  message(runtime: number): CallMessage {
     const { id, spec, seen, fingerprint } = this;
     const message: CallMessage = { step: { id, ...spec.step }, seen, fingerprint };
     if (spec.kind) message.kind = spec.kind;
     if (spec.isHandler) message.step.args = spec.args;
-    if (!this.base) return message;
+    if (spec.isInterruptible) message.interruptible = true;
+    if (runtime > 1) message.hint = this.trace.hint;
+    if (this.shareable === undefined) return message;
     let best = 0;
     for (const base of this.bases) {
-      const { sent, shared, savedBytes } = difference(base.args, this.base.args);
+      const { sent, shared, savedBytes } = difference(base.args, this.shareable);
       if (savedBytes <= best) continue;
       best = savedBytes;
       message.step.args = sent;
@@ -122,14 +126,9 @@ export class Call {
     return message;
   }
 
-  settle(entry: JournalEntry): void {
-    const { signal, read = outputOf } = this.spec;
-    signal?.removeEventListener("abort", this.onAbort);
-    try {
-      this.resolve(read(entry));
-    } catch (error) {
-      this.reject(error);
-    }
+  /** Stops listening to the call's `signal`. */
+  close(): void {
+    if (this.onAbort) this.spec.signal?.removeEventListener("abort", this.onAbort);
   }
 }
 

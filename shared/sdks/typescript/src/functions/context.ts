@@ -1,18 +1,11 @@
 // Tracks whether code runs in a task, in a step or in neither.
 
-import { AsyncLocalStorage, createHook } from "node:async_hooks";
+import { AsyncLocalStorage } from "node:async_hooks";
+import { shared } from "../copies.js";
 import { Permanent } from "../errors.js";
 import type { Handler } from "../handler.js";
 import type { Attempt } from "../worker/attempt.js";
 import type { Execution } from "./execution.js";
-
-/** How long I/O that a task starts outside a step is assumed to take. */
-const IO_MS = 1000;
-/** A longer timer is taken for a timeout, rather than for something that the task awaits. */
-const TIMER_MS_MAX = 5000;
-const TIMER_MARGIN_MS = 20;
-/** Resources that do not make code wait for a later turn of the event loop. */
-const INSTANT = new Set(["TickObject", "Microtask", "RANDOMBYTESREQUEST"]);
 
 export interface TaskScope {
   execution: Execution;
@@ -20,22 +13,15 @@ export interface TaskScope {
   prefix: string;
 }
 
-const contexts = new AsyncLocalStorage<TaskScope | { attempt: Attempt } | undefined>();
+const contexts = shared(
+  "contexts",
+  () => new AsyncLocalStorage<TaskScope | { attempt: Attempt } | undefined>(),
+);
 
-// Nothing would wake a function that was suspended while one of its branches awaited a timer or
-// I/O. Noticing such work lets all other functions suspend without delay.
-const nonDurableWork = createHook({
-  init(_id, type, _trigger, resource: { _idleTimeout?: number }) {
-    if (type === "PROMISE" || INSTANT.has(type)) return;
-    const context = contexts.getStore();
-    if (!context || "attempt" in context) return;
-    const ms = type === "Immediate" ? 0 : (resource._idleTimeout ?? IO_MS);
-    if (ms <= TIMER_MS_MAX) context.execution.expectActivity(ms + TIMER_MARGIN_MS);
-  },
-});
+/** The functions that the workers of this process are running or have cached. */
+export const executions = shared("executions", () => new Set<Execution>());
 
 export function runInTask<T>(scope: TaskScope, run: () => T): T {
-  nonDurableWork.enable();
   return contexts.run(scope, run);
 }
 
@@ -84,4 +70,20 @@ export function requireTask(callee: string): TaskScope {
     `${callee}() is only available in a running task; use task.start(), or runTask() from ` +
       "standfast/testing",
   );
+}
+
+/**
+ * Throws if a step that is called outside any task may belong to one. A direct call, such as from a
+ * request handler, looks the same, so this needs a function that is waiting for a callback.
+ */
+export function refuseLostContext(callee: string): void {
+  if (contexts.getStore()) return;
+  for (const execution of executions) {
+    if (!execution.awaitsCallback) continue;
+    throw new Permanent(
+      `${callee}() was called outside any task while task ${execution.task} waits for a callback, ` +
+        "so it would not be recorded. Event emitters and shared queues lose the task's context: " +
+        "wrap the callback in AsyncResource.bind(), or await the event and then call the step",
+    );
+  }
 }

@@ -2,20 +2,28 @@
 
 import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 import { decode } from "../codec.js";
+import { Permanent } from "../errors.js";
 import type { Handler } from "../handler.js";
 import type { Schemas } from "../types.js";
+import { runOutsideScope } from "../worker/process-guard.js";
 import type { Call } from "./call.js";
+import { isSharing, relieve } from "./contention.js";
+import { runOutsideTask } from "./context.js";
 import type { TaskDefinition } from "./definitions.js";
-import { type Ending, Execution } from "./execution.js";
+import { type Ending, Execution, type Runner } from "./execution.js";
+import { stemOf } from "./identity.js";
 import {
   BATCH_MAX,
   CLOSE_MAX,
   type Completion,
+  type Description,
   type JournalEntry,
   OPEN_MAX,
+  RUNTIME,
   type SyncRequest,
   type SyncResponse,
 } from "./protocol.js";
+import { Timers } from "./timers.js";
 
 /** The number of calls that one function runs in its process at once. Others use the queue. */
 const LOCAL_MAX = 16;
@@ -24,10 +32,12 @@ const BATCH_BYTES_MAX = 1 << 20;
 /** The polling interval of a function that cannot suspend. It doubles while nothing settles. */
 const POLL_MS_MIN = 25;
 const POLL_MS_MAX = 500;
-/** How long code that seems idle may take to make a recorded call. */
-const MISSING_MS = 1000;
-/** Bounds the wait for code that keeps starting timers or I/O without making a call. */
+/** Bounds the wait for I/O or a promise of the code that may never finish. */
 const BUSY_MS_MAX = 10_000;
+/** The same for a recorded call, if I/O is under way or other functions share a limiter. */
+const REPLAY_MS_MAX = 120_000;
+/** After this long, a promise that nothing here will settle is taken for a wait for a permit. */
+const STALL_MS = 1000;
 
 /** The server and worker as a function sees them. `standfast/testing` provides them in memory. */
 export interface FunctionHost {
@@ -38,13 +48,26 @@ export interface FunctionHost {
   sync(request: SyncRequest): Promise<SyncResponse>;
   /** Runs a claim of the last sync. Resolves when its attempt has ended, and never rejects. */
   runCall(claim: Schemas["Claim"], handler: Handler | undefined): Promise<Completion | undefined>;
+  /** The time in milliseconds, by which native timers are measured. */
+  clock?(): number;
+  /** Appends a line to the attempt's log. */
+  log?(line: string): void;
+  /** Makes the function ready again after this attempt has suspended it. */
+  wake?(): void;
 }
 
 type Request = Omit<SyncRequest, "from" | "recorded" | "runtime" | "cleanup">;
+/** The action that the driver has started. `undefined` is also an action that has finished. */
+type Action = Promise<unknown> | undefined;
 
 export type Exit = Ending | "suspended" | "ended" | "handed_over";
 
-export class Driver {
+/** By task, how long its code has needed to continue after a suspension that had evicted it. */
+const lags = new WeakMap<TaskDefinition, number>();
+/** The replays that wait for a promise while they have open calls, oldest first. */
+const stalledReplays = new Set<Driver>();
+
+export class Driver implements Runner {
   execution: Execution;
   /** The IDs of the calls that run in this process. */
   readonly running = new Set<string>();
@@ -54,6 +77,7 @@ export class Driver {
   /** The inline calls that were listed in `start` since they last may have become ready. */
   private readonly offered = new Set<Call>();
   private open = new Set<string>();
+  private described: Record<string, Description> = {};
   private exit: Exit | undefined;
   /** Whether the journal may have unread entries. */
   private isBehind = false;
@@ -61,16 +85,21 @@ export class Driver {
   private openAtClose = Infinity;
   private refusedSuspensions = 0;
   private pollMs = POLL_MS_MIN;
-  /** When the code last received a result or made a call. */
-  private activeAt = 0;
+  /** The furthest position that the code has reached, and when. */
+  private progress = { position: 0, at: performance.now() };
+  private relievedAt = 0;
+  /** Whether waiting for a promise of the code has failed to produce a better match. */
+  private isImpatient = false;
   /** Whether the code may have microtasks left to run. */
   private isActive = false;
+  private isWoken = false;
   private wake: (() => void) | undefined;
 
   constructor(
     private readonly host: FunctionHost,
     private readonly definition: TaskDefinition,
     cached?: Execution,
+    private readonly onStart?: (execution: Execution) => void,
   ) {
     this.execution = cached ?? this.newExecution();
   }
@@ -82,60 +111,111 @@ export class Driver {
       this.wake?.();
     });
     try {
-      if (claim.attempt > 1) await this.readJournal();
-      this.execution.onActivity = () => this.onActivity();
-      this.onActivity();
-      if (!this.exit) this.execution.start(claim.input);
+      await this.start(claim.attempt > 1);
       while (!this.exit) await this.advance();
     } catch (error) {
       this.exit = { error };
     }
-    this.execution.onActivity = undefined;
+    stalledReplays.delete(this);
     if (this.exit !== "suspended") this.execution.discard();
     // Local calls have no slots of their own.
     while (this.running.size > 0 && !signal.aborted) await this.idle();
     return this.exit;
   }
 
-  private newExecution(): Execution {
-    return new Execution(this.definition, this.host.claim.task, this.host.claim.step);
-  }
-
-  private onActivity(): void {
-    this.activeAt = performance.now();
+  onActivity(): void {
     this.isActive = true;
     this.wake?.();
   }
 
-  private async readJournal(): Promise<void> {
+  onStirred(isDiscarded: boolean): void {
+    this.onActivity();
+    if (this.exit !== "suspended" || this.isWoken) return;
+    this.isWoken = true;
+    // A replay has to start that wait again, so it must not suspend as early.
+    if (isDiscarded) lags.set(this.definition, Math.min(2 * this.waitedMs, REPLAY_MS_MAX));
+    runOutsideTask(() => this.host.wake?.());
+  }
+
+  log(line: string): void {
+    this.host.log?.(line);
+  }
+
+  clock(): number {
+    return this.host.clock?.() ?? performance.now();
+  }
+
+  private get waitedMs(): number {
+    return performance.now() - this.progress.at;
+  }
+
+  /** Whether the code may make a call or set a timer before it receives anything. */
+  private get mayResume(): boolean {
+    const { activity } = this.execution;
+    if (activity.isBusy) return this.waitedMs < BUSY_MS_MAX;
+    if (this.isImpatient || !activity.isWaiting) return false;
+    this.isImpatient = this.waitedMs > (isSharing(this.definition) ? BUSY_MS_MAX : STALL_MS);
+    return !this.isImpatient;
+  }
+
+  private newExecution(): Execution {
+    return new Execution(this.definition, this.host.claim.task, this.host.claim.step);
+  }
+
+  private async start(hasJournal: boolean): Promise<void> {
     const { run } = this.execution;
-    await this.sync({});
-    if (run !== undefined && run !== this.execution.run) {
-      this.execution.discard();
-      this.execution = this.newExecution();
-      this.isBehind = true;
+    if (hasJournal) await this.sync({ describe: true });
+    while (this.isBehind && !this.exit) await this.sync({ describe: true });
+    if (this.exit) return;
+    const { execution } = this;
+    if (execution.isDiscarded || (run !== undefined && run !== execution.run))
+      return this.restart();
+    for (const id of new Set([...this.open, ...Object.keys(this.described)])) {
+      execution.noteOpen(id, this.described[id] ?? {});
     }
-    while (this.isBehind && !this.exit) await this.sync({});
-    for (const id of this.open) this.execution.noteRecorded(id);
+    this.onStart?.(execution);
+    execution.attach(this, this.host.claim.input);
+    this.onActivity();
+  }
+
+  private restart(): Promise<void> {
+    this.execution.discard();
+    this.execution = this.newExecution();
+    return this.start(true);
   }
 
   /** Takes the most urgent action. */
-  private advance(): Promise<unknown> | undefined {
+  private advance(): Action {
     const { execution, host } = this;
-    const { ending } = execution;
     if (this.isActive) return this.letCodeRun();
-    if (ending && "error" in ending) return this.leave(ending);
+    execution.review();
+    const { ending, calls, cleanup } = execution;
+    if (ending && ("error" in ending || cleanup)) return this.flush(ending) ?? this.leave(ending);
     if (host.signal.aborted) return this.stop();
+    if (this.isActive || execution.deliverSignal()) return undefined;
+    if (execution.holds > 0) return this.idle();
     this.takeCompletions();
-    if (execution.nextEntry) return this.deliver(execution.nextEntry);
-    if (this.isBehind || this.completions.size > 0) return this.sync({});
-    const cancel = take(execution.cancelled, BATCH_MAX, (call) => !execution.unsent.has(call));
-    if (cancel.length > 0) {
-      for (const call of cancel) execution.cancelled.delete(call);
-      return this.sync({ cancel: cancel.map(({ id }) => id) });
+    if (execution.isCatchingUp && execution.timers.mayReplay) {
+      const outcome = execution.timers.replay(this.mayResume);
+      if (outcome) return outcome === "wait" ? this.stall() : undefined;
     }
-    if (host.isDraining && execution.unsent.size + execution.inline.size > 0) {
-      return this.running.size > 0 ? this.idle() : this.leave("handed_over");
+    if (execution.isLive && execution.timers.fireHeld()) return undefined;
+    if (cleanup?.hasBegun && calls.size === 0 && !execution.activity.isBusy) {
+      if (execution.concludeCleanup(cleanup)) return undefined;
+    }
+    if (execution.nextEntry) return this.deliver(execution.nextEntry);
+    if (cleanup && !cleanup.hasBegun) {
+      if (execution.activity.isBusy && this.waitedMs < BUSY_MS_MAX) return this.idle(POLL_MS_MAX);
+      return void execution.beginCleanup(cleanup);
+    }
+    if (this.isBehind || this.completions.size > 0) return this.sync({});
+    if (calls.unmatched.size > 0) return this.matchOpenCalls();
+    stalledReplays.delete(this);
+    const cancelling = this.cancel();
+    if (cancelling) return cancelling;
+    if (host.isDraining && calls.unsent.size + calls.inline.size > 0) {
+      if (this.running.size > 0) return this.idle();
+      return this.persistTimers() ?? this.leave("handed_over");
     }
     return this.send() ?? (ending ? this.finish(ending) : this.wait());
   }
@@ -154,11 +234,19 @@ export class Driver {
   }
 
   /** Like a handler, code that works outside a step keeps its slot and may still succeed. */
-  private stop(): Promise<unknown> | undefined {
-    const { isComputing, ending, pending, expected } = this.execution;
-    if (isComputing) return this.idle();
-    const isComplete = ending && pending.size + expected.size === 0;
+  private stop(): Action {
+    const { isComputing, ending, calls, expected, timers } = this.execution;
+    const isWorking = !timers.hasDurable && !this.execution.isCatchingUp;
+    if (isComputing && isWorking) return timers.fireHeld() ? undefined : this.idle();
+    const isComplete = ending && calls.size + expected.size === 0;
     return this.leave(isComplete ? ending : { error: this.host.signal.reason });
+  }
+
+  /** A timeout that fails the function must still withdraw the approval that it waited for. */
+  private flush(ending: Ending): Action {
+    if (this.host.signal.aborted || this.execution.cleanup || !("error" in ending))
+      return undefined;
+    return this.cancel();
   }
 
   private takeCompletions(): void {
@@ -170,70 +258,162 @@ export class Driver {
     }
   }
 
-  private deliver(entry: JournalEntry): Promise<unknown> | undefined {
-    const call = this.execution.pending.get(entry.step);
-    if (entry.fingerprint && entry.fingerprint !== call?.fingerprint) {
-      return call ? this.reportMismatch({ calls: [call.message()] }) : this.awaitCall(entry.step);
+  private deliver(entry: JournalEntry): Action {
+    const { execution } = this;
+    if (Timers.owns(entry.step)) {
+      const isDelivered =
+        execution.deliverToTimer(entry, false) ||
+        (!this.mayResume && execution.deliverToTimer(entry, true));
+      if (!isDelivered) return this.stall();
+    } else {
+      const call = execution.pending.get(entry.step);
+      if (entry.fingerprint && entry.fingerprint !== call?.fingerprint) {
+        return call ? this.reportMismatch(entry.step, call) : this.awaitCall(entry.step);
+      }
+      execution.deliver(entry);
     }
-    this.execution.deliver(entry);
     this.pollMs = POLL_MS_MIN;
     this.refusedSuspensions = 0;
-    this.onActivity();
-    return this.letCodeRun();
+    const { position } = execution;
+    if (position > this.progress.position) this.progress = { position, at: performance.now() };
+    return undefined;
   }
 
-  /** Gives the code time to make a recorded call, and then reports it as missing. */
-  private awaitCall(id: string): Promise<unknown> {
-    if (this.execution.isComputing) return this.idle();
-    const ms = this.busyMs(this.execution.ending ? 0 : MISSING_MS);
-    return ms > 0 ? this.idle(ms) : this.reportMismatch({ missing: id });
+  /** Decides which of the unmatched calls are open on the server, and which are new. */
+  private matchOpenCalls(): Action {
+    const { calls, expected } = this.execution;
+    const stems = new Set([...calls.unmatched].map(({ stem }) => stem));
+    const id = [...expected].find((it) => stems.has(stemOf(it)));
+    return id === undefined ? void this.numberUnmatched(false) : this.awaitCall(id);
   }
 
-  private async reportMismatch(request: Request): Promise<void> {
-    await this.sync(request);
+  private numberUnmatched(onlyCancelled: boolean): boolean {
+    const { execution } = this;
+    const { unmatched } = execution.calls;
+    if (![...unmatched].some(({ isCancelled }) => isCancelled || !onlyCancelled)) return false;
+    execution.turn(() => execution.calls.numberUnmatched(onlyCancelled));
+    return true;
+  }
+
+  /** Finds the call that a recorded one stands for, waits for it, or reports it as missing. */
+  private awaitCall(id: string): Action {
+    const { execution, waitedMs } = this;
+    const { activity, calls, timers, ending } = execution;
+    if (activity.isBusy && waitedMs < (ending ? BUSY_MS_MAX : REPLAY_MS_MAX)) {
+      return this.idle(POLL_MS_MAX);
+    }
+    if (calls.adopt(id, this.mayResume) || this.numberUnmatched(true)) return undefined;
+    const isContended = isSharing(this.definition) || calls.recorded.isUnordered;
+    if (!ending && activity.isWaiting && waitedMs < (isContended ? REPLAY_MS_MAX : BUSY_MS_MAX)) {
+      if (calls.size > 0) stalledReplays.add(this);
+      return this.stall();
+    }
+    if (timers.fireHeld(true)) return undefined;
+    if (execution.isComputing) return this.stall();
+    if (!ending && timers.hasRecent && waitedMs < BUSY_MS_MAX) return this.idle(POLL_MS_MAX);
+    const twin = [...calls.unmatched].find((it) => calls.recorded.resembles(id, it));
+    if (twin) return this.reportMismatch(id);
+    return this.numberUnmatched(false) ? undefined : this.reportMismatch(id);
+  }
+
+  /** Waits for a promise of the code, and frees the permit that it may be waiting for. */
+  private stall(): Action {
+    const { execution, waitedMs } = this;
+    const now = performance.now();
+    if (waitedMs > STALL_MS && now - this.relievedAt > STALL_MS && execution.activity.isWaiting) {
+      this.relievedAt = now;
+      relieve(execution, waitedMs > BUSY_MS_MAX / 2);
+      // Replays that each need several permits at once can hold one another up for ever.
+      const [oldest] = stalledReplays;
+      const isRival = oldest?.definition === this.definition || isSharing(this.definition);
+      if (stalledReplays.has(this) && oldest !== this && isRival && this.running.size === 0) {
+        execution.discard();
+        execution.unwind();
+        return this.restart();
+      }
+    }
+    const isRemote = execution.timers.hasDurable && !execution.isCatchingUp;
+    return isRemote ? this.poll() : this.idle(STALL_MS / 4);
+  }
+
+  private async reportMismatch(id: string, changed?: Call): Promise<void> {
+    const { cleanup, runtime } = this.execution;
+    if (cleanup) {
+      const problem = changed ? "changed on replay" : "is recorded, but the code did not make it";
+      throw new Permanent(
+        `the cleanup cannot run: call ${id} ${problem}. The code has changed or is not deterministic`,
+      );
+    }
+    await this.sync(changed ? { calls: [changed.message(runtime)] } : { missing: id });
     if (!this.exit) throw new Error("the journal changed during replay");
   }
 
-  /** Returns how much longer the code may be waiting for something other than a call. */
-  private busyMs(atLeastMs: number): number {
-    const until = Math.max(this.execution.busyUntil, this.activeAt + atLeastMs);
-    return Math.min(until, this.activeAt + BUSY_MS_MAX) - performance.now();
+  /** Sends the cancellations. Returns `undefined` if there are none. */
+  private cancel(): Action {
+    const { calls, timers } = this.execution;
+    const sendable = take(calls.cancelled, BATCH_MAX, (call) => !calls.unsent.has(call));
+    for (const id of timers.cleared) if (!this.open.has(id)) timers.cleared.delete(id);
+    const cleared = take(timers.cleared, BATCH_MAX - sendable.length);
+    if (sendable.length + cleared.length === 0) return undefined;
+    const recording = this.recordTimers();
+    if (recording) return recording;
+    for (const call of sendable) calls.cancelled.delete(call);
+    for (const id of cleared) timers.cleared.delete(id);
+    return this.sync({ cancel: [...sendable.map(({ id }) => id), ...cleared] });
+  }
+
+  /** Sends what replay needs to know about native timers. Returns `undefined` if there is nothing. */
+  private recordTimers(): Action {
+    const { timers } = this.execution;
+    timers.record();
+    if (timers.outbox.length === 0) return undefined;
+    return this.sync({ calls: timers.outbox.splice(0, BATCH_MAX) });
+  }
+
+  private persistTimers(): Action {
+    const { timers } = this.execution;
+    if (timers.outbox.length === 0) timers.persist(OPEN_MAX - BATCH_MAX - this.open.size);
+    return this.recordTimers();
   }
 
   /** Sends new calls and starts local ones. Returns `undefined` if there are none. */
-  private send(): Promise<unknown> | undefined {
+  private send(): Action {
     const { execution, offered, running } = this;
-    const calls = this.nextBatch();
+    const { timers, runtime } = execution;
+    const { inline, cancelled, unsent } = execution.calls;
+    if (unsent.size > 0) timers.record();
+    if (timers.outbox.length >= BATCH_MAX) return this.recordTimers();
+    const calls = this.nextBatch(timers.outbox.length);
     const restricted = calls.find(({ spec }) => spec.needsRoot);
     if (restricted && this.isRoot === undefined) return this.sync({});
     if (restricted && !this.isRoot) {
       const message = "continueAsNew() is not available in a child task or a step of a larger plan";
-      execution.settle(restricted, { step: restricted.id, status: "failed", message });
+      execution.refuse(restricted, message);
       return this.letCodeRun();
     }
-    const waiting = take(
-      execution.inline,
-      LOCAL_MAX,
-      (it) => !offered.has(it) && !running.has(it.id),
-    );
-    const local = calls.filter((call) => this.handlerOf(call) && !execution.cancelled.has(call));
+    const waiting = take(inline, LOCAL_MAX, (it) => !offered.has(it) && !running.has(it.id));
+    const local = calls.filter((call) => this.handlerOf(call) && !cancelled.has(call));
     const start = [...waiting, ...local].slice(0, LOCAL_MAX - running.size);
     if (calls.length + start.length === 0) return undefined;
     for (const call of calls) {
-      execution.unsent.delete(call);
-      if (call.spec.body) execution.inline.add(call);
+      unsent.delete(call);
+      if (call.spec.body) inline.add(call);
     }
     for (const call of start) if (call.spec.body) offered.add(call);
-    return this.sync({ calls: calls.map((it) => it.message()), start: start.map(({ id }) => id) });
+    const messages = [...timers.outbox.splice(0), ...calls.map((it) => it.message(runtime))];
+    this.progress.at = performance.now();
+    return this.sync({ calls: messages, start: start.map(({ id }) => id) });
   }
 
   /** Open calls go first, so that a mismatch is found before anything new runs. */
-  private nextBatch(): Call[] {
-    const { unsent, pending } = this.execution;
+  private nextBatch(reserved: number): Call[] {
+    const { unsent, pending } = this.execution.calls;
     if (unsent.size === 0) return [];
     const known = [...this.open].flatMap((id) => pending.get(id) ?? []);
-    let calls = take(known, BATCH_MAX, (call) => unsent.has(call));
-    if (calls.length === 0) calls = take(unsent, Math.min(BATCH_MAX, OPEN_MAX - this.open.size));
+    let calls = take(known, BATCH_MAX - reserved, (call) => unsent.has(call));
+    if (calls.length === 0) {
+      calls = take(unsent, Math.min(BATCH_MAX, OPEN_MAX - this.open.size) - reserved);
+    }
     let bytes = 0;
     return calls.filter((call, index) => {
       bytes += call.bytes;
@@ -245,34 +425,64 @@ export class Driver {
     return spec.isHandler && !spec.step.queue ? this.host.handler(spec.target) : spec.body;
   }
 
-  private finish(ending: Ending): Promise<unknown> | undefined {
-    const { unsent, inline } = this.execution;
+  private finish(ending: Ending): Action {
+    const { execution } = this;
+    const { unsent, inline, pending, cancelled } = execution.calls;
     const { size } = this.open;
+    for (const id of this.running) {
+      const call = pending.get(id);
+      if (!call?.spec.isInterruptible || call.isCancelled || execution.isForgotten(call)) continue;
+      call.isCancelled = true;
+      cancelled.add(call);
+    }
+    if (cancelled.size > 0 && this.running.size > 0) return this.cancel() ?? this.idle();
     if (this.running.size > 0) return this.idle();
-    if ((size > CLOSE_MAX || inline.size > 0) && size < this.openAtClose) {
+    // Only the server knows whether such a call would wait, and so be dropped.
+    const mustClose = size > CLOSE_MAX || inline.size > 0 || this.hasForgottenCall();
+    const recording = execution.position > 0 || size > 0 ? this.recordTimers() : undefined;
+    if (recording) return recording;
+    if (mustClose && size < this.openAtClose) {
       this.openAtClose = size;
       return this.sync({ close: true });
     }
     return unsent.size + inline.size > 0 ? this.suspend() : this.leave(ending);
   }
 
-  private wait(): Promise<unknown> {
-    const { size } = this.running;
-    const { pending, undecided } = this.execution;
-    if (pending.size <= size + undecided.size) return this.idle();
-    const busyMs = size + undecided.size > 0 ? Infinity : this.busyMs(0);
-    return busyMs > 0 ? this.poll(busyMs) : this.suspend();
+  private hasForgottenCall(): boolean {
+    return this.execution.calls.all.some((call) => this.execution.isForgotten(call));
   }
 
-  private async poll(limitMs = Infinity): Promise<void> {
-    if (await this.idle(Math.min(this.pollMs, limitMs))) return;
+  private wait(): Action {
+    const { activity, calls, timers } = this.execution;
+    const { pending, undecided } = calls;
+    const local = [...this.running].filter((id) => pending.has(id)).length + undecided.size;
+    const isRemote = pending.size > local || timers.hasDurable;
+    if (this.running.size + undecided.size > 0) return isRemote ? this.poll() : this.idle();
+    const isPatient = this.waitedMs < BUSY_MS_MAX;
+    if (pending.size === 0 && !timers.hasDurable) {
+      const isOccupied = activity.isBusy || timers.isDueSoon || (activity.isWaiting && isPatient);
+      if (isOccupied || !timers.hasPending || this.execution.runtime === 1) return this.stall();
+      if (this.execution.cleanup) return this.stall();
+    } else if (isPatient && (activity.isBusy || timers.isDueSoon)) return this.poll();
+    if (this.waitedMs < (lags.get(this.definition) ?? 0) && activity.isWaiting) return this.poll();
+    return this.persistTimers() ?? this.suspend();
+  }
+
+  private async poll(): Promise<void> {
+    if (await this.idle(this.pollMs)) return;
     this.pollMs = Math.min(this.pollMs * 2, POLL_MS_MAX);
     this.offered.clear();
     await this.sync({});
   }
 
   private async suspend(): Promise<void> {
+    const { execution } = this;
+    const { actions } = execution;
     await this.sync({ suspend: true });
+    if (this.exit === "suspended") {
+      execution.suspend();
+      if (execution.actions > actions) this.onStirred(false);
+    }
     this.offered.clear();
     if (this.exit || this.execution.nextEntry || this.refusedSuspensions++ === 0) return;
     // An inline call is ready, but this code has no closure for it or cannot claim it yet.
@@ -296,7 +506,18 @@ export class Driver {
     const { execution } = this;
     this.isBehind = false;
     const { received: from, recorded } = execution;
-    const response = await this.host.sync({ from, recorded, ...request } as SyncRequest);
+    const { cleanup } = this.definition.registry;
+    const response = await this.host.sync({
+      from,
+      recorded,
+      runtime: RUNTIME,
+      cleanup,
+      ...request,
+    });
+    if (request.describe) {
+      execution.configure(response);
+      this.described = response.described ?? {};
+    }
     if (response.status !== "running") this.exit = response.status;
     if (request.calls?.length) this.openAtClose = Infinity;
     execution.run = response.run;
@@ -309,21 +530,23 @@ export class Driver {
   }
 
   private runCall(claim: Schemas["Claim"]): void {
-    const { pending, cancelled } = this.execution;
+    const { pending, cancelled } = this.execution.calls;
     const call = pending.get(claim.step);
     if (!call || this.running.has(call.id)) return;
     const { id, fingerprint, spec, isRecorded } = call;
     claim.input ??= spec.args && decode(spec.args.json);
     this.running.add(id);
     this.refusedSuspensions = 0;
-    void this.host.runCall(claim, this.handlerOf(call)).then(({ position, output } = {}) => {
+    const run = () => this.host.runCall(claim, this.handlerOf(call));
+    const runAsStep = () => runOutsideTask(() => runOutsideScope(run));
+    void (call.context?.runInAsyncScope(runAsStep) ?? run()).then(({ position, output } = {}) => {
       this.running.delete(id);
       this.offered.delete(call);
       // Only the journal says whether an operator removed the fingerprint of an older call.
       if (typeof position !== "number" || isRecorded) this.isBehind = true;
       else this.completions.set(position, { step: id, fingerprint, status: "succeeded", output });
       // A running call cannot be cancelled, but its retry can.
-      if (spec.signal?.aborted && pending.has(id)) cancelled.add(call);
+      if (call.isCancelled && pending.has(id)) cancelled.add(call);
       this.wake?.();
     });
   }

@@ -1,92 +1,218 @@
 // A function's running code and its position in the journal. It outlives attempts while cached.
+//
+// The code runs in *turns*. Each starts with one event, such as an entry or a timer, and ends when
+// its microtasks have run. Replay repeats the same events in the same order.
 
+import { setImmediate, setTimeout } from "node:timers";
+import { AttemptEnded, Permanent } from "../errors.js";
+import { describe } from "../worker/diagnostics.js";
 import { runInScope, type Scope } from "../worker/process-guard.js";
-import { type Base, Call, type CallSpec } from "./call.js";
-import { runInTask, runOutsideTask } from "./context.js";
+import { Activity } from "./activity.js";
+import type { Call, CallSpec, Receiver } from "./call.js";
+import { Calls } from "./calls.js";
+import { Cleanup } from "./cleanup.js";
+import { refuseMixedContext, retain } from "./contention.js";
+import { executions, runInTask, runOutsideTask } from "./context.js";
 import type { TaskDefinition } from "./definitions.js";
 import { CallIds } from "./identity.js";
-import { type JournalEntry, RUNTIME } from "./protocol.js";
+import { observeCallers, startBranch } from "./promises.js";
+import { type Description, type JournalEntry, RUNTIME, type SyncResponse } from "./protocol.js";
+import { Result } from "./result.js";
 import { sizeOf } from "./sharing.js";
+import { Signals } from "./signals.js";
+import { followTimeoutSignals } from "./timeout-signal.js";
+import { Timers } from "./timers.js";
 
-/** The number of recent calls whose arguments are kept for sharing, in total and per handler. */
-const BASES_MAX = 6;
-const HANDLER_BASES_MAX = 2;
+/** Unwound code that makes more calls than this is retrying them for ever, and is left waiting. */
+const UNWOUND_CALLS_MAX = 10_000;
+/** How long after a timer is due its function may resume here, before the timer is released. */
+const RESUME_MS = 5000;
 
 export type Ending = { output: unknown } | { error: unknown };
 
+/** The attempt that runs the code, or that has suspended it. */
+export interface Runner {
+  /** The code has run, or can continue. */
+  onActivity(): void;
+  /** The code has done something after its suspension. */
+  onStirred(isDiscarded: boolean): void;
+  log(line: string): void;
+  clock(): number;
+}
+
 export class Execution implements Scope {
-  /** The calls whose entries have not been delivered. */
-  readonly pending = new Map<string, Call>();
-  /** The pending calls that this execution has not sent. */
-  readonly unsent = new Set<Call>();
-  /** The pending calls that cannot be sent until their `needsApproval` has returned. */
-  readonly undecided = new Set<Call>();
-  /** The pending inline calls that it has sent. */
-  readonly inline = new Set<Call>();
-  /** The pending calls whose cancellation has not been sent. */
-  readonly cancelled = new Set<Call>();
-  /** The recorded calls that the code has not made yet. */
-  readonly expected = new Set<string>();
-  /** The number of entries received. */
+  readonly activity = new Activity(this);
+  calls: Calls;
+  timers: Timers;
+  /** Set in a cleanup step. */
+  cleanup: Cleanup | undefined;
+  /** The number of entries received, and the number delivered. */
   received = 0;
+  position = 0;
   run: unknown;
   /** The version of the replay rules that apply to the journal. */
   runtime = RUNTIME;
   /** The most calls that the server has reported, by which it detects lost writes. */
   recorded = 0;
   ending: Ending | undefined;
-  /** Until when the code may be waiting for something other than a call. */
-  busyUntil = 0;
-  /** Called when the code makes or cancels a call, or ends. Unset between attempts. */
-  onActivity: (() => void) | undefined;
+  /** The number of calls, cancellations and timers of the code. */
+  actions = 0;
+  /** The unfinished work of `hold`. */
+  holds = 0;
+  /** The call whose entry started this turn, if nothing of this function awaits it. */
+  floatingCall: string | undefined;
 
-  private readonly ids: CallIds;
+  private readonly signals = new Signals({
+    fetch: (name, spec, receiver) => this.add(name, spec, receiver),
+    cancel: (call) => this.cancel(call),
+  });
   /** The undelivered entries by position. */
   private readonly entries = new Map<number, JournalEntry>();
-  /** The entries without a fingerprint whose calls the code has not made. */
-  private readonly kept = new Map<string, { entry: JournalEntry; position: number }>();
   private readonly markers = new Map<string, boolean>();
-  /** The IDs of the calls whose promises the code has not used. */
-  private readonly unawaited = new Set<string>();
+  private readonly discardListeners: (() => void)[] = [];
+  /** The calls since the last `review`. */
+  private fresh: { name: string; spec: CallSpec; receiver: Receiver; isDropped?: true }[] = [];
+  /** The receivers of the calls that will never be sent. */
+  private dropped: Receiver[] = [];
+  /** In a cleanup step, its own open calls. */
+  private ownOpen: [string, Description][] = [];
+  private runner: Runner | undefined;
   private controller: AbortController | undefined;
   private amend: ((spec: CallSpec) => CallSpec) | undefined;
-  private bases: Base[] = [];
-  private delivered = 0;
   private deliveredBytes = 0;
-  private state: "new" | "started" | "discarded" = "new";
+  /** The length of the journal when the attempt began, and at the last suspension. */
+  private backlog = 0;
+  private suspendedAt = 0;
+  private isRepeating = false;
+  private isEndingReviewed = false;
+  private unwoundCalls = 0;
+  private state: "new" | "running" | "suspended" | "discarded" | "unwound" = "new";
 
   constructor(
     readonly definition: TaskDefinition,
-    private readonly task: string,
-    step: string,
+    readonly task: string,
+    readonly step: string,
   ) {
-    this.ids = new CallIds(step);
+    this.calls = new Calls(this, new CallIds(step), true);
+    this.timers = new Timers(this, step);
+    followTimeoutSignals();
+  }
+
+  /** The calls whose entries have not been delivered. */
+  get pending(): Map<string, Call> {
+    return this.calls.pending;
+  }
+
+  /** The IDs of the recorded calls that the code has not made yet. */
+  get expected(): Set<string> {
+    return this.calls.recorded.ids;
   }
 
   /** Estimates the data that the code may be holding. */
   get bytes(): number {
-    const held = [...this.bases, ...this.pending.values()];
-    return held.reduce((sum, { bytes }) => sum + bytes, this.deliveredBytes);
+    return this.calls.bytes + this.deliveredBytes;
   }
 
   get nextEntry(): JournalEntry | undefined {
-    return this.entries.get(this.delivered);
+    const isAtCancellation = this.isBeforeCleanup && this.position === this.cleanup?.terms.at;
+    return isAtCancellation ? undefined : this.entries.get(this.position);
   }
 
-  /** Whether the code is repeating what an earlier attempt did. */
+  /** Whether the code is repeating what an earlier attempt did, or is only being unwound. */
   get isReplaying(): boolean {
-    return this.expected.size > 0 || this.delivered < this.received;
+    return this.state === "unwound" || (this.isRepeating && this.state !== "discarded");
+  }
+
+  /** Whether an earlier attempt may have seen more than this one has so far. */
+  get isCatchingUp(): boolean {
+    if (this.position < this.backlog || this.isBeforeCleanup || this.timers.isBehind) return true;
+    return this.position === this.backlog && this.expected.size > 0;
+  }
+
+  get isBeforeCleanup(): boolean {
+    return this.cleanup?.hasBegun === false;
+  }
+
+  /** Whether a timer that is due may fire at once. */
+  get isLive(): boolean {
+    const isCurrent = this.position >= this.backlog && !this.timers.isBehind;
+    return this.state === "running" && isCurrent && this.holds === 0 && !this.isBeforeCleanup;
+  }
+
+  get isInTurn(): boolean {
+    return this.activity.isInTurn;
+  }
+
+  get isSuspended(): boolean {
+    return this.state === "suspended";
+  }
+
+  get isDiscarded(): boolean {
+    return this.state === "discarded" || this.state === "unwound";
+  }
+
+  get hasPendingCalls(): boolean {
+    return this.calls.size > 0;
   }
 
   /** Whether the code is certainly working or waiting outside the journal. */
   get isComputing(): boolean {
-    return !this.ending && this.pending.size === 0;
+    return !this.ending && !this.hasPendingCalls;
   }
 
-  /** Starts the code, unless it is already running. */
-  start(input: unknown): void {
-    if (this.state !== "new") return;
-    this.state = "started";
+  /** Whether the code waits for a promise that something outside the task would settle. */
+  get awaitsCallback(): boolean {
+    if (!this.activity.isWaiting) return false;
+    // Behind a step that is open, such promises are the function's own queue.
+    return !this.isSuspended || this.calls.all.every((call) => call.isWait);
+  }
+
+  clock(): number {
+    return this.runner?.clock() ?? Date.now();
+  }
+
+  log(line: string): void {
+    if (this.state === "running") this.runner?.log(line);
+  }
+
+  /** Takes the terms of the journal from the first response, before its entries. */
+  configure({ runtime = 1, cleanup, delivered = 0 }: SyncResponse): void {
+    if (this.state !== "new" || this.received > 0) return;
+    this.runtime = runtime;
+    this.suspendedAt = delivered;
+    if (cleanup) {
+      this.cleanup = new Cleanup(cleanup, this.task, this.definition.registry.cleanup);
+      this.calls = new Calls(this, new CallIds(cleanup.function), false);
+      this.timers = new Timers(this, cleanup.function);
+    }
+    if (runtime === 1) this.timers.release();
+  }
+
+  receive(entry: JournalEntry): void {
+    const position = this.received++;
+    this.entries.set(position, entry);
+    if (this.isBeforeCleanup && position >= (this.cleanup?.terms.at ?? 0)) return;
+    if (Timers.owns(entry.step)) this.timers.receive(entry.step, entry);
+    else this.calls.note(entry.step, entry, position);
+  }
+
+  /** Notes that the server has an open call. */
+  noteOpen(id: string, description: Description): void {
+    if (Timers.owns(id)) this.timers.receive(id);
+    else if (this.isBeforeCleanup && id.startsWith(`${this.step}.`)) {
+      this.ownOpen.push([id, description]);
+    } else if (!this.cleanup?.hasBegun || id.startsWith(`${this.step}.`)) {
+      this.calls.note(id, description);
+    }
+  }
+
+  /** Starts or resumes the code, once the journal has been read. */
+  attach(runner: Runner, input: unknown): void {
+    const isNew = this.state === "new";
+    this.runner = runner;
+    this.backlog = this.received;
+    this.state = "running";
+    if (!isNew) return;
     this.deliveredBytes = sizeOf(input);
     const controller = () => this.abortController();
     const context = {
@@ -95,48 +221,102 @@ export class Execution implements Scope {
         return controller().signal;
       },
     };
-    this.inTask(async () => {
+    const main = async () => {
       try {
         this.end({ output: await this.definition.body(input as never, context) });
       } catch (error) {
         this.end({ error });
       }
+    };
+    this.turn(() => this.inTask(main));
+  }
+
+  suspend(): void {
+    if (this.state === "running") this.state = "suspended";
+  }
+
+  /** Runs an event of the code. `cause` identifies the branches that continue from it. */
+  turn(event: () => void, cause = ""): void {
+    const isRepeated = this.position <= this.suspendedAt && this.suspendedAt > 0;
+    const isOvertaken = this.position <= this.backlog && this.expected.size > 0;
+    this.isRepeating = isRepeated || isOvertaken || this.isBeforeCleanup;
+    this.activity.beginTurn(() => {
+      this.floatingCall = undefined;
+      this.deliverSignal();
     });
+    startBranch(cause, event);
+    this.onResumed();
   }
 
   end(ending: Ending): void {
-    if (this.ending) return;
-    this.ending = ending;
-    const [first, ...others] = this.unawaited;
-    if (first && "output" in ending) {
-      const calls = others.length > 0 ? `${first} and ${others.length} more` : first;
-      console.warn(
-        `standfast: ${this.task}: ${this.definition.name} returned without awaiting ${calls}. ` +
-          "Such a call may be cancelled, and its errors are ignored. Add `await`.",
-      );
-    }
-    this.notify();
+    if (this.cleanup?.hasBegun) this.cleanup.ending ??= ending;
+    else this.ending ??= this.cleanup ? { output: null } : ending;
+    this.onAction();
   }
 
-  onStrayError(error: unknown): void {
-    this.end({ error });
+  /** Fails the function, even if its code has returned. */
+  fail(error: unknown): void {
+    if (!this.ending || "output" in this.ending) this.ending = { error };
+    this.onAction();
+  }
+
+  onStrayError(error: unknown, isRejection = false): void {
+    if (!isRejection) this.end({ error });
+    else if (error !== this.cleanup?.error) this.end({ error: unhandled(error) });
   }
 
   abort(reason: unknown): void {
     this.inTask(() => this.abortController().abort(reason));
   }
 
-  /** Abandons the code. Its promises never settle, so no `catch` or `finally` block runs. */
+  /** Calls `listener` when the execution is discarded, whether or not its code has ended. */
+  onDiscard(listener: () => void): void {
+    this.discardListeners.push(listener);
+  }
+
+  /** Abandons the code. Its promises do not settle, so no `catch` or `finally` block runs. */
   discard(): void {
+    if (this.isDiscarded) return;
+    if (!this.isSuspended) this.runner = undefined;
     this.state = "discarded";
+    executions.delete(this);
+    this.activity.close();
+    this.timers.release();
+    if (this.hasPendingCalls || this.timers.hasPending || this.dropped.length > 0) retain(this);
+    for (const listener of this.discardListeners.splice(0)) runOutsideTask(listener);
   }
 
-  expectActivity(ms: number): void {
-    this.busyUntil = Math.max(this.busyUntil, performance.now() + ms);
+  /** Rejects the calls of discarded code, so that it releases what other functions wait for. */
+  unwind(): void {
+    this.state = "unwound";
+    this.turn(() => {
+      this.rejectAll(abandonment());
+      this.timers.expire();
+    });
   }
 
-  call(prefix: string, spec: CallSpec): Promise<unknown> {
-    return this.add(this.ids.next(prefix + spec.name), this.amend?.(spec) ?? spec);
+  call(prefix: string, given: CallSpec): Promise<unknown> {
+    const spec = this.amend?.(given) ?? given;
+    const result = this.newResult(spec.read);
+    const name = prefix + spec.name;
+    if (this.runtime > 1) observeCallers();
+    if (this.runtime > 1 && spec.step.uses === "signal") this.signals.wait(name, spec, result);
+    else this.add(name, spec, result);
+    return result.promise;
+  }
+
+  /** Makes a call if it is recorded, or if it is wanted and the history does not continue without it. */
+  optional(prefix: string, spec: CallSpec, isWanted: boolean): Promise<unknown> | undefined {
+    const isMade = this.calls.isRecorded(prefix + spec.name) || (isWanted && !this.expected.size);
+    return isMade ? this.call(prefix, spec) : undefined;
+  }
+
+  /** Records a version marker, unless the history continues without it. */
+  mark(prefix: string, spec: CallSpec): boolean {
+    const name = prefix + spec.name;
+    const isMarked = this.markers.get(name) ?? this.optional(prefix, spec, true) !== undefined;
+    this.markers.set(name, isMarked);
+    return isMarked;
   }
 
   /** Changes the calls that `make` makes synchronously. */
@@ -149,112 +329,238 @@ export class Execution implements Scope {
     }
   }
 
-  /** Records a version marker, unless the history continues without it. */
-  mark(prefix: string, spec: CallSpec): boolean {
-    const name = prefix + spec.name;
-    let isMarked = this.markers.get(name);
-    if (isMarked === undefined) {
-      const id = this.ids.next(name);
-      isMarked = this.expected.size === 0 || this.expected.has(id) || this.kept.has(id);
-      this.markers.set(name, isMarked);
-      if (isMarked) void this.add(id, spec);
-    }
-    return isMarked;
-  }
-
-  receive(entry: JournalEntry): void {
-    const position = this.received++;
-    this.entries.set(position, entry);
-    if (entry.fingerprint || this.pending.has(entry.step)) this.noteRecorded(entry.step);
-    else this.kept.set(entry.step, { entry, position });
-  }
-
-  /** Notes that the server has a call. */
-  noteRecorded(id: string): void {
-    const call = this.pending.get(id);
-    if (call) call.isRecorded = true;
-    else this.expected.add(id);
+  /** Runs work outside the task. No entry or timer reaches the code until it has finished. */
+  hold<T>(work: () => T | PromiseLike<T>): Promise<T> {
+    const result = this.newResult(undefined);
+    this.await(
+      runOutsideTask(async () => work()),
+      result,
+    );
+    return result.promise as Promise<T>;
   }
 
   /** Passes `nextEntry` to its call, if the code has made it. */
   deliver(entry: JournalEntry): void {
-    this.entries.delete(this.delivered++);
-    this.expected.delete(entry.step);
     const call = this.pending.get(entry.step);
+    if (call) this.timers.moveTo(entry.step);
+    this.entries.delete(this.position++);
+    this.calls.recorded.delete(entry.step);
     if (!call) return;
     this.deliveredBytes += sizeOf(entry.output);
-    if (call.base && entry.fingerprint) this.addBase(call.base);
-    this.settle(call, entry);
+    const isFloating = this.runtime > 1 && call.receiver.node?.isFloating === true;
+    const isDropped = entry.status === "cancelled" && !call.isCancelled;
+    if (isDropped && this.isForgotten(call)) this.fail(notAwaited([call.id]));
+    this.floatingCall = isFloating ? call.id : undefined;
+    this.turn(() => this.calls.settle(call, entry), call.id);
   }
 
-  settle(call: Call, entry: JournalEntry): void {
-    this.pending.delete(call.id);
-    this.undecided.delete(call);
-    this.unsent.delete(call);
-    this.inline.delete(call);
-    this.cancelled.delete(call);
-    call.settle(entry);
+  /** Passes `nextEntry` to a native timer. Returns false if the code may still set that timer. */
+  deliverToTimer(entry: JournalEntry, isFinal: boolean): boolean {
+    return this.timers.deliver(entry, isFinal, () => this.entries.delete(this.position++));
   }
 
-  private add(id: string, spec: CallSpec): Promise<unknown> {
-    const kept = this.kept.get(id);
-    const isRecorded = this.expected.delete(id) || this.kept.delete(id);
-    if (this.state === "discarded" || (this.ending && !isRecorded)) return new Promise(() => {});
-    const call: Call = new Call(id, spec, this.delivered, this.bases, () => this.cancel(call));
-    call.isRecorded = isRecorded;
-    if (spec.kind !== "value") this.unawaited.add(id);
-    call.promise.onAwait = () => this.unawaited.delete(id);
-    this.pending.set(id, call);
-    this.unsent.add(call);
-    if (kept && kept.position < this.delivered) this.settle(call, kept.entry);
-    else if (spec.signal?.aborted) this.cancel(call);
-    else if (spec.needsApproval && !isRecorded) void this.decide(call, spec.needsApproval);
-    this.notify();
-    return call.promise;
+  /** Passes an unread signal to a wait, or makes a call for one. Returns false if none needs that. */
+  deliverSignal(): boolean {
+    const delivery = this.state === "running" && this.holds === 0 && this.signals.next();
+    if (delivery) this.turn(delivery);
+    return Boolean(delivery);
+  }
+
+  /** Settles a call that the server will not receive. */
+  refuse(call: Call, message: string): void {
+    this.turn(() => this.calls.settle(call, { step: call.id, status: "failed", message }));
+  }
+
+  /** Cancels the code, at the end of the function's own journal. */
+  beginCleanup(cleanup: Cleanup): void {
+    const carried = this.calls.all.filter(({ spec }) => cleanup.allows(spec));
+    for (const call of carried) this.calls.remove(call);
+    cleanup.hasBegun = true;
+    this.timers.release();
+    const old = this.calls;
+    this.calls = new Calls(this, new CallIds("main", `${this.step}.`), false);
+    for (const [position, entry] of this.entries) this.calls.note(entry.step, entry, position);
+    for (const [id, description] of this.ownOpen) this.calls.note(id, description);
+    this.turn(() => {
+      for (const { name, spec, receiver, context } of carried) {
+        const add = () => this.add(name, { ...spec, signal: undefined }, receiver);
+        if (context) context.runInAsyncScope(add);
+        else add();
+      }
+      this.rejectAll(cleanup.error, old);
+      this.abort(cleanup.error);
+    });
+  }
+
+  /** Ends a cleanup step whose code has no open call. Returns false if it has to wait. */
+  concludeCleanup(cleanup: Cleanup): boolean {
+    if (this.timers.hasPending) {
+      this.turn(() => {
+        cleanup.excused = this.timers.expire();
+      });
+    } else if (cleanup.ending || cleanup.isAbandoned) this.ending = cleanup.outcome();
+    else return false;
+    return true;
+  }
+
+  /** Checks where the results of new calls would go. Call it when the code is idle. */
+  review(): void {
+    const lost: string[] = [];
+    for (const { name, spec, receiver, isDropped } of this.fresh.splice(0)) {
+      receiver.node?.reaches(({ kind, activity }) => {
+        const isForeign = kind === "manual" && activity !== undefined && activity !== this.activity;
+        if (isForeign) refuseMixedContext(name, this, activity.execution);
+        return isForeign;
+      });
+      if (!isDropped || !this.isForgotten({ spec, receiver })) continue;
+      if (this.isDiscarded) receiver.reject(notAwaited([name]));
+      else lost.push(name);
+    }
+    if (this.ending && "output" in this.ending && !this.isEndingReviewed && !this.cleanup) {
+      this.isEndingReviewed = true;
+      lost.unshift(...this.reviewEnding());
+    }
+    if (lost.length > 0) this.fail(notAwaited(lost));
+  }
+
+  /** Whether the code has returned, and neither awaited a call nor cancelled it. */
+  isForgotten({ spec, receiver: { node } }: Pick<Call, "spec" | "receiver">): boolean {
+    const isWork = spec.kind !== "value" && spec.step.uses !== "timer" && !spec.signal?.aborted;
+    const hasReturned = this.ending && "output" in this.ending && !this.cleanup;
+    if (!isWork || !hasReturned || this.runtime === 1 || !node) return false;
+    // A pool of callbacks settles its promises by hand, so the graph does not show their readers.
+    return node.readers.length === 0 || (node.isFloating && !this.activity.hasOpenPromises);
+  }
+
+  onNumbered(call: Call): boolean {
+    const check = call.spec.needsApproval;
+    if (check && !call.isRecorded) runOutsideTask(() => void this.decide(call, check));
+    return !this.calls.undecided.has(call);
+  }
+
+  /** Notes that the code has made or cancelled a call, set a timer or ended. */
+  onAction(): void {
+    this.actions++;
+    if (this.state === "running") this.runner?.onActivity();
+    else if (!this.isInTurn && !this.timers.isFiring) this.runner?.onStirred(this.isDiscarded);
+  }
+
+  onResumed(): void {
+    if (this.state === "running") this.runner?.onActivity();
+  }
+
+  onTimerHeld(): void {
+    const { runner } = this;
+    this.onResumed();
+    if (!this.isSuspended) return;
+    // The function may resume on another worker, and the timer may be a shared library's.
+    const release = () => this.runner === runner && this.discard();
+    runOutsideTask(() => setTimeout(release, RESUME_MS).unref());
+  }
+
+  private newResult(read: CallSpec["read"]): Result {
+    return new Result(read, (value, result) => this.await(value, result));
+  }
+
+  private await(work: Promise<unknown>, result: Result): void {
+    this.holds++;
+    const finish = (settle: () => void) => {
+      this.holds--;
+      this.turn(settle);
+    };
+    runOutsideTask(() =>
+      work.then(
+        (value) => finish(() => result.resolve(value)),
+        (error) => finish(() => result.reject(error)),
+      ),
+    );
+  }
+
+  private add(name: string, given: CallSpec, receiver: Receiver): Call | undefined {
+    const { cleanup } = this;
+    let spec = given;
+    if (this.state === "unwound") {
+      if (this.unwoundCalls++ < UNWOUND_CALLS_MAX) receiver.reject(abandonment());
+      this.onAction();
+      return undefined;
+    }
+    if (cleanup?.hasBegun && !this.isDiscarded) {
+      if (!cleanup.allows(spec)) {
+        cleanup.refuse(name);
+        if (!cleanup.isAbandoned) receiver.reject(cleanup.error);
+        this.onAction();
+        return undefined;
+      }
+      // The signal of the task itself is aborted by now.
+      if (spec.signal?.aborted) spec = { ...spec, signal: undefined };
+    }
+    const isDropped = this.isDiscarded || (this.ending && !this.calls.isRecorded(name));
+    if (this.fresh.push({ name, spec, receiver, ...(isDropped && { isDropped }) }) === 1) {
+      if (this.state !== "running") runOutsideTask(() => setImmediate(() => this.review()));
+    }
+    let call: Call | undefined;
+    if (isDropped) {
+      this.dropped.push(receiver);
+      if (this.isDiscarded) retain(this);
+    } else {
+      const made = this.calls.add(name, spec, receiver);
+      made.onAbort = () => this.cancel(made);
+      if (!made.isCancelled) spec.signal?.addEventListener("abort", made.onAbort);
+      call = made;
+    }
+    this.onAction();
+    return call;
   }
 
   /** Holds a call back until its check returns. A check that throws fails the function. */
   private async decide(call: Call, check: () => boolean | PromiseLike<boolean>): Promise<void> {
-    this.unsent.delete(call);
-    this.undecided.add(call);
+    const { undecided, unsent } = this.calls;
+    undecided.add(call);
     try {
-      if (!(await runOutsideTask(check))) delete call.spec.step.approval;
+      if (!(await check())) delete call.spec.step.approval;
     } catch (error) {
-      if (this.undecided.has(call)) this.end({ error });
+      if (undecided.has(call)) this.end({ error });
     }
-    if (!this.undecided.delete(call) || this.ending) return;
-    this.unsent.add(call);
-    this.notify();
+    if (!undecided.delete(call) || this.ending) return;
+    unsent.add(call);
+    this.onAction();
   }
 
-  /** Once the server has a call, the journal decides whether its cancellation came in time. */
   private cancel(call: Call): void {
-    if (this.state === "discarded") return;
-    this.unawaited.delete(call.id);
-    const isSent = !this.unsent.has(call) && !this.undecided.has(call);
-    if (call.isRecorded || isSent) this.cancelled.add(call);
-    else this.settle(call, { step: call.id, status: "cancelled" });
-    this.notify();
+    if (!this.isDiscarded) this.calls.cancel(call);
+    this.onAction();
   }
 
-  private addBase(base: Base): void {
-    let count = 0;
-    this.bases = [base, ...this.bases]
-      .filter(({ target }) => target !== base.target || ++count <= HANDLER_BASES_MAX)
-      .slice(0, BASES_MAX);
-  }
-
-  private notify(): void {
-    if (this.onActivity) this.onActivity();
-    else if (this.state === "started") {
-      console.warn(
-        `standfast: ${this.task}: ${this.definition.name} continued after it was suspended, and ` +
-          "is delayed until one of its calls settles. Move slow I/O into a step, and use sleep().",
-      );
+  private rejectAll(error: unknown, calls = this.calls): void {
+    for (const call of calls.all) {
+      calls.remove(call);
+      call.receiver.reject(error);
     }
+    for (const receiver of this.dropped.splice(0)) receiver.reject(error);
+    this.signals.rejectAll(error);
   }
 
-  private inTask(run: () => void): void {
+  /** Warns about what the code has left behind. Returns the calls that returning would drop. */
+  private reviewEnding(): string[] {
+    const warn = (message: string) =>
+      console.warn(`standfast: ${this.task}: ${this.definition.name} returned ${message}`);
+    const { unread } = this.signals;
+    if (unread.length > 0) {
+      warn(`without receiving the signal of ${unread.join(", ")}. No wait was left to take it.`);
+    }
+    const open = this.calls.all.filter((call) => !call.isCancelled);
+    const lost = open.filter((call) => waitsForOthers(call.spec) && this.isForgotten(call));
+    const [first, ...others] = open.filter(
+      ({ spec, receiver }) => spec.kind !== "value" && receiver.node?.readers.length === 0,
+    );
+    if (first && lost.length === 0) {
+      const calls = others.length > 0 ? `${first.id} and ${others.length} more` : first.id;
+      warn(`without awaiting ${calls}. Its errors are ignored. Add \`await\`.`);
+    }
+    return lost.map(({ id, name }) => id || name);
+  }
+
+  private inTask(run: () => unknown): void {
     runInScope(this, () => runInTask({ execution: this, prefix: "" }, run));
   }
 
@@ -263,4 +569,31 @@ export class Execution implements Scope {
     this.controller ??= new AbortController();
     return this.controller;
   }
+}
+
+/** Whether returning cancels the call, however soon it would be ready. */
+function waitsForOthers({ step }: CallSpec): boolean {
+  return Boolean(step.approval) || step.uses === "input" || step.join === "all";
+}
+
+function notAwaited(calls: string[]): Permanent {
+  return new Permanent(
+    `the task returned without awaiting ${calls.join(", ")}, which would be dropped; add \`await\`, ` +
+      "and replace forEach(async …) with Promise.all(items.map(…))",
+  );
+}
+
+function abandonment(): AttemptEnded {
+  return new AttemptEnded(
+    "this run of the task's code was discarded; the task itself is unaffected",
+  );
+}
+
+function unhandled(cause: unknown): Error {
+  const { type, message } = describe(cause);
+  return new (cause instanceof Permanent ? Permanent : Error)(
+    `unhandled rejection: ${type}: ${message}. A promise was rejected before the task awaited it; ` +
+      "await concurrent promises together, with Promise.all() or Promise.allSettled()",
+    { cause },
+  );
 }

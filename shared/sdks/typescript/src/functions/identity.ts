@@ -8,24 +8,61 @@ const SUFFIX_DIGITS = 8;
 const FINGERPRINT_DIGITS = 16;
 
 export class CallIds {
+  /** By stem, the number up to which all are taken. */
   private readonly counters = new Map<string, number>();
+  /** The IDs that were taken ahead of their counters. */
+  private readonly early = new Set<string>();
   private readonly prefix: string;
 
-  constructor(step: string) {
+  /** The calls of a cleanup step have its `verbatim` ID before the IDs that `main` would use. */
+  constructor(
+    step: string,
+    private readonly verbatim = "",
+  ) {
     this.prefix = step === "main" ? "" : `${step}.`;
   }
 
-  /** Returns the next ID for a name that includes its scopes. */
+  /** Takes the next ID for a name that includes its scopes. */
   next(name: string): string {
+    const id = this.peek(this.stem(name));
+    this.take(id);
+    return id;
+  }
+
+  /** Returns the part of an ID before its counter. */
+  stem(name: string): string {
     let stem = (this.prefix + name).replace(/[^\w.-]/gu, "_");
     if (!/^[A-Za-z0-9]/.test(stem)) stem = `x${stem}`;
     if (stem.length > STEM_CHARS_MAX) {
       stem = `${stem.slice(0, STEM_CHARS_MAX - SUFFIX_DIGITS - 1)}_${digest(stem, SUFFIX_DIGITS)}`;
     }
-    const count = (this.counters.get(stem) ?? 0) + 1;
-    this.counters.set(stem, count);
-    return `${stem}-${count}`;
+    return this.verbatim + stem;
   }
+
+  /** Returns the lowest ID that is free, and not among `reserved`. */
+  peek(stem: string, reserved?: Set<string>): string {
+    for (let count = (this.counters.get(stem) ?? 0) + 1; ; count++) {
+      const id = `${stem}-${count}`;
+      if (!this.early.has(id) && !reserved?.has(id)) return id;
+    }
+  }
+
+  take(id: string): void {
+    const stem = stemOf(id);
+    let count = this.counters.get(stem) ?? 0;
+    this.early.add(id);
+    while (this.early.delete(`${stem}-${count + 1}`)) count++;
+    this.counters.set(stem, count);
+  }
+
+  /** Frees an ID that was taken ahead of its counter. */
+  giveBack(id: string): void {
+    this.early.delete(id);
+  }
+}
+
+export function stemOf(id: string): string {
+  return id.slice(0, id.lastIndexOf("-"));
 }
 
 /** Digests a target and its decoded arguments, ignoring the order of keys. */
@@ -43,6 +80,6 @@ function canonical(value: unknown): string {
   return `{${fields.join(",")}}`;
 }
 
-function digest(text: string, digits: number): string {
+export function digest(text: string, digits: number): string {
   return createHash("sha256").update(text).digest("hex").slice(0, digits);
 }

@@ -1,21 +1,12 @@
 // The durable operations that a task can use besides its steps.
 
 import { randomUUID } from "node:crypto";
-import { copy, Snapshot } from "../codec.js";
+import { Snapshot } from "../codec.js";
 import { Permanent } from "../errors.js";
-import type { Handler, HandlerReference, ResultOf } from "../handler.js";
-import { type CallArguments, checkOptions } from "../plan.js";
-import { Attempt } from "../worker/attempt.js";
-import { MemoryBackend } from "../worker/memory-backend.js";
+import { checkOptions } from "../plan.js";
 import { type CallSpec, outputOf } from "./call.js";
-import { activeTask, asStep, callingTask, requireTask, runInTask } from "./context.js";
-import {
-  type Cancellable,
-  checkOneInput,
-  type Result,
-  type StepOptions,
-  stepFields,
-} from "./definitions.js";
+import { activeTask, callingTask, requireTask, runInTask } from "./context.js";
+import type { Cancellable } from "./definitions.js";
 
 /** Milliseconds, or a string such as `30s`, `1h30m` or `2d`. */
 export type Duration = number | string;
@@ -27,64 +18,8 @@ export interface WaitOptions extends Cancellable {
   by?: string | string[];
 }
 
-/** Calls any handler, in any language and on any queue. */
-export function call<T = unknown>(
-  handler: HandlerReference<T>,
-  ...rest: CallArguments<T, StepOptions<ResultOf<T>> & Cancellable>
-): Promise<ResultOf<T>> {
-  return durable("call", () => {
-    const { name, options: defaults }: { name: string; options?: StepOptions } =
-      typeof handler === "string" ? { name: handler } : handler;
-    const [input = {}, overrides] = rest;
-    checkOneInput(name, overrides);
-    const { signal, ...options } = { ...defaults, ...overrides };
-    const step = { uses: name, ...stepFields(options) };
-    const args = new Snapshot(input, `${name}.input`);
-    return { name, target: name, args, step, isHandler: true, signal };
-  });
-}
-
-/**
- * Runs a closure as a step, in this process. Replay skips the closure, so return its result rather
- * than assigning it. Captured variables are not recorded, and approvers cannot see them.
- */
-export function runStep<Output>(
-  name: string,
-  closure: (attempt: Attempt) => Output,
-  options: Omit<StepOptions<Result<NoInfer<Output>>>, "queue" | "concurrency" | "rate"> &
-    Cancellable = {},
-): Promise<Result<Output>> {
-  const body = asStep((_, attempt) => closure(attempt));
-  if (!activeTask()) return runPlain(name, body, {});
-  return durable("runStep", () => {
-    const { signal, ...rest } = options;
-    if (typeof closure !== "function" || "queue" in rest) {
-      throw new Permanent("runStep: expected a name, a closure and options without `queue`");
-    }
-    if ("concurrency" in rest || "rate" in rest) {
-      throw new Permanent("runStep: a closure cannot have `concurrency` or `rate`; use app.step()");
-    }
-    const uses = /^[A-Za-z0-9][\w.-]{0,63}$/.test(name) && !BUILT_IN.has(name) ? name : "inline";
-    const step = { uses, ...stepFields(rest) };
-    return { name, target: `inline:${name}`, kind: "inline", step, body, signal };
-  });
-}
-
 /** The values of `uses` that the server interprets itself. */
 export const BUILT_IN = new Set(["http", "exec", "timer", "task", "approval", "input", "signal"]);
-
-/** Runs a step outside a task. Values are still encoded, so that their types are the same. */
-export async function runPlain<T>(
-  name: string,
-  run: Handler,
-  input: unknown = {},
-  options?: object,
-): Promise<T> {
-  checkOneInput(name, options);
-  callingTask(name);
-  const attempt = new Attempt(new MemoryBackend({}, { task: `local-${randomUUID()}`, step: name }));
-  return copy(await run(copy(input, `${name}.input`), attempt), "output");
-}
 
 /** Waits without occupying a worker. */
 export function sleep(duration: Duration, options: Cancellable = {}): Promise<void> {
@@ -173,7 +108,7 @@ export function scope<T>(name: string, body: () => T): T {
 }
 
 /** Not `async`, because a second promise would lose the call's own rejection handler. */
-function durable<T>(callee: string, spec: () => CallSpec): Promise<T> {
+export function durable<T>(callee: string, spec: () => CallSpec): Promise<T> {
   try {
     const { execution, prefix } = requireTask(callee);
     return execution.call(prefix, spec()) as Promise<T>;

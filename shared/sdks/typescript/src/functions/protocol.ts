@@ -24,6 +24,8 @@ export interface CallMessage {
   fingerprint: string;
   kind?: CallKind;
   interruptible?: true;
+  /** Returned with the call's entry. It identifies the branch that made the call. */
+  hint?: string;
   base?: string;
   shared?: Shared;
 }
@@ -40,6 +42,7 @@ export interface SyncRequest {
   close?: true;
   suspend?: true;
   missing?: string;
+  describe?: true;
 }
 
 export interface SyncResponse {
@@ -53,6 +56,17 @@ export interface SyncResponse {
   /** The version under which the journal was recorded. The default is 1. */
   runtime?: number;
   cleanup?: Cleanup | null;
+  /** The open calls, if the request had `describe`. */
+  described?: Record<string, Description>;
+  /** The length of the journal at the last suspension. */
+  delivered?: number;
+}
+
+/** What replay compares of a recorded call. */
+export interface Description {
+  /** Absent once an operator has answered `keep`. */
+  fingerprint?: string | undefined;
+  hint?: string | undefined;
 }
 
 /** What a cleanup step unwinds. Its journal starts with the first `at` entries of `function`. */
@@ -69,10 +83,8 @@ export interface Completion {
 }
 
 /** A call that has settled. */
-export interface JournalEntry {
+export interface JournalEntry extends Description {
   step: string;
-  /** Absent once an operator has answered `keep`. */
-  fingerprint?: string | undefined;
   status: "succeeded" | "failed" | "rejected" | "expired" | "skipped" | "cancelled";
   output?: unknown;
   class?: string | undefined;
@@ -95,6 +107,7 @@ export interface Journal {
   entries: JournalEntry[];
   /** The IDs of the calls that have not settled. */
   open: string[];
+  described?: Record<string, Description>;
 }
 
 /** Returns the ID of the task in which a function continued, given its result. */

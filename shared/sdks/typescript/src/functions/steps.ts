@@ -71,6 +71,7 @@ export function runStep<Output>(
       kind: "inline",
       step,
       body,
+      closure,
       isInterruptible: rest.interruptible,
       signal,
     };

@@ -2,19 +2,27 @@
 
 import { AttemptEnded, Permanent } from "../errors.js";
 import { type CacheLimits, ExecutionCache } from "../functions/cache.js";
+import { executions } from "../functions/context.js";
 import type { TaskDefinition } from "../functions/definitions.js";
 import { Driver, type FunctionHost } from "../functions/driver.js";
-import type { Completion, SyncRequest, SyncResponse } from "../functions/protocol.js";
+import {
+  type Completion,
+  RUNTIME,
+  type SyncRequest,
+  type SyncResponse,
+} from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
 import { RESPONSE_MS } from "../transport/http.js";
 import { backoffMs, pause } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
-import { reportAnswer } from "./answers.js";
+import { isFenced, reportAnswer } from "./answers.js";
 import type { Pool } from "./pool.js";
 import type { RunningAttempt } from "./running-attempt.js";
 
 /** The longest interval between checks for progress. */
 const PROGRESS_MS = 1000;
+/** How long to retry the request that resumes a function. */
+const WAKE_MS = 120_000;
 
 export class Functions {
   readonly definitions = new Map<string, TaskDefinition>();
@@ -27,6 +35,7 @@ export class Functions {
     limits: CacheLimits | undefined,
   ) {
     this.cache = new ExecutionCache(limits);
+    void pool.until(() => pool.state !== "working").then(() => this.cache.clear());
   }
 
   /** Acts as the handler of a function's attempt. */
@@ -37,7 +46,7 @@ export class Functions {
       if (isSuspending) this.suspending.set(key, done);
       else this.suspending.delete(key);
     });
-    const driver = new Driver(host, definition, this.cache.take(key));
+    const driver = new Driver(host, definition, this.cache.take(key), (it) => executions.add(it));
     const timer = reportProgress(attempt, driver);
     const done: ReturnType<Driver["run"]> = driver.run();
     const exit = await done;
@@ -48,6 +57,7 @@ export class Functions {
       throw new AttemptEnded("the worker is shutting down");
     }
     if (exit === "suspended") this.cache.put(key, driver.execution);
+    if (this.pool.state !== "working") this.cache.clear();
     if (typeof exit === "string") return attempt.skipReport();
     if ("error" in exit) throw exit.error;
     return exit.output;
@@ -94,6 +104,22 @@ class WorkerHost implements FunctionHost {
 
   runCall(claim: Schemas["Claim"], handler: Handler | undefined): Promise<Completion | undefined> {
     return this.pool.startCall(claim, handler, this.requestedAt);
+  }
+
+  log(line: string): void {
+    this.attempt.log(line);
+  }
+
+  wake(): void {
+    const { task, step } = this.claim;
+    const body = { ...this.attempt.holder, from: 0, runtime: RUNTIME, wake: true };
+    const request = { method: "POST" as const, path: ["claims", task, step, "sync"], body };
+    this.pool.http.send(request, WAKE_MS).catch((error) => {
+      if (isFenced(error)) return;
+      console.warn(
+        `standfast: ${task}/${step} is delayed until one of its calls settles: ${error}`,
+      );
+    });
   }
 
   async sync(request: SyncRequest): Promise<SyncResponse> {

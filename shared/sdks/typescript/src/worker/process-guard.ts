@@ -6,7 +6,7 @@ import { describe } from "./diagnostics.js";
 
 /** Receives the errors that escape from one handler call. */
 export interface Scope {
-  onStrayError(error: unknown): void;
+  onStrayError(error: unknown, isRejection?: boolean): void;
 }
 
 /** Unwinds the stack of a handler that called `process.exit`. */
@@ -14,7 +14,7 @@ class ProcessExit extends Error {
   override name = "ProcessExit";
 }
 
-const scopes = new AsyncLocalStorage<Scope>();
+const scopes = new AsyncLocalStorage<Scope | undefined>();
 /** For each guarded worker, whether it is running an attempt. */
 const workers = new Set<() => boolean>();
 let uninstall = () => {};
@@ -24,6 +24,10 @@ let delegated: Scope | undefined;
 /** Runs a function so that the timers, callbacks and promises it creates belong to the scope. */
 export function runInScope<T>(scope: Scope, run: () => T): T {
   return workers.size > 0 ? scopes.run(scope, run) : run();
+}
+
+export function runOutsideScope<T>(run: () => T): T {
+  return workers.size > 0 ? scopes.run(undefined, run) : run();
 }
 
 /** Guards the process until the returned function is called. */
@@ -64,7 +68,7 @@ function onException(error: unknown): void {
 }
 
 function onRejection(error: unknown): void {
-  if (contain(error, process.listenerCount("unhandledRejection") > 1)) return;
+  if (contain(error, process.listenerCount("unhandledRejection") > 1, true)) return;
   // Rejects again without this listener, so that Node applies its `--unhandled-rejections` mode.
   process.off("unhandledRejection", onRejection);
   void Promise.reject(error);
@@ -74,9 +78,9 @@ function onRejection(error: unknown): void {
 }
 
 /** Returns false if the error is unrelated to handlers and nothing else handles it. */
-function contain(error: unknown, hasOtherListeners: boolean): boolean {
+function contain(error: unknown, hasOtherListeners: boolean, isRejection = false): boolean {
   const scope = scopes.getStore();
-  scope?.onStrayError(error);
+  scope?.onStrayError(error, isRejection);
   if (hasOtherListeners) {
     delegated = scope;
     process.nextTick(() => {

@@ -1,0 +1,199 @@
+// The calls of one execution, from the code that makes them to their entries.
+
+import type { Activity } from "./activity.js";
+import { type Base, Call, type CallSpec, type Receiver } from "./call.js";
+import { digestCaptures, shortDigest } from "./captures.js";
+import type { CallIds } from "./identity.js";
+import { currentBranch } from "./promises.js";
+import type { Description, JournalEntry } from "./protocol.js";
+import { RecordedCalls, Trace } from "./recorded.js";
+
+/** The number of recent calls whose arguments are kept for sharing, in total and per handler. */
+const BASES_MAX = 6;
+const HANDLER_BASES_MAX = 2;
+
+export interface CallsHost {
+  readonly activity: Activity;
+  readonly runtime: number;
+  /** The number of entries delivered so far. */
+  readonly position: number;
+  /** A call has its ID, and is not settled or cancelled. Returns false to hold it back. */
+  onNumbered(call: Call): boolean;
+}
+
+export class Calls {
+  /** The calls whose entries have not been delivered. */
+  readonly pending = new Map<string, Call>();
+  /** The calls that have no ID yet, because they match no recorded call exactly. */
+  readonly unmatched = new Set<Call>();
+  /** The pending calls that this execution has not sent. */
+  readonly unsent = new Set<Call>();
+  /** The pending calls that cannot be sent until their `needsApproval` has returned. */
+  readonly undecided = new Set<Call>();
+  /** The pending inline calls that it has sent. */
+  readonly inline = new Set<Call>();
+  /** The pending calls whose cancellation has not been sent. */
+  readonly cancelled = new Set<Call>();
+  readonly recorded = new RecordedCalls();
+
+  /** The entries without a fingerprint whose calls the code has not made. */
+  private readonly kept = new Map<string, { entry: JournalEntry; position: number }>();
+  /** The last closure of each stem that has no entry. */
+  private readonly closures = new Map<string, Call>();
+  /** The closures that took the ID of a later call, and the record that they took. */
+  private readonly early = new Map<Call, Description>();
+  private bases: Base[] = [];
+
+  constructor(
+    private readonly host: CallsHost,
+    readonly ids: CallIds,
+    private readonly sharesArguments: boolean,
+  ) {}
+
+  get size(): number {
+    return this.pending.size + this.unmatched.size;
+  }
+
+  get all(): Call[] {
+    return [...this.pending.values(), ...this.unmatched];
+  }
+
+  get bytes(): number {
+    return [...this.bases, ...this.all].reduce((sum, { bytes }) => sum + bytes, 0);
+  }
+
+  /** Whether the server has the next call of this name, or may have it under another ID. */
+  isRecorded(name: string): boolean {
+    const stem = this.ids.stem(name);
+    const next = this.ids.peek(stem);
+    return this.recorded.ids.has(next) || this.kept.has(next);
+  }
+
+  /** Notes an entry, or an open call if there is no `position`. */
+  note(id: string, description: Description | JournalEntry, position?: number): void {
+    const call = this.pending.get(id);
+    if (call) call.isRecorded = true;
+    else if (position === undefined || description.fingerprint) this.recorded.add(id, description);
+    else this.kept.set(id, { entry: description as JournalEntry, position });
+  }
+
+  add(name: string, spec: CallSpec, receiver: Receiver): Call {
+    const { position } = this.host;
+    const stem = this.ids.stem(name);
+    const call = new Call(name, stem, spec, receiver, this.trace(), position, this.bases);
+    const next = this.ids.peek(stem);
+    if (spec.closure && this.host.runtime > 1) this.traceClosure(call, next);
+    call.isCancelled = spec.signal?.aborted ?? false;
+    const id = this.match(call, next);
+    if (id === undefined) this.unmatched.add(call);
+    else {
+      const record = id !== next && spec.closure && this.recorded.get(id);
+      if (record)
+        this.early.set(call, { fingerprint: record.fingerprint, hint: record.trace.hint });
+      this.number(call, id);
+    }
+    return call;
+  }
+
+  /** Gives a recorded call's ID to the call that resembles it most. Returns false if none does. */
+  adopt(id: string, mayGrow: boolean): boolean {
+    const choice = { mayGrow, isOrdered: this.host.activity.isOrdered };
+    // A closure that captures changing state can resemble a later call by coincidence.
+    const isDesperate = !mayGrow && this.unmatched.size === 0;
+    const call = this.recorded.choose(id, isDesperate ? this.early.keys() : this.unmatched, choice);
+    if (!call) return false;
+    const taken = this.early.get(call);
+    if (taken) {
+      this.early.delete(call);
+      this.pending.delete(call.id);
+      this.recorded.add(call.id, taken);
+      this.ids.giveBack(call.id);
+    }
+    this.number(call, id);
+    return true;
+  }
+
+  /** Gives the unmatched calls IDs in order of arrival. Returns false if there are none. */
+  numberUnmatched(onlyCancelled: boolean): boolean {
+    const calls = [...this.unmatched].filter((call) => call.isCancelled || !onlyCancelled);
+    const reserved = onlyCancelled ? this.recorded.ids : undefined;
+    for (const call of calls) {
+      if (call.id === "") this.number(call, this.ids.peek(call.stem, reserved));
+    }
+    return calls.length > 0;
+  }
+
+  /** Once the server has a call, the journal decides whether its cancellation came in time. */
+  cancel(call: Call): void {
+    call.isCancelled = true;
+    if (this.pending.get(call.id) !== call) return;
+    const isSent = !this.unsent.has(call) && !this.undecided.has(call);
+    if (call.isRecorded || isSent) this.cancelled.add(call);
+    else this.settle(call, { step: call.id, status: "cancelled" });
+  }
+
+  settle(call: Call, entry: JournalEntry): void {
+    const { base } = call;
+    if (base && entry.fingerprint && this.sharesArguments) this.addBase(base);
+    this.remove(call);
+    call.receiver.settle(entry);
+  }
+
+  remove(call: Call): void {
+    const { unmatched, undecided, unsent, inline, cancelled, early } = this;
+    this.pending.delete(call.id);
+    for (const set of [unmatched, undecided, unsent, inline, cancelled, early]) set.delete(call);
+    if (this.closures.get(call.stem) === call) this.closures.delete(call.stem);
+    call.close();
+  }
+
+  private trace(): Trace {
+    const { activity } = this.host;
+    const { cause, rank } = currentBranch();
+    activity.wasResumed ||= !activity.isInTurn;
+    const followsIo = activity.hasUsedIo && !activity.isInTurn;
+    return new Trace([shortDigest(cause)], !activity.isOrdered, followsIo ? rank : undefined);
+  }
+
+  /** Reading captured values is slow, so a closure that cannot be confused with another skips it. */
+  private traceClosure(call: Call, next: string): void {
+    const sibling = this.closures.get(call.stem);
+    this.closures.set(call.stem, call);
+    const isTraced = this.recorded.get(next)?.trace.hasCaptures;
+    if (!sibling && !isTraced && !call.trace.isUnordered) return;
+    for (const it of sibling && this.unsent.has(sibling) ? [sibling, call] : [call]) {
+      const captures = !it.trace.hasCaptures && it.spec.closure && digestCaptures(it.spec.closure);
+      if (captures) it.trace = it.trace.capturing(captures);
+    }
+  }
+
+  private match(call: Call, next: string): string | undefined {
+    const { activity, runtime } = this.host;
+    if (runtime === 1 || !this.recorded.hasStem(call.stem) || this.kept.has(next)) return next;
+    const isOrdered = activity.isOrdered && !this.recorded.isUnordered;
+    // A call that was withdrawn, or cancelled before it was sent, has left a gap.
+    const isGap = !this.recorded.ids.has(next);
+    if (isOrdered && (isGap || !activity.isWaiting)) return next;
+    return this.recorded.match(call, next);
+  }
+
+  private number(call: Call, id: string): void {
+    const kept = this.kept.get(id);
+    call.id = id;
+    call.isRecorded = this.recorded.delete(id) !== undefined || this.kept.delete(id);
+    this.ids.take(id);
+    this.unmatched.delete(call);
+    this.pending.set(id, call);
+    this.unsent.add(call);
+    if (kept && kept.position < this.host.position) this.settle(call, kept.entry);
+    else if (call.isCancelled) this.cancel(call);
+    else if (!this.host.onNumbered(call)) this.unsent.delete(call);
+  }
+
+  private addBase(base: Base): void {
+    let count = 0;
+    this.bases = [base, ...this.bases]
+      .filter(({ target }) => target !== base.target || ++count <= HANDLER_BASES_MAX)
+      .slice(0, BASES_MAX);
+  }
+}

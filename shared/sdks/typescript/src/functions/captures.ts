@@ -1,0 +1,141 @@
+// Digests the values that a closure captures, so that replay can tell it from its siblings.
+
+import { createHash } from "node:crypto";
+import type { Session } from "node:inspector";
+import { createRequire } from "node:module";
+import { types } from "node:util";
+
+/** These bound the work for one variable. Values that differ only beyond them count as equal. */
+const VALUES_MAX = 200;
+const DEPTH_MAX = 4;
+const CHARS_MAX = 4096;
+/** The number of functions to inspect: the closure, and those that it only wraps. */
+const FUNCTIONS_MAX = 3;
+/** The scopes that differ between the calls of a function. */
+const LOCAL_SCOPE = /^(Closure|Block|Catch|Local|With)/;
+
+type Closure = (...args: never) => unknown;
+interface Scope {
+  description: string;
+  object: Record<string, unknown>;
+}
+
+/** `null` if Node was built without the inspector, or does not permit it. */
+let reader: ((closure: Closure) => Scope[]) | null | undefined;
+
+/**
+ * Returns one digest for each captured variable, innermost first, and one for the source text.
+ * Returns `undefined` if the variables cannot be read.
+ */
+export function digestCaptures(closure: Closure): string[] | undefined {
+  if (reader === undefined) reader = openReader();
+  if (!reader) return undefined;
+  const digests: string[] = [];
+  const functions = new Set([closure]);
+  let source = "";
+  let inspected = 0;
+  for (const inner of functions) {
+    if (inspected++ === FUNCTIONS_MAX) break;
+    const text = Function.prototype.toString.call(inner);
+    const names = new Set(text.match(/[\p{ID_Start}$_][\p{ID_Continue}$]*/gu));
+    source += text;
+    for (const { description, object } of reader(inner)) {
+      if (!LOCAL_SCOPE.test(description)) continue;
+      for (const name of names) {
+        if (!Object.hasOwn(object, name)) continue;
+        names.delete(name);
+        const value = object[name];
+        if (typeof value === "function") functions.add(value as Closure);
+        else digests.push(shortDigest(describe(value)));
+      }
+    }
+  }
+  return [...new Set(digests), shortDigest(source)];
+}
+
+export function shortDigest(text: string): string {
+  return createHash("sha256").update(text).digest("base64url").slice(0, 7);
+}
+
+/** Reads data only, so that no getter or proxy runs. */
+function describe(root: unknown): string {
+  let budget = VALUES_MAX;
+  const visit = (value: unknown, depth: number): string => {
+    budget--;
+    if (typeof value === "string") {
+      const isLong = value.length > 2 * CHARS_MAX;
+      return `${value.length}"${isLong ? value.slice(0, CHARS_MAX) + value.slice(-CHARS_MAX) : value}`;
+    }
+    if (typeof value === "function") return "function";
+    if (typeof value !== "object" || value === null) return String(value);
+    if (depth === DEPTH_MAX || types.isProxy(value)) return "object";
+    if (types.isDate(value) || value instanceof URL) return String(value.toJSON());
+    const parts: string[] = [];
+    for (const item of itemsOf(value)) {
+      if (budget <= 0) break;
+      parts.push(visit(item, depth + 1));
+    }
+    return `[${parts}]`;
+  };
+  return visit(root, 0);
+}
+
+function* itemsOf(value: object): Iterable<unknown> {
+  if (Array.isArray(value) || types.isTypedArray(value) || types.isSet(value)) yield* value;
+  else if (types.isMap(value)) yield* value;
+  else {
+    for (const key of Object.keys(value)) {
+      yield key;
+      yield Object.getOwnPropertyDescriptor(value, key)?.value;
+    }
+  }
+}
+
+/** Only V8's inspector can see scopes. A session within the process opens no port. */
+function openReader(): ((closure: Closure) => Scope[]) | null {
+  const exchange: { closure?: Closure | undefined; scopes?: ArrayLike<Scope> | undefined } = {};
+  const key = "standfast.captures";
+  try {
+    const inspector = createRequire(process.execPath)("node:inspector");
+    const session: Session = new inspector.Session();
+    session.connect();
+    Reflect.set(globalThis, Symbol.for(key), exchange);
+    const expression = `globalThis[Symbol.for("${key}")]`;
+    const { objectId } = post(session, "Runtime.evaluate", { expression }).result;
+    const invoke = (functionDeclaration: string, ...objectIds: string[]) => {
+      const args = objectIds.map((id) => ({ objectId: id }));
+      const call = { objectId, functionDeclaration, arguments: args, objectGroup: key };
+      return post(session, "Runtime.callFunctionOn", call).result;
+    };
+    return (closure) => {
+      exchange.closure = closure;
+      const target = { ...invoke("function () { return this.closure }"), ownProperties: true };
+      const { internalProperties = [] } = post(session, "Runtime.getProperties", target);
+      const found = internalProperties.find(({ name }) => name === "[[Scopes]]");
+      if (found) invoke("function (scopes) { this.scopes = scopes }", found.value.objectId);
+      post(session, "Runtime.releaseObjectGroup", { objectGroup: key });
+      const scopes = Array.from(exchange.scopes ?? []);
+      exchange.closure = exchange.scopes = undefined;
+      return scopes;
+    };
+  } catch {
+    return null;
+  } finally {
+    Reflect.deleteProperty(globalThis, Symbol.for(key));
+  }
+}
+
+interface Reply {
+  result: { objectId: string };
+  internalProperties?: { name: string; value: { objectId: string } }[];
+}
+
+/** A session within the process replies before `post` returns. */
+function post(session: Session, method: string, parameters: object): Reply {
+  let outcome: Error | object | undefined;
+  session.post(method, parameters, (error, reply) => {
+    outcome = error ?? reply;
+  });
+  if (outcome instanceof Error) throw outcome;
+  return outcome as Reply;
+}

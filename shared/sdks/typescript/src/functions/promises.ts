@@ -1,0 +1,312 @@
+// Follows the promises of task code, to know where the result of a call would go.
+//
+// JavaScript has no cancellation: the loser of a race simply has no reader any more. The graph
+// finds such promises, and the ones that nothing awaits. An edge that it cannot follow ends in an
+// `unknown` node, which counts as a reader.
+
+import { promiseHooks } from "node:v8";
+import type { Activity } from "./activity.js";
+import { framesBelow, isPromiseConstructor } from "./frames.js";
+
+/** The number of frames in which to look for an enclosing `new Promise`. */
+const EXECUTOR_FRAMES_MAX = 12;
+const COMBINATORS = ["all", "allSettled", "any", "race"] as const;
+
+type Kind =
+  /** Created by `new Promise`, so any code can settle it. */
+  | "manual"
+  /** The promise of an async function or a built-in. */
+  | "async"
+  /** The result of `then`, or a call. */
+  | "derived"
+  /** The result of `catch`, which reads no value. */
+  | "passive"
+  /** The result of `then`, or the continuation of an `await` in an unknown function. */
+  | "unknown";
+
+export class PromiseNode {
+  isSettled = false;
+  /** The promises that wait for this one. */
+  readers: PromiseNode[] = [];
+  /** The call whose result led to this promise. It identifies a branch of the code. */
+  cause: string;
+  /** Orders the branches that have the same cause. */
+  readonly rank: number;
+  /** Whether its next job adopts another promise, rather than running a callback. */
+  isAdopting: boolean;
+  /** For the wrapper that `await` creates, the async function. */
+  awaiter: PromiseNode | undefined;
+  private watchers: (() => void)[] | undefined;
+
+  constructor(
+    readonly activity: Activity | undefined,
+    public kind: Kind,
+    public source?: PromiseNode,
+  ) {
+    this.cause = cause;
+    this.rank = activity?.nextRank(running) ?? 0;
+    this.isAdopting = kind === "manual" || kind === "async";
+  }
+
+  /** Whether code would receive the value, or may still ask for it. */
+  get isWanted(): boolean {
+    // `catch` alone only silences a promise that the code will await later.
+    const isSilenced = ({ kind, readers }: PromiseNode) => kind === "passive" && !readers.length;
+    return this.reaches((node) => !isSilenced(node) && node.readers.every(isSilenced), true);
+  }
+
+  /** Whether nothing awaits the promise, not even a race that it has lost. */
+  get isFloating(): boolean {
+    return !this.reaches(({ kind, isSettled }) => isSettled || kind === "unknown");
+  }
+
+  /** Whether this promise, or one that it leads to, matches. */
+  reaches(matches: (node: PromiseNode) => boolean, onlyUnsettled = false): boolean {
+    const visited = new Set<PromiseNode>([this]);
+    for (const node of visited) {
+      if (onlyUnsettled && node.isSettled) continue;
+      if (matches(node)) return true;
+      for (const reader of node.readers) visited.add(reader);
+    }
+    return false;
+  }
+
+  /** Calls `watcher` when this promise, or one that it leads to, gains a reader. */
+  whenRead(watcher: () => void): void {
+    this.reaches((node) => {
+      node.watchers ??= [];
+      node.watchers.push(watcher);
+      return false;
+    }, true);
+  }
+
+  addReader(reader: PromiseNode): void {
+    if (this.isSettled) return;
+    this.readers.push(reader);
+    for (const watcher of this.watchers?.splice(0) ?? []) watcher();
+  }
+}
+
+/** Its constructor returns the promise, so that a subclass adds its private field to that. */
+class Extension {
+  constructor(promise: object) {
+    // biome-ignore lint/correctness/noConstructorReturn: cheaper than a WeakMap, and as invisible
+    return promise;
+  }
+}
+
+class Tagged extends Extension {
+  readonly #node: PromiseNode;
+
+  constructor(promise: object, node: PromiseNode) {
+    super(promise);
+    this.#node = node;
+  }
+
+  static nodeOf(promise: object): PromiseNode | undefined {
+    return #node in promise ? promise.#node : undefined;
+  }
+}
+
+export const { nodeOf } = Tagged;
+
+let currentActivity: (() => Activity | undefined) | undefined;
+/** The promise whose job is running, and whether that job adopts another promise. */
+let running: PromiseNode | undefined;
+let isAdoption = false;
+let cause = "";
+/** The async functions that this job has entered, and the last manual promise that it created. */
+let entered: Promise<unknown>[] = [];
+let lastManual: PromiseNode | undefined;
+/** The observed promise that `await` is about to wrap. */
+let awaited: object | undefined;
+/** The combinator that is attaching itself to its members. */
+let combining: { result?: PromiseNode } | undefined;
+/** The kind of the next promise, where the caller knows it. `null` leaves it out of the graph. */
+let forced: Kind | null | undefined;
+
+/** A promise whose readers are all known, since `await` cannot bypass its `then`. */
+export class ObservedPromise<T = unknown> extends Promise<T> {
+  static override readonly [Symbol.species] = Promise;
+
+  static {
+    Object.defineProperty(ObservedPromise, "name", { value: "Promise" });
+    Object.defineProperty(ObservedPromise.prototype, "constructor", {
+      get() {
+        awaited = this;
+        return ObservedPromise;
+      },
+    });
+  }
+
+  // biome-ignore lint/suspicious/noThenProperty: this is a promise
+  override then<A = T, B = never>(
+    onValue?: ((value: T) => A | PromiseLike<A>) | null,
+    onError?: ((error: unknown) => B | PromiseLike<B>) | null,
+  ): Promise<A | B> {
+    const promise = creating(onValue ? "derived" : "passive", () => super.then(onValue, onError));
+    if (isAdoption) return promise;
+    // A race that is written by hand passes the result to the promise that it is constructing.
+    const race = enclosingExecutor();
+    if (race) nodeOf(promise)?.addReader(race);
+    return Object.setPrototypeOf(promise, ObservedPromise.prototype);
+  }
+}
+
+/** Runs a function that creates one promise. */
+export function creating<T>(kind: Kind | null, create: () => T): T {
+  forced = kind;
+  try {
+    return create();
+  } finally {
+    forced = undefined;
+  }
+}
+
+/** Makes the async functions that are making a call observed, to follow its result through them. */
+export function observeCallers(): void {
+  for (const promise of entered.splice(0)) {
+    const node = nodeOf(promise);
+    if (node?.isSettled === false && node.readers.length === 0) {
+      Object.setPrototypeOf(promise, ObservedPromise.prototype);
+    }
+  }
+}
+
+/** Returns the promise whose `new Promise` callback is running, if any. */
+export function enclosingExecutor(): PromiseNode | undefined {
+  if (!lastManual || lastManual.isSettled) return undefined;
+  const frames = framesBelow(enclosingExecutor, EXECUTOR_FRAMES_MAX);
+  return frames.some(isPromiseConstructor) ? lastManual : undefined;
+}
+
+/** Identifies the branch of the code that is running. */
+export function currentBranch(): { cause: string; rank: number } {
+  return { cause, rank: running?.rank ?? 0 };
+}
+
+/** Runs task code that is not the job of one of its promises. */
+export function startBranch(from: string, run: () => void): void {
+  leaveJob();
+  cause = from;
+  try {
+    run();
+  } finally {
+    leaveJob();
+  }
+}
+
+/** Starts to follow the promises that are created while `activity` returns one. Idempotent. */
+export function followPromises(activity: () => Activity | undefined): void {
+  if (currentActivity) return;
+  currentActivity = activity;
+  promiseHooks.createHook({ init: onInit, settled: onSettled, before: enterJob, after: leaveJob });
+  for (const name of COMBINATORS) followCombinator(name);
+}
+
+function onInit(promise: Promise<unknown>, parent: Promise<unknown> | undefined): void {
+  const isWrapper = awaited !== undefined && parent !== undefined && parent !== awaited;
+  awaited = undefined;
+  if (forced === null) return;
+  const activity = currentActivity?.();
+  const source = parent && nodeOf(parent);
+  if (!activity) {
+    source?.addReader(new PromiseNode(undefined, "unknown"));
+    return;
+  }
+  let node: PromiseNode;
+  if (isWrapper && !forced) {
+    node = new PromiseNode(activity, "async");
+    node.awaiter = source;
+    const race = source?.readers.length === 0 && enclosingExecutor();
+    if (race) source.addReader(race);
+  } else if (parent) {
+    const reader = isAdoption ? running : (source?.awaiter ?? combining?.result);
+    node = new PromiseNode(activity, forced ?? (reader ? "derived" : "unknown"), source);
+    if (reader) node.addReader(reader);
+    source?.addReader(node);
+    if (source && source.activity !== activity && !source.isSettled) activity.addWait(node);
+  } else if (forced || combining) {
+    node = new PromiseNode(activity, forced ?? "async");
+    if (combining) combining.result ??= node;
+  } else node = classify(promise, activity, framesBelow(onInit, 3));
+  new Tagged(promise, node);
+}
+
+function classify(
+  promise: Promise<unknown>,
+  activity: Activity,
+  [top, ...callers]: NodeJS.CallSite[],
+): PromiseNode {
+  if (!top || !isPromiseConstructor(top)) {
+    if (top?.getFileName()?.startsWith("node:") === false) entered.push(promise);
+    return new PromiseNode(activity, "async");
+  }
+  lastManual = new PromiseNode(activity, "manual");
+  const files = callers.map((frame) => frame.getFileName()).join();
+  // A web stream only waits for its own source and sink.
+  if (files.includes("node:internal/webstreams")) return lastManual;
+  activity.addWait(lastManual);
+  // `fetch` creates no resource when it reuses a connection.
+  if (files.includes("node:internal/deps/undici")) activity.explain(lastManual, "io");
+  return lastManual;
+}
+
+function onSettled(promise: Promise<unknown>): void {
+  const node = nodeOf(promise);
+  if (!node) return;
+  node.isSettled = true;
+  node.readers = [];
+  node.source = node.awaiter = undefined;
+  if (node.kind !== "manual") node.cause = cause;
+  const isCallback = () => framesBelow(onSettled, 2).every((frame) => !frame.getFileName());
+  node.activity?.onSettled(node, promise, currentActivity?.(), isCallback);
+}
+
+function enterJob(promise: Promise<unknown>): void {
+  running = nodeOf(promise);
+  if (!running) return;
+  const { source, activity } = running;
+  isAdoption = running.isAdopting;
+  running.isAdopting = true;
+  // Whoever settles a manual promise, such as the last holder of a permit, is another branch.
+  const isOwn = source && source.activity === activity && source.kind !== "manual";
+  cause = isOwn && source.cause !== "" && !isAdoption ? source.cause : running.cause;
+  activity?.removeWait(running);
+}
+
+function leaveJob(): void {
+  running = lastManual = awaited = undefined;
+  isAdoption = false;
+  cause = "";
+  if (entered.length > 0) entered = [];
+}
+
+/** No hook links the members of a combinator to its result. Outside a task, nothing changes. */
+function followCombinator(name: (typeof COMBINATORS)[number]): void {
+  Promise[name] = new Proxy(Promise[name], {
+    apply(combine, type, [members]) {
+      if (!currentActivity?.() || typeof members?.[Symbol.iterator] !== "function") {
+        return Reflect.apply(combine, type, [members]);
+      }
+      let list: unknown[];
+      try {
+        // A generator's own promises are not members.
+        list = [...members];
+      } catch (error) {
+        return Promise.reject(error);
+      }
+      const attaching: typeof combining = {};
+      combining = attaching;
+      try {
+        const result = Reflect.apply(combine, type, [list]);
+        const isObserved = list.some((member) => member instanceof ObservedPromise);
+        return isObserved && type === Promise
+          ? Object.setPrototypeOf(result, ObservedPromise.prototype)
+          : result;
+      } finally {
+        combining = undefined;
+      }
+    },
+  }) as never;
+}

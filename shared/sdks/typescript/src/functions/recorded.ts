@@ -1,0 +1,167 @@
+// Matches the calls of replayed code to the recorded ones.
+//
+// Calls normally come in their recorded order. I/O, or a limiter that other tasks share, can change
+// that order, so each call also records a trace of the branch that made it.
+
+import type { Call } from "./call.js";
+import { shortDigest } from "./captures.js";
+import { stemOf } from "./identity.js";
+import type { Description } from "./protocol.js";
+
+/** Keeps a hint within its 128 bytes. */
+const DIGESTS_MAX = 14;
+
+export class Trace {
+  constructor(
+    /** The values that a closure captures, and last the call whose result led to this one. */
+    readonly digests: string[],
+    /** Whether something other than the journal had made the code continue. */
+    readonly isUnordered: boolean,
+    /** For a call that follows I/O, orders its branch among those with the same digests. */
+    readonly rank: number | undefined,
+  ) {}
+
+  static parse(hint = ""): Trace {
+    const [, mark, rank, digests = ""] = /^(~(\w*):)?(.*)$/.exec(hint) ?? [];
+    return new Trace(digests.split(","), !!mark, rank ? Number.parseInt(rank, 36) : undefined);
+  }
+
+  /** Whether it has the digests of a closure. */
+  get hasCaptures(): boolean {
+    return this.digests.length > 1;
+  }
+
+  /** Adds the digests of a closure. */
+  capturing(captures: string[]): Trace {
+    const kept = captures.slice(0, DIGESTS_MAX - 2);
+    if (captures.length > kept.length) kept.push(shortDigest(captures.slice(kept.length).join()));
+    return new Trace([...kept, ...this.digests], this.isUnordered, this.rank);
+  }
+
+  get hint(): string {
+    return (this.isUnordered ? `~${this.rank?.toString(36) ?? ""}:` : "") + this.digests.join();
+  }
+}
+
+interface Recorded {
+  id: string;
+  fingerprint: string | undefined;
+  trace: Trace;
+}
+
+/** The recorded calls that the code has not made yet. */
+export class RecordedCalls {
+  readonly ids = new Set<string>();
+  /** Whether the recorded order itself depended on more than the journal. */
+  isUnordered = false;
+
+  private readonly records = new Map<string, Recorded>();
+  private readonly stems = new Map<string, number>();
+  /** The records that have the same stem, fingerprint and digests. */
+  private readonly twins = new Map<string, Set<Recorded>>();
+
+  add(id: string, { fingerprint, hint }: Description): void {
+    this.delete(id);
+    const record = { id, fingerprint, trace: Trace.parse(hint) };
+    const stem = stemOf(id);
+    const key = twinKey(stem, record);
+    this.isUnordered ||= record.trace.isUnordered;
+    this.ids.add(id);
+    this.records.set(id, record);
+    this.stems.set(stem, (this.stems.get(stem) ?? 0) + 1);
+    this.twins.set(key, (this.twins.get(key) ?? new Set()).add(record));
+  }
+
+  delete(id: string): Recorded | undefined {
+    const record = this.records.get(id);
+    if (!record) return undefined;
+    const stem = stemOf(id);
+    const key = twinKey(stem, record);
+    this.ids.delete(id);
+    this.records.delete(id);
+    this.stems.set(stem, (this.stems.get(stem) ?? 1) - 1);
+    if (this.twins.get(key)?.delete(record) && !this.twins.get(key)?.size) this.twins.delete(key);
+    return record;
+  }
+
+  get(id: string): Recorded | undefined {
+    return this.records.get(id);
+  }
+
+  /** Whether only its trace could tell a call from a record. */
+  resembles(id: string, call: Call): boolean {
+    return stemOf(id) === call.stem && this.records.get(id)?.fingerprint === call.fingerprint;
+  }
+
+  hasStem(stem: string): boolean {
+    return Boolean(this.stems.get(stem));
+  }
+
+  /** Returns the ID of a call if it is certain already. `next` is its ID in order of arrival. */
+  match(call: Call, next: string): string | undefined {
+    const record = this.records.get(next);
+    if (record && !record.fingerprint) return next;
+    const twins = this.twins.get(twinKey(call.stem, call));
+    if (!twins) return undefined;
+    const first = record && twins.has(record) ? record : [...twins].reduce(earlier);
+    if (call.trace.rank === undefined && first.trace.rank === undefined) return first.id;
+    return twins.size === 1 && first.trace.rank === call.trace.rank ? first.id : undefined;
+  }
+
+  /**
+   * Picks the call that a record stands for, although none matches exactly: the code has changed,
+   * or a closure captures a value that varies. Returns `undefined` rather than guess.
+   */
+  choose(id: string, calls: Iterable<Call>, options: Choice): Call | undefined {
+    const record = this.records.get(id);
+    if (!record) return undefined;
+    const stem = stemOf(id);
+    const { fingerprint, trace } = record;
+    let matches = [...calls].filter(
+      (call) => call.stem === stem && (!fingerprint || call.fingerprint === fingerprint),
+    );
+    const essential = [trace.digests[0], trace.digests.at(-1)];
+    for (const digest of trace.digests) {
+      const equal = matches.filter((call) => call.trace.digests.includes(digest));
+      if (equal.length > 0) matches = equal;
+      else if (options.mayGrow && essential.includes(digest)) return undefined;
+    }
+    const [first] = matches;
+    if (!first || matches.length === 1) return first;
+    if (trace.rank !== undefined) return this.byRank(record, matches);
+    const areTwins = matches.every((call) => twinKey(stem, call) === twinKey(stem, first));
+    const isOrdered = options.isOrdered && !this.isUnordered;
+    return areTwins || isOrdered || !trace.hasCaptures ? first : undefined;
+  }
+
+  /** Ranks shift with every change to the code, but their order stays. */
+  private byRank(record: Recorded, calls: Call[]): Call | undefined {
+    const ascending = (one: { trace: Trace }, other: { trace: Trace }) =>
+      (one.trace.rank ?? 0) - (other.trace.rank ?? 0);
+    const twins = [...(this.twins.get(twinKey(stemOf(record.id), record)) ?? [])];
+    twins.sort((one, other) => ascending(one, other) || numberOf(one) - numberOf(other));
+    if (twins.length === calls.length) return calls.sort(ascending)[twins.indexOf(record)];
+    const ranks = new Set(calls.map((call) => call.trace.rank));
+    if (!twins.every((twin) => ranks.has(twin.trace.rank))) return undefined;
+    return calls.find((call) => call.trace.rank === record.trace.rank);
+  }
+}
+
+export interface Choice {
+  /** Whether the code may still make the right call, so that a poor match should wait. */
+  mayGrow: boolean;
+  /** Whether this replay has depended on nothing but the journal. */
+  isOrdered: boolean;
+}
+
+function twinKey(stem: string, { fingerprint, trace }: Omit<Recorded, "id">): string {
+  return `${stem} ${fingerprint} ${trace.digests}`;
+}
+
+function numberOf({ id }: Recorded): number {
+  return Number(id.slice(id.lastIndexOf("-") + 1));
+}
+
+function earlier(one: Recorded, other: Recorded): Recorded {
+  return numberOf(one) < numberOf(other) ? one : other;
+}
