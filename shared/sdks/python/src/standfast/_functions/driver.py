@@ -249,10 +249,10 @@ class Driver:
         """Version 1 numbers calls in their order, which must not depend on the speed of results."""
         code, waits = self.code, self.code.waits
         deadline = code.loop.time() + ORDER_SECONDS
-        while (
-            len(busy := (waits.of(Wait.IO) | waits.of(Wait.SLEEP)) - waits.slow)
-            > waits.blocked_threads
-        ):
+        while True:
+            busy = (waits.of(Wait.IO) | waits.of(Wait.SLEEP)).difference(waits.slow)
+            if len(busy) <= waits.blocked_threads:
+                return
             if code.loop.time() > deadline:
                 waits.slow.update(busy)
                 return

@@ -22,9 +22,6 @@ from .tasks import FunctionTask, signal_given_away
 if TYPE_CHECKING:
     from .execution import Execution
 
-_WRAPPERS = ("Execution.perform", "wait_for")
-"""The coroutines that return a wait's result unchanged."""
-
 
 @dataclass(eq=False)
 class _Wait:
@@ -61,6 +58,7 @@ class _Receipt:
         if self.moment != self.signals.moment or task.cancelled() or _has_failed(task):
             return
         result = asyncio.Task.result(task)
+        task.can_be_abandoned |= self.is_result_of(task)
         # A task that returns nothing of the signal has put it to use itself.
         if self.is_result_of(task) or not (result is None or isinstance(result, bool)):
             self.signals.unread.setdefault(self.signal.call.fingerprint, {})[task] = self
@@ -71,9 +69,7 @@ class _Receipt:
             self.signals.hand_to(reader, self.signal, self.wait, self.value)
 
     def is_result_of(self, task: FunctionTask) -> bool:
-        if getattr(task.get_coro(), "__qualname__", "") in _WRAPPERS:
-            return True
-        return self.value is not None and asyncio.Task.result(task) is self.value
+        return task.is_bare or (self.value is not None and asyncio.Task.result(task) is self.value)
 
 
 class Signals:

@@ -15,6 +15,9 @@ from ..errors import UsageError
 from .origins import Origin, origin
 
 
+_WRAPPERS = ("Execution.perform", "wait_for")
+
+
 class Receipt(Protocol):
     """A signal that a task has received, and that is lost if nobody reads the task's result."""
 
@@ -41,7 +44,8 @@ class FunctionTask(asyncio.Task[Any]):
     #: Starts the successor. Set when the task has given up its signal.
     restart: Callable[[], asyncio.Future[Any]] | None = None
     _successor: asyncio.Future[Any] | None = None
-    _was_raced = False
+    #: False for background work, which acts on what it receives without being awaited.
+    can_be_abandoned = False
 
     def __init__(
         self,
@@ -53,6 +57,8 @@ class FunctionTask(asyncio.Task[Any]):
     ) -> None:
         self.context = contextvars.copy_context() if context is None else context
         self._origin = own
+        #: True if it only awaits a call, and returns its result.
+        self.is_bare = getattr(coroutine, "__qualname__", "") in _WRAPPERS
         self._watchers: list[Any] = []
         with contextlib.suppress(RuntimeError):  # The caller shares its running context.
             self.context.run(origin.set, own)
@@ -77,11 +83,13 @@ class FunctionTask(asyncio.Task[Any]):
             self.receipt.task_ended(self)
 
     def is_abandoned(self, rival: FunctionTask | None = None) -> bool:
-        """Whether the code raced this task and no longer waits for it.
+        """Whether nothing waits for this task, although it is not background work.
 
         An `as_completed` loop does not say when it is left. A later `rival` outside it shows that.
         """
-        return self._was_raced and not any(self._is_waiting(it, rival) for it in self._watchers)
+        if not (self.can_be_abandoned or self.is_bare):
+            return False
+        return not any(self._is_waiting(it, rival) for it in self._watchers)
 
     def _is_waiting(self, callback: Any, rival: FunctionTask | None) -> bool:
         owner, name = getattr(callback, "__self__", None), getattr(callback, "__qualname__", "")
@@ -116,7 +124,7 @@ class FunctionTask(asyncio.Task[Any]):
         self._watchers.append(watcher)
         is_awaited = isinstance(getattr(watcher, "__self__", None), asyncio.Task)
         if is_awaited or not isinstance(watcher, BuiltinMethodType):
-            self.was_used = self._was_raced = True
+            self.was_used = self.can_be_abandoned = True
         if context is None:
             context = contextvars.copy_context()
         super().add_done_callback(fn, context=context)
@@ -129,7 +137,7 @@ class FunctionTask(asyncio.Task[Any]):
         return super().remove_done_callback(fn)
 
     def cancel(self, msg: Any = None) -> bool:
-        self.was_used = self._was_raced = True
+        self.was_used = self.can_be_abandoned = True
         if self.restart:
             self._successor = self._successor or OwnFuture(loop=self.get_loop())
             return self._successor.cancel(msg)
