@@ -126,7 +126,7 @@ class Events:
         #: How many `timer` calls have ended since the code last received a result.
         self.wakes = 0
         #: The events that have happened but are not recorded, by the number of entries seen.
-        self.unrecorded: dict[int, list[tuple[int, str]]] = {}
+        self.unrecorded: dict[int, list[list[Any]]] = {}
         self._heap: list[tuple[float, int, Timer]] = []
         self._numbers = itertools.count()
         self._alarm: asyncio.TimerHandle | None = None
@@ -249,7 +249,7 @@ class Events:
 
     def fire_and_record(self, event: Event) -> None:
         code = self.code
-        self.unrecorded.setdefault(code.seen, []).append((code.events_seen, str(event.key)))
+        self.unrecorded.setdefault(code.seen, []).append([code.events_seen, str(event.key)])
         code.events_seen += 1
         self.fire(event)
         if len(self.unrecorded[code.seen]) >= RECORD_EVENTS_MAX:
@@ -258,9 +258,11 @@ class Events:
     def record(self) -> None:
         """Puts the unrecorded events ahead of the unsent calls, which may depend on them."""
         # A rewind withdraws calls by `seen`, so each value of it has its own record.
-        for seen, events in reversed(self.unrecorded.items()):
-            args = {"seen": seen, "events": [list(event) for event in events]}
-            self._send("events", {"args": args}, "value", seen)
+        records = [
+            self._call("events", {"args": {"seen": seen, "events": events}}, "value", seen)
+            for seen, events in self.unrecorded.items()
+        ]
+        self._send(records)
         self.unrecorded.clear()
 
     def make_durable(self, room: int, *, is_exact: bool) -> bool:
@@ -268,34 +270,40 @@ class Events:
         live = (item for item in self._heap if item[2] in self.timers)
         earliest = (timer for _, _, timer in heapq.nsmallest(DURABLE_TIMERS_MAX, live))
         timers = [timer for timer in earliest if not timer.id][: max(room, 0)]
-        for timer in reversed(timers):
+        calls = []
+        for timer in timers:
             seconds = timer.key.delay_ms / 1000 if is_exact else timer.when() - self.now()
             excess = self.wakes - FREE_WAKES[timer.key.delay_ms < SHORT_SECONDS * 1000]
             if excess >= 0 and self.code.has_calls and timer.key.seen > self.code.last_result:
                 seconds = max(seconds, _backoff(excess))
-            timer.id = self._send_timer(seconds, timer)
-        return bool(timers)
+            calls.append(self._timer_call(seconds, timer))
+            timer.id = calls[-1].id
+        self._send(calls)
+        return bool(calls)
 
     def add_wake(self) -> bool:
         """Makes sure that the function resumes soon, even if none of its calls settles."""
         if None in self.calls.values():
             return False
-        self._send_timer(_backoff(self.wakes + 2), None)
+        self._send([self._timer_call(_backoff(self.wakes + 2), None)])
         return True
 
-    def _send_timer(self, seconds: float, timer: Timer | None) -> str:
+    def _timer_call(self, seconds: float, timer: Timer | None) -> Call:
         step = {"uses": "timer", "with": {"for": f"{max(round(seconds * 1000), 1)}ms"}}
-        call = self._send("timer", step, "step", timer.key.seen if timer else self.code.seen)
+        call = self._call("timer", step, "step", timer.key.seen if timer else self.code.seen)
         call.hint, self.calls[call.id] = str(timer.key) if timer else "", timer
-        return call.id
+        return call
 
-    def _send(self, name: str, step: Any, kind: str, seen: int) -> Call:
+    def _call(self, name: str, step: Any, kind: str, seen: int) -> Call:
         id = self.code.unused_id(("asyncio", name))
         call = Call(name, f"asyncio:{name}", id, step, lambda _: None, kind)
         call.id, call.seen = id, seen
-        self.code.unsent[id] = call
-        self.code.unsent.move_to_end(id, last=False)
         return call
+
+    def _send(self, calls: list[Call]) -> None:
+        for call in reversed(calls):
+            self.code.unsent[call.id] = call
+            self.code.unsent.move_to_end(call.id, last=False)
 
     def find(self, key: Key, *, is_last_chance: bool) -> Event | None:
         """Returns the event of this run that a recorded key stands for."""

@@ -137,7 +137,8 @@ class FunctionTask(asyncio.Task[Any]):
         return super().remove_done_callback(fn)
 
     def cancel(self, msg: Any = None) -> bool:
-        self.was_used = self.can_be_abandoned = True
+        self.was_used = True
+        self.can_be_abandoned |= super().done()  # Otherwise it may be its own timeout.
         if self.restart:
             self._successor = self._successor or OwnFuture(loop=self.get_loop())
             return self._successor.cancel(msg)
