@@ -37,6 +37,7 @@ class Run:
         if self.program.ending == "deadline":
             plan["deadline"] = {"in": f"{self.random.randint(500, 8000)}ms", "then": "fail"}
         self.task = (await self.api.request("/tasks", plan))["id"]
+        self.workers.tasks.add(self.task)
         drains = [node for node in self.program.body.walk() if node.kind == "drain"]
         async with asyncio.TaskGroup() as group:
             parties = [group.create_task(self.send(node.style, node.limit)) for node in drains]
@@ -45,9 +46,10 @@ class Run:
             await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
             for task in parties + ends:
                 task.cancel()
+        self.workers.tasks.remove(self.task)
         state = await self.state()
         self.entries = await self.api.journal(self.task)
-        steps = (await self.api.request(f"/tasks/{self.task}/steps?limit=200"))["steps"]
+        steps = await self.api.steps(self.task)
         for step in steps:
             if re.fullmatch(r"main~cleanup-\d+", step["id"]):
                 self.entries += (await self.api.journal(self.task, step["id"]))[len(self.entries) :]

@@ -18,13 +18,14 @@ from commands import python_worker, typescript_worker
 from grammar import Program
 from oracle import Row
 from python_source import python_source
+from server import Api
 from typescript_source import typescript_source
 
 #: A lost worker costs an attempt, and must not exhaust the retries.
 RETRY = {"max_attempts": 100, "backoff": "10ms", "factor": 1}
-CLAIM_SECONDS = 2
-#: After this much silence, no program is still waiting for the claim of a dead worker to expire.
-QUIET_SECONDS = CLAIM_SECONDS + 1
+CLAIM_SECONDS = 3
+#: After this much silence, a worker is killed even if few programs wait for that.
+QUIET_SECONDS = 2
 
 T = TypeVar("T")
 
@@ -78,17 +79,16 @@ class Ledger:
 class Workers:
     """Each process has its own hash seed and cache size, and ends itself at a random boundary."""
 
-    def __init__(
-        self, command: list[str], folder: Path, environment: dict[str, str], without: list[str]
-    ) -> None:
+    def __init__(self, command: list[str], folder: Path, api: Api, without: list[str]) -> None:
         self.ledger = Ledger(folder)
-        #: The number of programs that are running.
-        self.programs = 0
+        #: The tasks of the programs that are running.
+        self.tasks: set[str] = set()
+        self._api = api
         self.restarts = 0
         self._ended: dict[int, asyncio.Event] = {}
         self._awaited: list[int] = []
         self._command, self._folder, self._without = command, folder, without
-        self._environment = {**os.environ, **environment}
+        self._environment = {**os.environ, **api.environment}
         # Workers start often, so they share compiled modules.
         self._environment["PYTHONPYCACHEPREFIX"] = str(folder / "compiled")
         self._environment.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -106,8 +106,38 @@ class Workers:
                 "without": self._without,
             }
             hash_seed = str(random.randrange(1, 1 << 32))
-            await self._run({"PROGRAM_SETTINGS": json.dumps(settings), "PYTHONHASHSEED": hash_seed})
+            environment = {"PROGRAM_SETTINGS": json.dumps(settings), "PYTHONHASHSEED": hash_seed}
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._run(environment))
+                if self.restarts and random.random() < 0.8:
+                    group.create_task(self._fail_lost_attempts())
             self.restarts += 1
+
+    async def _fail_lost_attempts(self) -> None:
+        """Saves waiting for claims to expire, which a busy server postpones for a long time."""
+        running = [it for task in list(self.tasks) for it in await self._running_steps(task)]
+        workers = (await self._api.request("/workers"))["workers"]
+        pids = {pid for pid, ended in self._ended.items() if not ended.is_set()}
+        alive = {it["worker"] for it in workers if it.get("pid") in pids}
+        outcome = {"status": "failed", "class": "retryable", "message": "the worker was killed"}
+        for task, step in running:
+            if step["worker"] not in alive:
+                path = f"/claims/{task}/{step['id']}/complete"
+                body = {"worker": step["worker"], "attempt": step["attempt"], "outcome": outcome}
+                for epoch in (1, 2):  # A cancellation raises it.
+                    if await self._api.request(path, body | {"epoch": epoch}, tolerate=409):
+                        break
+
+    async def _running_steps(self, task: str) -> list[tuple[str, Row]]:
+        found = []
+        for step in await self._api.steps(task):
+            if step["state"] == "running" and "worker" in step:
+                found.append((task, step))
+            elif step.get("children", {}).get("open"):
+                page = await self._api.request(f"/tasks/{task}/steps/{step['id']}/children")
+                for child in page["children"]:
+                    found += await self._running_steps(child["id"])
+        return found
 
     async def _run(self, environment: dict[str, str]) -> None:
         log = self._folder / "workers.log"
@@ -135,7 +165,7 @@ class Workers:
         """Killing a worker whenever one program waits for that would starve the others."""
         self.ledger.read()
         is_quiet = time.monotonic() - self.ledger.grown_at > QUIET_SECONDS
-        return pid in self._awaited and (is_quiet or 2 * len(self._awaited) >= self.programs)
+        return pid in self._awaited and (is_quiet or 2 * len(self._awaited) >= len(self.tasks))
 
     async def outlive(self, pid: int) -> None:
         """Waits until a worker has ended."""

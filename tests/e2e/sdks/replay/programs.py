@@ -68,9 +68,7 @@ async def run_all(programs: list[Program], options: argparse.Namespace, folder: 
     async def run_some() -> None:
         for index, program in queue:
             run = Run(program, f"r{index}", api, workers)
-            workers.programs += 1
             found = await run.judge(options.patience)
-            workers.programs -= 1
             counts.update(executions=len(executions(run.rows)), calls=len(run.entries))
             if found:
                 counts["failed"] += 1
@@ -84,7 +82,7 @@ async def run_all(programs: list[Program], options: argparse.Namespace, folder: 
         server(folder, "--claim-length", f"{CLAIM_SECONDS}s") as api,
         asyncio.TaskGroup() as group,
     ):
-        workers = Workers(command, folder, api.environment, options.without)
+        workers = Workers(command, folder, api, options.without)
         randoms = [Random(f"{programs[0].seed}/{number}") for number in range(WORKERS)]
         keepers = [group.create_task(workers.keep_running(it, width)) for it in randoms]
         while not any(

@@ -33,6 +33,9 @@ class Api:
                 raise RuntimeError(f"{method} {path}: {response.status} {await response.text()}")
             return await response.json()
 
+    async def steps(self, task: str) -> list[Any]:
+        return list((await self.request(f"/tasks/{task}/steps?limit=200"))["steps"])
+
     async def journal(self, task: str, step: str = "main") -> list[Any]:
         entries: list[Any] = []
         while True:
