@@ -243,6 +243,7 @@ CASES: list[tuple[Any, Any]] = [
     (dict[tuple[int, int], str], {(1, 2): "a"}),
     (dict[int | str, str], {1: "a", "1": "b"}),
     (pydantic.HttpUrl, pydantic.HttpUrl("https://example.com")),
+    (pydantic.AwareDatetime, NOON),
     (IPv4Address, IPv4Address("192.0.2.1")),
     (Annotated[int, pydantic.AfterValidator(lambda it: it + 1)], 1),
     (dict[str, Any], {"$python": "tuple", "$value": [1]}),
@@ -291,10 +292,10 @@ class RoundTrips(unittest.TestCase):
         self.assertEqual((found.order, found._lock.locked()), (GIFT, False))
 
     def test_a_zone_decides_the_offset_after_arithmetic(self) -> None:
-        found = carried(datetime(2026, 1, 2, tzinfo=BERLIN), datetime)
-        self.assertEqual(found.replace(month=7).isoformat(), "2026-07-02T00:00:00+02:00")
+        for annotation in (datetime, pydantic.AwareDatetime):
+            found = carried(datetime(2026, 1, 2, tzinfo=BERLIN), annotation)
+            self.assertEqual(found.replace(month=7).isoformat(), "2026-07-02T00:00:00+02:00")
 
-    @unittest.skipIf(sys.version_info < (3, 11), "the agent frameworks need Python 3.11")
     def test_a_reply_that_openai_built_without_validation(self) -> None:
         from openai.types.responses import Response
 
@@ -316,6 +317,16 @@ class RoundTrips(unittest.TestCase):
         self.assertEqual(carried(Decimal(1), float), Decimal(1))
         self.assertIs(carried(Color.RED, str), Color.RED)
         self.assertEqual(carried((1,), Sequence[int]), (1,))
+
+    def test_a_type_that_is_not_restored_logs_a_warning(self) -> None:
+        class Array:
+            def tolist(self) -> list[int]:
+                return [1]
+
+        for annotation, value in [(Array, Array()), (Any, range(1, 2))]:
+            with self.assertLogs("standfast", "WARNING") as logs:
+                self.assertEqual(carried(value, annotation), [1])
+            self.assertIn(f"a {type(value).__name__} is stored only as a list", logs.output[0])
 
 
 class Refusals(unittest.TestCase):
@@ -346,7 +357,12 @@ class Refusals(unittest.TestCase):
         for channel in (CALL, EXTERNAL):
             with self.assertRaisesRegex(CodecError, r"(?s)counts\[1\]: .*greater than 0"):
                 decode([1, -1], list[pydantic.PositiveInt], "counts", channel)
-        self.assertEqual(decode({"kind": "dog"}, Pet, "pet", EXTERNAL), Dog())
+        self.assertEqual(decode({"kind": "dog"}, Pet | None, "pet", EXTERNAL), Dog())
+        self.assertRaises(CodecError, carried, datetime(2026, 1, 2), pydantic.AwareDatetime)
+        self.assertRaises(CodecError, carried, -1, Annotated[int | float, Field(gt=0)] | None)
+        self.assertRaises(
+            CodecError, carried, (), Annotated[Sequence[int], Field(min_length=1)] | None
+        )
 
     def test_an_object_that_fits_two_classes_is_not_guessed(self) -> None:
         with self.assertRaisesRegex(CodecError, "fits Approved and Denied .*`Literal` field"):

@@ -13,7 +13,7 @@ from email.message import Message
 from types import SimpleNamespace
 from typing import Any
 
-from pydantic import BaseModel, SecretStr, field_validator
+from pydantic import BaseModel, SecretStr, create_model, field_validator
 
 import standfast as sf
 from codec_generator import BERLIN, describe
@@ -107,6 +107,25 @@ class Values(FunctionTest):
             "job", {"visit": {"day": "2026-01-02"}}, queue=self.queue
         )
         self.assertEqual(self.finish(handle), 2026)
+
+    def test_a_class_that_a_new_worker_would_lack_is_not_named(self) -> None:
+        def late(**fields: Any) -> Any:
+            return create_model("Late", __base__=Order, **fields)(cents=1)
+
+        @self.app.task
+        async def job() -> None:
+            self.runs.append(await sf.run_step("same", late))
+            self.runs.append(await sf.run_step("untyped", lambda: late(more=(int, 2))))
+            await sf.run_step("typed", lambda: late(more=(int, 2)), result_type=Order)
+
+        self.serve()
+        with self.assertLogs("standfast", "WARNING") as logs:
+            error = self.blocked(job.start())
+        self.assertEqual(
+            self.runs[:2], [Order(cents=1), {"cents": 1, "currency": "USD", "more": 2}]
+        )
+        self.assertIn("only the JSON form of this Late", logs.output[0])
+        self.assertRegex(error.message, "could not restore this Late.*at module level")
 
     def test_other_callers_get_the_json_form_of_what_has_no_annotation(self) -> None:
         @self.app.step

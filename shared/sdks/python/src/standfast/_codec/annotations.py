@@ -85,7 +85,10 @@ def split(annotation: Any) -> Shape:
     if type(cls).__name__ == "NewType":
         return split(cls.__supertype__)
     if cls in (Union, UnionType):
-        return Shape(Union, tuple(member for item in arguments for member in members(item)))
+        flat = tuple(member for item in arguments for member in members(item))
+        # Flattening drops the metadata of an inner union, so Pydantic checks the whole.
+        hides = any(split(it).cls is Union and split(it).constrained for it in arguments)
+        return Shape(Union, flat, Annotated[annotation, None] if hides else None)
     if getattr(cls, "_name", None) == "Literal":
         return Shape(Literal, arguments)
     if isinstance(cls, Unresolved):
@@ -96,6 +99,8 @@ def split(annotation: Any) -> Shape:
 
 
 def _is_constraint(metadata: Any) -> bool:
+    if type(metadata).__name__ == "FieldInfo":  # It may have only a description.
+        return bool(metadata.metadata or metadata.discriminator)
     package = type(metadata).__module__.partition(".")[0]
     return package in _CONSTRAINT_PACKAGES or hasattr(metadata, "__get_pydantic_core_schema__")
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 import weakref
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Iterator
+from contextvars import ContextVar
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -18,6 +18,7 @@ from typing import Any
 from uuid import UUID
 
 from .annotations import PRIMITIVES, is_custom, is_named_tuple, is_record
+from .records import origin_of
 
 _CONTAINERS = (list, tuple, set, frozenset, deque, dict, OrderedDict, defaultdict, Counter)
 _SCALARS = (datetime, date, time, timedelta, Decimal, Fraction, UUID, bytes, bytearray)
@@ -32,6 +33,20 @@ BUILT_IN_NAMES: dict[Any, str] = {cls: name for name, cls in BUILT_IN.items()}
 
 # Finds the classes that functions define, and spares the others a search.
 _named: weakref.WeakValueDictionary[str, type] = weakref.WeakValueDictionary()
+
+# By ID, since a metaclass may redefine equality. Holding a class keeps its ID from being reused.
+_at_start: ContextVar[dict[int, type] | None] = ContextVar("standfast.classes", default=None)
+
+
+def remember_classes() -> None:
+    """Notes which classes exist before any task runs. Handlers inherit the note."""
+    _at_start.set({id(cls): cls for cls in _family(object)})
+
+
+def survives_restart(cls: type) -> bool:
+    """Whether a new worker has the class, without running the step that imported or defined it."""
+    known = _at_start.get()
+    return known is None or id(origin_of(cls)) in known
 
 
 def is_nameable(cls: type) -> bool:
@@ -71,8 +86,12 @@ def _declared(module: str, path: str) -> Any:
     return found
 
 
-def _family(base: type) -> Iterator[type]:
-    yield base
-    subclasses: list[type] = type.__subclasses__(base)
-    for cls in subclasses:
-        yield from _family(cls)
+def _family(base: type) -> list[type]:
+    found, seen = [base], set()
+    for cls in found:
+        subclasses: list[type] = type.__subclasses__(cls)
+        for subclass in subclasses:
+            if id(subclass) not in seen:
+                seen.add(id(subclass))
+                found.append(subclass)
+    return found

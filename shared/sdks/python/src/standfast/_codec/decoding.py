@@ -8,7 +8,7 @@ import inspect
 import json
 from collections import abc, defaultdict, deque
 from types import GenericAlias, NoneType
-from typing import Any, Literal, Union
+from typing import Annotated, Any, Literal, Union
 
 from typing_extensions import is_typeddict
 
@@ -100,6 +100,10 @@ class Unknown(Invalid):
     """A marker names a type that this process does not have."""
 
 
+class Doubtful(Invalid):
+    """The data can be decoded, but perhaps not as the value that was sent."""
+
+
 class Decoder:
     def __init__(
         self,
@@ -136,18 +140,20 @@ class Decoder:
             raise error.within(key) from None
 
     def _constrained(self, data: Any, annotation: Any, shape: Shape) -> Any:
-        if self._channel is Channel.VERSION_1 and not converts(annotation.__origin__):
+        if self._channel is Channel.VERSION_1 and not converts(shape.constrained.__origin__):
             return self.decode(data, Any)
         is_checked = not (self._is_in_model or self._is_trial or self._channel is Channel.VERSION_1)
         if not is_checked or not records.adapter(shape.constrained):
             return self._marked(data, annotation, shape)
         is_external = self._channel is Channel.EXTERNAL
-        if is_external and not has_markers(data) and _reads_own_form(shape):
+        # Pydantic reads bytes as UTF-8, and would not notice an ambiguous union.
+        suits_pydantic = shape.cls in PRIMITIVES or _is_discriminated(shape)
+        if is_external and suits_pydantic and not has_markers(data):
             return records.validate_json(shape.constrained, data)
         try:
             value = self._marked(data, annotation, shape)
-        except Invalid:
-            if has_markers(data):
+        except Invalid as error:
+            if has_markers(data) or (isinstance(error, Doubtful) and not _is_discriminated(shape)):
                 raise
             return records.validate_json(shape.constrained, data)  # A validator may convert it.
         validated = records.validate(shape.constrained, _copy(value))
@@ -182,6 +188,8 @@ class Decoder:
         if name in (options := labelled_members(annotation)):
             return options[name]
         shapes = [split(member) for member in members(annotation)]
+        if split(annotation).cls is not Union:  # The caller applies its constraints.
+            shapes = [shapes[0]._replace(constrained=None)]
         classes = [it for it in shapes if isinstance(it.cls, type) and not is_open(it.cls)]
         if cls := BUILT_IN.get(name):
             for shape in classes:
@@ -193,7 +201,7 @@ class Decoder:
             for shape in classes:
                 if shape.cls.__module__ not in ("builtins", "collections.abc"):
                     if cls := find_class(name, shape.cls):
-                        return _specialized(cls, shape) if cls is shape.cls else cls
+                        return _specialized(cls, shape)
             if self._channel is Channel.CALL and (cls := find_class(name, object)):
                 return cls
         if self._channel is Channel.CALL and (":" in name or declared):
@@ -320,7 +328,7 @@ class Decoder:
 
     def _doubt(self, problem: str) -> None:
         if not self._may_guess:
-            raise Invalid(problem)
+            raise Doubtful(problem)
         warn_once(f"`{self._name}` may not be the value that was sent: {problem}")
 
     def _fitting(self, data: Any, marker: Marker, options: tuple[Any, ...]) -> abc.Iterator[Any]:
@@ -392,20 +400,21 @@ def concrete(cls: type) -> type:
     return dict if issubclass(cls, abc.Mapping) else set if issubclass(cls, abc.Set) else list
 
 
-def _reads_own_form(shape: Shape) -> bool:
-    """Pydantic reads bytes as UTF-8, and would not notice an ambiguous union."""
-    is_discriminated = any(
-        getattr(it, "discriminator", None) for it in shape.constrained.__metadata__
-    )
-    return is_discriminated or shape.cls in PRIMITIVES
+def _is_discriminated(shape: Shape) -> bool:
+    return any(getattr(it, "discriminator", None) for it in shape.constrained.__metadata__)
 
 
 def _specialized(cls: type, declared: Shape) -> Any:
-    """Gives a class the type arguments of the annotation that it is an instance of."""
-    if not declared.arguments:
-        return cls
-    is_variadic = cls is tuple and declared.cls is not tuple
-    return GenericAlias(cls, (declared.arguments[0], ...) if is_variadic else declared.arguments)
+    """Gives a class the arguments and constraints of the annotation that it is an instance of."""
+    found: Any = cls
+    if declared.arguments and (cls is declared.cls or not is_record(cls)):
+        is_variadic = cls is tuple and declared.cls is not tuple
+        found = GenericAlias(
+            cls, (declared.arguments[0], ...) if is_variadic else declared.arguments
+        )
+    if declared.constrained is None:
+        return found
+    return Annotated[(found, *declared.constrained.__metadata__)]
 
 
 def _expect(data: Any, cls: type) -> Any:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import dataclasses
 import math
 from collections import abc, defaultdict, deque
@@ -32,7 +33,7 @@ from .annotations import (
     labelled_members,
     split,
 )
-from .classes import BUILT_IN_NAMES, class_name, is_nameable
+from .classes import BUILT_IN_NAMES, class_name, is_nameable, survives_restart
 from .comparison import has_same_fields, is_same, lost_private
 from .decoding import FACTORIES, Decoder, concrete
 from .encoding import (
@@ -214,16 +215,11 @@ class Packer:
         if is_typeddict(cls):
             types = field_types(cls, shape.arguments)
             return {k: self._child(v, types.get(k, Any), k) for k, v in value.items()}
-        if issubclass(cls, abc.Mapping) or is_collection(cls):
-            self._mismatches += not isinstance(value, cls)
-            keeps_type = isinstance(value, cls) or self._record is not None
-            if keeps_type and self._describes and not isinstance(value, cls):
-                return self._kept(value)
-            return self._container(value, shape, keeps_type=keeps_type)
-        raise Invalid(
-            f"a {cls.__name__} cannot be restored from JSON; "
-            "use JSON types, a dataclass or a Pydantic model"
-        )
+        is_instance = isinstance(value, cls)
+        self._mismatches += not is_instance
+        if self._record and self._describes and not is_instance:
+            return self._kept(value)
+        return self._container(value, shape, keeps_type=is_instance)
 
     def _leaf(self, value: Any, cls: type) -> Any:
         is_standard = issubclass(cls, (*SCALARS, str, int, float)) or hasattr(cls, "model_dump")
@@ -252,12 +248,16 @@ class Packer:
         if kind in PRIMITIVES:
             return self._primitive(value)
         if is_nameable(kind):
-            is_named = self._channel is Channel.EXTERNAL and is_record(kind)
-            if self._describes or is_named:
+            if self._channel is Channel.EXTERNAL and is_record(kind):
+                return with_type(self._declared(value, kind), class_name(kind))
+            if not self._describes:
+                self._note_json_form(kind)
+            elif (stable := _as_stable(value)) is not None:
                 # The reader may not have created `Page[int]`, so the data must suit `Page`.
-                cls = records.origin_of(kind) if self._channel is Channel.CALL else kind
-                return with_type(self._declared(value, cls), class_name(kind))
-            self._note_json_form(kind)
+                data = self._declared(stable, records.origin_of(type(stable)))
+                return with_type(data, class_name(type(stable)))
+            else:
+                warn_once(f"`{self._name}` keeps only the JSON form of {_late_class(kind)}")
             if is_pydantic(kind) and not dataclasses.is_dataclass(kind):
                 return self._described(checked_dump(value))
             if is_custom(kind) and not is_record(kind) and not isinstance(value, Enum):
@@ -296,12 +296,11 @@ class Packer:
         cls, kind = split(annotation).cls, type(value)
         is_subclass = isinstance(cls, type) and not is_typeddict(cls) and isinstance(value, cls)
         if is_subclass and is_record(kind) and not issubclass(cls, abc.Collection):
-            self.choices.append(kind.__name__)
-            own = records.origin_of(kind) if cls is records.origin_of(kind) else kind
-            return with_type(self._declared(value, own), class_name(kind))
-        if kind is cls:  # A class without a JSON form gets the usual advice.
-            simplify(value)
-            return self._declared(value, annotation)
+            return self._subclass(value, annotation)
+        if kind is cls and not is_collection(cls):  # Such as a NumPy array, which is not restored.
+            data = self._described(simple := simplify(value))
+            self._warn(f"a {kind.__name__}", f"a {type(simple).__name__}", "that type")
+            return data
         self._mismatches += not is_subclass
         if self._describes and (is_subclass or self._is_in_model):
             is_plain = cls in (str, int, float) and kind is not bool and not is_nameable(kind)
@@ -318,9 +317,23 @@ class Packer:
             return data
         converted = self._trial(data, annotation)
         if converted is _FAILED:
-            return self._described(value)
+            # Pydantic's types such as `AwareDatetime` are constraints, which the reader enforces.
+            is_constraint = isinstance(cls, type) and is_custom(cls) and not is_record(cls)
+            return data if is_constraint else self._described(value)
         is_other_record = is_record(kind) and is_record(type(converted))
-        return self._kept(value) if self._record or is_other_record else data
+        is_changed = type(converted) is kind and isinstance(value, SCALARS)
+        is_changed = is_changed and not self._is_same(value, converted)
+        return self._kept(value) if self._record or is_other_record or is_changed else data
+
+    def _subclass(self, value: Any, annotation: Any) -> Any:
+        cls, stable = split(annotation).cls, _as_stable(value, split(annotation).cls)
+        if stable is None:
+            raise Invalid(f"a replay could not restore {_late_class(type(value))}")
+        if (kind := type(stable)) is cls:
+            return self._declared(stable, annotation)
+        self.choices.append(kind.__name__)
+        own = cls if cls is records.origin_of(kind) else kind
+        return with_type(self._declared(stable, own), class_name(kind))
 
     def _container(self, value: Any, shape: Shape, *, keeps_type: bool) -> Any:
         kind, decoded = type(value), concrete(shape.cls)
@@ -516,6 +529,30 @@ class Packer:
             except Invalid as error:
                 doubts[name] = error
         return state, doubts
+
+
+def _as_stable(value: Any, declared: type | None = None) -> Any:
+    """Returns the value as an instance of a class that a replay can find, or `None`.
+
+    Some libraries return an instance of a subclass that they create, and that adds no field.
+    """
+    kind = type(value)
+    if survives_restart(kind):
+        return value
+    for base in kind.__mro__[1:] if is_record(kind) else ():
+        if is_record(base) and (base is declared or survives_restart(base)):
+            if records.field_names(base) == records.field_names(kind):
+                stable = copy.copy(value)
+                object.__setattr__(stable, "__class__", base)
+                return stable
+    return None
+
+
+def _late_class(cls: type) -> str:
+    return (
+        f"this {cls.__name__}, whose class did not exist when the worker started; name it in the "
+        "annotation or in `result_type`, or import or define it at module level"
+    )
 
 
 def _keys(data: Any) -> abc.Collection[str]:

@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from queue import SimpleQueue
 from typing import Any
 
+from .._codec.classes import remember_classes
 from .._codec.salvage import salvage
 from .._handlers import Handler
 from .._tracing import continue_trace
@@ -37,6 +38,7 @@ class Executor:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.mailbox = Mailbox(loop)
         self.context = contextvars.copy_context()
+        self.context.run(remember_classes)
         track_handoffs()
         self._idle: deque[SimpleQueue[Invocation | None]] = deque()
         self._threads: list[SimpleQueue[Invocation | None]] = []
@@ -109,7 +111,7 @@ class Invocation:
                 if self._attempt is not None:
                     self._attempt.__class__ = AsyncAttempt
                 return lambda: self._schedule(lambda: value)
-            returned = self._output(value)
+            returned = self._context.run(self._output, value)
         except BaseException as error:
             returned = Returned(error=self._handler.explain(error))
         return lambda: self._finish(returned)
