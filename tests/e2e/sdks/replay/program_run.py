@@ -75,7 +75,7 @@ class Run:
             await asyncio.sleep(0.2)
 
     async def stall(self, patience: float) -> None:
-        """Returns once no execution has got any further for `patience` seconds."""
+        """Returns once no step has run and no execution has got any further for `patience` seconds."""
         furthest = 0
         with contextlib.suppress(TimeoutError):
             while True:
@@ -119,7 +119,7 @@ class Run:
 
 
 def progress(rows: list[Row]) -> int:
-    return max(map(len, executions(rows)), default=0)
+    return max(map(len, executions(rows)), default=0) + sum(row["kind"] == "ran" for row in rows)
 
 
 def has_asked(signal: str, times: int, rows: list[Row]) -> bool:
