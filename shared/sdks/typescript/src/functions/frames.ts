@@ -1,18 +1,21 @@
 // Reads the synchronous stack without formatting it.
 
+/** Dispatches to the promise hooks if there are several. */
+const HOOKS = "node:internal/promise_hooks";
+
 const unformatted = (_: Error, frames: NodeJS.CallSite[]) => frames;
 
-/** Returns up to `count` frames, starting with the caller of `callee`. */
+/** Returns up to `count` frames, starting with the caller of `callee`, or with what ran that hook. */
 export function framesBelow(callee: (...args: never) => unknown, count: number): NodeJS.CallSite[] {
   const { stackTraceLimit, prepareStackTrace } = Error;
-  Error.stackTraceLimit = count;
+  Error.stackTraceLimit = count + 1;
   Error.prepareStackTrace = unformatted;
   const holder: { stack?: NodeJS.CallSite[] } = {};
   Error.captureStackTrace(holder, callee);
   const { stack = [] } = holder;
   Error.stackTraceLimit = stackTraceLimit;
   Error.prepareStackTrace = prepareStackTrace;
-  return stack;
+  return stack[0]?.getFileName() === HOOKS ? stack.slice(1) : stack;
 }
 
 /** Whether a frame is the built-in `new Promise` or `Promise.withResolvers`. */
