@@ -3,16 +3,21 @@
 import { randomUUID } from "node:crypto";
 import { Client, type ClientOptions } from "./client/client.js";
 import { copy } from "./codec.js";
-import { withAcceptance } from "./functions/acceptance.js";
+import { stepHandler, taskBody } from "./functions/bodies.js";
 import { callChild, startDetached } from "./functions/children.js";
-import { activeTask, asStep, callingTask } from "./functions/context.js";
+import { activeTask, callingTask } from "./functions/context.js";
 import {
   checkOneInput,
+  type MethodOptions,
+  type OutputOption,
   type Registry,
   type Result,
+  type Returns,
   type StepDefinitionOptions,
   type StepFunction,
+  type Stored,
   splitCleanup,
+  splitContract,
   splitSchedule,
   stepFields,
   type TaskBody,
@@ -21,13 +26,32 @@ import {
   type TaskFunction,
   type TaskStartOptions,
   taskInput,
+  type ValueOptions,
 } from "./functions/definitions.js";
+import { checkDirectCall, directly, LOCAL_TASK } from "./functions/direct-calls.js";
+import type { Middleware } from "./functions/middleware.js";
 import { BUILT_IN } from "./functions/operations.js";
-import { call, runPlain } from "./functions/steps.js";
+import { call, callMethod, runDirectly } from "./functions/steps.js";
 import type { Handler } from "./handler.js";
 import { STEP_FIELDS } from "./plan.js";
+import type { Schema, SchemaInput, SchemaOutput } from "./values/schema.js";
+import { unpack } from "./values/unpack.js";
 import { checkName } from "./worker/attempt.js";
-import { Worker, type WorkerOptions } from "./worker/worker.js";
+import { type ServeOptions, Worker, type WorkerOptions } from "./worker/worker.js";
+
+type AsyncMethod = (...values: never[]) => Promise<unknown>;
+
+/** Works as a standard decorator, with `experimentalDecorators`, and as a plain function. */
+export interface MethodDecorator {
+  <Method extends AsyncMethod>(method: Method, context?: ClassMethodDecoratorContext): Method;
+  <Method extends AsyncMethod>(
+    target: object,
+    key: string | symbol,
+    descriptor: TypedPropertyDescriptor<Method>,
+  ): TypedPropertyDescriptor<Method>;
+}
+
+type AnyValueOptions = ValueOptions<Schema | undefined, OutputOption>;
 
 /** A set of tasks and steps. Connects on first use. */
 export class App {
@@ -35,64 +59,145 @@ export class App {
 
   // Truly private, so that logging an app does not reveal its token.
   readonly #options: ClientOptions;
-  private readonly registry: Registry = { steps: new Map(), tasks: new Map(), cleanup: [] };
+  private readonly registry: Registry = {
+    steps: new Map(),
+    tasks: new Map(),
+    cleanup: [],
+    middleware: [],
+  };
+  private readonly names = new Set<string>();
 
   constructor(options: ClientOptions = {}) {
     this.#options = options;
     this.client = new Client(options);
   }
 
+  /** Defines a step whose input has a schema. */
+  step<In extends Schema, Output extends Returns<Out>, Out extends OutputOption = undefined>(
+    name: string,
+    body: Handler<SchemaOutput<In>, Output>,
+    options: StepDefinitionOptions<Result<NoInfer<Stored<Output, Out>>>> &
+      ValueOptions<In, Out> & { input: In },
+  ): StepFunction<SchemaInput<In>, Stored<Output, Out>>;
   /** Defines a step: a unit of work that is retried on failure, and whose result is recorded. */
-  step<Input, Output>(
+  step<Input, Output extends Returns<Out>, Out extends OutputOption = undefined>(
     name: string,
     body: Handler<Input, Output>,
-    all: StepDefinitionOptions<Result<NoInfer<Output>>> = {},
-  ): StepFunction<Input, Output> {
-    this.check("step", name, body);
-    const { options, isCleanup } = splitCleanup(all);
+    options?: StepDefinitionOptions<Result<NoInfer<Stored<Output, Out>>>> &
+      ValueOptions<undefined, Out>,
+  ): StepFunction<Input, Stored<Output, Out>>;
+  step(name: string, body: Handler, all: StepDefinitionOptions & AnyValueOptions = {}): unknown {
+    checkBody("step", body);
+    const { contract, rest } = splitContract(name, all);
+    const { options, isCleanup } = splitCleanup(rest);
     // Outside a function, no code could handle the step's failure.
     const { on_failure: _, ...fields } = stepFields(options);
+    this.reserve("step", name, isCleanup);
+    const handlerFor = (code: Handler) => stepHandler(contract, code, this.registry);
     const step = {
       name,
       options,
       isCleanup,
-      run: asStep(body) as Handler<unknown>,
+      run: handlerFor(body),
+      handlerFor,
       [STEP_FIELDS]: fields,
     };
     this.registry.steps.set(name, step);
-    if (isCleanup) this.registry.cleanup.push(name);
-    const invoke = (input: unknown, overrides?: object) => {
-      if (activeTask()) return call(step, input, overrides);
-      return runPlain(name, step.run, input, overrides);
-    };
+    const invoke = (input: unknown, overrides?: object) =>
+      activeTask() ? call(step, input, overrides) : runDirectly(step, step.run, input, overrides);
     return callable(invoke, step);
   }
 
   /**
+   * Returns a decorator that makes a method a step. It runs on the instance that the task calls it
+   * on, which is not recorded. Its arguments and result keep their types.
+   *
+   * @example class Shop { @app.method("refund", { approval: true }) async refund(order: string) { … } }
+   */
+  method(name: string, all: MethodOptions = {}): MethodDecorator {
+    const { options, isCleanup } = splitCleanup(all);
+    const remote = ["queue", "concurrency", "rate"].find((option) => option in options);
+    if (remote) {
+      throw new TypeError(
+        `a method runs in its task's process and cannot have \`${remote}\`; use app.step()`,
+      );
+    }
+    stepFields(options);
+    const { registry } = this;
+    const wrap = (method: unknown) => {
+      if (typeof method !== "function")
+        throw new TypeError("app.method(): expected an async method");
+      this.reserve("step", name, isCleanup);
+      return function (this: unknown, ...values: unknown[]) {
+        return callMethod({ name, options, isCleanup }, method.bind(this), values, registry);
+      };
+    };
+    const decorate = (method: unknown, _?: unknown, descriptor?: PropertyDescriptor) =>
+      descriptor ? { ...descriptor, value: wrap(descriptor.value) } : wrap(method);
+    return decorate as MethodDecorator;
+  }
+
+  /** Defines a durable function whose input has a schema. */
+  task<
+    In extends Schema<object | undefined, unknown>,
+    Output extends Returns<Out>,
+    Out extends OutputOption = undefined,
+  >(
+    name: string,
+    body: TaskBody<SchemaOutput<In>, Output>,
+    options: TaskDefinitionOptions<Result<NoInfer<Stored<Output, Out>>>> &
+      ValueOptions<In, Out> & { input: In },
+  ): TaskFunction<SchemaInput<In>, Stored<Output, Out>>;
+  /**
    * Defines a durable function. After a wait or a crash its code may be replayed against the recorded
    * results, so it must make the same calls each time. Its input is a JSON object.
    */
-  task<Input extends object | undefined, Output>(
+  task<
+    Input extends object | undefined,
+    Output extends Returns<Out>,
+    Out extends OutputOption = undefined,
+  >(
     name: string,
     body: TaskBody<Input, Output>,
-    options: TaskDefinitionOptions<Result<NoInfer<Output>>> = {},
-  ): TaskFunction<Input, Output> {
-    this.check("task", name, body);
+    options?: TaskDefinitionOptions<Result<NoInfer<Stored<Output, Out>>>> &
+      ValueOptions<undefined, Out>,
+  ): TaskFunction<Input, Stored<Output, Out>>;
+  task(
+    name: string,
+    body: TaskBody<never, unknown>,
+    all: TaskDefinitionOptions & AnyValueOptions = {},
+  ): unknown {
+    checkBody("task", body);
+    const { contract, rest } = splitContract(name, all);
     const task: TaskDefinition = {
       name,
-      ...splitSchedule(options),
-      body: options.acceptance === undefined ? body : withAcceptance(body, options.acceptance),
+      ...splitSchedule(rest),
+      contract,
+      body: taskBody(contract, body, rest.acceptance),
       registry: this.registry,
     };
+    this.reserve("task", name, false);
     this.registry.tasks.set(name, task);
     const start = (input: object, overrides: TaskStartOptions = {}) => {
       checkOneInput(`${name}.start`, overrides);
       const parent = activeTask();
       if (parent) return this.client.task(startDetached(parent, task, input, overrides));
-      const all = { waitForHandlers: true, ...task.options, ...overrides };
-      return this.client.startFunction(name, input, all);
+      return this.client.startFunction<unknown>(task, input, overrides);
     };
     return callable(invokeTask.bind(undefined, task), { ...task, start });
+  }
+
+  /**
+   * Adds a function around every step and task that a worker runs. The first is the outermost.
+   *
+   * @example app.middleware((call, next) => (call.kind === "step" ? db.transaction(next) : next()));
+   */
+  middleware(middleware: Middleware): this {
+    if (typeof middleware !== "function") {
+      throw new TypeError("expected app.middleware(async (call, next) => { await next(); })");
+    }
+    this.registry.middleware.push(middleware);
+    return this;
   }
 
   /** Creates a worker for the definitions so far. By default it serves all their queues. */
@@ -114,16 +219,31 @@ export class App {
     await this.worker(options).run();
   }
 
-  private check(kind: "step" | "task", name: string, body: unknown): void {
-    if (typeof body !== "function") {
-      throw new TypeError(`expected app.${kind}(name, async (input) => …, options)`);
-    }
+  /**
+   * Runs a worker inside a host such as a web server, until `signal` is aborted. Process signals and
+   * uncaught errors are left to the host.
+   */
+  async serve({ signal, ...options }: WorkerOptions & ServeOptions = {}): Promise<void> {
+    await this.worker(options).serve({ signal });
+  }
+
+  private reserve(kind: "step" | "task", name: string, isCleanup: boolean): void {
     checkName(kind, name);
     if (BUILT_IN.has(name)) throw new TypeError(`"${name}" is built in; choose another name`);
-    if (this.registry.steps.has(name) || this.registry.tasks.has(name)) {
-      throw new TypeError(`"${name}" is already defined; each task and step needs its own name`);
+    if (this.names.has(name)) {
+      throw new TypeError(
+        `"${name}" is already defined; each task and step needs its own name. For a step that ` +
+          "belongs to the instances of a class, use app.method()",
+      );
     }
+    this.names.add(name);
+    if (isCleanup) this.registry.cleanup.push(name);
   }
+}
+
+function checkBody(kind: "step" | "task", body: unknown): void {
+  if (typeof body === "function") return;
+  throw new TypeError(`expected app.${kind}(name, async (input) => …, options)`);
 }
 
 function invokeTask(task: TaskDefinition, input: unknown, options = {}): Promise<unknown> {
@@ -131,9 +251,11 @@ function invokeTask(task: TaskDefinition, input: unknown, options = {}): Promise
     checkOneInput(task.name, options);
     const parent = callingTask(task.name);
     if (parent) return callChild(parent, task, input, options);
-    const context = { id: `local-${randomUUID()}`, signal: new AbortController().signal };
-    const output = task.body(copy(taskInput(task.name, input), "input"), context);
-    return Promise.resolve(output).then((value) => copy(value, "output"));
+    checkDirectCall("task", task.name, { ...task.options, ...options });
+    const context = { id: LOCAL_TASK + randomUUID(), signal: new AbortController().signal };
+    const json = copy<never>(taskInput(task.name, input), "input");
+    const output = directly(() => task.body(json, context));
+    return Promise.resolve(output).then((value) => unpack(copy(value, "output"), "output"));
   } catch (error) {
     return Promise.reject(error);
   }

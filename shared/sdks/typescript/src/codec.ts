@@ -4,6 +4,7 @@ import { types } from "node:util";
 import { brand } from "./copies.js";
 import { EncodingError } from "./errors.js";
 import { parseExact as decode } from "./exact-json.js";
+import { accessor } from "./values/unpack.js";
 
 export { decode };
 
@@ -13,6 +14,19 @@ const INTEGER_MIN = -(2n ** 63n);
 const INTEGER_MAX = 2n ** 64n - 1n;
 /** Matches strings that need escaping or a check for lone surrogates. */
 const SPECIAL = /[^ !#-[\]-\ud7ff]/;
+
+declare const EXACT: unique symbol;
+
+/** Marks the type of a result that is stored with its types, because of the option `output`. */
+export interface Exact<T> {
+  readonly [EXACT]: T;
+}
+
+/** The keys that lead to a part of a value. */
+export type Path = readonly (string | number)[];
+
+/** Sees each part of a value before it is encoded, and may reject it by throwing. */
+export type Observer = (part: unknown, path: Path) => void;
 
 /** The type that a value of type `T` has after it was encoded and decoded. */
 export type Decoded<T> = unknown extends T
@@ -25,7 +39,9 @@ export type Decoded<T> = unknown extends T
         ? DecodedObject<T>
         : null;
 
-type DecodedObject<T> = T extends { toJSON(): infer Json }
+type DecodedObject<T> = T extends Exact<infer Value> ? Value : Converted<T>;
+
+type Converted<T> = T extends { toJSON(): infer Json }
   ? Decoded<Json>
   : T extends Uint8Array | DataView
     ? string
@@ -50,21 +66,25 @@ type DecodedField<T> = T extends undefined ? undefined : Decoded<T>;
 export class Snapshot {
   readonly json: string;
 
-  constructor(value: unknown, name: string) {
-    this.json = encode(value, name);
+  constructor(value: unknown, name: string, observe?: Observer) {
+    this.json = encode(value, name, observe);
+  }
+
+  static ofJson(json: string): Snapshot {
+    return Object.assign(Object.create(Snapshot.prototype), { json });
   }
 }
 brand(Snapshot, "Snapshot");
 
 /** Encodes a value as one line of JSON. Throws `EncodingError` with a path that starts at `name`. */
-export function encode(value: unknown, name: string): string {
-  const encoder = new Encoder();
+export function encode(value: unknown, name: string, observe?: Observer): string {
+  const encoder = new Encoder(observe);
   try {
     return encoder.value(value);
   } catch (error) {
     // The error may also come from a getter or `toJSON`.
     const reason = types.isNativeError(error) ? error.message : "reading it failed";
-    throw new EncodingError(name + encoder.path.map(accessor).join(""), reason);
+    throw new EncodingError(pathOf(name, encoder.path), reason);
   }
 }
 
@@ -73,9 +93,9 @@ export function copy<T>(value: unknown, name: string): T {
   return decode(encode(value, name)) as T;
 }
 
-function accessor(key: string | number): string {
-  const isIdentifier = typeof key === "string" && /^[A-Za-z_$][\w$]*$/.test(key);
-  return isIdentifier ? `.${key}` : `[${JSON.stringify(key)}]`;
+/** Returns a path as code would write it, such as `output.items[2]`. */
+export function pathOf(name: string, path: Path): string {
+  return name + path.map(accessor).join("");
 }
 
 class Encoder {
@@ -83,7 +103,10 @@ class Encoder {
   readonly path: (string | number)[] = [];
   private readonly ancestors: object[] = [];
 
+  constructor(private readonly observe: Observer | undefined) {}
+
   value(value: unknown): string {
+    this.observe?.(value, this.path);
     switch (typeof value) {
       case "string":
         return quote(value);

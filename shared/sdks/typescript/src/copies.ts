@@ -13,9 +13,9 @@ export function brand(type: abstract new (...args: never) => object, name: strin
   Object.defineProperty(type.prototype, symbol, { value: true });
   Object.defineProperty(type, Symbol.hasInstance, {
     value(this: unknown, value: unknown): boolean {
+      if (Function.prototype[Symbol.hasInstance].call(this, value)) return true;
       // An application's subclass inherits this method, and must not match its siblings.
-      if (this !== type) return Function.prototype[Symbol.hasInstance].call(this, value);
-      return typeof value === "object" && value !== null && symbol in value;
+      return this === type && typeof value === "object" && value !== null && symbol in value;
     },
   });
 }

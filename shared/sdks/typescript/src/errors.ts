@@ -3,6 +3,7 @@
 import { brand } from "./copies.js";
 import type { JournalEntry } from "./functions/protocol.js";
 import type { Schemas } from "./types.js";
+import { unpack } from "./values/unpack.js";
 
 /** Statuses with which a proxy rejects a request for its size. A retry cannot succeed. */
 const TOO_LARGE = [413, 414, 431];
@@ -73,6 +74,15 @@ export class QueueFull extends ApiError {
   override name = "QueueFull";
 }
 
+/** The fields of an error. One that may be secret, is not data or is too large is `"[omitted]"`. */
+export type ErrorData = Readonly<Record<string, unknown>>;
+
+function dataOf(error: object | null | undefined): ErrorData {
+  // `$python` holds the types that only Python can restore.
+  const { $python: _, ...data } = (error as { data?: ErrorData } | undefined)?.data ?? {};
+  return unpack(data, "data");
+}
+
 /** A task has no result. `stack` ends with the handler's stack trace, if there is one. */
 export class TaskError extends Error {
   /** The ID of the awaited task. */
@@ -90,6 +100,8 @@ export class TaskError extends Error {
   readonly remoteStack: string | undefined;
   /** The type and message of the exception's cause. */
   readonly remoteCause: string | undefined;
+  /** The exception's own data fields, such as `code`. */
+  readonly data: ErrorData;
 
   constructor({ task, state, status, error }: Schemas["TaskResult"]) {
     super(`task ${task} ${status}${error ? `: ${messageOf(error)}` : ""}`);
@@ -101,6 +113,7 @@ export class TaskError extends Error {
     this.remoteType = error?.type ?? undefined;
     this.remoteStack = error?.stack ?? undefined;
     this.remoteCause = error?.cause ?? undefined;
+    this.data = dataOf(error);
     if (this.remoteStack) this.stack += `\nRemote stack:\n${this.remoteStack}`;
     Object.defineProperty(this, "remoteStack", { enumerable: false }); // printed once
   }
@@ -169,6 +182,18 @@ export class EncodingError extends Permanent {
   }
 }
 
+/** A value does not match its schema. In a step or task, this fails it without a retry. */
+export class ValidationError extends Permanent {
+  override name = "ValidationError";
+
+  constructor(
+    /** Each `path` is a location such as `refund.input.items[2].price`. */
+    readonly issues: readonly { readonly path: string; readonly message: string }[],
+  ) {
+    super(`invalid ${issues.map(({ path, message }) => `${path}: ${message}`).join("; ")}`);
+  }
+}
+
 /** Why a check or a reviewer did not accept a result. */
 export interface Feedback {
   readonly message: string;
@@ -205,26 +230,36 @@ export class CallError extends Permanent {
   }
 }
 
-/** A step failed permanently, or exhausted its retries with `throwOnFailure`. */
-export class StepFailed extends CallError {
-  override name = "StepFailed";
+/** The code of a step or child task failed. */
+export class CallFailed extends CallError {
   /** The failure class, such as `permanent` or `timeout`. */
   readonly reason: string | undefined;
-  /** The type of the step's exception, such as `TypeError`. */
+  /** The type of the exception, such as `TypeError`. */
   readonly remoteType: string | undefined;
   readonly remoteStack: string | undefined;
   /** The type and message of the exception's cause. */
   readonly remoteCause: string | undefined;
+  /** The exception's own data fields, such as `code`. */
+  readonly data: ErrorData;
 
   constructor(entry: JournalEntry) {
     super(entry);
     this.reason = entry.class;
-    this.remoteType = entry.error?.type ?? undefined;
+    const { type, cause } = entry.error ?? {};
+    // A child task that let a failure through reports the original exception as its cause.
+    const original = (type === "StepFailed" || type === "ChildFailed") && cause?.split(": ")[0];
+    this.remoteType = original || (type ?? undefined);
     this.remoteStack = entry.error?.stack ?? undefined;
     this.remoteCause = entry.error?.cause ?? undefined;
+    this.data = dataOf(entry.error);
     if (this.remoteStack) this.stack += `\nRemote stack:\n${this.remoteStack}`;
     Object.defineProperty(this, "remoteStack", { enumerable: false }); // printed once
   }
+}
+
+/** A step failed permanently, or exhausted its retries with `throwOnFailure`. */
+export class StepFailed extends CallFailed {
+  override name = "StepFailed";
 }
 
 /** An approver rejected a step or an input request. */
@@ -257,7 +292,7 @@ export class CallCancelled extends CallError {
 }
 
 /** A child task failed, was cancelled or could not start. */
-export class ChildFailed extends CallError {
+export class ChildFailed extends CallFailed {
   override name = "ChildFailed";
 
   constructor(
@@ -325,6 +360,8 @@ const ERRORS = {
   EncodingError,
   NotAccepted,
   CallError,
+  CallFailed,
+  ValidationError,
   StepFailed,
   Rejected,
   Expired,

@@ -1,11 +1,11 @@
 // The Standfast SDK: define durable functions, start tasks and run workers.
 
-export { App } from "./app.js";
+export { App, type MethodDecorator } from "./app.js";
 export { Client, type ClientOptions, type LogOptions } from "./client/client.js";
 export type { SignalOptions, StartedTask, StartingTask, TaskHandle } from "./client/handle.js";
 export type { StreamEvent, StreamOptions } from "./client/stream.js";
 export type { ResultOptions } from "./client/waiting.js";
-export type { Decoded } from "./codec.js";
+export type { Decoded, Exact } from "./codec.js";
 export * from "./errors.js";
 export type {
   ConcurrencyLimit,
@@ -26,6 +26,7 @@ export type {
   AcceptanceOptions,
   Cancellable,
   ChildOptions,
+  MethodOptions,
   StepDefinitionOptions,
   StepFunction,
   StepOptions,
@@ -34,7 +35,10 @@ export type {
   TaskFunction,
   TaskOptions,
   TaskStartOptions,
+  ValueOptions,
 } from "./functions/definitions.js";
+export { directly, inTask } from "./functions/direct-calls.js";
+export type { CallInfo, Middleware } from "./functions/middleware.js";
 export {
   checkpoint,
   type Duration,
@@ -55,6 +59,7 @@ export { defineHandler, type Handler, type HandlerDefinition } from "./handler.j
 export type { FunctionPlan, LeaseTerms, Plan, StartOptions, Step } from "./plan.js";
 export type { Address } from "./transport/address.js";
 export type { Schemas } from "./types.js";
+export type { Schema } from "./values/schema.js";
 export { Attempt, type Effect } from "./worker/attempt.js";
 export type { Cost } from "./worker/costs.js";
-export { Worker, type WorkerOptions } from "./worker/worker.js";
+export { type ServeOptions, Worker, type WorkerOptions } from "./worker/worker.js";

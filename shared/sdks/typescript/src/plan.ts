@@ -5,6 +5,7 @@ import { Snapshot } from "./codec.js";
 import { ROOT_FLOW, type RootFlow, STEP_FLOW, type StepFlow } from "./flow.js";
 import type { InputOf } from "./handler.js";
 import type { Schemas } from "./types.js";
+import { packInput } from "./values/pack.js";
 
 /** A plan. See `docs/reference/plans.md` for all fields. */
 export interface Plan extends RootFlow, Pick<StepFlow, "priority"> {
@@ -41,6 +42,8 @@ export interface LeaseTerms {
   /** The allowed handlers, and queues as `queue:NAME`. */
   tools?: string[];
   effects?: Schemas["EffectClass"][];
+  /** The effect classes that always require approval. */
+  approve?: Schemas["EffectClass"][];
   /** The data sources that steps may read. A trailing `*` matches any suffix. */
   data?: string[];
   /** The tools that an approver may approve for the rest of the task, in the same form. */
@@ -130,7 +133,9 @@ export function callPlan(
   const defaults = typeof handler === "string" ? {} : handler[STEP_FIELDS];
   const step: Step = { id: "main", uses: name, ...defaults };
   const plan: Plan = { kind: name, steps: [step] };
-  if (input !== undefined) step.args = new Snapshot(input, "input");
+  const isAppStep = typeof handler !== "string" && STEP_FIELDS in handler;
+  if (input !== undefined)
+    step.args = isAppStep ? packInput(input, `${name}.input`) : new Snapshot(input, "input");
   if (options.waitForHandlers) plan.wait_for_handlers = true;
   for (const [option, value] of Object.entries(options)) {
     if (value === undefined || value === null) continue;

@@ -28,12 +28,15 @@ import { download } from "../transport/artifacts.js";
 import { type Call, Http, LONG_POLL_MS } from "../transport/http.js";
 import { PATIENCE_MS } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
+import { encodePlain } from "../values/pack.js";
 import { type SignalOptions, StartingTask, TaskHandle } from "./handle.js";
 import { sum } from "./reports.js";
 import { Results } from "./results.js";
 import { readStream, type StreamEvent, type StreamOptions } from "./stream.js";
 import { Submissions } from "./submissions.js";
 
+const SIGNAL_ADVICE =
+  "Signals are plain JSON. Convert the value here, and restore it with the `schema` of waitForSignal().";
 const TASK_ID = /^[\w-]{1,64}$/;
 
 export interface ClientOptions extends Address {
@@ -93,15 +96,15 @@ export class Client {
 
   /**
    * Starts a durable function by name, with the default options that its worker announced. `T` is
-   * `typeof task` or the type of the result.
+   * `typeof task` or the type of the result. With a definition, this is the same as its `start`.
    */
   startFunction<T = unknown>(
-    name: string,
+    task: string | (T & TaskDefinition),
     input?: [T] extends [TaskDefinition<infer Input>] ? Input : object,
     options: TaskStartOptions = {},
   ): StartingTask<FunctionResult<T>> {
     return this.starting(() =>
-      this.submissions.submit(functionPlan(name, input, options), options.key),
+      this.submissions.submit(functionPlan(task, input, options), options.key),
     );
   }
 
@@ -213,6 +216,7 @@ export class Client {
         function: page.function,
         task,
         step,
+        runtime: page.runtime ?? 1,
         input: page.input,
         entries,
         open: page.open ?? [],
@@ -447,15 +451,19 @@ export class Client {
   }
 
   /** Sends a signal to one task, or to all tasks that wait for it. */
-  signal(
+  async signal(
     name: string,
     { task, ...more }: SignalOptions & { task?: string; payload?: unknown } = {},
   ): Promise<Schemas["SignalResponse"] | Schemas["SignalTaskResponse"]> {
     const path = task ? ["tasks", task, "signals"] : ["signals"];
+    const payload =
+      more.payload === undefined
+        ? undefined
+        : encodePlain(more.payload, "payload", name, SIGNAL_ADVICE);
     return this.send({
       method: "POST",
       path,
-      body: { name, ...more, id: more.id ?? `ts-${randomUUID()}` },
+      body: { name, ...more, payload, id: more.id ?? `ts-${randomUUID()}` },
     });
   }
 

@@ -4,6 +4,7 @@ import { ResultTimeout, TaskBlocked, TaskCancelled, TaskFailed } from "../errors
 import { checkOptions } from "../plan.js";
 import { TIMER_MS_MAX } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
+import { unpack } from "../values/unpack.js";
 
 /** Limits the wait for a result. Neither option cancels the task. */
 export interface ResultOptions {
@@ -65,7 +66,7 @@ export function waitFor(
 
 /** Returns the output of a completed task, or throws the matching `TaskError`. */
 export function outputOf<T>(result: Schemas["TaskResult"]): T {
-  if (result.status === "completed") return (result.output ?? null) as T;
+  if (result.status === "completed") return unpack(result.output ?? null, "output");
   if (result.status === "cancelled") throw new TaskCancelled(result);
   throw result.status === "blocked" ? new TaskBlocked(result) : new TaskFailed(result);
 }

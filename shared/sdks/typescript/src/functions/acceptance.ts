@@ -8,6 +8,7 @@ import { activeTask, requireTask, type TaskScope } from "./context.js";
 import { type AcceptanceOptions, stepFields, type TaskBody } from "./definitions.js";
 import type { Execution } from "./execution.js";
 import { fingerprint } from "./identity.js";
+import { checkOutput } from "./outputs.js";
 import type { JournalEntry } from "./protocol.js";
 
 /** The default for `rounds`. */
@@ -31,8 +32,11 @@ const running = new WeakMap<Execution, Proposals>();
 export async function propose(result: unknown): Promise<Feedback | null> {
   const scope = requireTask("propose");
   const proposals = running.get(scope.execution);
-  if (proposals) return proposals.propose(scope, new Snapshot(result, "result"));
-  throw new Permanent("propose() needs a task with the option acceptance: { check }");
+  if (!proposals)
+    throw new Permanent("propose() needs a task with the option acceptance: { check }");
+  const { contract } = scope.execution.definition;
+  const stored = contract?.output ? await checkOutput(contract, result) : result;
+  return proposals.propose(scope, new Snapshot(stored, "result"));
 }
 
 /** Returns a body that completes a running task only with an accepted result. */

@@ -2,6 +2,7 @@
 
 import { ChildFailed, Permanent } from "../errors.js";
 import { ROOT_FLOW } from "../flow.js";
+import { unpack } from "../values/unpack.js";
 import { type CallSpec, outputOf } from "./call.js";
 import { requireTask, type TaskScope } from "./context.js";
 import {
@@ -29,7 +30,11 @@ export function callChild(
   input: unknown,
   { signal, ...options }: ChildOptions & Cancellable,
 ): Promise<unknown> {
-  return execution.call(prefix, { ...spec(task, input, options, "all"), signal, read: result });
+  return execution.call(prefix, {
+    ...spec(execution, task, input, options, "all"),
+    signal,
+    read: result,
+  });
 }
 
 /** Starts a detached task and returns its ID. */
@@ -39,7 +44,7 @@ export async function startDetached(
   input: unknown,
   options: TaskOptions,
 ): Promise<string> {
-  return (await execution.call(prefix, spec(task, input, options, "none"))) as string;
+  return (await execution.call(prefix, spec(execution, task, input, options, "none"))) as string;
 }
 
 /**
@@ -52,19 +57,26 @@ export async function continueAsNew(input?: object, options: ChildOptions = {}):
   const { execution, prefix } = requireTask("continueAsNew");
   // The server supplies the inherited options when they are omitted.
   const { queue, labels, lease, ...defaults } = execution.definition.options;
-  const call = spec({ name: execution.definition.name, options: defaults }, input, options, "none");
+  const call = spec(
+    execution,
+    { name: execution.definition.name, options: defaults },
+    input,
+    options,
+    "none",
+  );
   const id = await execution.call(prefix, { ...call, needsRoot: true });
   execution.end({ output: { [CONTINUED_AS]: id } });
   return new Promise(() => {});
 }
 
 function spec(
+  { runtime }: TaskScope["execution"],
   { name, options: defaults }: Pick<TaskDefinition, "name" | "options">,
   input: unknown,
   options: TaskOptions,
   join: "all" | "none",
 ): CallSpec {
-  const args = taskInput(name, input);
+  const args = taskInput(name, input, runtime);
   const fields = taskFields({ ...defaults, ...options });
   for (const option of ROOT_FLOW) {
     if (fields[option] && option in options) {
@@ -91,5 +103,5 @@ function childOf(entry: JournalEntry): ChildResult {
 }
 
 function result(entry: JournalEntry): unknown {
-  return childOf(entry).output ?? null;
+  return unpack(childOf(entry).output ?? null, `${entry.step}.output`);
 }

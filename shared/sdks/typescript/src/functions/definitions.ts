@@ -1,10 +1,10 @@
 // The types of tasks and steps, and the conversion of their options to plan fields.
 
 import type { StartingTask } from "../client/handle.js";
-import { type Decoded, Snapshot } from "../codec.js";
+import { type Decoded, type Exact, Snapshot } from "../codec.js";
 import { EncodingError, Permanent } from "../errors.js";
 import { type RootFlow, type ScheduleOptions, STEP_FLOW, type StepFlow } from "../flow.js";
-import type { HandlerDefinition } from "../handler.js";
+import type { Handler, HandlerDefinition } from "../handler.js";
 import {
   checkOptions,
   expand,
@@ -13,6 +13,17 @@ import {
   STEP_FIELDS,
   type StartOptions,
 } from "../plan.js";
+import { parametersOf } from "../values/json-schema.js";
+import { packInput } from "../values/pack.js";
+import {
+  checkSchema,
+  isSchema,
+  type Schema,
+  type SchemaInput,
+  type SchemaOutput,
+} from "../values/schema.js";
+import type { Middleware } from "./middleware.js";
+import { RUNTIME } from "./protocol.js";
 
 /** The options of a task. Values are written as in a plan; durations look like `30s`. */
 export type TaskOptions = Omit<
@@ -66,6 +77,45 @@ export interface StepDefinitionOptions<Output = never> extends StepOptions<Outpu
   cleanup?: boolean;
 }
 
+/** The options of a closure or method, which always runs in the process of its task. */
+export type InlineOptions<Output = never> = Omit<
+  StepOptions<Output>,
+  "queue" | "concurrency" | "rate"
+>;
+
+export type MethodOptions = InlineOptions & Pick<StepDefinitionOptions, "cleanup">;
+
+export type OutputOption = Schema | "exact" | "json" | undefined;
+
+export interface ValueOptions<In extends Schema | undefined, Out extends OutputOption> {
+  /** Validates and converts the input before the body runs. Invalid input is not retried. */
+  input?: In;
+  /**
+   * With `"exact"`, the result keeps types such as `Date` and `Map`, or else fails. A schema also
+   * validates and converts it. Otherwise it arrives as plain JSON; see `Decoded`.
+   */
+  output?: Out;
+}
+
+/** What a body may return. */
+export type Returns<Out> = Out extends Schema
+  ? SchemaInput<Out> | PromiseLike<SchemaInput<Out>>
+  : unknown;
+
+/** What is stored of a body's `Output`. */
+export type Stored<Output, Out> = Out extends Schema
+  ? Exact<SchemaOutput<Out>>
+  : Out extends "exact"
+    ? Exact<Awaited<Output>>
+    : Output;
+
+/** How the values of a step or task are checked and stored. */
+export interface Contract {
+  readonly name: string;
+  readonly input?: Schema | undefined;
+  readonly output?: OutputOption;
+}
+
 export interface Cancellable {
   /**
    * Cancels the call, which then throws `CallCancelled`. A step that is running still finishes,
@@ -88,16 +138,24 @@ export interface TaskDefinition<Input = never, Output = unknown> {
   readonly name: string;
   readonly options: TaskOptions;
   readonly schedule?: ScheduleOptions | undefined;
+  readonly contract?: Contract;
   readonly body: TaskBody<Input, Output>;
   /** The steps and tasks of its app, by name. */
   readonly registry: Registry;
 }
 
+export interface StepDefinition extends HandlerDefinition {
+  readonly options: StepOptions;
+  /** Returns a handler that runs another body with this step's schemas and middleware. */
+  readonly handlerFor: (body: Handler) => Handler;
+}
+
 export interface Registry {
-  readonly steps: Map<string, HandlerDefinition & { readonly options: StepOptions }>;
+  readonly steps: Map<string, StepDefinition>;
   readonly tasks: Map<string, TaskDefinition>;
   /** The names of the steps with `cleanup: true`. */
   readonly cleanup: string[];
+  readonly middleware: Middleware[];
 }
 
 /** The value that a caller receives from a body that returns `Output`. */
@@ -130,11 +188,26 @@ const STEP_OPTIONS = [
 const ANNOUNCED = ["approval", "effect", "undo", "workspace", ...STEP_FLOW];
 const SCHEDULE_OPTIONS = ["cron", "every", "timezone", "overlap", "catch_up", "jitter", "input"];
 
+const VALUE_OPTIONS = ["input", "output"];
+
+/** Separates the options about values from the others. */
+export function splitContract<Options extends ValueOptions<Schema | undefined, OutputOption>>(
+  name: string,
+  all: Options,
+): { contract: Contract; rest: Omit<Options, "input" | "output"> } {
+  const { input, output, ...rest } = all;
+  checkSchema("input", input);
+  if (output !== undefined && output !== "exact" && output !== "json" && !isSchema(output)) {
+    throw new TypeError('output: expected a Standard Schema, "exact" or "json"');
+  }
+  return { contract: { name, input, output }, rest };
+}
+
 /** Separates a task's schedule from the options of its runs. */
 export function splitSchedule(
   all: TaskDefinitionOptions,
 ): Pick<TaskDefinition, "options" | "schedule"> {
-  checkOptions(all, [...TASK_OPTIONS, "cron", "acceptance"]);
+  checkOptions(all, [...TASK_OPTIONS, ...VALUE_OPTIONS, "cron", "acceptance"]);
   const { cron, acceptance: _, ...options } = all;
   const schedule = typeof cron === "string" ? { cron } : cron;
   if (schedule !== undefined) checkOptions(schedule, SCHEDULE_OPTIONS);
@@ -146,12 +219,17 @@ export function taskFields(options: TaskOptions): Record<string, unknown> {
   return expandAll(options);
 }
 
+/** Returns the options of a task that its worker announces. */
+export function taskDefaults({ options, contract }: TaskDefinition): object {
+  return { ...taskFields(options), parameters: contract?.input && parametersOf(contract.input) };
+}
+
 /** Separates the options that only a step's definition can have from those of its calls. */
 export function splitCleanup(all: StepDefinitionOptions): {
   options: StepOptions;
   isCleanup: boolean;
 } {
-  checkOptions(all, [...STEP_OPTIONS, "cleanup"]);
+  checkOptions(all, [...STEP_OPTIONS, ...VALUE_OPTIONS, "cleanup"]);
   const { cleanup = false, ...options } = all;
   checkFlag("cleanup", cleanup);
   if (cleanup) checkCleanup(options);
@@ -211,18 +289,32 @@ export function checkOneInput(name: string, options: unknown = {}): void {
 
 /** Returns the plan that starts a function. */
 export function functionPlan(
-  name: string,
-  input: unknown,
+  task: string | TaskDefinition,
+  input: unknown = {},
   options: TaskStartOptions,
 ): FunctionPlan {
+  if (typeof task !== "string") {
+    const all = { waitForHandlers: true, ...task.options, ...options };
+    return functionPlan(task.name, taskInput(task.name, input), all);
+  }
   checkOptions(options, ["key", "waitForHandlers", ...TASK_OPTIONS]);
   const { key: _, waitForHandlers: wait_for_handlers, ...rest } = options;
-  return { function: name, input: taskInput(name, input), wait_for_handlers, ...expandAll(rest) };
+  // No types are added, because a function that is started by name may be in another language.
+  const json = objectInput(task, new Snapshot(input, `${task}.input`));
+  return { function: task, input: json, wait_for_handlers, ...expandAll(rest) };
 }
 
-export function taskInput(name: string, input: unknown = {}): Snapshot {
-  const snapshot = new Snapshot(input, `${name}.input`);
-  if (snapshot.json.startsWith("{")) return snapshot;
+/** Encodes the input of a step or task. The fingerprints in a version 1 journal cover plain JSON. */
+export function encodeInput(name: string, input: unknown, runtime: number): Snapshot {
+  return runtime < 2 ? new Snapshot(input, `${name}.input`) : packInput(input, `${name}.input`);
+}
+
+export function taskInput(name: string, input: unknown = {}, runtime = RUNTIME): Snapshot {
+  return objectInput(name, encodeInput(name, input, runtime));
+}
+
+function objectInput(name: string, snapshot: Snapshot): Snapshot {
+  if (/^\{(?!"\$value":[^{].*"\$types":)/.test(snapshot.json)) return snapshot;
   throw new EncodingError(
     `${name}.input`,
     "a task's input must be an object, such as { order: 17 }",

@@ -4,8 +4,10 @@ import { randomUUID } from "node:crypto";
 import { Snapshot } from "../codec.js";
 import { Permanent } from "../errors.js";
 import { checkOptions } from "../plan.js";
+import { answerSchemaOf } from "../values/json-schema.js";
+import { checkSchema, isSchema, type Schema, validate } from "../values/schema.js";
 import { type CallSpec, outputOf } from "./call.js";
-import { activeTask, callingTask, requireTask, runInTask } from "./context.js";
+import { activeTask, callingTask, requireTask, runInTask, runOutsideTask } from "./context.js";
 import type { Cancellable } from "./definitions.js";
 
 /** Milliseconds, or a string such as `30s`, `1h30m` or `2d`. */
@@ -33,28 +35,44 @@ export function sleepUntil(time: Date | string | number, options: Cancellable = 
   );
 }
 
-/** Waits for a signal and returns its payload. A signal sent to this task earlier also counts. */
+/**
+ * Waits for a signal and returns its payload. A signal sent to this task earlier also counts. A
+ * payload that does not match `schema` is consumed, and throws `ValidationError`.
+ */
 export function waitForSignal<T = unknown>(
   name: string,
-  options: WaitOptions & { key?: string } = {},
+  options: WaitOptions & { key?: string; schema?: Schema<unknown, T> } = {},
 ): Promise<T> {
   return durable("waitForSignal", () => {
-    checkOptions(options, ["key", "timeout", "by", "signal"]);
-    const { key, signal } = options;
+    checkOptions(options, ["key", "schema", "timeout", "by", "signal"]);
+    const { key, schema, signal } = options;
+    checkSchema("schema", schema);
     const step = { uses: "signal", with: { name, ...waitFields(options) }, args: { key } };
     const args = new Snapshot(key, "key");
-    return { name: `signal.${name}`, target: `signal:${name}`, args, step, signal };
+    const read = reader(schema, `${name}.payload`);
+    return { name: `signal.${name}`, target: `signal:${name}`, args, step, read, signal };
   });
 }
 
+/** Asks an approver a question and returns the answer, as converted by a Standard Schema. */
+export function requestInput<Input, Output>(
+  question: string,
+  options: WaitOptions & { schema: Schema<Input, Output>; suggested?: NoInfer<Input> },
+): Promise<Output>;
 /** Asks an approver a question and returns the answer, which must match the JSON `schema`. */
 export function requestInput<T = unknown>(
   question: string,
-  options: WaitOptions & { schema?: object; suggested?: T } = {},
-): Promise<T> {
+  options?: WaitOptions & { schema?: object; suggested?: T },
+): Promise<T>;
+export function requestInput(
+  question: string,
+  options: WaitOptions & { schema?: object; suggested?: unknown } = {},
+): Promise<unknown> {
   return durable("requestInput", () => {
     checkOptions(options, ["schema", "suggested", "timeout", "by", "signal"]);
-    const { schema = {}, suggested, signal } = options;
+    const { schema: given = {}, suggested, signal } = options;
+    const standard = isSchema(given) ? given : undefined;
+    const schema = standard ? answerSchemaOf(standard) : given;
     const step = {
       uses: "input",
       with: { says: question, ...waitFields(options) },
@@ -65,6 +83,7 @@ export function requestInput<T = unknown>(
       target: "input",
       args: new Snapshot(question, "question"),
       step,
+      read: reader(standard, "answer"),
       signal,
     };
   });
@@ -135,6 +154,12 @@ function timer(fields: object, options: Cancellable): CallSpec {
     read,
     ...options,
   };
+}
+
+function reader(schema: Schema | undefined, name: string): NonNullable<CallSpec["read"]> {
+  return schema
+    ? (entry) => runOutsideTask(() => validate(schema, outputOf(entry), name))
+    : outputOf;
 }
 
 function waitFields({ timeout, by }: WaitOptions): object {

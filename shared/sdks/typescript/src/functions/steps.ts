@@ -1,45 +1,63 @@
-// Calls of steps, closures and handlers.
+// Calls of steps, closures, methods and handlers.
 
 import { randomUUID } from "node:crypto";
 import { copy, Snapshot } from "../codec.js";
 import { Permanent } from "../errors.js";
 import type { Handler, HandlerReference, ResultOf } from "../handler.js";
-import type { CallArguments } from "../plan.js";
+import { type CallArguments, STEP_FIELDS } from "../plan.js";
+import { packExact, packInput } from "../values/pack.js";
+import { unpack } from "../values/unpack.js";
 import { Attempt } from "../worker/attempt.js";
 import { MemoryBackend } from "../worker/memory-backend.js";
+import { stepHandler } from "./bodies.js";
 import type { CallSpec } from "./call.js";
-import { activeTask, asStep, callingTask, requireTask } from "./context.js";
+import { activeTask, callingTask, requireTask } from "./context.js";
 import {
   type Cancellable,
   checkCleanup,
   checkOneInput,
+  encodeInput,
+  type InlineOptions,
+  type OutputOption,
+  type Registry,
   type Result,
+  type Returns,
   type StepOptions,
+  type Stored,
+  splitContract,
   stepFields,
 } from "./definitions.js";
-import { BUILT_IN } from "./operations.js";
+import { checkDirectCall, LOCAL_TASK } from "./direct-calls.js";
+import { BUILT_IN, durable } from "./operations.js";
+import { resultOf } from "./outputs.js";
+
+/** What a call needs to know of a step's definition. */
+interface Callee {
+  name: string;
+  options?: StepOptions;
+  isCleanup?: boolean;
+}
 
 /** Calls any handler, in any language and on any queue. */
 export function call<T = unknown>(
   handler: HandlerReference<T>,
   ...rest: CallArguments<T, StepOptions<ResultOf<T>> & Cancellable>
 ): Promise<ResultOf<T>> {
-  return durable("call", () => {
-    const {
-      name,
-      options: defaults,
-      isCleanup,
-    }: { name: string; options?: StepOptions; isCleanup?: boolean } = typeof handler === "string"
-      ? { name: handler }
-      : handler;
+  return stepCall("call", (runtime) => {
+    const callee: Callee = typeof handler === "string" ? { name: handler } : handler;
+    const { name, isCleanup } = callee;
     const [input = {}, overrides] = rest;
     checkOneInput(name, overrides);
-    const { signal, ...options } = { ...defaults, ...overrides };
-    const step = { uses: name, ...stepFields(options) };
-    const args = new Snapshot(input, `${name}.input`);
+    const { signal, ...options } = { ...callee.options, ...overrides };
     if (isCleanup) checkCleanup(options);
-    const isInterruptible = options.interruptible;
-    return { name, target: name, args, step, isHandler: true, isCleanup, isInterruptible, signal };
+    const step = { uses: name, ...stepFields(options) };
+    // Another handler may be in another language, and expects nothing but its own fields.
+    const args =
+      STEP_FIELDS in callee
+        ? encodeInput(name, input, runtime)
+        : new Snapshot(input, `${name}.input`);
+    const control = { isCleanup, isInterruptible: options.interruptible, signal };
+    return { name, target: name, args, step, isHandler: true, ...control };
   });
 }
 
@@ -47,56 +65,92 @@ export function call<T = unknown>(
  * Runs a closure as a step, in this process. Replay skips the closure, so return its result rather
  * than assigning it. Captured variables are not recorded, and approvers cannot see them.
  */
-export function runStep<Output>(
+export function runStep<Output extends Returns<Out>, Out extends OutputOption = undefined>(
   name: string,
   closure: (attempt: Attempt) => Output,
-  options: Omit<StepOptions<Result<NoInfer<Output>>>, "queue" | "concurrency" | "rate"> &
-    Cancellable = {},
-): Promise<Result<Output>> {
-  const body = asStep((_, attempt) => closure(attempt));
-  if (!activeTask()) return runPlain(name, body, {});
-  return durable("runStep", () => {
-    const { signal, ...rest } = options;
-    if (typeof closure !== "function" || "queue" in rest) {
-      throw new Permanent("runStep: expected a name, a closure and options without `queue`");
+  all: InlineOptions<Result<NoInfer<Stored<Output, Out>>>> & Cancellable & { output?: Out } = {},
+): Promise<Result<Stored<Output, Out>>> {
+  try {
+    if (typeof closure !== "function" || "queue" in all || "input" in all) {
+      throw new Permanent(
+        "runStep: expected a name, a closure and options without `queue` or `input`",
+      );
     }
-    if ("concurrency" in rest || "rate" in rest) {
+    const { contract, rest } = splitContract(name, all);
+    const { signal, ...options } = rest;
+    const registry = activeTask()?.execution.definition.registry;
+    const body = stepHandler(contract, (_, attempt) => closure(attempt), registry);
+    if (!registry) return runDirectly({ name, options }, body, {});
+    if ("concurrency" in options || "rate" in options) {
       throw new Permanent("runStep: a closure cannot have `concurrency` or `rate`; use app.step()");
     }
-    const uses = /^[A-Za-z0-9][\w.-]{0,63}$/.test(name) && !BUILT_IN.has(name) ? name : "inline";
-    const step = { uses, ...stepFields(rest) };
-    return {
-      name,
-      target: `inline:${name}`,
-      kind: "inline",
-      step,
-      body,
-      closure,
-      isInterruptible: rest.interruptible,
-      signal,
-    };
-  });
-}
-
-/** Runs a step outside a task. Values are still encoded, so that their types are the same. */
-export async function runPlain<T>(
-  name: string,
-  run: Handler,
-  input: unknown = {},
-  options?: object,
-): Promise<T> {
-  checkOneInput(name, options);
-  callingTask(name);
-  const attempt = new Attempt(new MemoryBackend({}, { task: `local-${randomUUID()}`, step: name }));
-  return copy(await run(copy(input, `${name}.input`), attempt), "output");
-}
-
-/** Not `async`, because a second promise would lose the call's own rejection handler. */
-function durable<T>(callee: string, spec: () => CallSpec): Promise<T> {
-  try {
-    const { execution, prefix } = requireTask(callee);
-    return execution.call(prefix, spec()) as Promise<T>;
+    return stepCall("runStep", () => ({ ...inline({ name, options }, body), closure, signal }));
   } catch (error) {
     return Promise.reject(error);
   }
+}
+
+/**
+ * Calls a method as a step. Like a closure, it runs in its task's process, because only the task's
+ * code has the instance. Its arguments are recorded, so approvers can see and change them.
+ */
+export function callMethod(
+  callee: Callee,
+  method: (...values: unknown[]) => unknown,
+  values: unknown[],
+  registry: Registry,
+): Promise<unknown> {
+  const { name } = callee;
+  const isSingle = values.length === 1;
+  const spread = (input: { arguments: unknown[] }) =>
+    method(...(isSingle ? [input] : input.arguments));
+  const body = stepHandler({ name, output: "exact" }, spread, registry);
+  let args: Snapshot;
+  try {
+    args = packExact(isSingle ? values[0] : { arguments: values }, `${name}.input`);
+  } catch (error) {
+    return Promise.reject(error);
+  }
+  if (!activeTask()) return runDirectly(callee, body, args);
+  return stepCall(name, () => {
+    const spec = inline(callee, body);
+    return { ...spec, args, step: { ...spec.step, args } };
+  });
+}
+
+/** Runs a step that the application has called outside a task. */
+export async function runDirectly<T>(
+  { name, options }: Callee,
+  run: Handler,
+  input: unknown,
+  overrides?: object,
+): Promise<T> {
+  checkOneInput(name, overrides);
+  callingTask(name);
+  checkDirectCall("step", name, { ...options, ...overrides });
+  return runPlain(name, run, input);
+}
+
+/** Runs a step outside a task. Values are still encoded, so that their types are the same. */
+export async function runPlain<T>(name: string, run: Handler, input: unknown = {}): Promise<T> {
+  callingTask(name);
+  const attempt = new Attempt(
+    new MemoryBackend({}, { task: LOCAL_TASK + randomUUID(), step: name }),
+  );
+  const output = await run(copy(packInput(input, `${name}.input`), "input"), attempt);
+  return unpack(copy(output, "output"), "output");
+}
+
+function inline({ name, options = {}, isCleanup }: Callee, body: Handler): CallSpec {
+  const uses = /^[A-Za-z0-9][\w.-]{0,63}$/.test(name) && !BUILT_IN.has(name) ? name : "inline";
+  const step = { uses, ...stepFields(options) };
+  const isInterruptible = options.interruptible;
+  return { name, target: `inline:${name}`, kind: "inline", step, body, isCleanup, isInterruptible };
+}
+
+function stepCall<T>(callee: string, spec: (runtime: number) => CallSpec): Promise<T> {
+  return durable(callee, () => ({
+    ...spec(requireTask(callee).execution.runtime),
+    read: resultOf,
+  }));
 }

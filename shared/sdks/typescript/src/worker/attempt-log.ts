@@ -32,10 +32,15 @@ export class AttemptLog {
     this.schedule();
   }
 
-  /** Sends the remaining lines, waiting for a limited time. */
+  /** Drains the log, and ignores later lines. */
   finish(): Promise<void> {
     this.isClosed = true;
     clearTimeout(this.timer);
+    return this.drain();
+  }
+
+  /** Sends the lines so far, waiting for a limited time. */
+  drain(): Promise<void> {
     return new Promise((resolve) => {
       const timer = setTimeout(resolve, FINAL_MS);
       void this.flush().then(() => resolve(clearTimeout(timer)));

@@ -123,6 +123,8 @@ class WorkerHost implements FunctionHost {
   }
 
   async sync(request: SyncRequest): Promise<SyncResponse> {
+    // Suspending ends the attempt, whose log then takes no more lines.
+    if (request.suspend) await this.attempt.flushLog();
     this.requestedAt = performance.now();
     if (request.suspend) this.onSuspending(true);
     for (let retries = 0; ; retries++) {

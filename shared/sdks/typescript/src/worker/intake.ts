@@ -3,7 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";
 import { ApiError } from "../errors.js";
-import { taskFields } from "../functions/definitions.js";
+import { taskDefaults } from "../functions/definitions.js";
 import { backoffMs, isTransient, pause } from "../transport/retry.js";
 import { loadWebSocket } from "../transport/websocket.js";
 import type { Schemas } from "../types.js";
@@ -198,10 +198,7 @@ export class Intake {
 
   private announcement(leaving: boolean): Schemas["Announce"] {
     const { id, names, functions, stepDefaults, concurrency, freeSlots, isOldServer } = this.pool;
-    const defaults = [...functions.definitions].map(([name, { options }]) => [
-      name,
-      taskFields(options),
-    ]);
+    const defaults = [...functions.definitions].map(([name, task]) => [name, taskDefaults(task)]);
     return {
       worker: id,
       queues: this.queues,

@@ -1,8 +1,17 @@
 // Converts a handler's return value or exception to an outcome.
 
-import { Snapshot } from "../codec.js";
-import { AttemptEnded, LimitReached, NotSent, Permanent, RateLimited } from "../errors.js";
+import { decode, Snapshot } from "../codec.js";
+import { shared } from "../copies.js";
+import {
+  AttemptEnded,
+  CallFailed,
+  LimitReached,
+  NotSent,
+  Permanent,
+  RateLimited,
+} from "../errors.js";
 import type { Schemas } from "../types.js";
+import { errorData } from "../values/error-data.js";
 import { describe, diagnostic, MESSAGE_BYTES_MAX } from "./diagnostics.js";
 
 /** Types that add nothing to a failure's message. */
@@ -10,6 +19,14 @@ const IMPLIED_TYPES = ["Error", "String", "Object"];
 const CONTROL_ERRORS = [Permanent, RateLimited, AttemptEnded, LimitReached, NotSent];
 /** The longest retry delay that a handler can request: one year. */
 const RETRY_AFTER_MS_MAX = 365 * 24 * 3_600_000;
+
+const unsent = shared("unsent", () => new WeakSet<object>());
+
+/** Notes that an error kept a step's body from starting, so that its effect certainly did not happen. */
+export function markNotSent(error: unknown): unknown {
+  if (typeof error === "object" && error !== null) unsent.add(error);
+  return error;
+}
 
 export interface Failure {
   status: "failed";
@@ -39,7 +56,11 @@ export function returned(value: unknown): Outcome {
 /** Returns the outcome of a handler that threw a value. */
 export function thrown(value: unknown): Failure {
   try {
-    const { message, ...error } = describe(value);
+    const { message, ...details } = describe(value);
+    if (value instanceof CallFailed && value.remoteType)
+      details.cause = `${value.remoteType}: ${message}`;
+    const data = errorData(value);
+    const error = data ? { ...details, data: decode(data.json) as Record<string, never> } : details;
     const { type } = error;
     const isImplied =
       IMPLIED_TYPES.includes(type) || CONTROL_ERRORS.some((control) => value instanceof control);
@@ -53,8 +74,12 @@ export function thrown(value: unknown): Failure {
 }
 
 function asNotSent(value: unknown): NotSent | undefined {
-  if (value instanceof RateLimited || value instanceof LimitReached) return new NotSent();
-  return value instanceof NotSent ? value : undefined;
+  // The mark is removed, because code may throw the same object again later.
+  const isUnsent = unsent.delete(value as object);
+  if (value instanceof NotSent) return value;
+  return isUnsent || value instanceof RateLimited || value instanceof LimitReached
+    ? new NotSent()
+    : undefined;
 }
 
 function classOf(value: unknown, type: string): Schemas["FailureClass"] {

@@ -207,6 +207,10 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     this.attemptLog.append(line);
   }
 
+  flushLog(): Promise<void> | undefined {
+    return this.attemptLog?.drain();
+  }
+
   progress(details: string): void {
     this.details = details;
     this.handle({ type: "progress", details: true });

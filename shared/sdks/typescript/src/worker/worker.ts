@@ -7,6 +7,7 @@ import { SETTINGS } from "../machine/types.js";
 import type { Address } from "../transport/address.js";
 import { Http } from "../transport/http.js";
 import { TIMER_MS_MAX } from "../transport/retry.js";
+import { captureConsole } from "./console.js";
 import { Intake } from "./intake.js";
 import { Pool } from "./pool.js";
 import { guardProcess } from "./process-guard.js";
@@ -25,19 +26,30 @@ export interface WorkerOptions extends Address {
   graceMs?: number;
   /**
    * Whether a handler's uncaught errors and `process.exit` calls fail its attempt instead of ending
-   * the process. The default is true.
+   * the process. The default is true for `run`, and false for `serve`.
    */
   guardProcess?: boolean;
+  /**
+   * Whether the `console` output of tasks and steps is labelled with their IDs, copied to their logs
+   * and dropped during replay. The default is true.
+   */
+  captureLogs?: boolean;
   /** Bounds the suspended functions kept in memory. Others are replayed when they resume. */
   cache?: CacheLimits;
 }
 
-/** Runs handlers. Does not connect until `run` is called. */
+export interface ServeOptions {
+  /** Starts a graceful shutdown when it is aborted. */
+  signal?: AbortSignal | undefined;
+}
+
+/** Runs handlers. Does not connect until `run` or `serve` is called. */
 export class Worker {
   private readonly pool: Pool;
   private readonly intake: Intake;
   private readonly graceMs: number;
-  private readonly isGuarded: boolean;
+  private readonly isGuarded: boolean | undefined;
+  private readonly capturesLogs: boolean;
   private running: Promise<void> | undefined;
 
   constructor(options: WorkerOptions = {}) {
@@ -50,7 +62,8 @@ export class Worker {
     this.pool = new Pool(new Http(options), slots, options.cache);
     this.intake = new Intake(this.pool, [...new Set(queues)]);
     this.graceMs = Math.min(options.graceMs ?? GRACE_MS, TIMER_MS_MAX);
-    this.isGuarded = options.guardProcess ?? true;
+    this.isGuarded = options.guardProcess;
+    this.capturesLogs = options.captureLogs ?? true;
   }
 
   /** Creates a worker for the `standfast dev` server of a data directory. Throws if it is not running. */
@@ -108,28 +121,49 @@ export class Worker {
    * Runs until SIGTERM, Ctrl-C or `stop`. If the API rejects the worker, running attempts finish
    * first, and then the error is thrown.
    */
-  async run(): Promise<void> {
+  run(): Promise<void> {
+    return this.start("run");
+  }
+
+  /**
+   * Like `run`, but for a process that belongs to a host such as a web server. It handles no process
+   * signals or uncaught errors, and runs until `signal` is aborted or `stop` is called.
+   */
+  async serve({ signal }: ServeOptions = {}): Promise<void> {
+    if (signal?.aborted) return;
+    const stop = () => this.stop();
+    signal?.addEventListener("abort", stop);
+    await this.start("serve").finally(() => signal?.removeEventListener("abort", stop));
+  }
+
+  private async start(mode: "run" | "serve"): Promise<void> {
     if (this.pool.names.length === 0)
       throw new Error("a worker needs a handler: see Worker.handler");
-    this.running ??= this.work().finally(() => {
+    this.running ??= this.work(mode).finally(() => {
       this.running = undefined;
     });
     return this.running;
   }
 
-  private async work(): Promise<void> {
+  private async work(mode: "run" | "serve"): Promise<void> {
     const { pool } = this;
-    const stop = () => this.stop();
-    process.on("SIGTERM", stop).on("SIGINT", stop);
-    const unguard = this.isGuarded ? guardProcess(() => pool.attempts.size > 0) : undefined;
+    const ownsProcess = mode === "run";
+    const releases = ownsProcess ? [this.stopOnSignals()] : [];
+    if (this.isGuarded ?? ownsProcess) releases.push(guardProcess(() => pool.attempts.size > 0));
+    if (this.capturesLogs) releases.push(captureConsole());
     try {
       await this.intake.run();
     } finally {
       if (pool.state === "working" && pool.attempts.size > 0) this.stop();
       await pool.until(() => pool.attempts.size === 0);
       await pool.workspaces.close();
-      unguard?.();
-      process.off("SIGTERM", stop).off("SIGINT", stop);
+      for (const release of releases) release();
     }
+  }
+
+  private stopOnSignals(): () => void {
+    const stop = () => this.stop();
+    process.on("SIGTERM", stop).on("SIGINT", stop);
+    return () => void process.off("SIGTERM", stop).off("SIGINT", stop);
   }
 }

@@ -1,0 +1,131 @@
+// Restores the types that `pack` recorded beside a value's JSON.
+
+/** A type's name. That of a `Map` is followed by its keys, because JSON keeps neither their order nor type. */
+export type TypeTag = string | ["Map", ...(string | number)[]];
+/** The field `$types`: by JSON Pointer, the types that JSON cannot express. */
+export type TypeTags = Record<string, TypeTag>;
+
+type Fields = Record<string, unknown>;
+
+const NUMBER_ARRAYS = {
+  ...{ Int8Array, Uint8ClampedArray, Int16Array, Uint16Array, Int32Array, Uint32Array },
+  ...{ Float32Array, Float64Array, BigInt64Array, BigUint64Array },
+};
+
+/** Each function throws if an approver or operator has replaced the JSON with something unsuitable. */
+const TYPES = new Map<string, (json: unknown) => unknown>([
+  ["undefined", (json) => json ?? undefined],
+  ["-0", (json) => (json === 0 ? -0 : json)],
+  ["bigint", (json) => BigInt(json as number)],
+  ["Date", date],
+  ["URL", (json) => new URL(text(json))],
+  ["Set", (json) => new Set(items(json))],
+  ["Buffer", (json) => Buffer.from(items((json as Fields).data) as number[])],
+  ["Uint8Array", bytes],
+  ["ArrayBuffer", (json) => bytes(json).buffer],
+  ["DataView", (json) => new DataView(bytes(json).buffer)],
+  ...Object.entries(NUMBER_ARRAYS).map(([name, type]) => {
+    const restore = (json: unknown) => Reflect.construct(type, [items(json)]);
+    return [name, restore] as const;
+  }),
+]);
+
+export function isRestorable(type: string): boolean {
+  return TYPES.has(type);
+}
+
+/** Whether an object has a `$types` field that `pack` may have written. */
+export function isPacked(value: unknown): value is Fields & { $types: TypeTags } {
+  if (!isRecord(value) || !isRecord(value.$types)) return false;
+  const tags = Object.entries(value.$types);
+  const isTag = (tag: unknown) =>
+    Array.isArray(tag) ? tag[0] === "Map" : TYPES.has(tag as string);
+  return tags.length > 0 && tags.every(([pointer, tag]) => /^(\/|$)/.test(pointer) && isTag(tag));
+}
+
+/**
+ * Returns decoded JSON with its recorded types. A packed value may be nested, as in the input of an
+ * undo step. Throws a `TypeError` with a path that starts at `name`.
+ */
+export function unpack<T = unknown>(json: unknown, name: string): T {
+  return (containsPacked(json) ? restore(json, {}, "", name) : json) as T;
+}
+
+export function pointerTo(parent: string, key: string | number): string {
+  return `${parent}/${String(key).replaceAll("~", "~0").replaceAll("/", "~1")}`;
+}
+
+/** Returns the JavaScript syntax that reads a key, such as `.items` or `[2]`. */
+export function accessor(key: string | number): string {
+  const isIdentifier = typeof key === "string" && /^[A-Za-z_$][\w$]*$/.test(key);
+  return isIdentifier ? `.${key}` : `[${JSON.stringify(key)}]`;
+}
+
+/** Whether a value is an object literal, perhaps from another realm such as Jest's. */
+export function isRecord(value: unknown): value is Fields {
+  if (typeof value !== "object" || value === null) return false;
+  const prototype = Object.getPrototypeOf(value);
+  return prototype === null || Object.getPrototypeOf(prototype) === null;
+}
+
+function containsPacked(json: unknown): boolean {
+  if (Array.isArray(json)) return json.some(containsPacked);
+  return isRecord(json) && (isPacked(json) || Object.values(json).some(containsPacked));
+}
+
+function restore(json: unknown, tags: TypeTags, pointer: string, path: string): unknown {
+  if (isPacked(json)) {
+    const { $types, ...fields } = json;
+    return restore("$value" in fields ? fields.$value : fields, $types, "", path);
+  }
+  const child = (value: unknown, key: string | number) =>
+    restore(value, tags, pointerTo(pointer, key), path + accessor(key));
+  let value = json;
+  if (Array.isArray(json)) value = json.map(child);
+  else if (isRecord(json)) {
+    value = Object.fromEntries(Object.entries(json).map(([key, it]) => [key, child(it, key)]));
+  }
+  const tag = tags[pointer];
+  if (tag === undefined || (value === null && tag !== "undefined")) return value;
+  try {
+    if (typeof tag === "string") return TYPES.get(tag)?.(value);
+    return map(value, tag.slice(1), (key) => tags[pointerTo(pointer, key)] === "undefined");
+  } catch {
+    throw new TypeError(`${path}: expected the JSON form of a ${[tag].flat()[0]}`);
+  }
+}
+
+function map(
+  json: unknown,
+  keys: (string | number)[],
+  isUndefined: (key: string | number) => boolean,
+): Map<unknown, unknown> {
+  if (!isRecord(json)) throw new TypeError();
+  const fields = new Map(Object.entries(json));
+  const restored = new Map<unknown, unknown>();
+  for (const key of keys) {
+    const value = fields.get(String(key));
+    if (fields.delete(String(key)) || isUndefined(key)) restored.set(key, value);
+  }
+  return new Map([...restored, ...fields]);
+}
+
+function date(json: unknown): Date {
+  const restored = new Date(text(json));
+  if (Number.isNaN(restored.getTime())) throw new TypeError();
+  return restored;
+}
+
+function bytes(json: unknown): Uint8Array {
+  return new Uint8Array(Buffer.from(text(json), "base64"));
+}
+
+function text(json: unknown): string {
+  if (typeof json !== "string") throw new TypeError();
+  return json;
+}
+
+function items(json: unknown): unknown[] {
+  if (!Array.isArray(json)) throw new TypeError();
+  return json;
+}

@@ -1,0 +1,149 @@
+// The types that are stored beside a value's JSON, and the data of errors.
+
+import { deepStrictEqual } from "node:assert";
+import { runInNewContext } from "node:vm";
+import { expect, onTestFinished, test, vi } from "vitest";
+import { decode, encode } from "../src/codec.js";
+import { errorData } from "../src/values/error-data.js";
+import { encodePlain, packExact, packInput } from "../src/values/pack.js";
+import { unpack } from "../src/values/unpack.js";
+
+const roundTrip = (value: unknown) => unpack(decode(packExact(value, "value").json), "value");
+
+test("random values keep their types, and their JSON only gains `$types` (seed 7)", () => {
+  let seed = 7;
+  const below = (limit: number) => {
+    seed = (seed * 48_271) % 2_147_483_647;
+    return seed % limit;
+  };
+  const pick = <T>(items: T[]) => items[below(items.length)] as T;
+  const some = <T>(make: () => T) => Array.from({ length: below(4) }, make);
+  const key = () => pick(["a", "", "1", "0", "a/b", "~1", '"', "__proto__", "$value", "toString"]);
+  const bytes = () => some(() => below(256));
+  const leaves = [
+    key,
+    () => pick([null, undefined, true, 0, -0, 1.5, 1e20, "1970-01-01T00:00:00.000Z"]),
+    () => pick([0n, -5n, 2n ** 60n]),
+    () => new Date(pick([0, -1e14, 8.64e15, below(1e9)])),
+    () => new URL(`https://example.com/${below(9)}?a=b`),
+    () => pick([Buffer.from(bytes()), new Uint8Array(bytes()), new Uint8Array(bytes()).buffer]),
+    () => pick([new Float64Array([-0, 0.1]), new BigInt64Array([1n]), new Int16Array(bytes())]),
+  ];
+  const value = (depth: number): unknown => {
+    const child = () => value(depth + 1);
+    const containers = [
+      () => some(child),
+      () => new Set(some(child)),
+      () => new Map(some(() => [pick([key(), 2 + below(3)]), child()])),
+      () => Object.fromEntries(some(() => [key(), child() ?? null])),
+    ];
+    return pick<() => unknown>(depth < 4 && below(3) > 0 ? containers : leaves)();
+  };
+  for (let run = 0; run < 1500; run++) {
+    const original = value(0);
+    deepStrictEqual(roundTrip(original), original, `run ${run}`);
+    const stored = decode(packExact(original, "value").json) as Record<string, unknown> | null;
+    const { $types, ...fields } = stored ?? {};
+    const plain = !$types ? stored : "$value" in fields ? fields.$value : fields;
+    deepStrictEqual(plain, decode(encode(original, "value")), `run ${run}`);
+  }
+});
+
+test("types are recorded only where JSON needs them", () => {
+  expect(packExact({ a: [1, "x"], b: undefined }, "value").json).toBe('{"a":[1,"x"]}');
+  expect(packExact({ at: new Date(0) }, "value").json).toBe(
+    '{"at":"1970-01-01T00:00:00.000Z","$types":{"/at":"Date"}}',
+  );
+});
+
+test("a Map keeps its order, and a value from another realm its types", () => {
+  const map = new Map<unknown, unknown>().set("b", 1).set(2, undefined).set("1", 3);
+  expect([...(roundTrip(map) as typeof map)]).toEqual([...map]);
+  expect(roundTrip(runInNewContext("({ at: [new Date(5)] })"))).toEqual({ at: [new Date(5)] });
+});
+
+class Money {
+  cents = 5;
+}
+
+test.each<[unknown, string]>([
+  [new Money(), "an instance of Money cannot be restored"],
+  [{ toJSON: () => 1 }, "an instance of Object with toJSON"],
+  [new (class Day extends Date {})(0), "an instance of Day"],
+  [new (class URL {})(), "an instance of class URL"],
+  [new RangeError("far"), "an instance of RangeError"],
+  [new Map([[1n, 1]]), "an instance of Map with keys other than"],
+  [{ $types: { "/at": "Date" } }, "the field `$types` is reserved"],
+  [NaN, "expected a finite number"],
+])("case %# cannot be kept, and is rejected with its path", (value, reason) => {
+  expect(() => packExact({ items: [value] }, "output")).toThrow(`output.items[0]: ${reason}`);
+});
+
+test("an instance in an input becomes data, with one warning that names it", () => {
+  const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
+  onTestFinished(() => warn.mockRestore());
+  const { json } = packInput({ prices: [new Money(), new Money()] }, "pay.input");
+  expect(json).toBe('{"prices":[{"cents":5},{"cents":5}]}');
+  expect(warn.mock.calls).toEqual([
+    [expect.stringContaining("pay.input.prices[0] loses its type")],
+  ]);
+});
+
+test("an instance whose getter would be lost is rejected", () => {
+  class Total {
+    get cents() {
+      return 5;
+    }
+  }
+  const value = { total: new (class extends Total {})() };
+  expect(() => packInput(value, "input")).toThrow("input.total: its getter `cents`");
+  expect(() => encodePlain(value, "output", "sum", "")).toThrow("output.total: its getter `cents`");
+});
+
+test("edited JSON is restored or rejected, and other uses of `$types` are data", () => {
+  const $types = { "/at": "Date", "/gone": "Set", "/map": ["Map", 1, 2] };
+  expect(unpack({ at: null, map: { 2: "b", c: "c" }, $types }, "input")).toEqual({
+    at: null,
+    map: new Map<unknown, string>().set(2, "b").set("c", "c"),
+  });
+  expect(() => unpack({ at: "soon", $types }, "input")).toThrow("input.at: expected the JSON form");
+  const foreign = { at: new Date(0), $types: { at: "text" } };
+  expect(roundTrip(foreign)).toEqual(foreign);
+});
+
+const dataOf = (fields: object) =>
+  unpack(decode(errorData(Object.assign(new Error("failed"), fields))?.json ?? "null"), "data");
+
+test("an error's data keeps its types, and leaves out credentials", () => {
+  const data = { code: "declined", requestId: "r1", inputTokens: 5, retryAt: new Date(0) };
+  expect(dataOf(data)).toEqual(data);
+  expect(dataOf({})).toBeNull();
+  const headers = { Authorization: "hunter2" };
+  const stored = dataOf({
+    config: { data: "hunter2" },
+    response: { status: 402, headers, data: { access_token: "hunter2", reason: "funds" } },
+    requestBodyValues: { key: "hunter2" },
+    url: "https://ana:hunter2@example.com/pay?key=hunter2",
+    hint: "sent Bearer hunter2hunter2",
+    pool: new (class Pool {
+      key = "hunter2";
+    })(),
+    byName: new Map([["apiKey", "hunter2"]]),
+  });
+  expect(packExact(stored, "data").json).not.toContain("hunter2");
+  expect(stored).toMatchObject({
+    response: { status: 402, headers: "[omitted]", data: { reason: "funds" } },
+    url: "https://example.com/pay",
+  });
+});
+
+test("a field that cannot be stored does not cost an error its other fields", () => {
+  const cycle: Record<string, unknown> = {};
+  Object.assign(cycle, { a: cycle, b: cycle, c: cycle, d: cycle });
+  expect(dataOf({ code: 7, body: "x".repeat(20_000), ratio: NaN, cycle })).toEqual({
+    code: 7,
+    body: "[omitted]",
+    ratio: "[omitted]",
+    cycle: "[omitted]",
+  });
+});
