@@ -1,0 +1,199 @@
+"""The timers of asyncio in durable functions, against a real server."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import anyio
+
+import standfast as sf
+from function_harness import FunctionTest
+from harness import until
+
+SECONDS = 1.2
+"""Long enough for the function to suspend."""
+
+
+async def with_wait_for(call: Awaitable[Any]) -> None:
+    await asyncio.wait_for(call, SECONDS)
+
+
+async def with_wait(call: Awaitable[Any]) -> None:
+    _, [pending] = await asyncio.wait([asyncio.ensure_future(call)], timeout=SECONDS)
+    pending.cancel()
+    raise TimeoutError
+
+
+async def with_as_completed(call: Awaitable[Any]) -> None:
+    task = asyncio.ensure_future(call)
+    try:
+        await next(iter(asyncio.as_completed([task], timeout=SECONDS)))
+    finally:
+        task.cancel()
+
+
+async def with_anyio(call: Awaitable[Any]) -> None:
+    with anyio.fail_after(3600), anyio.fail_after(SECONDS):
+        await call
+
+
+FORMS: list[Callable[[Awaitable[Any]], Awaitable[None]]]
+FORMS = [with_wait_for, with_wait, with_as_completed, with_anyio]
+
+if sys.version_info >= (3, 11):
+
+    async def with_timeout_at(call: Awaitable[Any]) -> None:
+        async with asyncio.timeout(3600):
+            async with asyncio.timeout_at(asyncio.get_running_loop().time() + SECONDS):
+                await call
+
+    FORMS.append(with_timeout_at)
+
+
+class Timeouts(FunctionTest):
+    def test_every_form_cancels_an_approval_after_an_eviction_and_replays(self) -> None:
+        @self.app.task
+        async def job(form: int) -> Any:
+            try:
+                await FORMS[form](self.echo.options(approval=True)("paid"))
+            except (TimeoutError, asyncio.TimeoutError):
+                return await sf.wait_for_signal("go")
+
+        self.serve(cache_size=0)
+        handles = [job.start(form) for form in range(len(FORMS))]
+        for form, handle in zip(FORMS, handles, strict=True):
+            with self.subTest(form.__name__):
+                self.suspended(handle, "signal.go-1")
+                self.assertEqual(self.statuses(handle)["echo-1"], "cancelled")
+                handle.signal("go", "timed out")
+                self.assertEqual(self.finish(handle), "timed out")
+        self.assertEqual(self.runs, [])
+
+    def test_a_timeout_that_does_not_fire_costs_nothing_unless_the_function_suspends(self) -> None:
+        @self.app.task
+        async def job() -> Any:
+            await asyncio.wait_for(self.echo(1), 3600)
+            await asyncio.wait_for(sf.wait_for_signal("go"), 3600)
+            await self.echo(2)
+            await asyncio.sleep(0.01)
+
+        self.serve()
+        self.suspended(handle := job.start(), "asyncio.timer-1")
+        handle.signal("go")
+        self.finish(handle)
+        expected = {"echo-1": "succeeded", "signal.go-1": "succeeded", "echo-2": "succeeded"}
+        self.assertEqual(self.statuses(handle), {**expected, "asyncio.timer-1": "cancelled"})
+
+    def test_a_timeout_of_a_running_step_replays_although_the_step_succeeds(self) -> None:
+        started, release = asyncio.Event(), asyncio.Event()
+
+        @self.app.step
+        async def slow() -> str:
+            started.set()
+            await release.wait()
+            return "late"
+
+        @self.app.task
+        async def job() -> Any:
+            call = asyncio.ensure_future(slow())
+            await sf.run_step("started", started.wait)
+            try:
+                outcome = await asyncio.wait_for(call, 0.05)
+            except asyncio.TimeoutError:
+                outcome = "timed out"
+            await sf.run_step("release", lambda: asyncio.sleep(0, release.set()))
+            return [outcome, await sf.wait_for_signal("go")]
+
+        self.serve(cache_size=0)
+        self.suspended(handle := job.start(), "signal.go-1")
+        handle.signal("go", 1)
+        self.assertEqual(self.finish(handle), ["timed out", 1])
+
+    def test_a_polling_loop_is_one_record_and_replays_in_order(self) -> None:
+        @self.app.task
+        async def job() -> None:
+            call, polls = asyncio.ensure_future(sf.run_step("a", lambda: asyncio.sleep(0.1))), 0
+            while not call.done():
+                polls += 1
+                await asyncio.sleep(0.002)
+            await self.echo(polls)
+            await sf.wait_for_signal("go")
+
+        self.serve(cache_size=0)
+        self.suspended(handle := job.start(), "signal.go-1")
+        handle.signal("go")
+        self.finish(handle)
+        self.assertEqual(len(self.runs), 1)
+        self.assertLessEqual(len(self.statuses(handle)), 6)
+
+    def test_a_deadline_keeps_its_time_in_a_replay(self) -> None:
+        @self.app.task
+        async def job() -> float:
+            loop = asyncio.get_running_loop()
+            began = loop.time()
+            await sf.sleep(0.3)
+            return loop.time() - began
+
+        self.serve(cache_size=0)
+        self.assertGreaterEqual(self.finish(job.start()), 0.29)
+
+    def test_a_long_sleep_frees_the_slot_and_one_may_be_added_to_recorded_code(self) -> None:
+        @self.app.task
+        async def sleeps() -> None:
+            await asyncio.sleep(3600)
+
+        @self.app.task
+        async def changes() -> Any:
+            if sf.current_attempt().number > 1:
+                await asyncio.sleep(0.01)
+            await self.echo(1)
+            return await sf.wait_for_signal("go")
+
+        self.serve(cache_size=0, concurrency=1)
+        self.suspended(sleeps.start(), "asyncio.timer-1")
+        self.suspended(handle := changes.start(), "signal.go-1")
+        handle.signal("go", 2)
+        self.assertEqual((self.finish(handle), self.runs), (2, [1]))
+
+
+class Interruption(FunctionTest):
+    def test_an_interruptible_step_stops_when_it_is_cancelled_or_left_behind(self) -> None:
+        @self.app.step(interruptible=True)
+        async def talk() -> None:
+            self.runs.append("started")
+            try:
+                await asyncio.Event().wait()
+            finally:
+                self.runs.append("stopped")
+
+        @self.app.task
+        async def chat(cancels: bool) -> None:
+            reply = asyncio.ensure_future(talk())
+            await sf.wait_for_signal("stop")
+            if cancels:
+                reply.cancel()
+                with contextlib.suppress(asyncio.CancelledError):
+                    await reply
+
+        self.serve()
+        for cancels in (True, False):
+            self.runs.clear()
+            handle = chat.start(cancels)
+            until("the step", lambda: self.runs)
+            handle.signal("stop")
+            self.finish(handle)
+            self.assertEqual(self.statuses(handle)["talk-1"], "cancelled")
+            self.assertEqual(self.runs, ["started", "stopped"])
+
+    def test_returning_without_awaiting_an_approval_is_an_error(self) -> None:
+        @self.app.task
+        async def forgets() -> None:
+            self.runs.append(asyncio.ensure_future(self.echo.options(approval=True)(1)))
+            await sf.now()
+
+        self.serve()
+        self.assertIn("echo-1 was never awaited", self.blocked(forgets.start()).message)
