@@ -117,14 +117,10 @@ class Threads(ReplayTest):
         @self.app.task
         async def job() -> None:
             loop, overtaken, found = asyncio.get_running_loop(), threading.Event(), []
-            slow = "a" if sf.current_attempt().number == 1 else "b"
+            is_first_run = sf.current_attempt().number == 1
 
             def work(name: str) -> Any:
-                if name == slow == "a":
-                    overtaken.wait(PATIENCE_SECONDS)
-                elif name == "a":
-                    overtaken.set()
-                elif name == slow:
+                if name == "a" and is_first_run:  # In the replay, it finishes first.
                     overtaken.wait(PATIENCE_SECONDS)
                 return name
 

@@ -7,6 +7,8 @@ import contextlib
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
+import anyio
+
 import standfast as sf
 from function_harness import FunctionTest
 from standfast import sync
@@ -121,16 +123,28 @@ async def gathered() -> list[Any]:
 
 
 @scenario
-async def cancelled_in_the_turn_of_its_signal() -> list[Any]:
-    async def outer() -> Any:
-        return await inner
+async def cancelled_after_it_finished() -> list[Any]:
+    task = asyncio.ensure_future(tagged())
+    await sf.wait_for_signal("first")
+    await sf.now()
+    task.cancel()
+    return [await message(), await message()]
 
-    inner = asyncio.ensure_future(message())
-    waiter = asyncio.ensure_future(outer())
-    with contextlib.suppress(asyncio.CancelledError):
-        await sf.wait_for_signal("first")
-        inner.get_loop().call_soon(waiter.cancel)
-        await waiter
+
+@scenario
+async def never_awaited() -> list[Any]:
+    task = asyncio.ensure_future(message())
+    await sf.wait_for_signal("first")
+    first = await message()
+    task.cancel()
+    return [first, await message()]
+
+
+@scenario
+async def left_by_a_timeout() -> list[Any]:
+    with anyio.move_on_after(0.001):
+        await asyncio.wait([asyncio.ensure_future(message())])
+    await sf.wait_for_signal("first")
     return [await message(), await message()]
 
 
@@ -141,7 +155,7 @@ async def a_background_listener_keeps_its_signal() -> list[Any]:
     async def listen() -> None:
         found.append(await message())
 
-    listener = asyncio.ensure_future(listen())
+    listener = asyncio.ensure_future(asyncio.wait_for(listen(), 3600))
     await sf.wait_for_signal("first")
     second = await message()
     await listener

@@ -97,6 +97,9 @@ class Timeouts(FunctionTest):
             await release.wait()
             return "late"
 
+        async def finish() -> None:
+            release.set()
+
         @self.app.task
         async def job() -> Any:
             call = asyncio.ensure_future(slow())
@@ -105,7 +108,7 @@ class Timeouts(FunctionTest):
                 outcome = await asyncio.wait_for(call, 0.05)
             except asyncio.TimeoutError:
                 outcome = "timed out"
-            await sf.run_step("release", lambda: asyncio.sleep(0, release.set()))
+            await sf.run_step("release", finish)
             return [outcome, await sf.wait_for_signal("go")]
 
         self.serve(cache_size=0)

@@ -36,7 +36,6 @@ class Cache:
         if size > self._bytes_max or execution.waits.blocked_threads:
             execution.close()
             return
-        execution.is_suspended = True
         self._items[key] = execution, size
         self._bytes += size
         while self._items and (len(self._items) > self._size_max or self._bytes > self._bytes_max):

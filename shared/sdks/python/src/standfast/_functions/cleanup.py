@@ -41,8 +41,15 @@ class Cleanup:
         self._postponed: set[object] = set()
         code.ids = CallIds(terms["function"])
 
+    def precedes(self, point: tuple[int, int]) -> bool:
+        """Whether the code has to be cancelled before it can reach a point of the journal."""
+        return not self.has_begun and point > (self.at, 0)
+
     def begin(self) -> None:
         code = self._code
+        code.replay.timers.clear()
+        for id in [id for id in code.replay.records if not id.startswith(self._prefix)]:
+            del code.replay.records[id]  # The function's open calls.
         self.has_begun, self._had_ended = True, self.ended is not None
         code.ids = CallIds("main", self._prefix)
         code.events_seen += 1

@@ -54,7 +54,7 @@ Local = Mapping[str, tuple[Handler, Any]]
 """The handler and the arguments of each call to start, by ID."""
 
 
-_UNRECORDED = (Wait.IO, Wait.LOCK, Wait.THREAD)
+_UNRECORDED = (Wait.IO, Wait.LOCK, Wait.QUEUE, Wait.THREAD)
 
 log = logging.getLogger("standfast")
 
@@ -105,7 +105,7 @@ class Driver:
         self._is_behind = False
         self._is_root: bool | None = None
         self._open_at_close = OPEN_CALLS_MAX + 1
-        self._refusals = 0
+        self._refusals = self._notifications = 0
         #: How long a replay waits for a shared lock before it starts again.
         self._restart_seconds = LOCK_SECONDS * (2 + random.SystemRandom().random())
         self._progressed_at = self._synced_at = self.code.loop.time()
@@ -143,9 +143,10 @@ class Driver:
             if detached.args[0] != "suspended":
                 code.close()
                 return None
+            code.is_suspended = True
+            if code.notifications != self._notifications:  # It ran during the request.
+                code.notify()
             self._host.cache.put(key, code, code.size() + len(self._input))
-            if code.is_suspended and (code.unsent or code.replay.unmatched or code.events.finished):
-                code.wake()  # The code ran while the request was on its way.
             return None
         except BaseException:
             await self._unwind()
@@ -191,9 +192,11 @@ class Driver:
                 await self._sync({})
             code.runtime, described = first.get("runtime", RUNTIME), first.get("described", {})
             open = {id: described.get(id, {}) for id in first.get("open", ()) if id in code.open}
-            code.replay.load(code.entries, open, first.get("delivered", 0))
             if terms := first.get("cleanup"):
                 code.cleanup = Cleanup(code, terms, self._cleanup_steps)
+                settled = {entry["step"] for entry in code.entries}
+                open |= {id: it for id, it in described.items() if id not in settled}
+            code.replay.load(code.entries, open, first.get("delivered", 0))
         code.start(main)
         self._progressed()
 
@@ -264,9 +267,12 @@ class Driver:
         code = self.code
         if cleanup.has_begun:
             return cleanup.advance()
-        if code.seen < cleanup.at:
+        milestones = code.replay.milestones
+        if code.seen < cleanup.at or (milestones and not cleanup.precedes(milestones[0][:2])):
             return False
-        if not await self._wait_for_code():
+        if self._is_waiting(LOCK_SECONDS) and not cleanup.ended:
+            await self._pause()  # It may be about to enter the `try` block of its last result.
+        else:
             cleanup.begin()
             self._progressed()
         return True
@@ -293,6 +299,8 @@ class Driver:
         """Repeats what happened between two entries. Code that has changed may omit some of it."""
         code, milestones = self.code, self.code.replay.milestones
         while milestones and milestones[0].seen <= code.seen:
+            if code.cleanup and code.cleanup.precedes(milestones[0][:2]):
+                return
             _, number, subject = milestones[0]
             if isinstance(subject, Record):
                 if not code.replay.was_made(subject) and await self._wait_for_code():
@@ -387,9 +395,9 @@ class Driver:
         if code.returned or (code.cleanup and code.cleanup.ended and not code.cleanup.has_begun):
             return False
         is_waiting = is_certain or self._is_waiting(IO_SECONDS if code.has_calls else None)
+        self._release_locks()
         if waits.has(Wait.LOCK):
             is_waiting = True
-            self._release_locks()
             # Two replays can each hold a permit and need a second one for their next entry.
             if code.has_calls and code.is_catching_up and quiet > self._restart_seconds:
                 self._restart_seconds *= 2
@@ -422,7 +430,8 @@ class Driver:
         is_overdue = self._quiet_seconds() > (LOCK_SECONDS if is_full else IO_SECONDS)
         if self._running:
             return
-        if code.waits.has(Wait.LOCK) and (is_overdue or code.events.wakes > 1):
+        is_locked = code.waits.has(Wait.LOCK) or (is_full and code.waits.has(Wait.QUEUE))
+        if is_locked and (is_overdue or code.events.wakes > 1):
             if self._host.cache.release_locks(threads_only=False):
                 log.warning(
                     "task %s is waiting for a lock, so the suspended tasks give up theirs until "
@@ -569,10 +578,10 @@ class Driver:
             return False
         has_calls = any(not call.is_cancelled for call in code.calls.values())
         if not has_calls:
-            # Only a timer could resume it, and I/O would be lost if it moved to another worker.
-            has_timer = events.is_durable and events.earliest()
-            is_soon = events.has_timer_within(SHORT_SECONDS)
-            return not has_timer or is_soon or self._is_waiting(IO_SECONDS)
+            if not (timer := events.earliest()) or events.has_timer_within(SHORT_SECONDS):
+                return True
+            # If it were evicted, I/O under a timeout would not continue before that has expired.
+            return self._is_waiting(IO_SECONDS if timer.is_sleep else None)
         if self._is_waiting(LOCK_SECONDS if code.waits.has(Wait.LOCK) else IO_SECONDS):
             return True
         if not events.is_durable:
@@ -603,6 +612,7 @@ class Driver:
             if not await self._pause():
                 return
         self.code.waits.give_up()
+        self._notifications = self.code.notifications
         await self._sync({"suspend": True})
         self._refusals += 1
         self._declined.clear()

@@ -13,14 +13,13 @@ import functools
 import heapq
 import itertools
 import re
-import sys
 from collections import defaultdict, deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from .calls import Call
-from .origins import Origin, current_origin, origin
+from .origins import Origin, calling_library, current_origin, origin
 from .tasks import OwnFuture
 from .waits import Wait
 
@@ -59,6 +58,8 @@ class Key(NamedTuple):
     label: str
     #: The number of entries that had been delivered when the code created it.
     seen: int
+    #: The Unix time at which the last of them was delivered.
+    time_ms: int
     #: Negative for a thread.
     delay_ms: int
 
@@ -67,8 +68,8 @@ class Key(NamedTuple):
 
     @staticmethod
     def parse(text: str) -> Key:
-        position, label, seen, delay_ms = text.split(" ")
-        return Key(position, label, int(seen), int(delay_ms))
+        position, label, *numbers = text.split(" ")
+        return Key(position, label, *map(int, numbers))
 
 
 class Timer(asyncio.TimerHandle):
@@ -143,8 +144,7 @@ class Events:
     def add_timer(self, delay: float, callback: Any, args: Any, context: Any) -> Timer:
         delay = min(max(delay, 0), DELAY_SECONDS_MAX)
         name = getattr(callback, "__name__", "")
-        # Timers that come and go with I/O must not shift the positions of the code's own.
-        key = self._key(f"{_library()} {name} {delay < SHORT_SECONDS}", round(delay * 1000))
+        key = self._key(f"{name} {delay < SHORT_SECONDS}", round(delay * 1000))
         context = contextvars.copy_context() if context is None else context
         timer = Timer(self, key, self.now() + delay, callback, args, context)
         self.timers[timer] = None
@@ -166,7 +166,7 @@ class Events:
             function = functools.partial(context.run, function)
         if not self.is_durable:
             return submit(executor, function, *args)
-        job = Job(self._key(f"{_library()} job", -1), submit(executor, function, *args))
+        job = Job(self._key("job", -1), submit(executor, function, *args))
         self._jobs += 1
         self._remember(job)
         self.code.waits.add(job, Wait.IO)
@@ -175,8 +175,9 @@ class Events:
         return job.outer
 
     def _key(self, kind: str, delay_ms: int) -> Key:
-        own = current_origin()
-        return Key(own.position(kind), own.label, self.code.seen, delay_ms)
+        code, own = self.code, current_origin()
+        position = own.position(f"{calling_library()} {kind}")
+        return Key(position, own.label, code.seen, round(code.delivered_at * 1000), delay_ms)
 
     def _remember(self, event: Event) -> None:
         if self.code.is_catching_up:
@@ -189,6 +190,7 @@ class Events:
         has_rivals = self._jobs > 1 or self.timers or len(code.tasks) > 1 or code.has_calls
         if self.is_durable and has_rivals and not job.outer.done():
             self.finished[job] = None
+            code.notify()
         else:
             job.deliver()
 
@@ -362,15 +364,3 @@ class Events:
 
 def _backoff(count: int) -> float:
     return float(min(2 ** min(count, 20), BACKOFF_SECONDS_MAX))
-
-
-def _library() -> str:
-    """Returns the installed package that is calling asyncio, if it is one."""
-    frame = sys._getframe(1)
-    while frame.f_back and frame.f_globals.get("__name__", "").startswith(_PLUMBING):
-        frame = frame.f_back
-    is_installed = "-packages" in frame.f_code.co_filename
-    return str(frame.f_globals.get("__package__")).partition(".")[0] if is_installed else ""
-
-
-_PLUMBING = ("asyncio.", "standfast.")

@@ -85,9 +85,10 @@ class Execution(Scheduler):
         #: Once set, the code gets no more results and its calls are ignored.
         self.is_frozen = False
         self.is_suspended = False
+        self.notifications = 0
         self._is_closed = False
         #: The Unix time at which the last entry was delivered, on the code's clock.
-        self._delivered_at = 0.0
+        self.delivered_at = 0.0
         self._passed_over: dict[str, Json] = {}
         #: The IDs that calls have given up for those of their records, by stem.
         self._spare_ids: dict[str, deque[str]] = {}
@@ -122,7 +123,7 @@ class Execution(Scheduler):
         if self._is_closed:
             return None
         if self.is_suspended and self.events.is_durable:
-            self.wake()
+            self.notify()
         return self.events.add_timer(delay, callback, args, context)
 
     def run_in_executor(self, submit: Any, executor: Any, function: Any, args: Any) -> Any:
@@ -151,7 +152,7 @@ class Execution(Scheduler):
         if self.clock_offset < 0:
             then = self.replay.time_at(self.seen) if self.is_catching_up else None
             self.clock_offset = min(max(self.clock_offset, (then or now) - now), 0)
-        self._delivered_at = now + self.clock_offset
+        self.delivered_at = now + self.clock_offset
 
     def end_replay(self) -> None:
         self.is_catching_up = False
@@ -163,13 +164,14 @@ class Execution(Scheduler):
             self.cleanup.ended = self.cleanup.ended or returned
         elif not self.returned and not self.is_frozen:
             self.returned = returned
-        if self.is_suspended:
-            self.wake()
-        self.changed.set()
+        self.notify()
 
-    def wake(self) -> None:
-        """Asks the server for another attempt, because something else has woken the code."""
-        getattr(self.attempt, "wake", int)()
+    def notify(self) -> None:
+        """Gets the driver's attention. If I/O has woken suspended code, that takes an attempt."""
+        self.notifications += 1
+        self.changed.set()
+        if self.is_suspended and (wake := getattr(self.attempt, "wake", None)):
+            wake()
 
     def identify(self, call: Call, path: tuple[str, ...]) -> None:
         """Numbers a call. One that brings its own ID is matched by that alone."""
@@ -198,8 +200,6 @@ class Execution(Scheduler):
             await self.cleanup.admit(call)
         if entry := self._passed_over.pop(call.id, None):
             return call.result(entry)
-        if self.is_suspended:
-            self.wake()
         call.entry, call.task = OwnFuture(loop=self.loop), asyncio.current_task()
         self.submit(call)
         while True:
@@ -209,8 +209,10 @@ class Execution(Scheduler):
                 return call.result(await call.entry)
             except asyncio.CancelledError:
                 if not (self.cleanup and call.task and call.is_shielded) or self.is_frozen:
-                    if self.is_suspended:  # The journal does not explain this, so replay instead.
-                        self.close()
+                    if self.is_suspended and getattr(
+                        call.task, "was_cancelled_from_outside", False
+                    ):
+                        self.close()  # The journal does not explain this, so replay instead.
                     self.cancel(call)
                     raise
                 self.cleanup.postpone(call.task)
@@ -223,19 +225,19 @@ class Execution(Scheduler):
     def submit(self, call: Call) -> None:
         call.seen, call.bases = self.seen, () if self.cleanup else self._bases
         if self.runtime > 1:
-            point = self.seen, self.events_seen, self._delivered_at
+            point = self.seen, self.events_seen, self.delivered_at
             call.hint = str(Hint(*point, call.position, call.label, call.captures))
         if self.replay.records or self.replay.unmatched:
             self.replay.add(call)
         else:
             self._add_new(call)
-        self.changed.set()
+        self.notify()
 
     def cancel(self, call: Call) -> None:
         call.is_cancelled = True
         if self.calls.get(call.id) is call and not self.is_frozen:
             self.cancelled.add(call.id)
-            self.changed.set()
+            self.notify()
 
     def match(self, record: Record, call: Call) -> None:
         """Gives a call the ID of its record."""
@@ -333,7 +335,7 @@ class Execution(Scheduler):
         if self.cleanup and not self.cleanup.has_begun:
             unmade = {it for it in unmade if not it.startswith(self.attempt.claim["step"])}
         kept = {entry["step"] for entry in self.entries if not entry.get("fingerprint")}
-        return id in self.replay.ids or unmade <= kept
+        return id in self.replay.ids or (unmade <= kept and self.seen > self.replay.last_timer)
 
     def freeze(self, returned: Returned) -> None:
         """Stops the remaining branches after the code has returned."""

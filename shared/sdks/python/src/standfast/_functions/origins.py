@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import sys
 from collections import defaultdict
 from contextvars import ContextVar
 from typing import Any
@@ -29,7 +30,7 @@ class Origin:
             return Origin("", "")
         arguments = arguments_token(coroutine)
         label = token(parent.label, arguments) if arguments else parent.label
-        return Origin(parent.position(""), label)
+        return Origin(parent.position(f"{calling_library()} {type(coroutine).__name__}"), label)
 
     def position(self, kind: str) -> str:
         """Names the next call, timer or task of a kind that this branch creates."""
@@ -38,3 +39,17 @@ class Origin:
 
 def current_origin() -> Origin:
     return origin.get() or Origin("", "")
+
+
+def calling_library() -> str:
+    """Returns the installed package that is calling asyncio, if it is one.
+
+    A library's tasks and timers come and go with its connections, so they are counted separately.
+    """
+    frame = sys._getframe(1)
+    while frame.f_globals.get("__name__", "").startswith(("asyncio.", "standfast.")):
+        if frame.f_code.co_name == "_run" or not frame.f_back:  # The callback began here.
+            return ""
+        frame = frame.f_back
+    is_installed = "-packages" in frame.f_code.co_filename
+    return str(frame.f_globals.get("__package__")).partition(".")[0] if is_installed else ""

@@ -50,6 +50,8 @@ class Replay:
         self.milestones: deque[Milestone] = deque()
         #: The furthest point that the code is known to have reached, if the journal tells.
         self.frontier: tuple[int, int] | None = None
+        #: The most entries that the code had seen when it set a timer that became a call.
+        self.last_timer = -1
         #: The calls that have no record yet, in the order in which the code made them.
         self.unmatched: dict[Call, None] = {}
         #: A record that went to the wrong closure.
@@ -67,24 +69,29 @@ class Replay:
             self.ids.add(id)
             if (kind := own_kind(id)) == "events":
                 output = fields["output"]
-                milestones += (
-                    Milestone(output["seen"], n, Key.parse(k)) for n, k in output["events"]
-                )
-            elif kind is None:
+                for number, text in output["events"]:
+                    milestones.append(Milestone(output["seen"], number, self._key(text)))
+            elif kind == "timer":
+                key = self._key(fields["hint"]) if fields.get("hint") else None
+                self.last_timer = max(self.last_timer, key.seen if key else -1)
+                if id in open:
+                    self.timers[id] = key
+            else:
                 record = self.records[id] = Record.of(id, fields)
                 if hint := record.hint:
                     milestones.append(Milestone(hint.seen, hint.events_seen, record))
                     self._times.append((hint.seen, hint.time))
-            elif id in open:
-                self.timers[id] = Key.parse(fields["hint"]) if fields.get("hint") else None
         self._times.sort()
         milestones.sort(key=lambda it: (it.seen, it.events_seen, isinstance(it.subject, Key)))
         self.milestones.extend(milestones)
-        if milestones:
-            seen, events_seen, subject = milestones[-1]
-            self.frontier = max((seen, events_seen + isinstance(subject, Key)), (delivered, 0))
-        elif delivered:
-            self.frontier = delivered, 0
+        points = [(seen, number + isinstance(it, Key)) for seen, number, it in milestones[-1:]]
+        if points or delivered or self.last_timer >= 0:
+            self.frontier = max([*points, (max(delivered, self.last_timer), 0)])
+
+    def _key(self, text: str) -> Key:
+        key = Key.parse(text)
+        self._times.append((key.seen, key.time_ms / 1000))
+        return key
 
     def time_at(self, seen: int) -> float | None:
         """Returns the Unix time at which the code had seen that many entries, or a later one."""

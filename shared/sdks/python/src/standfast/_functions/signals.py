@@ -64,6 +64,8 @@ class _Receipt:
             self.signals.unread.setdefault(self.signal.call.fingerprint, {})[task] = self
 
     def task_read(self, task: FunctionTask) -> None:
+        if task not in self.signals.unread.get(self.signal.call.fingerprint, ()):
+            return
         _discard(self.signals.unread, self.signal.call.fingerprint, task)
         if isinstance(reader := asyncio.current_task(), FunctionTask):
             self.signals.hand_to(reader, self.signal, self.wait, self.value)
@@ -139,7 +141,7 @@ class Signals:
             return False
         signal, wait, holder = min(offers, key=lambda offer: offer[0].position)
         if holder:
-            self._take_from(holder)
+            self._take_from(holder, signal.call.fingerprint)
         _discard(self._buffered, signal.call.fingerprint, signal)
         self._give(signal, wait)
         return True
@@ -179,8 +181,8 @@ class Signals:
         wait.call.entry.set_result(signal.entry)
         self._code.cancel(wait.call)
 
-    def _take_from(self, task: FunctionTask) -> None:
-        receipt = self.unread[name := task.receipt.signal.call.fingerprint][task]  # type: ignore
+    def _take_from(self, task: FunctionTask, name: str) -> None:
+        receipt = self.unread[name][task]
         _discard(self.unread, name, task)
         call = receipt.wait.call if receipt.is_result_of(task) else None
         task.receipt, task.restart = None, functools.partial(self._restart, call)

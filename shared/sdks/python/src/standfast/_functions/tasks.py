@@ -11,11 +11,9 @@ from dataclasses import dataclass
 from types import BuiltinMethodType
 from typing import Any, Protocol
 
+from .._worker.state import current
 from ..errors import UsageError
 from .origins import Origin, origin
-
-
-_WRAPPERS = ("Execution.perform", "wait_for")
 
 
 class Receipt(Protocol):
@@ -41,6 +39,7 @@ class FunctionTask(asyncio.Task[Any]):
     receipt: Receipt | None = None
     #: True once the code has awaited, raced, polled or cancelled it.
     was_used = False
+    was_cancelled_from_outside = False
     #: Starts the successor. Set when the task has given up its signal.
     restart: Callable[[], asyncio.Future[Any]] | None = None
     _successor: asyncio.Future[Any] | None = None
@@ -58,7 +57,7 @@ class FunctionTask(asyncio.Task[Any]):
         self.context = contextvars.copy_context() if context is None else context
         self._origin = own
         #: True if it only awaits a call, and returns its result.
-        self.is_bare = getattr(coroutine, "__qualname__", "") in _WRAPPERS
+        self.is_bare = _is_bare(coroutine)
         self._watchers: list[Any] = []
         with contextlib.suppress(RuntimeError):  # The caller shares its running context.
             self.context.run(origin.set, own)
@@ -138,6 +137,7 @@ class FunctionTask(asyncio.Task[Any]):
 
     def cancel(self, msg: Any = None) -> bool:
         self.was_used = True
+        self.was_cancelled_from_outside = current.get() is not self.context.get(current)
         self.can_be_abandoned |= super().done()  # Otherwise it may be its own timeout.
         if self.restart:
             self._successor = self._successor or OwnFuture(loop=self.get_loop())
@@ -199,6 +199,14 @@ class _Relay:
 
     def __call__(self, successor: object) -> None:
         self.callback(self.task)
+
+
+def _is_bare(awaitable: Any) -> bool:
+    if getattr(awaitable, "cr_code", None) is asyncio.wait_for.__code__ and awaitable.cr_frame:
+        return _is_bare(awaitable.cr_frame.f_locals.get("fut"))
+    if isinstance(awaitable, FunctionTask):
+        return awaitable.is_bare
+    return getattr(awaitable, "__qualname__", "") == "Execution.perform"
 
 
 def _is_asyncio() -> bool:

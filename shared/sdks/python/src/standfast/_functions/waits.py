@@ -35,8 +35,10 @@ class Wait(enum.Enum):
     OWN = enum.auto()
     #: `asyncio.sleep`.
     SLEEP = enum.auto()
-    #: A lock, semaphore or queue that the function shares with other code.
+    #: A lock or semaphore that the function shares with other code.
     LOCK = enum.auto()
+    #: A shared queue, which may be a pool of connections or a source of background work.
+    QUEUE = enum.auto()
     #: A socket, a thread or anything unknown.
     IO = enum.auto()
     #: A thread of a synchronous function that has made no call for a while.
@@ -79,8 +81,8 @@ class Waits:
 
     def give_up(self) -> None:
         """Treats the current waits for I/O as background work, until they end."""
-        self.of(Wait.IO).clear()
-        self.of(Wait.THREAD).clear()
+        for kind in (Wait.IO, Wait.QUEUE, Wait.THREAD):
+            self.of(kind).clear()
 
     def _inspect(self, task: FunctionTask) -> Wait | None:
         future = getattr(task, "_fut_waiter", None)
@@ -111,7 +113,9 @@ class Waits:
                 return Wait.IO
         if primitive in self.primitives:
             return Wait.OWN
-        return Wait.IO if method == "wait" else Wait.LOCK
+        if method.startswith("acquire"):
+            return Wait.LOCK
+        return Wait.IO if method == "wait" else Wait.QUEUE
 
 
 def track_primitives() -> None:
