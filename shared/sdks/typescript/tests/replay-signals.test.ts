@@ -1,0 +1,114 @@
+// Each signal reaches the code once and in order, however its wait is raced.
+
+import { expect, test } from "vitest";
+import { sleep, waitForSignal } from "../src/index.js";
+import { FunctionRig } from "./function-rig.js";
+
+const rig = new FunctionRig();
+const UNCACHED = { cache: { functions: 0 } };
+
+const receive = async () => await waitForSignal<number>("x");
+const receiveIndirectly = async () => await receive();
+
+/** Each waits for a signal, or returns `undefined` when `other` wins. */
+const RACES: Record<string, (other: Promise<undefined>) => Promise<number | undefined>> = {
+  bare: (other) => Promise.race([waitForSignal<number>("x"), other]),
+  mapped: (other) => Promise.race([waitForSignal<number>("x").then(Number).finally(Date), other]),
+  helpers: (other) => Promise.race([receiveIndirectly(), other]),
+  nested: (other) => Promise.any([Promise.all([receive()]).then(([n]) => n), other]),
+  manual: (other) =>
+    new Promise((resolve) => {
+      void waitForSignal<number>("x").then((n) => resolve(n));
+      void other.then(resolve);
+    }),
+  aborted: async (other) => {
+    const race = new AbortController();
+    const wait = waitForSignal<number>("x", { signal: race.signal });
+    return Promise.race([wait, other]).finally(() => race.abort());
+  },
+};
+
+test.each(Object.entries(RACES))("a wait that lost its race (%s) takes no signal", async (name, race) => {
+  const app = rig.app();
+  const job = app.task(`race-${name}`, async () => {
+    const received: number[] = [];
+    for (let round = 0; received.length < 3; round++) {
+      const n = await race(sleep(round < 2 ? 1 : "1h").then(() => undefined));
+      if (n !== undefined) received.push(n);
+      if (round === 1) await waitForSignal("resume");
+    }
+    return received;
+  });
+  const task = await job.start();
+  rig.serve(app, UNCACHED);
+  await rig.suspended(task.id, "signal.resume-1");
+  for (const n of [1, 2]) await task.signal("x", n);
+  await task.signal("resume");
+  await task.signal("x", 3);
+  expect(await rig.result(task)).toEqual([1, 2, 3]);
+});
+
+test("a wait can be raced repeatedly, and awaited after another wait", async () => {
+  const app = rig.app();
+  const job = app.task("again", async () => {
+    const first = waitForSignal("x").then((n) => `first ${n}`);
+    for (const _ of [1, 2]) await Promise.race([first, sleep(1)]);
+    return [await waitForSignal("x"), await first];
+  });
+  const task = await job.start();
+  rig.serve(app, UNCACHED);
+  await rig.suspended(task.id, "signal.x-2");
+  for (const n of [1, 2]) await task.signal("x", n);
+  expect(await rig.result(task)).toEqual([1, "first 2"]);
+});
+
+test("waits for different names in one race keep both signals", async () => {
+  const app = rig.app();
+  const next = () => Promise.race([waitForSignal("a"), waitForSignal("b")]);
+  const task = await app.task("either", async () => [await next(), await next(), await next()]).start();
+  for (const [name, n] of [["a", 1], ["b", 2], ["b", 3]] as const) await task.signal(name, n);
+  rig.serve(app, UNCACHED);
+  expect(await rig.result(task)).toEqual([1, 2, 3]);
+});
+
+test("concurrent waits, and one that is awaited later, each receive a signal", async () => {
+  const app = rig.app();
+  const job = app.task("several", async () => {
+    const later = waitForSignal("x");
+    later.catch(() => {});
+    return [await Promise.all([waitForSignal("x"), waitForSignal("x")]), await later];
+  });
+  const task = await job.start();
+  for (const n of [1, 2, 3]) await task.signal("x", n);
+  rig.serve(app);
+  expect(await rig.result(task)).toEqual([[2, 3], 1]);
+});
+
+test("a returned signal skips a wait that allows other senders", async () => {
+  const app = rig.app();
+  const job = app.task("senders", async () => {
+    await Promise.race([waitForSignal("x"), sleep(1)]);
+    await waitForSignal("resume");
+    const named = waitForSignal("x", { by: "user:ana", timeout: 50 });
+    return [await named.catch((error) => error.name), await waitForSignal("x")];
+  });
+  const task = await job.start();
+  rig.serve(app, UNCACHED);
+  await rig.suspended(task.id, "signal.resume-1");
+  await task.signal("x", 1);
+  await task.signal("resume");
+  expect(await rig.result(task)).toEqual(["Expired", 1]);
+});
+
+test("abandoned waits do not accumulate", async () => {
+  const app = rig.app();
+  const job = app.task("idle", async () => {
+    for (const ms of [1, 1, 1, "1h"]) await Promise.race([waitForSignal("x"), sleep(ms)]);
+  });
+  const task = await job.start();
+  rig.serve(app);
+  await rig.suspended(task.id, "sleep-4");
+  expect((await rig.client.journal(task.id)).open).toEqual(["signal.x-4", "sleep-4"]);
+  await task.signal("x");
+  await rig.result(task);
+});

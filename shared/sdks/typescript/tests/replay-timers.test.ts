@@ -1,0 +1,146 @@
+// Native timers around durable calls.
+
+import { setTimeout as delay } from "node:timers/promises";
+import { expect, test, vi } from "vitest";
+import { CallCancelled, runStep, waitForSignal } from "../src/index.js";
+import { FunctionRig } from "./function-rig.js";
+import { gate } from "./rig.js";
+
+const rig = new FunctionRig();
+const UNCACHED = { cache: { functions: 0 } };
+
+const SIGNALS: Record<string, (ms: number) => AbortSignal> = {
+  timeout: (ms) => AbortSignal.timeout(ms),
+  any: (ms) => AbortSignal.any([new AbortController().signal, AbortSignal.timeout(ms)]),
+  controller: (ms) => {
+    const controller = new AbortController();
+    setTimeout(() => controller.abort(), ms).unref();
+    return controller.signal;
+  },
+};
+
+async function stepsOf(task: string): Promise<string[]> {
+  return (await rig.client.journal(task)).entries.map(({ step }) => step);
+}
+
+test.each([
+  ["timeout", 1000],
+  ["any", 0],
+  ["controller", 0],
+])("a signal (%s) cancels a call that awaits approval (cache: %i)", async (kind, functions) => {
+  const app = rig.app();
+  const body = vi.fn();
+  const pay = app.step("pay", body, { approval: true });
+  const job = app.task(`late-${kind}`, async () => {
+    const error = await pay({}, { signal: SIGNALS[kind]?.(600) }).catch((it) => it);
+    return [error instanceof CallCancelled, await waitForSignal("go")];
+  });
+  const task = await job.start();
+  rig.serve(app, { cache: { functions } });
+  await rig.suspended(task.id, "signal.go-1");
+  await expect(rig.client.answer({ task: task.id, step: "pay-1" }, "approve")).rejects.toThrow();
+  await task.signal("go", 1);
+  expect(await rig.result(task)).toEqual([true, 1]);
+  expect(body).not.toHaveBeenCalled();
+});
+
+test("a timer that won against a running step wins on replay", async () => {
+  const app = rig.app();
+  const release = gate();
+  const winners: unknown[] = [];
+  const job = app.task("raced", async () => {
+    const slow = runStep("slow", () => release.opened.then(() => "step"));
+    winners.push(await Promise.race([slow, delay(150, "timer")]));
+    release.open();
+    await slow;
+    await waitForSignal("go");
+  });
+  const task = await job.start();
+  rig.serve(app, UNCACHED);
+  await rig.suspended(task.id, "signal.go-1");
+  await task.signal("go");
+  await rig.result(task);
+  expect(winners).toEqual(["timer", "timer"]);
+});
+
+test("branches that sleep for random times are observed in the same order", async () => {
+  const app = rig.app();
+  const orders: string[][] = [];
+  const job = app.task("jitter", async () => {
+    const order: string[] = [];
+    const run = orders.push(order);
+    const branch = async (n: number) => {
+      await delay(run === 1 ? 10 + 20 * n : 90 - 20 * n);
+      order.push(`woke ${n}`, `${n} got ${await runStep("work", () => n)}`);
+    };
+    await Promise.all([0, 1, 2].map(branch));
+    await waitForSignal("go");
+  });
+  const task = await job.start();
+  rig.serve(app, UNCACHED);
+  await rig.suspended(task.id, "signal.go-1");
+  await task.signal("go");
+  await rig.result(task);
+  expect(orders[1]).toEqual(orders[0]);
+  expect(orders[0]).toEqual(expect.arrayContaining(["0 got 0", "1 got 1", "2 got 2"]));
+});
+
+test("short and cleared timers are not recorded", async () => {
+  const app = rig.app();
+  const job = app.task("free", async () => {
+    await delay(5);
+    const guard = setTimeout(() => {}, 60_000);
+    await Promise.all([runStep("slow", () => delay(30)), delay(1)]);
+    clearTimeout(guard);
+    await waitForSignal("go");
+  });
+  const task = await job.start();
+  rig.serve(app, UNCACHED);
+  await rig.suspended(task.id, "signal.go-1");
+  await task.signal("go");
+  await rig.result(task);
+  expect(await stepsOf(task.id)).toEqual(["slow-1", "signal.go-1"]);
+});
+
+test("a long timer frees the slot, and clearing it cancels its call", async () => {
+  const app = rig.app();
+  const job = app.task("cleared", async () => {
+    const stop = new AbortController();
+    const waiting = delay(3_600_000, "timer", { signal: stop.signal }).catch(() => "cleared");
+    await waitForSignal("stop");
+    stop.abort();
+    return [await waiting, await waitForSignal("go")];
+  });
+  const task = await job.start();
+  rig.serve(app, UNCACHED);
+  await rig.suspended(task.id, "signal.stop-1");
+  expect((await rig.client.journal(task.id)).open).toHaveLength(2);
+  await task.signal("stop");
+  await rig.suspended(task.id, "signal.go-1");
+  expect((await rig.client.journal(task.id)).open).toEqual(["signal.go-1"]);
+  await task.signal("go", 1);
+  expect(await rig.result(task)).toEqual(["cleared", 1]);
+});
+
+test("a timer that only the first run sets does not fire another one", async () => {
+  const app = rig.app();
+  let runs = 0;
+  const job = app.task("library", async () => {
+    if (runs++ === 0) setTimeout(() => {}, 300);
+    return Promise.race([waitForSignal("go"), delay(3_600_000, "timed out")]);
+  });
+  const task = await job.start();
+  rig.serve(app, UNCACHED);
+  await vi.waitUntil(() => runs === 2, 20_000);
+  await task.signal("go", "signal");
+  expect(await rig.result(task)).toBe("signal");
+});
+
+test("outside a task, the patched globals behave as before", async () => {
+  expect(() => AbortSignal.timeout(-1)).toThrow(RangeError);
+  await expect(Promise.all(1 as never)).rejects.toThrow(TypeError);
+  expect([Promise.race.name, Promise.race([1]).constructor]).toEqual(["race", Promise]);
+  await expect(delay(60_000, 0, { signal: AbortSignal.timeout(1) })).rejects.toMatchObject({
+    cause: { name: "TimeoutError" },
+  });
+});
