@@ -34,7 +34,9 @@ function semaphore(permits: number): Limit {
 }
 
 /** Runs each callback in the context of the one before it. */
-function queue(run: (work: () => Promise<unknown>, resolve: (value: never) => void) => Promise<unknown>): Limit {
+function queue(
+  run: (work: () => Promise<unknown>, resolve: (value: never) => void) => Promise<unknown>,
+): Limit {
   const jobs: (() => void)[] = [];
   return (work) =>
     new Promise((resolve) => {
@@ -217,31 +219,34 @@ const QUEUES: Record<string, Parameters<typeof queue>[0]> = {
   },
 };
 
-test.each([...Object.keys(QUEUES), "bound"])("a shared queue (%s) mixes no contexts", async (kind) => {
-  const app = rig.app();
-  const limit = queue(QUEUES[kind] ?? (QUEUES.callback as never));
-  const queued = gate();
-  let count = 0;
-  const send = app.step("send", () => queued.opened);
-  const job = app.task(`queued-${kind}`, async () => {
-    const work = async () => void (await send());
-    const sent = limit(kind === "bound" ? AsyncResource.bind(work) : work);
-    if (++count === 2) queued.open();
-    await sent;
-    if (kind !== "bound") await waitForSignal("never", { timeout: "1h" });
-  });
-  rig.serve(app);
-  const first = await job.start();
-  await until(() => count === 1);
-  const second = await job.start();
-  if (kind !== "bound") await expect(second.result()).rejects.toThrow(/in the context of task/);
-  else {
-    for (const task of [first, second]) {
-      await rig.result(task);
-      expect((await rig.client.journal(task.id)).entries).toMatchObject([{ step: "send-1" }]);
+test.each([...Object.keys(QUEUES), "bound"])(
+  "a shared queue (%s) mixes no contexts",
+  async (kind) => {
+    const app = rig.app();
+    const limit = queue(QUEUES[kind] ?? (QUEUES.callback as never));
+    const queued = gate();
+    let count = 0;
+    const send = app.step("send", () => queued.opened);
+    const job = app.task(`queued-${kind}`, async () => {
+      const work = async () => void (await send());
+      const sent = limit(kind === "bound" ? AsyncResource.bind(work) : work);
+      if (++count === 2) queued.open();
+      await sent;
+      if (kind !== "bound") await sleep(200);
+    });
+    rig.serve(app);
+    const first = await job.start();
+    await until(() => count === 1);
+    const second = await job.start();
+    if (kind !== "bound") await expect(first.result()).rejects.toThrow(/in the context of task/);
+    else {
+      for (const task of [first, second]) {
+        await rig.result(task);
+        expect((await rig.client.journal(task.id)).entries).toMatchObject([{ step: "send-1" }]);
+      }
     }
-  }
-});
+  },
+);
 
 test("local steps see the caller's AsyncLocalStorage values", async () => {
   const app = rig.app();
@@ -255,22 +260,25 @@ test("local steps see the caller's AsyncLocalStorage values", async () => {
   expect(await rig.result(job.start())).toEqual(["a", "b"]);
 });
 
-test.each(["void", "forEach"])("a call that returning would drop is an error (%s)", async (style) => {
-  const app = rig.app();
-  const body = vi.fn();
-  const pay = app.step("pay", body, { approval: true });
-  const job = app.task(`forgetful-${style}`, () => {
-    if (style === "void") void pay();
-    else {
-      [1].forEach(async () => {
-        await pay();
-      });
-    }
-  });
-  rig.serve(app);
-  await expect(job.start().result()).rejects.toThrow(/without awaiting pay-1/);
-  expect(body).not.toHaveBeenCalled();
-});
+test.each(["void", "forEach"])(
+  "a call that returning would drop is an error (%s)",
+  async (style) => {
+    const app = rig.app();
+    const body = vi.fn();
+    const pay = app.step("pay", body, { approval: true });
+    const job = app.task(`forgetful-${style}`, () => {
+      if (style === "void") void pay();
+      else {
+        [1].forEach(async () => {
+          await pay();
+        });
+      }
+    });
+    rig.serve(app);
+    await expect(job.start().result()).rejects.toThrow(/without awaiting pay-1/);
+    expect(body).not.toHaveBeenCalled();
+  },
+);
 
 test("a call that waits for a retry is not dropped silently, unless it lost a race", async () => {
   const app = rig.app();

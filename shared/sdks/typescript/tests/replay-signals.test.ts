@@ -28,25 +28,28 @@ const RACES: Record<string, (other: Promise<undefined>) => Promise<number | unde
   },
 };
 
-test.each(Object.entries(RACES))("a wait that lost its race (%s) takes no signal", async (name, race) => {
-  const app = rig.app();
-  const job = app.task(`race-${name}`, async () => {
-    const received: number[] = [];
-    for (let round = 0; received.length < 3; round++) {
-      const n = await race(sleep(round < 2 ? 1 : "1h").then(() => undefined));
-      if (n !== undefined) received.push(n);
-      if (round === 1) await waitForSignal("resume");
-    }
-    return received;
-  });
-  const task = await job.start();
-  rig.serve(app, UNCACHED);
-  await rig.suspended(task.id, "signal.resume-1");
-  for (const n of [1, 2]) await task.signal("x", n);
-  await task.signal("resume");
-  await task.signal("x", 3);
-  expect(await rig.result(task)).toEqual([1, 2, 3]);
-});
+test.each(Object.entries(RACES))(
+  "a wait that lost its race (%s) takes no signal",
+  async (name, race) => {
+    const app = rig.app();
+    const job = app.task(`race-${name}`, async () => {
+      const received: number[] = [];
+      for (let round = 0; received.length < 3; round++) {
+        const n = await race(sleep(round < 2 ? 1 : "1h").then(() => undefined));
+        if (n !== undefined) received.push(n);
+        if (round === 1) await waitForSignal("resume");
+      }
+      return received;
+    });
+    const task = await job.start();
+    rig.serve(app, UNCACHED);
+    await rig.suspended(task.id, "signal.resume-1");
+    for (const n of [1, 2]) await task.signal("x", n);
+    await task.signal("resume");
+    await task.signal("x", 3);
+    expect(await rig.result(task)).toEqual([1, 2, 3]);
+  },
+);
 
 test("a wait can be raced repeatedly, and awaited after another wait", async () => {
   const app = rig.app();
@@ -65,8 +68,15 @@ test("a wait can be raced repeatedly, and awaited after another wait", async () 
 test("waits for different names in one race keep both signals", async () => {
   const app = rig.app();
   const next = () => Promise.race([waitForSignal("a"), waitForSignal("b")]);
-  const task = await app.task("either", async () => [await next(), await next(), await next()]).start();
-  for (const [name, n] of [["a", 1], ["b", 2], ["b", 3]] as const) await task.signal(name, n);
+  const task = await app
+    .task("either", async () => [await next(), await next(), await next()])
+    .start();
+  for (const [name, n] of [
+    ["a", 1],
+    ["b", 2],
+    ["b", 3],
+  ] as const)
+    await task.signal(name, n);
   rig.serve(app, UNCACHED);
   expect(await rig.result(task)).toEqual([1, 2, 3]);
 });
@@ -111,4 +121,19 @@ test("abandoned waits do not accumulate", async () => {
   expect((await rig.client.journal(task.id)).open).toEqual(["signal.x-4", "sleep-4"]);
   await task.signal("x");
   await rig.result(task);
+});
+
+test("a wait that is aborted before it is read returns its signal", async () => {
+  const app = rig.app();
+  const job = app.task("unread", async () => {
+    const stop = new AbortController();
+    const unread = waitForSignal("x", { signal: stop.signal });
+    await sleep(1);
+    stop.abort();
+    return [await waitForSignal("x"), await unread.catch((error) => error.name)];
+  });
+  const task = await job.start();
+  await task.signal("x", 1);
+  rig.serve(app, UNCACHED);
+  expect(await rig.result(task)).toEqual([1, "CallCancelled"]);
 });

@@ -8,6 +8,7 @@ import { afterMicrotasks } from "./activity.js";
 import { executions, runOutsideTask } from "./context.js";
 import type { TaskDefinition } from "./definitions.js";
 import type { Execution } from "./execution.js";
+import type { PromiseNode } from "./promises.js";
 
 /** Bound the discarded code that is kept in case it holds a permit. */
 const DISCARDED_MAX = 256;
@@ -15,6 +16,7 @@ const DISCARDED_BYTES_MAX = 8 << 20;
 
 /** The tasks whose code has resumed, or was resumed by, another function. */
 const sharing = new WeakSet<TaskDefinition>();
+const doubts = new WeakMap<Execution, { id: string; ends: PromiseNode[]; taker: Execution }[]>();
 /** With their sizes, oldest first. */
 const discarded = new Map<Execution, number>();
 let discardedBytes = 0;
@@ -72,8 +74,20 @@ export function checkHandover(
   afterMicrotasks(() => {
     if (giver.activity.settlements > 0) return;
     const isUsed = taker.actions > actions || taker.activity.isBusy;
-    if (isCallback || !isPermit || !isUsed) refuseMixedContext(floatingCall, giver, taker);
+    if (isCallback || !isPermit || !isUsed) refuseMixedContext(floatingCall.id, giver, taker);
+    else {
+      const earlier = (doubts.get(giver) ?? []).filter(
+        ({ ends }) => !ends.some((it) => it.wasRead),
+      );
+      doubts.set(giver, [...earlier, { ...floatingCall, taker }]);
+    }
   });
+}
+
+/** A result of `undefined` looks like a permit, until its function returns without awaiting it. */
+export function checkDoubtfulHandovers(giver: Execution): void {
+  const doubt = doubts.get(giver)?.find(({ ends }) => !ends.some((it) => it.wasRead));
+  if (doubt) refuseMixedContext(doubt.id, giver, doubt.taker);
 }
 
 /** Fails two functions, because a call of `owner` was made in the context of `caller`. */

@@ -11,11 +11,11 @@ import { Activity } from "./activity.js";
 import type { Call, CallSpec, Receiver } from "./call.js";
 import { Calls } from "./calls.js";
 import { Cleanup } from "./cleanup.js";
-import { refuseMixedContext, retain } from "./contention.js";
+import { checkDoubtfulHandovers, refuseMixedContext, retain } from "./contention.js";
 import { executions, runInTask, runOutsideTask } from "./context.js";
 import type { TaskDefinition } from "./definitions.js";
 import { CallIds } from "./identity.js";
-import { observeCallers, startBranch } from "./promises.js";
+import { markAsRead, observeCallers, type PromiseNode, startBranch } from "./promises.js";
 import { type Description, type JournalEntry, RUNTIME, type SyncResponse } from "./protocol.js";
 import { Result } from "./result.js";
 import { sizeOf } from "./sharing.js";
@@ -60,7 +60,7 @@ export class Execution implements Scope {
   /** The unfinished work of `hold`. */
   holds = 0;
   /** The call whose entry started this turn, if nothing of this function awaits it. */
-  floatingCall: string | undefined;
+  floatingCall: { id: string; ends: PromiseNode[] } | undefined;
 
   private readonly signals = new Signals({
     fetch: (name, spec, receiver) => this.add(name, spec, receiver),
@@ -125,8 +125,9 @@ export class Execution implements Scope {
 
   /** Whether an earlier attempt may have seen more than this one has so far. */
   get isCatchingUp(): boolean {
-    if (this.position < this.backlog || this.isBeforeCleanup || this.timers.isBehind) return true;
-    return this.position === this.backlog && this.expected.size > 0;
+    const end = this.cleanup?.hasBegun === false ? this.cleanup.terms.at : this.backlog;
+    if (this.position < end || this.timers.isBehind) return true;
+    return this.position === end && this.expected.size > 0;
   }
 
   get isBeforeCleanup(): boolean {
@@ -228,7 +229,7 @@ export class Execution implements Scope {
         this.end({ error });
       }
     };
-    this.turn(() => this.inTask(main));
+    this.turn(() => this.inTask(() => markAsRead(main())));
   }
 
   suspend(): void {
@@ -347,10 +348,11 @@ export class Execution implements Scope {
     this.calls.recorded.delete(entry.step);
     if (!call) return;
     this.deliveredBytes += sizeOf(entry.output);
-    const isFloating = this.runtime > 1 && call.receiver.node?.isFloating === true;
+    const { node } = call.receiver;
+    const isFloating = this.runtime > 1 && node?.isFloating;
     const isDropped = entry.status === "cancelled" && !call.isCancelled;
     if (isDropped && this.isForgotten(call)) this.fail(notAwaited([call.id]));
-    this.floatingCall = isFloating ? call.id : undefined;
+    this.floatingCall = isFloating ? { id: call.id, ends: node.ends } : undefined;
     this.turn(() => this.calls.settle(call, entry), call.id);
   }
 
@@ -418,6 +420,7 @@ export class Execution implements Scope {
     }
     if (this.ending && "output" in this.ending && !this.isEndingReviewed && !this.cleanup) {
       this.isEndingReviewed = true;
+      checkDoubtfulHandovers(this);
       lost.unshift(...this.reviewEnding());
     }
     if (lost.length > 0) this.fail(notAwaited(lost));

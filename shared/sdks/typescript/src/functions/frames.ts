@@ -24,3 +24,8 @@ export function isPromiseConstructor(frame: NodeJS.CallSite): boolean {
   const name = frame.getFunctionName();
   return name === "Promise" || name === "withResolvers";
 }
+
+/** Whether a frame belongs to the application or a library, rather than to Node. */
+export function isCode(frame: NodeJS.CallSite): boolean {
+  return frame.isEval() || frame.getFileName()?.startsWith("node:") === false;
+}

@@ -6,7 +6,7 @@
 
 import { promiseHooks } from "node:v8";
 import type { Activity } from "./activity.js";
-import { framesBelow, isPromiseConstructor } from "./frames.js";
+import { framesBelow, isCode, isPromiseConstructor } from "./frames.js";
 
 /** The number of frames in which to look for an enclosing `new Promise`. */
 const EXECUTOR_FRAMES_MAX = 12;
@@ -26,6 +26,8 @@ type Kind =
 
 export class PromiseNode {
   isSettled = false;
+  /** Whether it has ever had a reader, even after it settled. */
+  wasRead = false;
   /** The promises that wait for this one. */
   readers: PromiseNode[] = [];
   /** The call whose result led to this promise. It identifies a branch of the code. */
@@ -50,14 +52,27 @@ export class PromiseNode {
 
   /** Whether code would receive the value, or may still ask for it. */
   get isWanted(): boolean {
-    // `catch` alone only silences a promise that the code will await later.
-    const isSilenced = ({ kind, readers }: PromiseNode) => kind === "passive" && !readers.length;
     return this.reaches((node) => !isSilenced(node) && node.readers.every(isSilenced), true);
+  }
+
+  /** Whether the code has asked for the value. */
+  get isRead(): boolean {
+    return !this.readers.every(isSilenced);
   }
 
   /** Whether nothing awaits the promise, not even a race that it has lost. */
   get isFloating(): boolean {
     return !this.reaches(({ kind, isSettled }) => isSettled || kind === "unknown");
+  }
+
+  /** The promises without readers that this one leads to. */
+  get ends(): PromiseNode[] {
+    const ends: PromiseNode[] = [];
+    this.reaches((node) => {
+      if (node.readers.length === 0) ends.push(node);
+      return false;
+    });
+    return ends;
   }
 
   /** Whether this promise, or one that it leads to, matches. */
@@ -81,10 +96,16 @@ export class PromiseNode {
   }
 
   addReader(reader: PromiseNode): void {
+    this.wasRead = true;
     if (this.isSettled) return;
     this.readers.push(reader);
     for (const watcher of this.watchers?.splice(0) ?? []) watcher();
   }
+}
+
+/** `catch` alone only silences a promise that the code will await later. */
+function isSilenced({ kind, readers }: PromiseNode): boolean {
+  return kind === "passive" && readers.length === 0;
 }
 
 /** Its constructor returns the promise, so that a subclass adds its private field to that. */
@@ -163,6 +184,11 @@ export function creating<T>(kind: Kind | null, create: () => T): T {
   }
 }
 
+/** Notes a reader outside the task. */
+export function markAsRead(promise: Promise<unknown>): void {
+  nodeOf(promise)?.addReader(new PromiseNode(undefined, "unknown"));
+}
+
 /** Makes the async functions that are making a call observed, to follow its result through them. */
 export function observeCallers(): void {
   for (const promise of entered.splice(0)) {
@@ -211,7 +237,7 @@ function onInit(promise: Promise<unknown>, parent: Promise<unknown> | undefined)
   const activity = currentActivity?.();
   const source = parent && nodeOf(parent);
   if (!activity) {
-    source?.addReader(new PromiseNode(undefined, "unknown"));
+    if (parent) markAsRead(parent);
     return;
   }
   let node: PromiseNode;
@@ -239,7 +265,7 @@ function classify(
   [top, ...callers]: NodeJS.CallSite[],
 ): PromiseNode {
   if (!top || !isPromiseConstructor(top)) {
-    if (top?.getFileName()?.startsWith("node:") === false) entered.push(promise);
+    if (top && isCode(top)) entered.push(promise);
     return new PromiseNode(activity, "async");
   }
   lastManual = new PromiseNode(activity, "manual");
@@ -259,7 +285,7 @@ function onSettled(promise: Promise<unknown>): void {
   node.readers = [];
   node.source = node.awaiter = undefined;
   if (node.kind !== "manual") node.cause = cause;
-  const isCallback = () => framesBelow(onSettled, 2).every((frame) => !frame.getFileName());
+  const isCallback = () => framesBelow(onSettled, 2).every((frame) => !isCode(frame));
   node.activity?.onSettled(node, promise, currentActivity?.(), isCallback);
 }
 
