@@ -145,6 +145,10 @@ class Login(BaseModel):
     password: SecretStr
 
 
+class Key(BaseModel):
+    raw: pydantic.SecretBytes
+
+
 class Account(BaseModel):
     pin: int = Field(default=0, exclude=True)
 
@@ -336,6 +340,8 @@ class Refusals(unittest.TestCase):
             for annotation in (list[Login], list[dict[str, str]], Any):
                 with self.assertRaisesRegex(CodecError, r"value\[0\]\.password: secret .*name"):
                     pack([login], annotation, "value", channel)
+            with self.assertRaisesRegex(CodecError, r"value\.raw: secret"):
+                pack(built(Key, raw=b"made up"), Any, "value", channel)
             with self.assertRaisesRegex(CodecError, r"value\.item: secret"):
                 pack(Box(login.password), Any, "value", channel)
 

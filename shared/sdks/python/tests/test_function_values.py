@@ -6,6 +6,7 @@ import asyncio
 import json
 import unittest
 import urllib.error
+from collections import OrderedDict
 from dataclasses import dataclass
 from datetime import date, datetime
 from decimal import Decimal
@@ -92,6 +93,21 @@ class Values(FunctionTest):
         handle.signal("go", Denied("signal"))
         self.assertEqual(self.finish(handle), (order, Denied("step"), Denied("signal")))
         self.assertEqual(describe(seen), describe([order, untyped, untyped, untyped]))
+
+    def test_the_server_keeps_the_order_of_keys_and_the_kind_of_numbers(self) -> None:
+        value = {"b": [1, 1.0, -0.0, 2**63, 1e300], "a": OrderedDict(z=1, y=2)}
+
+        @self.app.task
+        async def job(given: Any) -> str:
+            echoed = await self.echo(given)
+            await sf.wait_for_signal("go")
+            return repr(echoed)
+
+        self.serve(cache_size=0)
+        handle = job.start(value)
+        self.suspended(handle, "signal.go-1")
+        handle.signal("go")
+        self.assertEqual(self.finish(handle), repr(value))
 
     def test_local_classes_are_found_from_string_annotations(self) -> None:
         @dataclass

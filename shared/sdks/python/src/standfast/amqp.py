@@ -22,7 +22,7 @@ except ImportError as error:
 
 from ._client.plans import NO_INPUT, HandlerCall, encode_plan, function_plan, idempotency_key
 from ._client.results import output_of, seconds, timed_out
-from ._codec import dumps, encode
+from ._codec import Channel, dumps, encode, pack
 from ._tracing import trace_fields
 from ._transport.broker import REPLY_QUEUE, BrokerConnection
 from ._transport.endpoint import clean_token
@@ -157,7 +157,8 @@ class AmqpPublisher:
         wait: bool = True,
     ) -> Json:
         """Sends a signal to one task, or to all tasks that wait for it. `id` deduplicates it."""
-        body = encode({"name": name, "task": task, "key": key, "payload": payload}, "signal")
+        body = encode({"name": name, "task": task, "key": key}, "signal")
+        body["payload"] = pack(payload, Any, "signal.payload", Channel.EXTERNAL)
         return self._send("signal", body, self._properties(id, wait))
 
     def announce_source(self, name: str, version: str, *, wait: bool = True) -> Json:

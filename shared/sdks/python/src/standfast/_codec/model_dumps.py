@@ -9,12 +9,14 @@ from . import records
 from .encoding import SECRET, Invalid, is_secret, json_form, set_order
 from .markers import Channel, Marker
 
+_MASK = "**********"
+
 
 def checked_dump(model: Any) -> Any:
     """Returns the dump for a reader that will not rebuild the model."""
     dump = json_form(model)
     for part, data, pointer in records.align(model, dump):
-        if is_secret(part) and data and data == str(part):
+        if is_secret(part) and data and data in (_MASK, str(part)):
             error = Invalid(SECRET)
             for key in reversed(pointer.split("/")[1:]):
                 error.within(int(key) if key.isdecimal() else key)
