@@ -127,6 +127,25 @@ class Cleanup(FunctionTest):
         self.assertEqual(self.cancelled(handle)["state"], "succeeded")
         self.assertEqual(self.runs, ["unlock", "unlock", "next"])
 
+    def test_an_exception_that_was_already_raised_does_not_fail_the_cleanup(self) -> None:
+        @self.app.step(cleanup=True, retry={"max_attempts": 2, "backoff": "1h"})
+        async def unlock() -> None:
+            self.runs.append("unlock")
+            if len(self.runs) == 1:
+                raise OSError
+
+        @self.app.task
+        async def job() -> None:
+            try:
+                raise KeyError
+            finally:
+                await unlock()
+
+        self.serve()
+        self.suspended(handle := job.start(), "unlock-1")
+        self.assertEqual(self.cancelled(handle)["state"], "succeeded")
+        self.assertEqual(self.runs, ["unlock", "unlock"])
+
     def test_other_calls_are_refused_and_reported(self) -> None:
         @self.app.task
         async def stubborn() -> None:

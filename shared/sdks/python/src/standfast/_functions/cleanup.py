@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from .._worker.state import Returned
-from ..errors import Permanent
+from ..errors import CallError, Permanent
 from ..types import Json
 from .calls import Call
 from .identity import CallIds
@@ -37,9 +38,16 @@ class Cleanup:
         #: The calls that were pending at the cancellation and will never be sent.
         self._stale: list[Call] = []
         self._refused: list[str] = []
+        #: The exceptions that were already unwinding the code before the cancellation.
+        self._earlier_errors: list[BaseException] = []
         #: The tasks whose cancellation was postponed because they were running a cleanup step.
         self._postponed: set[object] = set()
         code.ids = CallIds(terms["function"])
+
+    def note_exception(self) -> None:
+        """Called where the code makes a call, which may be in a `finally` block."""
+        if not self.has_begun and (error := sys.exc_info()[1]):
+            self._earlier_errors.append(error)
 
     def precedes(self, point: tuple[int, int]) -> bool:
         """Whether the code has to be cancelled before it can reach a point of the journal."""
@@ -120,7 +128,7 @@ class Cleanup:
                 )
             )
         error = self.ended.error
-        if self._had_ended or error is None or _is_cancellation(error):
+        if self._had_ended or error is None or self._is_expected(error):
             return Returned()
         if isinstance(error, Permanent):
             return Returned(error=error)
@@ -128,16 +136,19 @@ class Cleanup:
         failure.__cause__ = error
         return Returned(error=failure)
 
+    def _is_expected(self, error: BaseException) -> bool:
+        """Whether an exception belongs to the task's end, and not to its cleanup."""
+        if any(error is earlier for earlier in self._earlier_errors):
+            return True
+        if isinstance(members := getattr(error, "exceptions", None), tuple):  # A group.
+            return all(map(self._is_expected, members))
+        if isinstance(error, CallError):
+            return not error.step.startswith(self._prefix)
+        return isinstance(error, asyncio.CancelledError)
+
     def _is_cleanup(self, call: Call) -> bool:
         return call.is_cleanup or (call.kind == "step" and call.step["uses"] in self._steps)
 
     def _rename(self, call: Call) -> None:
         if not call.id.startswith(self._prefix):
             call.id = self._code.ids.next(*call.path)
-
-
-def _is_cancellation(error: BaseException) -> bool:
-    members = getattr(error, "exceptions", None)  # An exception group.
-    if isinstance(members, tuple):
-        return all(map(_is_cancellation, members))
-    return isinstance(error, asyncio.CancelledError)

@@ -270,8 +270,11 @@ class Driver:
         milestones = code.replay.milestones
         if code.seen < cleanup.at or (milestones and not cleanup.precedes(milestones[0][:2])):
             return False
-        if self._is_waiting(LOCK_SECONDS) and not cleanup.ended:
-            await self._pause()  # It may be about to enter the `try` block of its last result.
+        # The code may be about to enter the `try` block that belongs to its last result.
+        if code.events.finished:
+            code.events.fire(next(iter(code.events.finished)))
+        elif self._is_waiting(LOCK_SECONDS) and not cleanup.ended:
+            await self._pause()
         else:
             cleanup.begin()
             self._progressed()

@@ -176,6 +176,8 @@ class Execution(Scheduler):
     def identify(self, call: Call, path: tuple[str, ...]) -> None:
         """Numbers a call. One that brings its own ID is matched by that alone."""
         call.path = path
+        if self.cleanup:
+            self.cleanup.note_exception()
         if call.id:
             return
         call.id = self.ids.next(*path)
