@@ -102,9 +102,10 @@ test("a pool whose workers take their items after I/O does not swap them", async
 });
 
 test("identical calls that follow I/O stay with their branches", async () => {
-  const [first, second] = await runTwice("twins", (run) =>
-    Promise.all(range(4).map((index) => io(index, run).then(() => uuid()))),
-  );
+  const [first, second] = await runTwice("twins", async (run) => {
+    await readFile("package.json");
+    return Promise.all(range(4).map((index) => io(index, run).then(() => uuid())));
+  });
   expect(second).toEqual(first);
 });
 

@@ -44,6 +44,28 @@ test.each([
   expect(body).not.toHaveBeenCalled();
 });
 
+test("a race against a timer withdraws an approval, until the call is awaited again", async () => {
+  const app = rig.app();
+  const body = vi.fn(() => "paid");
+  const pay = app.step("pay", body, { approval: true });
+  const job = app.task("reminded", async () => {
+    const payment = pay();
+    return [
+      await Promise.race([payment, delay(400, "late")]),
+      await waitForSignal("go"),
+      await payment,
+    ];
+  });
+  const task = await job.start();
+  rig.serve(app, UNCACHED);
+  await rig.suspended(task.id, "signal.go-1");
+  expect((await rig.client.journal(task.id)).open).toEqual(["signal.go-1"]);
+  await task.signal("go", 1);
+  await rig.answer(task.id, "pay-2", "approve");
+  expect(await rig.result(task)).toEqual(["late", 1, "paid"]);
+  expect(body).toHaveBeenCalledTimes(1);
+});
+
 test("a timer that won against a running step wins on replay", async () => {
   const app = rig.app();
   const release = gate();

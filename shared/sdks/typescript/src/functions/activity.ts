@@ -54,6 +54,8 @@ export class Activity {
   wasResumed = false;
   /** The number of its own manual promises that the code has settled in this turn. */
   settlements = 0;
+  /** The number of ranks that its turns have assigned. */
+  ranks = 0;
 
   private readonly requests = new Map<number, { resource: Resource; isCrypto: boolean }>();
   /** The promises that wrap I/O. */
@@ -62,7 +64,6 @@ export class Activity {
   private readonly waits = new Set<PromiseNode>();
   /** The same, including those without a reader. */
   private readonly open = new Set<PromiseNode>();
-  private ranks = 0;
   private isClosed = false;
 
   constructor(readonly execution: Execution) {
@@ -103,11 +104,6 @@ export class Activity {
       this.isInTurn = false;
       onEnd();
     });
-  }
-
-  /** Code that I/O resumes keeps the rank that its branch had before. */
-  nextRank(running: PromiseNode | undefined): number {
-    return this.isInTurn ? ++this.ranks : (running?.rank ?? 0);
   }
 
   addWait(node: PromiseNode): void {

@@ -79,7 +79,7 @@ export class Call {
     readonly name: string,
     readonly stem: string,
     readonly spec: CallSpec,
-    readonly receiver: Receiver,
+    public receiver: Receiver,
     public trace: Trace,
     private readonly seen: number,
     private readonly bases: readonly Base[],

@@ -34,6 +34,8 @@ export class Calls {
   readonly inline = new Set<Call>();
   /** The pending calls whose cancellation has not been sent. */
   readonly cancelled = new Set<Call>();
+  /** The calls that ask for an approval. */
+  readonly approvals = new Set<Call>();
   readonly recorded = new RecordedCalls();
 
   /** The entries without a fingerprint whose calls the code has not made. */
@@ -83,6 +85,7 @@ export class Calls {
     const call = new Call(name, stem, spec, receiver, this.trace(), position, this.bases);
     const next = this.ids.peek(stem);
     if (spec.closure && this.host.runtime > 1) this.traceClosure(call, next);
+    if (spec.step.approval) this.approvals.add(call);
     call.isCancelled = spec.signal?.aborted ?? false;
     const id = this.match(call, next);
     if (id === undefined) this.unmatched.add(call);
@@ -143,13 +146,14 @@ export class Calls {
     const { unmatched, undecided, unsent, inline, cancelled, early } = this;
     this.pending.delete(call.id);
     for (const set of [unmatched, undecided, unsent, inline, cancelled, early]) set.delete(call);
+    this.approvals.delete(call);
     if (this.closures.get(call.stem) === call) this.closures.delete(call.stem);
     call.close();
   }
 
   private trace(): Trace {
     const { activity } = this.host;
-    const { cause, rank } = currentBranch();
+    const { cause, rank } = currentBranch(activity);
     activity.wasResumed ||= !activity.isInTurn;
     const followsIo = activity.hasUsedIo && !activity.isInTurn;
     return new Trace([shortDigest(cause)], !activity.isOrdered, followsIo ? rank : undefined);

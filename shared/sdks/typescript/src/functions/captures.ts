@@ -50,7 +50,7 @@ export function digestCaptures(closure: Closure): string[] | undefined {
       }
     }
   }
-  return [...new Set(digests), shortDigest(source)];
+  return [...digests, shortDigest(source)];
 }
 
 export function shortDigest(text: string): string {

@@ -149,12 +149,17 @@ export class Driver implements Runner {
     return performance.now() - this.progress.at;
   }
 
+  /** Whether the code is known to wait for other functions or shared connections. */
+  private get isContended(): boolean {
+    return isSharing(this.definition) || this.execution.calls.recorded.isUnordered;
+  }
+
   /** Whether the code may make a call or set a timer before it receives anything. */
   private get mayResume(): boolean {
     const { activity } = this.execution;
     if (activity.isBusy) return this.waitedMs < BUSY_MS_MAX;
     if (this.isImpatient || !activity.isWaiting) return false;
-    this.isImpatient = this.waitedMs > (isSharing(this.definition) ? BUSY_MS_MAX : STALL_MS);
+    this.isImpatient = this.waitedMs > (this.isContended ? BUSY_MS_MAX : STALL_MS);
     return !this.isImpatient;
   }
 
@@ -192,7 +197,7 @@ export class Driver implements Runner {
     const { ending, calls, cleanup } = execution;
     if (ending && ("error" in ending || cleanup)) return this.flush(ending) ?? this.leave(ending);
     if (host.signal.aborted) return this.stop();
-    if (this.isActive || execution.deliverSignal()) return undefined;
+    if (this.isActive || execution.followRaces()) return undefined;
     if (execution.holds > 0) return this.idle();
     this.takeCompletions();
     if (execution.isCatchingUp && execution.timers.mayReplay) {
@@ -303,8 +308,11 @@ export class Driver implements Runner {
       return this.idle(POLL_MS_MAX);
     }
     if (calls.adopt(id, this.mayResume) || this.numberUnmatched(true)) return undefined;
-    const isContended = isSharing(this.definition) || calls.recorded.isUnordered;
-    if (!ending && activity.isWaiting && waitedMs < (isContended ? REPLAY_MS_MAX : BUSY_MS_MAX)) {
+    if (
+      !ending &&
+      activity.isWaiting &&
+      waitedMs < (this.isContended ? REPLAY_MS_MAX : BUSY_MS_MAX)
+    ) {
       if (calls.size > 0) stalledReplays.add(this);
       return this.stall();
     }

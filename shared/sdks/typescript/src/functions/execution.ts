@@ -20,6 +20,7 @@ import { type Description, type JournalEntry, RUNTIME, type SyncResponse } from 
 import { Result } from "./result.js";
 import { sizeOf } from "./sharing.js";
 import { Signals } from "./signals.js";
+import { TimedOutCalls } from "./timed-out.js";
 import { followTimeoutSignals } from "./timeout-signal.js";
 import { Timers } from "./timers.js";
 
@@ -65,6 +66,10 @@ export class Execution implements Scope {
   private readonly signals = new Signals({
     fetch: (name, spec, receiver) => this.add(name, spec, receiver),
     cancel: (call) => this.cancel(call),
+  });
+  private readonly timedOut = new TimedOutCalls({
+    cancel: (call) => this.cancel(call),
+    repeat: (call, receiver) => this.repeat(call, call.spec, receiver),
   });
   /** The undelivered entries by position. */
   private readonly entries = new Map<number, JournalEntry>();
@@ -118,9 +123,10 @@ export class Execution implements Scope {
     return isAtCancellation ? undefined : this.entries.get(this.position);
   }
 
-  /** Whether the code is repeating what an earlier attempt did, or is only being unwound. */
+  /** Whether the code is repeating what an earlier attempt did, or what a later one will do. */
   get isReplaying(): boolean {
-    return this.state === "unwound" || (this.isRepeating && this.state !== "discarded");
+    if (this.state === "discarded") return this.runner !== undefined;
+    return this.state === "unwound" || this.isRepeating;
   }
 
   /** Whether an earlier attempt may have seen more than this one has so far. */
@@ -243,7 +249,7 @@ export class Execution implements Scope {
     this.isRepeating = isRepeated || isOvertaken || this.isBeforeCleanup;
     this.activity.beginTurn(() => {
       this.floatingCall = undefined;
-      this.deliverSignal();
+      this.followRaces();
     });
     startBranch(cause, event);
     this.onResumed();
@@ -282,7 +288,7 @@ export class Execution implements Scope {
     this.state = "discarded";
     executions.delete(this);
     this.activity.close();
-    this.timers.release();
+    this.timers.release(this.ending !== undefined);
     if (this.hasPendingCalls || this.timers.hasPending || this.dropped.length > 0) retain(this);
     for (const listener of this.discardListeners.splice(0)) runOutsideTask(listener);
   }
@@ -361,11 +367,17 @@ export class Execution implements Scope {
     return this.timers.deliver(entry, isFinal, () => this.entries.delete(this.position++));
   }
 
-  /** Passes an unread signal to a wait, or makes a call for one. Returns false if none needs that. */
-  deliverSignal(): boolean {
-    const delivery = this.state === "running" && this.holds === 0 && this.signals.next();
-    if (delivery) this.turn(delivery);
-    return Boolean(delivery);
+  /** Acts on the races that the code has decided or entered. Returns false if nothing changes. */
+  followRaces(): boolean {
+    if (this.state !== "running" || this.holds > 0) return false;
+    const change = this.timedOut.next() ?? this.signals.next();
+    if (change) this.turn(change);
+    return change !== undefined;
+  }
+
+  fire(timer: () => void): void {
+    this.timedOut.beforeTimer(this.calls.approvals);
+    this.turn(timer);
   }
 
   /** Settles a call that the server will not receive. */
@@ -384,11 +396,7 @@ export class Execution implements Scope {
     for (const [position, entry] of this.entries) this.calls.note(entry.step, entry, position);
     for (const [id, description] of this.ownOpen) this.calls.note(id, description);
     this.turn(() => {
-      for (const { name, spec, receiver, context } of carried) {
-        const add = () => this.add(name, { ...spec, signal: undefined }, receiver);
-        if (context) context.runInAsyncScope(add);
-        else add();
-      }
+      for (const call of carried) this.repeat(call, { ...call.spec, signal: undefined });
       this.rejectAll(cleanup.error, old);
       this.abort(cleanup.error);
     });
@@ -409,7 +417,7 @@ export class Execution implements Scope {
   review(): void {
     const lost: string[] = [];
     for (const { name, spec, receiver, isDropped } of this.fresh.splice(0)) {
-      receiver.node?.reaches(({ kind, activity }) => {
+      receiver.node?.isNear(({ kind, activity }) => {
         const isForeign = kind === "manual" && activity !== undefined && activity !== this.activity;
         if (isForeign) refuseMixedContext(name, this, activity.execution);
         return isForeign;
@@ -513,6 +521,13 @@ export class Execution implements Scope {
     }
     this.onAction();
     return call;
+  }
+
+  /** Makes a call again, in the context of its caller. */
+  private repeat(call: Call, spec: CallSpec, receiver = call.receiver): void {
+    const add = () => this.add(call.name, spec, receiver);
+    if (call.context) call.context.runInAsyncScope(add);
+    else add();
   }
 
   /** Holds a call back until its check returns. A check that throws fails the function. */

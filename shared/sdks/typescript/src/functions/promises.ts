@@ -10,6 +10,10 @@ import { framesBelow, isCode, isPromiseConstructor } from "./frames.js";
 
 /** The number of frames in which to look for an enclosing `new Promise`. */
 const EXECUTOR_FRAMES_MAX = 12;
+/** Keeps the cost of a call constant at the head of a long chain of promises. */
+const VISITS_MAX = 100;
+/** A rank has a number for its turn, and one for each `await` since, up to this length. */
+const RANK_PREFIX_MAX = 23;
 const COMBINATORS = ["all", "allSettled", "any", "race"] as const;
 
 type Kind =
@@ -33,7 +37,7 @@ export class PromiseNode {
   /** The call whose result led to this promise. It identifies a branch of the code. */
   cause: string;
   /** Orders the branches that have the same cause. */
-  readonly rank: number;
+  readonly rank: string;
   /** Whether its next job adopts another promise, rather than running a callback. */
   isAdopting: boolean;
   /** For the wrapper that `await` creates, the async function. */
@@ -46,7 +50,7 @@ export class PromiseNode {
     public source?: PromiseNode,
   ) {
     this.cause = cause;
-    this.rank = activity?.nextRank(running) ?? 0;
+    this.rank = activity ? nextRank(activity) : "";
     this.isAdopting = kind === "manual" || kind === "async";
   }
 
@@ -62,7 +66,7 @@ export class PromiseNode {
 
   /** Whether nothing awaits the promise, not even a race that it has lost. */
   get isFloating(): boolean {
-    return !this.reaches(({ kind, isSettled }) => isSettled || kind === "unknown");
+    return !this.isNear(({ kind, isSettled }) => isSettled || kind === "unknown");
   }
 
   /** The promises without readers that this one leads to. */
@@ -75,8 +79,14 @@ export class PromiseNode {
     return ends;
   }
 
+  /** Like `reaches`, at a bounded cost. A longer chain counts as a match. */
+  isNear(matches: (node: PromiseNode) => boolean): boolean {
+    let visits = 0;
+    return this.reaches((node) => matches(node) || ++visits > VISITS_MAX);
+  }
+
   /** Whether this promise, or one that it leads to, matches. */
-  reaches(matches: (node: PromiseNode) => boolean, onlyUnsettled = false): boolean {
+  private reaches(matches: (node: PromiseNode) => boolean, onlyUnsettled = false): boolean {
     const visited = new Set<PromiseNode>([this]);
     for (const node of visited) {
       if (onlyUnsettled && node.isSettled) continue;
@@ -86,11 +96,16 @@ export class PromiseNode {
     return false;
   }
 
-  /** Calls `watcher` when this promise, or one that it leads to, gains a reader. */
+  /** Calls `watcher` once, when this promise, or one that it leads to, gains a reader. */
   whenRead(watcher: () => void): void {
+    let isCalled = false;
+    const once = () => {
+      if (!isCalled) watcher();
+      isCalled = true;
+    };
     this.reaches((node) => {
       node.watchers ??= [];
-      node.watchers.push(watcher);
+      node.watchers.push(once);
       return false;
     }, true);
   }
@@ -136,6 +151,8 @@ let currentActivity: (() => Activity | undefined) | undefined;
 let running: PromiseNode | undefined;
 let isAdoption = false;
 let cause = "";
+/** The number of ranks that this job has assigned. */
+let ranks = 0;
 /** The async functions that this job has entered, and the last manual promise that it created. */
 let entered: Promise<unknown>[] = [];
 let lastManual: PromiseNode | undefined;
@@ -207,8 +224,15 @@ export function enclosingExecutor(): PromiseNode | undefined {
 }
 
 /** Identifies the branch of the code that is running. */
-export function currentBranch(): { cause: string; rank: number } {
-  return { cause, rank: running?.rank ?? 0 };
+export function currentBranch(activity: Activity): { cause: string; rank: string } {
+  return { cause, rank: nextRank(activity) };
+}
+
+/** After I/O, a branch extends the rank that it had before, which the order of I/O cannot change. */
+function nextRank(activity: Activity): string {
+  if (activity.isInTurn) return (++activity.ranks).toString(36).padStart(5, "0");
+  if (!running) return "0";
+  return running.rank.slice(0, RANK_PREFIX_MAX) + (++ranks).toString(36).padStart(3, "0");
 }
 
 /** Runs task code that is not the job of one of its promises. */
@@ -305,6 +329,7 @@ function leaveJob(): void {
   running = lastManual = awaited = undefined;
   isAdoption = false;
   cause = "";
+  ranks = 0;
   if (entered.length > 0) entered = [];
 }
 

@@ -9,7 +9,7 @@ import { stemOf } from "./identity.js";
 import type { Description } from "./protocol.js";
 
 /** Keeps a hint within its 128 bytes. */
-const DIGESTS_MAX = 14;
+const DIGESTS_MAX = 12;
 
 export class Trace {
   constructor(
@@ -18,12 +18,12 @@ export class Trace {
     /** Whether something other than the journal had made the code continue. */
     readonly isUnordered: boolean,
     /** For a call that follows I/O, orders its branch among those with the same digests. */
-    readonly rank: number | undefined,
+    readonly rank: string | undefined,
   ) {}
 
   static parse(hint = ""): Trace {
     const [, mark, rank, digests = ""] = /^(~(\w*):)?(.*)$/.exec(hint) ?? [];
-    return new Trace(digests.split(","), !!mark, rank ? Number.parseInt(rank, 36) : undefined);
+    return new Trace(digests.split(","), !!mark, rank || undefined);
   }
 
   /** Whether it has the digests of a closure. */
@@ -38,8 +38,15 @@ export class Trace {
     return new Trace([...kept, ...this.digests], this.isUnordered, this.rank);
   }
 
+  /** Whether it has a digest of another trace: in the same place, unless the code has changed. */
+  shares({ digests }: Trace, index: number): boolean {
+    const digest = digests[index] as string;
+    if (digests.length === this.digests.length) return this.digests[index] === digest;
+    return this.digests.includes(digest);
+  }
+
   get hint(): string {
-    return (this.isUnordered ? `~${this.rank?.toString(36) ?? ""}:` : "") + this.digests.join();
+    return (this.isUnordered ? `~${this.rank ?? ""}:` : "") + this.digests.join();
   }
 }
 
@@ -117,29 +124,34 @@ export class RecordedCalls {
     if (!record) return undefined;
     const stem = stemOf(id);
     const { fingerprint, trace } = record;
-    let matches = [...calls].filter(
+    const candidates = [...calls].filter(
       (call) => call.stem === stem && (!fingerprint || call.fingerprint === fingerprint),
     );
-    const essential = [trace.digests[0], trace.digests.at(-1)];
-    for (const digest of trace.digests) {
-      const equal = matches.filter((call) => call.trace.digests.includes(digest));
-      if (equal.length > 0) matches = equal;
-      else if (options.mayGrow && essential.includes(digest)) return undefined;
+    const isOrdered = options.isOrdered && !this.isUnordered;
+    let matches = candidates;
+    for (const index of trace.digests.keys()) {
+      const isEqual = (call: Call) => call.trace.shares(trace, index);
+      const isCause = index === trace.digests.length - 1;
+      if (matches.some(isEqual)) matches = matches.filter(isEqual);
+      else if (options.mayGrow && (index === 0 || isCause)) return undefined;
+      // The captured values point to different calls.
+      else if (!isOrdered && !isCause && candidates.some(isEqual)) return undefined;
     }
     const [first] = matches;
     if (!first || matches.length === 1) return first;
     if (trace.rank !== undefined) return this.byRank(record, matches);
     const areTwins = matches.every((call) => twinKey(stem, call) === twinKey(stem, first));
-    const isOrdered = options.isOrdered && !this.isUnordered;
     return areTwins || isOrdered || !trace.hasCaptures ? first : undefined;
   }
 
   /** Ranks shift with every change to the code, but their order stays. */
   private byRank(record: Recorded, calls: Call[]): Call | undefined {
+    const rankOf = ({ trace }: { trace: Trace }) => trace.rank ?? "";
     const ascending = (one: { trace: Trace }, other: { trace: Trace }) =>
-      (one.trace.rank ?? 0) - (other.trace.rank ?? 0);
+      Number(rankOf(one) > rankOf(other)) - Number(rankOf(one) < rankOf(other));
     const twins = [...(this.twins.get(twinKey(stemOf(record.id), record)) ?? [])];
-    twins.sort((one, other) => ascending(one, other) || numberOf(one) - numberOf(other));
+    if (twins.some((twin) => twin !== record && rankOf(twin) === rankOf(record))) return undefined;
+    twins.sort(ascending);
     if (twins.length === calls.length) return calls.sort(ascending)[twins.indexOf(record)];
     const ranks = new Set(calls.map((call) => call.trace.rank));
     if (!twins.every((twin) => ranks.has(twin.trace.rank))) return undefined;

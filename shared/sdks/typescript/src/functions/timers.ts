@@ -45,8 +45,8 @@ export interface TimerHost {
   readonly isInTurn: boolean;
   readonly hasPendingCalls: boolean;
   clock(): number;
-  /** Runs task code in a turn of its own. */
-  turn(run: () => void): void;
+  /** Runs the callback of a timer in a turn of its own. */
+  fire(run: () => void): void;
   /** A timer is due, but has to wait. */
   onTimerHeld(): void;
 }
@@ -297,15 +297,15 @@ export class Timers {
     this.record();
   }
 
-  /** Returns the timers to Node. Later ones are not recorded. */
-  release(): void {
+  /** Returns the timers to Node. Later ones are not recorded. `isOver` if no replay sets them again. */
+  release(isOver = false): void {
     const limit = this.host.clock() + RELEASE_MS_MAX;
     this.isReleased = true;
     for (const known of [this.durable, this.unlinked, this.scripts, this.cleared]) known.clear();
     this.needsRecord = false;
     this.outbox.length = 0;
     for (const timer of this.pending) {
-      if (timer.dueAt > limit) this.stop(timer);
+      if (timer.call && !isOver && timer.dueAt > limit) this.stop(timer);
       else if (timer.isDue) setImmediate(() => this.onDue(timer));
     }
   }
@@ -447,7 +447,7 @@ export class Timers {
   private run(timer: Timer): void {
     if (timer.dueAt > this.host.clock() + RELEASE_MS_MAX) this.stop(timer);
     else if (!timer.isDue) timer.timeout.unref();
-    this.host.turn(timer.run);
+    this.host.fire(timer.run);
   }
 
   private keyOf({ ms, anchor, nth, index }: Timer): string {
