@@ -68,7 +68,7 @@ export class Call {
   isRecorded = false;
   isCancelled = false;
   /** The caller's `AsyncLocalStorage` values, for a step that runs in this process. */
-  readonly context: AsyncResource | undefined;
+  readonly context: { runInAsyncScope<T>(run: () => T): T } | undefined;
   onAbort: (() => void) | undefined;
 
   /** Set if the arguments are worth sharing. */

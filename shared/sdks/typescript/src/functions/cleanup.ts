@@ -1,6 +1,7 @@
 // Decides which calls a cancelled or failed function may still make, and how its cleanup ends.
 
-import { Permanent, TaskCancelled } from "../errors.js";
+import { CallError, Permanent, TaskCancelled } from "../errors.js";
+import { afterMicrotasks } from "./activity.js";
 import type { CallSpec } from "./call.js";
 import type { Ending } from "./execution.js";
 import type { Cleanup as Terms } from "./protocol.js";
@@ -15,14 +16,16 @@ export class Cleanup {
   hasBegun = false;
   /** How the code ended. Other branches may still be cleaning up. */
   ending: Ending | undefined;
-  /** The number of calls that stand for a timer that was cut short, and are not reported. */
-  excused = 0;
 
+  /** The number of calls that stand for a timer that was cut short, and are not reported. */
+  private excused = 0;
+  private stray: Ending | undefined;
   private readonly refused: string[] = [];
 
   constructor(
     readonly terms: Terms,
     private readonly task: string,
+    private readonly step: string,
     private readonly steps: readonly string[],
   ) {
     this.error = TaskCancelled.during(task, terms.reason);
@@ -30,6 +33,19 @@ export class Cleanup {
 
   get isAbandoned(): boolean {
     return this.refused.length >= REFUSALS_MAX;
+  }
+
+  get isFinished(): boolean {
+    return this.ending !== undefined || this.isAbandoned;
+  }
+
+  /** Cuts timers short. Their branches learn of the cancellation from their next calls. */
+  excuse(expire: () => number): void {
+    this.excused = Infinity;
+    this.excused = expire();
+    afterMicrotasks(() => {
+      this.excused = 0;
+    });
   }
 
   allows({ kind, isHandler, target }: CallSpec): boolean {
@@ -44,11 +60,22 @@ export class Cleanup {
     this.refused.push(name);
   }
 
+  /** An error in one branch must not keep the others from cleaning up. */
+  onStrayError(error: unknown): void {
+    if (this.hasBegun && !this.isCancellation(error)) this.stray ??= { error };
+  }
+
   /** Returns the outcome of the cleanup step, once the code has nothing left to do. */
   outcome(): Ending {
-    const { ending, refused } = this;
+    const { refused, stray: ending = this.ending } = this;
     if (refused.length > 0) return { error: new Permanent(this.explain([...new Set(refused)])) };
-    if (!ending || "output" in ending || this.isCancellation(ending.error)) return { output: null };
+    if (!ending) {
+      const message =
+        "the cleanup did not finish, because the code waits for a promise that never settles; " +
+        "pass rejections on in `new Promise`, or listen to the task's `signal`";
+      return { error: new Permanent(message) };
+    }
+    if ("output" in ending || this.isCancellation(ending.error)) return { output: null };
     const { error } = ending;
     if (error instanceof Permanent) return ending;
     return { error: new Permanent(`the cleanup threw ${error}`, { cause: error }) };
@@ -64,6 +91,8 @@ export class Cleanup {
 
   private isCancellation(error: unknown, depth = 0): boolean {
     if (error === this.error) return true;
+    // A failure from the function's own journal may be why the task has ended.
+    if (error instanceof CallError) return !error.step.startsWith(`${this.step}.`);
     if (!(error instanceof Error) || depth > 8) return false;
     const causes: unknown[] = error instanceof AggregateError ? error.errors : [error.cause];
     return causes.some((cause) => this.isCancellation(cause, depth + 1));

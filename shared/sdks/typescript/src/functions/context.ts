@@ -83,7 +83,8 @@ export function refuseLostContext(callee: string): void {
     throw new Permanent(
       `${callee}() was called outside any task while task ${execution.task} waits for a callback, ` +
         "so it would not be recorded. Event emitters and shared queues lose the task's context: " +
-        "wrap the callback in AsyncResource.bind(), or await the event and then call the step",
+        "wrap the callback in AsyncResource.bind(), or await the event and then call the step. " +
+        "If the call belongs to no task, wrap it in directly(() => …)",
     );
   }
 }

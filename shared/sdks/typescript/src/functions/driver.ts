@@ -7,6 +7,7 @@ import type { Handler } from "../handler.js";
 import type { Schemas } from "../types.js";
 import { runOutsideScope } from "../worker/process-guard.js";
 import type { Call } from "./call.js";
+import type { Cleanup } from "./cleanup.js";
 import { isSharing, relieve } from "./contention.js";
 import { runOutsideTask } from "./context.js";
 import type { TaskDefinition } from "./definitions.js";
@@ -205,9 +206,7 @@ export class Driver implements Runner {
       if (outcome) return outcome === "wait" ? this.stall() : undefined;
     }
     if (execution.isLive && execution.timers.fireHeld()) return undefined;
-    if (cleanup?.hasBegun && calls.size === 0 && !execution.activity.isBusy) {
-      if (execution.concludeCleanup(cleanup)) return undefined;
-    }
+    if (cleanup?.hasBegun && calls.size === 0 && this.concludeCleanup(cleanup)) return undefined;
     if (execution.nextEntry) return this.deliver(execution.nextEntry);
     if (cleanup && !cleanup.hasBegun) {
       if (execution.activity.isBusy && this.waitedMs < BUSY_MS_MAX) return this.idle(POLL_MS_MAX);
@@ -245,6 +244,20 @@ export class Driver implements Runner {
     if (isComputing && isWorking) return timers.fireHeld() ? undefined : this.idle();
     const isComplete = ending && calls.size + expected.size === 0;
     return this.leave(isComplete ? ending : { error: this.host.signal.reason });
+  }
+
+  /** Ends a cleanup step whose code has no open call. Returns false if the code may continue. */
+  private concludeCleanup(cleanup: Cleanup): boolean {
+    const { execution, waitedMs } = this;
+    const { activity, timers } = execution;
+    if (timers.hasPending && !(activity.isBusy && this.mayResume)) {
+      execution.turn(() => cleanup.excuse(() => timers.expire()));
+      return true;
+    }
+    const patienceMs = activity.isBusy || this.isContended ? REPLAY_MS_MAX : BUSY_MS_MAX;
+    if (cleanup.isFinished ? this.mayResume : waitedMs < patienceMs) return false;
+    execution.ending = cleanup.outcome();
+    return true;
   }
 
   /** A timeout that fails the function must still withdraw the approval that it waited for. */

@@ -4,7 +4,7 @@
 // its microtasks have run. Replay repeats the same events in the same order.
 
 import { setImmediate, setTimeout } from "node:timers";
-import { AttemptEnded, Permanent } from "../errors.js";
+import { AttemptEnded, CallCancelled, Permanent } from "../errors.js";
 import { describe } from "../worker/diagnostics.js";
 import { runInScope, type Scope } from "../worker/process-guard.js";
 import { Activity } from "./activity.js";
@@ -188,7 +188,7 @@ export class Execution implements Scope {
     this.runtime = runtime;
     this.suspendedAt = delivered;
     if (cleanup) {
-      this.cleanup = new Cleanup(cleanup, this.task, this.definition.registry.cleanup);
+      this.cleanup = new Cleanup(cleanup, this.task, this.step, this.definition.registry.cleanup);
       this.calls = new Calls(this, new CallIds(cleanup.function), false);
       this.timers = new Timers(this, cleanup.function);
     }
@@ -268,8 +268,10 @@ export class Execution implements Scope {
   }
 
   onStrayError(error: unknown, isRejection = false): void {
-    if (!isRejection) this.end({ error });
-    else if (error !== this.cleanup?.error) this.end({ error: unhandled(error) });
+    // The code has no use for a branch that it has cancelled.
+    if (isRejection && error instanceof CallCancelled) return;
+    if (this.cleanup) this.cleanup.onStrayError(error);
+    else this.end({ error: isRejection ? unhandled(error) : error });
   }
 
   abort(reason: unknown): void {
@@ -400,17 +402,6 @@ export class Execution implements Scope {
       this.rejectAll(cleanup.error, old);
       this.abort(cleanup.error);
     });
-  }
-
-  /** Ends a cleanup step whose code has no open call. Returns false if it has to wait. */
-  concludeCleanup(cleanup: Cleanup): boolean {
-    if (this.timers.hasPending) {
-      this.turn(() => {
-        cleanup.excused = this.timers.expire();
-      });
-    } else if (cleanup.ending || cleanup.isAbandoned) this.ending = cleanup.outcome();
-    else return false;
-    return true;
   }
 
   /** Checks where the results of new calls would go. Call it when the code is idle. */

@@ -11,7 +11,6 @@
 // A library may set a timer in one run and not in another, so no such record has to be matched.
 
 import { AsyncResource } from "node:async_hooks";
-import { clearTimeout } from "node:timers";
 import { afterMicrotasks } from "./activity.js";
 import { framesBelow } from "./frames.js";
 import { digest, fingerprint } from "./identity.js";
@@ -30,8 +29,13 @@ const PREFIX_CHARS_MAX = 20;
 const TIMER_ID = /(?:^|\.)timer\.(?:fired\.(\d+)|(\d+ms\.[0-9a-f]{6}\.\d+\.\d+\.\d+))$/;
 const TIMER_MODULES = /^node:(internal\/(async_hooks|timers|util)|timers)/;
 
-/** The private fields of Node's timers, unchanged since Node 11. */
-export interface Timeout extends NodeJS.Timeout {
+/** A timer of Node, with the private fields that it has had since Node 11. */
+export interface Timeout {
+  hasRef(): boolean;
+  unref(): void;
+  refresh(): void;
+  close(): void;
+  _onTimeout(...args: unknown[]): void;
   _idleTimeout: number;
   _repeat: number | null;
   _timerArgs: unknown[] | undefined;
@@ -353,7 +357,7 @@ export class Timers {
 
   private stop({ timeout }: Timer): void {
     this.stopping = timeout;
-    clearTimeout(timeout);
+    timeout.close();
     this.stopping = undefined;
   }
 
