@@ -109,8 +109,7 @@ class Workers:
             environment = {"PROGRAM_SETTINGS": json.dumps(settings), "PYTHONHASHSEED": hash_seed}
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._run(environment))
-                if self.restarts and random.random() < 0.8:
-                    group.create_task(self._fail_lost_attempts())
+                group.create_task(self._fail_lost_attempts())
             self.restarts += 1
 
     async def _fail_lost_attempts(self) -> None:
