@@ -5,6 +5,7 @@ import { setImmediate } from "node:timers/promises";
 import { describe, expect, onTestFinished, test, vi } from "vitest";
 import {
   App,
+  continueAsNew,
   currentAttempt,
   directly,
   inTask,
@@ -54,6 +55,28 @@ test("a method runs on its caller's instance, also after an approval and a retry
     [6, 2],
     [15, 5],
   ]);
+});
+
+test("a method can clean up after a cancellation", async () => {
+  const app = rig.app().middleware((_, next) => next());
+  const garage = {
+    returned: [] as string[],
+    giveBack: app.method("giveBack", { cleanup: true })(async function (
+      this: { returned: string[] },
+      car: string,
+    ) {
+      this.returned.push(car);
+    }),
+  };
+  const job = app.task("renting", () =>
+    waitForSignal("never").finally(() => garage.giveBack("van")),
+  );
+  rig.serve(app);
+  const task = await job.start();
+  await rig.suspended(task.id, "signal.never-1");
+  await task.cancel();
+  await rig.client.wait(task.id);
+  expect(garage.returned).toEqual(["van"]);
 });
 
 test("invalid options are rejected where they are written", async () => {
@@ -127,6 +150,19 @@ describe("middleware", () => {
     const job = app.task("paying", () => pay());
     rig.serve(app);
     expect(await rig.result(job.start())).toBe(2);
+  });
+
+  test("ends with a task that continues as new", async () => {
+    const app = rig.app();
+    const ends: boolean[] = [];
+    app.middleware((call, next) => next().then(() => ends.push(call.isAbandoned)));
+    const job = app.task(
+      "looping",
+      ({ isLast }: { isLast?: boolean }) => isLast ?? continueAsNew({ isLast: true }),
+    );
+    rig.serve(app);
+    expect(await job.start({}).result()).toBe(true);
+    expect(ends).toEqual([false, false]);
   });
 
   const other = new App().step("other", () => 1);

@@ -2,7 +2,8 @@
 
 import { gateway, type LanguageModel, wrapLanguageModel } from "ai";
 import { Snapshot } from "../codec.js";
-import { activeAttempt, activeTask, asStep, type TaskScope } from "../functions/context.js";
+import { stepHandler } from "../functions/bodies.js";
+import { activeAttempt, activeTask, type TaskScope } from "../functions/context.js";
 import { type StepOptions, stepFields } from "../functions/definitions.js";
 import type { Execution } from "../functions/execution.js";
 import { BUILT_IN } from "../functions/operations.js";
@@ -106,7 +107,11 @@ class ModelSteps {
       kind: "inline",
       args: new Snapshot({ conversation }, "prompt"),
       step: { uses: name, ...this.fields, cost, args: new Snapshot(args, "prompt") },
-      body: asStep(async (_, attempt) => pack(await send(model, budget, attempt))),
+      body: stepHandler(
+        { name, output: "json" },
+        async (_, attempt) => pack(await send(model, budget, attempt)),
+        execution.definition.registry,
+      ),
       isInterruptible: true,
       signal: request.abortSignal,
     });

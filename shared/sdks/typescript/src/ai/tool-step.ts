@@ -4,6 +4,7 @@ import { isDeepStrictEqual } from "node:util";
 import { asSchema, type Tool } from "ai";
 import { copy, decode, Snapshot } from "../codec.js";
 import { CallError, Expired, Permanent, Rejected, Skipped, StepFailed } from "../errors.js";
+import { stepHandler } from "../functions/bodies.js";
 import { type CallSpec, outputOf } from "../functions/call.js";
 import { activeAttempt, activeTask, asStep, type TaskScope } from "../functions/context.js";
 import { type StepOptions, stepFields, taskFields } from "../functions/definitions.js";
@@ -125,10 +126,15 @@ export class ToolStep {
   private inline(input: unknown, options: StepOptions, run: Handler<unknown>): CallSpec {
     const { name } = this;
     const args = new Snapshot(input, `${name}.input`);
-    const body = asStep(async (stored, attempt) => {
+    const execute: Handler<unknown> = async (stored, attempt) => {
       const isModified = !isDeepStrictEqual(stored, decode(args.json));
       return run(isModified ? await this.parse(stored) : input, attempt);
-    });
+    };
+    const body = stepHandler(
+      { name, output: "json" },
+      execute,
+      activeTask()?.execution.definition.registry,
+    );
     const step = { uses: name, ...stepFields(options), args };
     return { name, target: `tool:${name}`, kind: "inline", args, step, body };
   }
