@@ -8,7 +8,7 @@ import { callChild, startDetached } from "./functions/children.js";
 import { activeTask, callingTask } from "./functions/context.js";
 import {
   checkOneInput,
-  type MethodOptions,
+  type InlineOptions,
   type OutputOption,
   type Registry,
   type Result,
@@ -92,7 +92,7 @@ export class App {
     const { options, isCleanup } = splitCleanup(rest);
     // Outside a function, no code could handle the step's failure.
     const { on_failure: _, ...fields } = stepFields(options);
-    this.reserve("step", name, isCleanup);
+    this.reserve("step", name);
     const handlerFor = (code: Handler) => stepHandler(contract, code, this.registry);
     const step = {
       name,
@@ -103,6 +103,7 @@ export class App {
       [STEP_FIELDS]: fields,
     };
     this.registry.steps.set(name, step);
+    if (isCleanup) this.registry.cleanup.push(name);
     const invoke = (input: unknown, overrides?: object) =>
       activeTask() ? call(step, input, overrides) : runDirectly(step, step.run, input, overrides);
     return callable(invoke, step);
@@ -114,9 +115,8 @@ export class App {
    *
    * @example class Shop { @app.method("refund", { approval: true }) async refund(order: string) { … } }
    */
-  method(name: string, all: MethodOptions = {}): MethodDecorator {
-    const { options, isCleanup } = splitCleanup(all);
-    const remote = ["queue", "concurrency", "rate"].find((option) => option in options);
+  method(name: string, options: InlineOptions = {}): MethodDecorator {
+    const remote = ["queue", "concurrency", "rate", "cleanup"].find((option) => option in options);
     if (remote) {
       throw new TypeError(
         `a method runs in its task's process and cannot have \`${remote}\`; use app.step()`,
@@ -127,9 +127,9 @@ export class App {
     const wrap = (method: unknown) => {
       if (typeof method !== "function")
         throw new TypeError("app.method(): expected an async method");
-      this.reserve("step", name, isCleanup);
+      this.reserve("step", name);
       return function (this: unknown, ...values: unknown[]) {
-        return callMethod({ name, options, isCleanup }, method.bind(this), values, registry);
+        return callMethod({ name, options }, method.bind(this), values, registry);
       };
     };
     const decorate = (method: unknown, _?: unknown, descriptor?: PropertyDescriptor) =>
@@ -176,7 +176,7 @@ export class App {
       body: taskBody(contract, body, rest.acceptance),
       registry: this.registry,
     };
-    this.reserve("task", name, false);
+    this.reserve("task", name);
     this.registry.tasks.set(name, task);
     const start = (input: object, overrides: TaskStartOptions = {}) => {
       checkOneInput(`${name}.start`, overrides);
@@ -227,7 +227,7 @@ export class App {
     await this.worker(options).serve({ signal });
   }
 
-  private reserve(kind: "step" | "task", name: string, isCleanup: boolean): void {
+  private reserve(kind: "step" | "task", name: string): void {
     checkName(kind, name);
     if (BUILT_IN.has(name)) throw new TypeError(`"${name}" is built in; choose another name`);
     if (this.names.has(name)) {
@@ -237,7 +237,6 @@ export class App {
       );
     }
     this.names.add(name);
-    if (isCleanup) this.registry.cleanup.push(name);
   }
 }
 

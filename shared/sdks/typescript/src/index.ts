@@ -26,7 +26,7 @@ export type {
   AcceptanceOptions,
   Cancellable,
   ChildOptions,
-  MethodOptions,
+  InlineOptions,
   StepDefinitionOptions,
   StepFunction,
   StepOptions,

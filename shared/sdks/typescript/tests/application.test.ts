@@ -57,33 +57,12 @@ test("a method runs on its caller's instance, also after an approval and a retry
   ]);
 });
 
-test("a method can clean up after a cancellation", async () => {
-  const app = rig.app().middleware((_, next) => next());
-  const garage = {
-    returned: [] as string[],
-    giveBack: app.method("giveBack", { cleanup: true })(async function (
-      this: { returned: string[] },
-      car: string,
-    ) {
-      this.returned.push(car);
-    }),
-  };
-  const job = app.task("renting", () =>
-    waitForSignal("never").finally(() => garage.giveBack("van")),
-  );
-  rig.serve(app);
-  const task = await job.start();
-  await rig.suspended(task.id, "signal.never-1");
-  await task.cancel();
-  await rig.client.wait(task.id);
-  expect(garage.returned).toEqual(["van"]);
-});
-
 test("invalid options are rejected where they are written", async () => {
   const app = new App();
   const body = () => {};
   const release = app.step("release", body, { cleanup: true });
   expect(() => app.method("far", { queue: "far" } as never)).toThrow(/cannot have `queue`/);
+  expect(() => app.method("late", { cleanup: true } as never)).toThrow(/cannot have `cleanup`/);
   expect(() => app.step("a", body, { cleanup: true, approval: true })).toThrow(/`approval`/);
   expect(() => app.step("b", body, { cleanup: true, undo: release })).toThrow(/`undo`/);
   expect(() => app.step("c", body, { interruptible: "yes" as never })).toThrow(/true or false/);

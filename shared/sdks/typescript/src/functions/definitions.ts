@@ -83,8 +83,6 @@ export type InlineOptions<Output = never> = Omit<
   "queue" | "concurrency" | "rate"
 >;
 
-export type MethodOptions = InlineOptions & Pick<StepDefinitionOptions, "cleanup">;
-
 export type OutputOption = Schema | "exact" | "json" | undefined;
 
 export interface ValueOptions<In extends Schema | undefined, Out extends OutputOption> {

@@ -141,11 +141,11 @@ export async function runPlain<T>(name: string, run: Handler, input: unknown = {
   return unpack(copy(output, "output"), "output");
 }
 
-function inline({ name, options = {}, isCleanup }: Callee, body: Handler): CallSpec {
+function inline({ name, options = {} }: Callee, body: Handler): CallSpec {
   const uses = /^[A-Za-z0-9][\w.-]{0,63}$/.test(name) && !BUILT_IN.has(name) ? name : "inline";
   const step = { uses, ...stepFields(options) };
   const isInterruptible = options.interruptible;
-  return { name, target: `inline:${name}`, kind: "inline", step, body, isCleanup, isInterruptible };
+  return { name, target: `inline:${name}`, kind: "inline", step, body, isInterruptible };
 }
 
 function stepCall<T>(callee: string, spec: (runtime: number) => CallSpec): Promise<T> {
