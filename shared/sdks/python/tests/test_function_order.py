@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+import anyio.to_thread
+
 import standfast as sf
 from function_harness import FunctionTest
 from harness import PATIENCE_SECONDS, until
@@ -115,7 +117,8 @@ class Threads(ReplayTest):
         observed = []
 
         @self.app.task
-        async def job() -> None:
+        async def job(uses_anyio: bool) -> None:
+            to_thread: Any = anyio.to_thread.run_sync if uses_anyio else asyncio.to_thread
             loop, overtaken, found = asyncio.get_running_loop(), threading.Event(), []
             is_first_run = sf.current_attempt().number == 1
 
@@ -124,15 +127,16 @@ class Threads(ReplayTest):
                     overtaken.wait(PATIENCE_SECONDS)
                 return name
 
-            for result in asyncio.as_completed([asyncio.to_thread(work, it) for it in "ab"]):
+            for result in asyncio.as_completed([to_thread(work, it) for it in "ab"]):
                 found.append(await result)
                 overtaken.set()
             observed.append([*found, await loop.run_in_executor(None, self.echo.blocking, 1)])
             await sf.wait_for_signal("go")
 
         self.serve(cache_size=0)
-        self.finish(self.replayed(job))
-        self.assertEqual((observed, self.runs), ([["b", "a", 1]] * 2, [1]))
+        for uses_anyio in (False, True):
+            self.finish(self.replayed(job, uses_anyio))
+        self.assertEqual((observed, self.runs), ([["b", "a", 1]] * 4, [1, 1]))
 
     def test_synchronous_branches_can_share_a_semaphore(self) -> None:
         @self.app.task

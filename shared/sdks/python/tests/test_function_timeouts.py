@@ -73,6 +73,15 @@ class Timeouts(FunctionTest):
                 self.assertEqual(self.finish(handle), "timed out")
         self.assertEqual(self.runs, [])
 
+    def test_an_uncaught_timeout_cancels_its_approval_too(self) -> None:
+        @self.app.task(retry=1)
+        async def job() -> None:
+            await with_wait_for(self.echo.options(approval=True)("paid"))
+
+        self.serve(cache_size=0)
+        self.assertEqual(self.blocked(handle := job.start()).type, "TimeoutError")
+        self.assertEqual(self.statuses(handle)["echo-1"], "cancelled")
+
     def test_a_timeout_that_does_not_fire_costs_nothing_unless_the_function_suspends(self) -> None:
         @self.app.task
         async def job() -> Any:
@@ -119,7 +128,7 @@ class Timeouts(FunctionTest):
     def test_a_polling_loop_is_one_record_and_replays_in_order(self) -> None:
         @self.app.task
         async def job() -> None:
-            call, polls = asyncio.ensure_future(sf.run_step("a", lambda: asyncio.sleep(0.1))), 0
+            call, polls = asyncio.ensure_future(sf.sleep(0.1)), 0
             while not call.done():
                 polls += 1
                 await asyncio.sleep(0.002)

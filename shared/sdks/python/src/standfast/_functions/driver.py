@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-import logging
-import random
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Protocol
@@ -18,10 +16,11 @@ from ..types import Json
 from .cache import Cache
 from .calls import Call
 from .cleanup import Cleanup
-from .events import DURABLE_TIMERS_MAX, SHORT_SECONDS, Event, Job, Key, Timer, own_kind
+from .delivery import Delivery, Mismatch
+from .events import DURABLE_TIMERS_MAX, Event, Timer, own_kind
 from .execution import RUNTIME, Execution
 from .identity import canonical, digest
-from .replay import Record
+from .pacing import POLL_SECONDS, Pacing, Restart
 from .waits import Wait
 
 BATCH_CALLS_MAX = 25
@@ -38,25 +37,8 @@ BATCH_BYTES = 1 << 20
 LOCAL_CALLS_MAX = 16
 """How many calls run in a function's own slot. Further calls go through the queue."""
 
-POLL_SECONDS = (0.02, 1.0)
-"""The first and the longest interval between polls while the function cannot suspend."""
-
-IO_SECONDS = 10.0
-"""How long an unrecorded wait, such as I/O, postpones a suspension or a replay mismatch."""
-
-LOCK_SECONDS = 1.0
-"""How long a wait for a shared lock keeps its slot, or waits for a function that has none."""
-
-ORDER_SECONDS = 0.25
-"""In a journal of version 1, how long such waits postpone a result, to keep the order of calls."""
-
 Local = Mapping[str, tuple[Handler, Any]]
 """The handler and the arguments of each call to start, by ID."""
-
-
-_UNRECORDED = (Wait.IO, Wait.LOCK, Wait.QUEUE, Wait.THREAD)
-
-log = logging.getLogger("standfast")
 
 
 class Host(Protocol):
@@ -82,10 +64,6 @@ class _Detached(Exception):
     """The server has ended the attempt. The argument is the response's status."""
 
 
-class _Restart(Exception):
-    """The replay gives up its locks and starts again."""
-
-
 class Driver:
     """Runs on the application's event loop, outside the context of the function's code."""
 
@@ -96,8 +74,8 @@ class Driver:
         self._cleanup_steps = [
             h.name for h in host.handlers.values() if getattr(h, "is_cleanup", 0)
         ]
-        self._skips_time: bool = getattr(host, "skips_time", False)
-        self.code = self._new_code()
+        self._restarts = 0
+        self._use(self._new_code())
         self._running: set[str] = set()
         self._ended: deque[tuple[str, Json]] = deque()
         #: Inline calls that the server has declined to start since the last poll.
@@ -106,10 +84,12 @@ class Driver:
         self._is_root: bool | None = None
         self._open_at_close = OPEN_CALLS_MAX + 1
         self._refusals = self._notifications = 0
-        #: How long a replay waits for a shared lock before it starts again.
-        self._restart_seconds = LOCK_SECONDS * (2 + random.SystemRandom().random())
-        self._progressed_at = self._synced_at = self.code.loop.time()
-        self._interval = POLL_SECONDS[0]
+        self._synced_at = self.code.loop.time()
+
+    def _use(self, code: Execution) -> None:
+        self.code = code
+        self._pacing = Pacing(code, self._host, self._restarts)
+        self._delivery = Delivery(code, self._pacing)
 
     def _new_code(self) -> Execution:
         return Execution(self._attempt, self._definition, int(self._digest[:15], 16))
@@ -133,9 +113,13 @@ class Driver:
             while not returned:
                 try:
                     returned = await self._advance()
-                except _Restart:
+                except Mismatch as mismatch:
+                    await self._sync(mismatch.request)
+                    raise StandfastError(str(mismatch)) from None
+                except Restart:
                     self.code.close()
-                    self.code = self._new_code()
+                    self._restarts += 1
+                    self._use(self._new_code())
                     await self._start(main)
         except _Detached as detached:
             code = self.code
@@ -173,11 +157,12 @@ class Driver:
         if not cached:
             return False
         fresh, run = self.code, cached.run
-        self.code, cached.attempt = cached, self._attempt
+        cached.attempt = self._attempt
+        self._use(cached)
         await self._sync({})
         if cached.run != run:
             cached.close()
-            self.code = fresh
+            self._use(fresh)
             return False
         while self._is_behind:
             await self._sync({})
@@ -198,24 +183,25 @@ class Driver:
                 open |= {id: it for id, it in described.items() if id not in settled}
             code.replay.load(code.entries, open, first.get("delivered", 0))
         code.start(main)
-        self._progressed()
+        self._pacing.progressed()
 
     async def _advance(self) -> Returned | None:
         """Takes the most urgent action. Returns the outcome once the attempt can complete."""
         code = self.code
         await code.idle()
         if code.runtime == 1 and code.entries and not code.returned:
-            await self._finish_short_waits()
+            await self._pacing.finish_short_waits()
         code.changed.clear()
         if code.returned and not code.is_frozen:
             code.freeze(code.returned)
         if not code.is_frozen and code.signals.hand_over():
             pass
-        elif code.cleanup and not code.is_frozen and await self._clean_up(code.cleanup):
+        elif code.cleanup and not code.is_frozen and await self._delivery.clean_up(code.cleanup):
             pass
         elif self._ended:
             self._collect()
         elif code.returned and code.returned.error:
+            self._delivery.match_records()  # To cancel a call whose timeout has ended the code.
             if code.cancelled:
                 await self._cancel()
             elif not self._running:
@@ -223,23 +209,24 @@ class Driver:
             else:
                 await code.changed.wait()
         elif code.replay.swapped:
-            await self._report_swap(code.replay.swapped)
+            self._delivery.report_swap(code.replay.swapped)
         elif code.replay.milestones and code.replay.milestones[0].seen <= code.seen:
-            await self._pass_milestones()
+            await self._delivery.pass_milestones()
         elif code.entries:
-            await self._deliver(code.entries[0])
+            await self._delivery.deliver(code.entries[0])
+            self._refusals = 0
         elif self._is_behind:
             await self._sync({})
         elif code.is_catching_up or code.replay.unmatched:
-            await self._match_open_calls()
+            await self._delivery.match_open_calls()
+        elif event := self._due_event():
+            self._fire(event)
         elif code.cancelled:
             await self._cancel()
         elif self._host.is_draining and code.calls and not code.returned:
             if not self._running:
                 self._host.hand_back()
             await code.changed.wait()
-        elif event := self._due_event():
-            await self._fire(event)
         elif batch := self._batch():
             await self._send(batch)
         elif local := self._startable_inline():
@@ -247,38 +234,6 @@ class Driver:
         else:
             return await self._rest()
         return None
-
-    async def _finish_short_waits(self) -> None:
-        """Version 1 numbers calls in their order, which must not depend on the speed of results."""
-        code, waits = self.code, self.code.waits
-        deadline = code.loop.time() + ORDER_SECONDS
-        while True:
-            busy = (waits.of(Wait.IO) | waits.of(Wait.SLEEP)).difference(waits.slow)
-            if len(busy) <= waits.blocked_threads:
-                return
-            if code.loop.time() > deadline:
-                waits.slow.update(busy)
-                return
-            await asyncio.sleep(0.001)
-            await code.idle()
-
-    async def _clean_up(self, cleanup: Cleanup) -> bool:
-        """Cancels the code at the end of the function's journal. Returns whether it has acted."""
-        code = self.code
-        if cleanup.has_begun:
-            return cleanup.advance()
-        milestones = code.replay.milestones
-        if code.seen < cleanup.at or (milestones and not cleanup.precedes(milestones[0][:2])):
-            return False
-        # The code may be about to enter the `try` block that belongs to its last result.
-        if code.events.finished:
-            code.events.fire(next(iter(code.events.finished)))
-        elif self._is_waiting(LOCK_SECONDS) and not cleanup.ended:
-            await self._pause()
-        else:
-            cleanup.begin()
-            self._progressed()
-        return True
 
     def _collect(self) -> None:
         """Turns the completions of local calls into entries, which saves a request."""
@@ -298,161 +253,18 @@ class Driver:
                 if call.is_cancelled:  # It could not be cancelled while it ran.
                     code.cancelled.add(id)
 
-    async def _pass_milestones(self) -> None:
-        """Repeats what happened between two entries. Code that has changed may omit some of it."""
-        code, milestones = self.code, self.code.replay.milestones
-        while milestones and milestones[0].seen <= code.seen:
-            if code.cleanup and code.cleanup.precedes(milestones[0][:2]):
-                return
-            _, number, subject = milestones[0]
-            if isinstance(subject, Record):
-                if not code.replay.was_made(subject) and await self._wait_for_code():
-                    return
-                milestones.popleft()
-                continue
-            event = code.events.find(subject, is_last_chance=False)
-            is_running = isinstance(event, Job) and not event.inner.done()
-            if (is_running or not event) and await self._wait_for_code(is_certain=is_running):
-                return
-            milestones.popleft()
-            code.events_seen = number + 1
-            event = event or code.events.find(subject, is_last_chance=True)
-            if event and not code.is_frozen and (isinstance(event, Timer) or event.inner.done()):
-                code.events.fire(event)
-                self._progressed()
-                return
-
-    async def _deliver(self, entry: Json) -> None:
-        code, id = self.code, entry["step"]
-        if own_kind(id):
-            return await self._deliver_own(entry)
-        record = Record.of(id, entry)
-        if not (call := code.calls.get(id)) and (call := code.replay.find(record)):
-            code.match(record, call)
-        is_early = not call or (entry["status"] == "cancelled" and not call.is_cancelled)
-        if is_early and await self._wait_for_code(is_stuck=True):
-            return
-        is_unwinding = code.cleanup and not code.cleanup.has_begun
-        if is_unwinding and code.cleanup and (is_early if call else code.cleanup.ended):
-            code.next_entry()  # The task's end cancelled the call, or the code has ended earlier.
-        elif not record.fingerprint or (call and call.fingerprint == record.fingerprint):
-            code.deliver()
-            self._progressed()
-        else:
-            if not call and (call := code.replay.find_changed(record)):
-                code.match(record, call)
-            changed = call and not code.cleanup and {"calls": [call.message()]}
-            await self._sync(changed or {"missing": id})
-            raise StandfastError(f"call {id} changed in the journal during the replay")
-
-    async def _deliver_own(self, entry: Json) -> None:
-        """Handles the entry of a native timer or of a record of events."""
-        code, id = self.code, entry["step"]
-        if own_kind(id) == "events":
-            code.next_entry()
-            return
-        timer: Event | None = code.events.calls.get(id)
-        if code.is_catching_up and entry["status"] != "cancelled" and entry.get("hint"):
-            key = Key.parse(entry["hint"])
-            if not code.events.find(key, is_last_chance=False) and await self._wait_for_code():
-                return
-            timer = code.events.find(key, is_last_chance=True)
-        code.next_entry()
-        code.events.settled(id, entry["status"], None if code.is_frozen else timer)
-
-    async def _match_open_calls(self) -> None:
-        """After the last entry, separates the recorded calls from the new ones."""
-        code, replay = self.code, self.code.replay
-        for record in list(replay.records.values()):
-            if call := replay.find(record):
-                code.match(record, call)
-        for record in list(replay.records.values()):
-            # Sent under a new ID, a changed call would run in addition to the recorded one.
-            if call := replay.find_changed(record):
-                if await self._wait_for_code(is_stuck=True):
-                    return
-                code.match(record, call)
-        for call in list(replay.unmatched):
-            code.release(call)
-        while replay.timers:
-            id, key = replay.timers.popitem()
-            code.events.adopt(id, key and code.events.find(key, is_last_chance=True))
-        code.end_replay()
-
-    async def _report_swap(self, id: str) -> None:
-        log.warning(
-            "task %s made its closures in another order than before, so %s returned another "
-            "closure's result; iterate over a sorted list instead of a set",
-            self._attempt.claim["task"],
-            id,
-        )
-        await self._sync({"missing": id})
-        raise StandfastError(f"call {id} changed in the journal during the replay")
-
-    async def _wait_for_code(self, *, is_stuck: bool = False, is_certain: bool = False) -> bool:
-        """Gives a replay time to get past waits that are not recorded. False if it has none.
-
-        `is_stuck` means that the alternative is a mismatch, so unrecorded events may happen too.
-        """
-        code, waits, quiet = self.code, self.code.waits, self._quiet_seconds()
-        if code.returned or (code.cleanup and code.cleanup.ended and not code.cleanup.has_begun):
-            return False
-        is_waiting = is_certain or self._is_waiting(IO_SECONDS if code.has_calls else None)
-        self._release_locks()
-        if waits.has(Wait.LOCK):
-            is_waiting = True
-            # Two replays can each hold a permit and need a second one for their next entry.
-            if code.has_calls and code.is_catching_up and quiet > self._restart_seconds:
-                self._restart_seconds *= 2
-                raise _Restart
-        elif not is_waiting:
-            waits.give_up()
-        if is_stuck:
-            event = code.events.due()
-            is_harmless = isinstance(event, Timer) and event.is_short_sleep
-            if event and (is_harmless or not is_waiting) and (is_waiting or quiet < IO_SECONDS):
-                code.events.fire(event)
-                return True
-            is_waiting |= code.events.has_timer_within(IO_SECONDS - quiet)
-            is_waiting |= quiet < ORDER_SECONDS and waits.has(Wait.OWN)
-        if is_waiting:
-            await self._pause()
-        return is_waiting
-
-    def _is_waiting(self, patience: float | None) -> bool:
-        """Whether something other than a call or a timer may soon wake the code."""
-        code = self.code
-        if code.is_spinning or code.waits.has(*_UNRECORDED):
-            return patience is None or self._quiet_seconds() < patience
-        return False
-
-    def _release_locks(self) -> None:
-        """A suspended function may hold what the code waits for, and be unable to resume."""
-        code = self.code
-        is_full: bool = getattr(self._host, "is_full", False)
-        is_overdue = self._quiet_seconds() > (LOCK_SECONDS if is_full else IO_SECONDS)
-        if self._running:
-            return
-        is_locked = code.waits.has(Wait.LOCK) or (is_full and code.waits.has(Wait.QUEUE))
-        if is_locked and (is_overdue or code.events.wakes > 1):
-            if self._host.cache.release_locks(threads_only=False):
-                log.warning(
-                    "task %s is waiting for a lock, so the suspended tasks give up theirs until "
-                    "they resume; to limit a step across tasks, use @app.step(concurrency=…)",
-                    self._attempt.claim["task"],
-                )
-        elif is_overdue and code.waits.has(Wait.THREAD):  # It may be in `threading.Lock`.
-            self._host.cache.release_locks(threads_only=True)
-
     def _due_event(self) -> Event | None:
         code = self.code
         if code.returned or not (event := code.events.due()):
             return None
-        # A loop of short sleeps must not keep calls from being sent.
-        is_polling = isinstance(event, Timer) and event.is_short_sleep
-        return None if is_polling and self._can_send() else event
+        if not (isinstance(event, Timer) and event.is_short):
+            return event
+        # A loop of short timers must not keep the function from sending calls, or in its slot.
+        is_leaving = not self._running and (self._pacing.is_polling or self._host.is_draining)
+        has_work = code.cancelled or self._can_send()
+        return None if has_work or (is_leaving and code.has_calls) else event
 
-    async def _fire(self, event: Event) -> None:
+    def _fire(self, event: Event) -> None:
         code = self.code
         is_stale = code.loop.time() - self._synced_at > POLL_SECONDS[0]
         is_timeout = isinstance(event, Timer) and not event.is_short_sleep
@@ -530,7 +342,8 @@ class Driver:
                 local[call.id] = handler, call.step.get("args")
         await self._sync({"calls": [call.message() for call in batch]}, local)
         if not own_kind(batch[-1].id):
-            self._progressed()
+            self._pacing.progressed()
+            self._refusals = 0
 
     def _startable_inline(self) -> Local:
         ready = (
@@ -544,14 +357,14 @@ class Driver:
     async def _rest(self) -> Returned | None:
         """Waits, suspends or returns, when there is nothing to deliver or send."""
         code = self.code
-        if not code.returned and code.waits.has(*_UNRECORDED):
-            self._release_locks()
-        if code.cleanup and code.cleanup.ended and not code.returned and self._has_unwound():
+        if not code.returned and not self._running:
+            self._pacing.release_locks()
+        if code.cleanup and code.cleanup.ended and not code.returned and self._pacing.has_unwound():
             code.returned = code.cleanup.outcome()
-        elif self._running or self._may_continue():
+        elif self._running or self._pacing.may_continue():
             if self._running and code.open <= self._running:
                 await code.changed.wait()
-            elif await self._pause() and code.open:
+            elif await self._pacing.pause() and code.open:
                 self._is_behind = True
                 self._declined.clear()
         elif not code.returned or code.inline or code.unsent:
@@ -566,42 +379,14 @@ class Driver:
             return code.returned
         return None
 
-    def _has_unwound(self) -> bool:
-        code = self.code
-        is_busy = self._is_waiting(IO_SECONDS) or self._is_sleeping()
-        return not code.pending_calls() and not is_busy
-
-    def _is_sleeping(self) -> bool:
-        return self.code.waits.has(Wait.SLEEP) and self._quiet_seconds() < IO_SECONDS
-
-    def _may_continue(self) -> bool:
-        """Whether the code should keep its slot, although none of its calls runs here."""
-        code, events = self.code, self.code.events
-        if code.returned:
-            return False
-        has_calls = any(not call.is_cancelled for call in code.calls.values())
-        if not has_calls:
-            if not (timer := events.earliest()) or events.has_timer_within(SHORT_SECONDS):
-                return True
-            # If it were evicted, I/O under a timeout would not continue before that has expired.
-            return self._is_waiting(IO_SECONDS if timer.is_sleep else None)
-        if self._is_waiting(LOCK_SECONDS if code.waits.has(Wait.LOCK) else IO_SECONDS):
-            return True
-        if not events.is_durable:
-            return self._is_sleeping() or (
-                code.waits.has(Wait.OWN) and self._quiet_seconds() < ORDER_SECONDS
-            )
-        is_polling = self._quiet_seconds() > IO_SECONDS
-        return not self._skips_time and not is_polling and events.has_timer_within(SHORT_SECONDS)
-
     def _record_timers(self) -> bool:
         """Adds the calls that a suspension needs first. Returns whether there are any."""
         code, events = self.code, self.code.events
         if code.returned or not events.is_durable:
             return False
         room = OPEN_CALLS_MAX - len(code.open) - RESERVED_CALLS // 2
-        has_added = events.make_durable(room, is_exact=self._skips_time)
-        if room > DURABLE_TIMERS_MAX and code.waits.has(Wait.LOCK) and not self._skips_time:
+        has_added = events.make_durable(room, is_exact=self._pacing.skips_time)
+        if room > DURABLE_TIMERS_MAX and code.waits.has(Wait.LOCK) and not self._pacing.skips_time:
             has_added |= events.add_wake()  # If this process ends, nothing else would resume it.
         has_added |= bool(events.unrecorded)
         events.record()
@@ -612,36 +397,13 @@ class Driver:
             # An inline call is ready, yet none could be started.
             if unknown := self.code.history():
                 await self._sync({"missing": min(unknown)})
-            if not await self._pause():
+            if not await self._pacing.pause():
                 return
         self.code.waits.give_up()
         self._notifications = self.code.notifications
         await self._sync({"suspend": True})
         self._refusals += 1
         self._declined.clear()
-
-    def _quiet_seconds(self) -> float:
-        return self.code.loop.time() - self._progressed_at
-
-    def _progressed(self) -> None:
-        self._progressed_at, self._interval = self.code.loop.time(), POLL_SECONDS[0]
-        self._refusals = 0
-
-    async def _pause(self) -> bool:
-        """Waits for a change, or for the polling interval. Returns true in the second case."""
-        expired = False
-
-        def expire() -> None:
-            nonlocal expired
-            expired, self._interval = True, min(self._interval * 2, POLL_SECONDS[1])
-            self.wake()
-
-        timer = self.code.loop.call_later(self._interval, expire)
-        try:
-            await self.code.changed.wait()
-        finally:
-            timer.cancel()
-        return expired
 
     async def _sync(self, request: Json, local: Local | None = None) -> Json:
         code = self.code

@@ -13,11 +13,13 @@ import functools
 import heapq
 import itertools
 import re
-from collections import defaultdict, deque
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from .._transport.loops import settle
+from .._worker.state import Returned
 from .calls import Call
 from .origins import Origin, calling_library, current_origin, origin
 from .tasks import OwnFuture
@@ -78,7 +80,8 @@ class Timer(asyncio.TimerHandle):
         super().__init__(when, callback, args, events.code.loop, context)
         self.key, self.call, self._events = key, call, events
         self.is_sleep = getattr(callback, "__name__", "") == "_set_result_unless_cancelled"
-        self.is_short_sleep = self.is_sleep and key.delay_ms < SHORT_SECONDS * 1000
+        self.is_short = key.delay_ms < SHORT_SECONDS * 1000
+        self.is_short_sleep = self.is_sleep and self.is_short
         #: The ID of its `timer` call.
         self.id = ""
         #: The loop's own timer, once the function no longer decides when it fires.
@@ -132,10 +135,10 @@ class Events:
         self._numbers = itertools.count()
         self._alarm: asyncio.TimerHandle | None = None
         self._alarm_for: Timer | None = None
-        self._jobs = 0
+        self._jobs = self._running_jobs = 0
         #: Every event that the code has created during a replay, even if it is over.
         self._by_position: dict[str, Event] = {}
-        self._by_seen: defaultdict[int, deque[Event]] = defaultdict(deque)
+        self._groups: defaultdict[tuple[object, ...], list[Event]] = defaultdict(list)
 
     def now(self) -> float:
         """Returns `loop.time()` as the code sees it."""
@@ -166,13 +169,35 @@ class Events:
             function = functools.partial(context.run, function)
         if not self.is_durable:
             return submit(executor, function, *args)
-        job = Job(self._key("job", -1), submit(executor, function, *args))
-        self._jobs += 1
-        self._remember(job)
+        job = self._track(submit(executor, function, *args))
         self.code.waits.add(job, Wait.IO)
+        return job.outer
+
+    async def await_thread(self, work: Awaitable[Any]) -> Any:
+        """Awaits a thread that a library manages, and makes its end an event."""
+        job = self._track(OwnFuture(loop=self.code.loop))
+        try:
+            try:
+                ended = Returned(await work)
+            except Exception as error:
+                ended = Returned(error=error)
+            settle(job.inner, ended)
+            return (await job.outer).unwrap()
+        finally:
+            job.outer.cancel()
+
+    @property
+    def has_running_thread(self) -> bool:
+        return self._running_jobs > self.code.waits.blocked_threads
+
+    def _track(self, inner: asyncio.Future[Any]) -> Job:
+        job = Job(self._key("job", -1), inner)
+        self._jobs += 1
+        self._running_jobs += 1
+        self._remember(job)
         job.inner.add_done_callback(lambda _: self._job_ended(job))
         job.outer.add_done_callback(lambda _: self._job_delivered(job))
-        return job.outer
+        return job
 
     def _key(self, kind: str, delay_ms: int) -> Key:
         code, own = self.code, current_origin()
@@ -181,12 +206,15 @@ class Events:
 
     def _remember(self, event: Event) -> None:
         if self.code.is_catching_up:
-            self._by_position[event.key.position] = event
-            self._by_seen[event.key.seen].append(event)
+            key = event.key
+            self._by_position[key.position] = event
+            self._groups[key.seen, key.delay_ms].append(event)
+            self._groups[key.seen, key.delay_ms, key.label].append(event)
 
     def _job_ended(self, job: Job) -> None:
         code = self.code
         code.waits.forget(job)
+        self._running_jobs -= 1
         has_rivals = self._jobs > 1 or self.timers or len(code.tasks) > 1 or code.has_calls
         if self.is_durable and has_rivals and not job.outer.done():
             self.finished[job] = None
@@ -275,7 +303,7 @@ class Events:
         calls = []
         for timer in timers:
             seconds = timer.key.delay_ms / 1000 if is_exact else timer.when() - self.now()
-            excess = self.wakes - FREE_WAKES[timer.key.delay_ms < SHORT_SECONDS * 1000]
+            excess = self.wakes - FREE_WAKES[timer.is_short]
             if excess >= 0 and self.code.has_calls and timer.key.seen > self.code.last_result:
                 seconds = max(seconds, _backoff(excess))
             calls.append(self._timer_call(seconds, timer))
@@ -312,15 +340,17 @@ class Events:
         event = self._by_position.get(key.position)
         if event and event.key.label == key.label:
             return event
+        siblings = self._groups.get((key.seen, key.delay_ms, key.label))
+        if event and not siblings:  # Only the arguments of its branch have changed.
+            return event
         if not is_last_chance:
             return None
         # The branches were started in another order, or the code has changed.
-        similar = [it for it in self._by_seen.get(key.seen, ()) if it.key.delay_ms == key.delay_ms]
-        similar.sort(
-            key=lambda it: it.outer.done() if isinstance(it, Job) else it not in self.timers
-        )
-        same_label = (it for it in similar if it.key.label == key.label)
-        return next(same_label, None) or event or next(iter(similar), None)
+        similar = siblings or self._groups.get((key.seen, key.delay_ms), [])
+        return min(similar, key=self._is_over, default=None)
+
+    def _is_over(self, event: Event) -> bool:
+        return event.outer.done() if isinstance(event, Job) else event not in self.timers
 
     def adopt(self, id: str, timer: Event | None) -> None:
         """Connects an open `timer` call to its timer, or cancels it."""
@@ -341,7 +371,7 @@ class Events:
 
     def end_replay(self) -> None:
         self._by_position.clear()
-        self._by_seen.clear()
+        self._groups.clear()
 
     def release(self, keep: Callable[[Timer], bool] = lambda _: True) -> None:
         """Leaves events to real time from now on. A timer may belong to a shared client."""

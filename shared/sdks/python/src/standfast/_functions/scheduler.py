@@ -11,13 +11,12 @@ import asyncio
 import contextvars
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from .._worker.state import current
+from .interception import intercept
 from .origins import Origin, origin
 from .tasks import FunctionTask
-from .waits import Waits, track_primitives
+from .waits import Waits
 
 TURNS_MAX = 1000
 """Code that is still runnable after this many turns polls with `sleep(0)`. It counts as idle."""
@@ -32,6 +31,8 @@ _alive: dict[int, FunctionTask] = {}
 
 class Scheduler(ABC):
     """Owns the callbacks and tasks that are created while `current` is this object."""
+
+    is_scheduler = True
 
     def __init__(self, seed: int) -> None:
         self.loop = asyncio.get_running_loop()
@@ -48,7 +49,7 @@ class Scheduler(ABC):
         self._ready: deque[tuple[asyncio.Handle, object]] = deque()
         self._is_scheduled = self._is_paused = False
         self._turns = 0
-        _divert(self.loop)
+        intercept(self.loop)
 
     @abstractmethod
     def call_later(
@@ -136,67 +137,3 @@ class Scheduler(ABC):
                 handle._run()
             if self._is_paused:
                 return
-
-
-def _divert(loop: Any) -> None:
-    """Wraps the scheduling methods of a loop, once."""
-    if getattr(loop.call_soon, "__module__", None) == __name__:
-        return
-    soon, later, at, clock = loop.call_soon, loop.call_later, loop.call_at, loop.time
-    spawn, submit = loop.create_task, loop.run_in_executor
-
-    def owner_of(context: contextvars.Context | None) -> Scheduler | None:
-        owner = current.get() if context is None else context.get(current)
-        # Unlike `isinstance`, this does not go through the abstract class's registry.
-        return owner if getattr(owner, "loop", None) is loop else None  # type: ignore[return-value]
-
-    def call_soon(callback: Any, *args: Any, context: Any = None) -> Any:
-        if owner := owner_of(context):
-            return owner.call_soon(callback, args, context)
-        return soon(callback, *args, context=context)
-
-    def call_later(delay: float, callback: Any, *args: Any, context: Any = None) -> Any:
-        owner = owner_of(context)
-        timer = owner and owner.call_later(delay, callback, args, context)
-        return timer or later(delay, callback, *args, context=context)
-
-    def call_at(when: float, callback: Any, *args: Any, context: Any = None) -> Any:
-        owner = owner_of(context)
-        timer = owner and owner.call_later(when - time(), callback, args, context)
-        return timer or at(when, callback, *args, context=context)
-
-    def time() -> float:
-        now: float = clock()
-        return now + owner.clock_offset if (owner := owner_of(None)) else now
-
-    def create_task(coro: Any, **options: Any) -> Any:
-        if owner := owner_of(options.get("context")):
-            return owner.create_task(coro, options.get("name"), options.get("context"))
-        return spawn(coro, **options)
-
-    def run_in_executor(executor: Any, func: Callable[..., Any], *args: Any) -> Any:
-        if owner := owner_of(None):
-            return owner.run_in_executor(submit, executor, func, args)
-        return submit(executor, func, *args)
-
-    for method in (call_soon, call_later, call_at, time, create_task, run_in_executor):
-        setattr(loop, method.__name__, method)
-    # `as_completed` and `wait` start coroutines in the order of a set, which is that of their
-    # addresses. Shadowing the built-in in their module also reaches names that were imported early.
-    vars(asyncio.tasks)["set"] = _set
-    track_primitives()
-
-
-def _set(items: Iterable[Any] = ()) -> set[Any]:
-    return _OrderedSet(items) if items and isinstance(current.get(), Scheduler) else set(items)
-
-
-class _OrderedSet(set[Any]):
-    """Iterates in the order of its argument. asyncio does not change these sets."""
-
-    def __init__(self, items: Iterable[Any]) -> None:
-        self._order = dict.fromkeys(items)
-        super().__init__(self._order)
-
-    def __iter__(self) -> Iterator[Any]:
-        return iter(self._order)

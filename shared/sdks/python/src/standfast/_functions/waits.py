@@ -6,21 +6,15 @@ wake the function at any time, so it postpones a suspension or the report of a r
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import enum
-import functools
 import gc
-import importlib
 import inspect
 import itertools
-import sys
 import weakref
 from collections import defaultdict
 from types import FrameType
 from typing import Any
 
-from .._worker.state import current
 from .tasks import FunctionTask, OwnFuture
 
 FUTURES_MAX = 64
@@ -116,31 +110,6 @@ class Waits:
         if method.startswith("acquire"):
             return Wait.LOCK
         return Wait.IO if method == "wait" else Wait.QUEUE
-
-
-def track_primitives() -> None:
-    """Makes each function remember the locks, events and queues that it creates."""
-    classes: list[Any] = [asyncio.Lock, asyncio.Semaphore, asyncio.Event, asyncio.Condition]
-    classes.append(asyncio.Queue)
-    if "anyio" in sys.modules:
-        with contextlib.suppress(ImportError, AttributeError):
-            backend = importlib.import_module(_ANYIO)
-            classes += [backend.Lock, backend.Semaphore, backend.CapacityLimiter]
-    for kind in classes:
-        if not hasattr(kind.__init__, "is_tracking"):
-            kind.__init__ = _tracking(kind.__init__)
-
-
-def _tracking(initialize: Any) -> Any:
-    @functools.wraps(initialize)
-    def tracking(self: Any, *args: Any, **kwargs: Any) -> None:
-        initialize(self, *args, **kwargs)
-        if waits := getattr(current.get(), "waits", None):
-            with contextlib.suppress(TypeError):  # It is unhashable, and so counts as shared.
-                waits.primitives.add(self)
-
-    vars(tracking)["is_tracking"] = True
-    return tracking
 
 
 def _place(frame: FrameType) -> tuple[str, str]:

@@ -1,0 +1,146 @@
+"""Passes a journal to the code: its entries, and what happened between them.
+
+Each method does at most one thing that the code can notice, so that it is idle before the next.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from ..types import Json
+from .cleanup import Cleanup
+from .events import Event, Job, Key, own_kind
+from .execution import Execution
+from .pacing import LOCK_SECONDS, Pacing
+from .replay import Record
+
+log = logging.getLogger("standfast")
+
+
+class Mismatch(Exception):
+    """The code differs from its journal."""
+
+    def __init__(self, id: str, request: Json | None = None) -> None:
+        super().__init__(f"call {id} changed in the journal during the replay")
+        #: Makes the server block the task.
+        self.request = request or {"missing": id}
+
+
+class Delivery:
+    def __init__(self, code: Execution, pacing: Pacing) -> None:
+        self.code, self._pacing = code, pacing
+
+    async def pass_milestones(self) -> None:
+        """Repeats what happened between two entries. Code that has changed may omit some of it."""
+        code, milestones = self.code, self.code.replay.milestones
+        while milestones and milestones[0].seen <= code.seen:
+            if code.cleanup and code.cleanup.precedes(milestones[0][:2]):
+                return
+            _, number, subject = milestones[0]
+            if isinstance(subject, Record):
+                if not code.replay.was_made(subject) and await self._pacing.wait_for_code():
+                    return
+                milestones.popleft()
+                continue
+            if not code.events.find(subject, is_last_chance=False):
+                if await self._pacing.wait_for_code():
+                    return
+            event = code.events.find(subject, is_last_chance=True)
+            is_running = isinstance(event, Job) and not event.inner.done()
+            if is_running and code.events.has_running_thread and not code.is_frozen:
+                await self._pacing.pause()
+                return
+            milestones.popleft()
+            code.events_seen = number + 1
+            if event and not is_running and not code.is_frozen:
+                code.events.fire(event)
+                return self._pacing.progressed()
+
+    async def deliver(self, entry: Json) -> None:
+        code, id = self.code, entry["step"]
+        if own_kind(id):
+            return await self._deliver_own(entry)
+        record = Record.of(id, entry)
+        if not (call := code.calls.get(id)) and (call := code.replay.find(record)):
+            code.match(record, call)
+        is_early = not call or (entry["status"] == "cancelled" and not call.is_cancelled)
+        if is_early and await self._pacing.wait_for_code(is_stuck=True):
+            return
+        cleanup = code.cleanup
+        if cleanup and not cleanup.has_begun and (is_early if call else cleanup.ended):
+            code.next_entry()  # The task's end cancelled the call, or the code has ended earlier.
+        elif not record.fingerprint or (call and call.fingerprint == record.fingerprint):
+            code.deliver()
+            self._pacing.progressed()
+        else:
+            if not call and (call := code.replay.find_changed(record)):
+                code.match(record, call)
+            raise Mismatch(id, {"calls": [call.message()]} if call and not code.cleanup else None)
+
+    async def _deliver_own(self, entry: Json) -> None:
+        """Handles the entry of a native timer or of a record of events."""
+        code, id = self.code, entry["step"]
+        if own_kind(id) == "events":
+            code.next_entry()
+            return
+        timer: Event | None = code.events.calls.get(id)
+        if code.is_catching_up and entry["status"] != "cancelled" and entry.get("hint"):
+            key = Key.parse(entry["hint"])
+            if (
+                not code.events.find(key, is_last_chance=False)
+                and await self._pacing.wait_for_code()
+            ):
+                return
+            timer = code.events.find(key, is_last_chance=True)
+        code.next_entry()
+        code.events.settled(id, entry["status"], None if code.is_frozen else timer)
+
+    def match_records(self) -> None:
+        code, replay = self.code, self.code.replay
+        for record in list(replay.records.values()):
+            if call := replay.find(record):
+                code.match(record, call)
+
+    async def match_open_calls(self) -> None:
+        """After the last entry, separates the recorded calls from the new ones."""
+        code, replay = self.code, self.code.replay
+        self.match_records()
+        for record in list(replay.records.values()):
+            # Sent under a new ID, a changed call would run in addition to the recorded one.
+            if call := replay.find_changed(record):
+                if await self._pacing.wait_for_code(is_stuck=True):
+                    return
+                code.match(record, call)
+        for call in list(replay.unmatched):
+            code.release(call)
+        while replay.timers:
+            id, key = replay.timers.popitem()
+            code.events.adopt(id, key and code.events.find(key, is_last_chance=True))
+        code.end_replay()
+
+    def report_swap(self, id: str) -> None:
+        log.warning(
+            "task %s made its closures in another order than before, so %s returned another "
+            "closure's result; iterate over a sorted list instead of a set",
+            self.code.attempt.claim["task"],
+            id,
+        )
+        raise Mismatch(id)
+
+    async def clean_up(self, cleanup: Cleanup) -> bool:
+        """Cancels the code at the end of the function's journal. Returns whether it has acted."""
+        code = self.code
+        if cleanup.has_begun:
+            return cleanup.advance()
+        milestones = code.replay.milestones
+        if code.seen < cleanup.at or (milestones and not cleanup.precedes(milestones[0][:2])):
+            return False
+        # The code may be about to enter the `try` block that belongs to its last result.
+        if code.events.finished:
+            code.events.fire(next(iter(code.events.finished)))
+        elif self._pacing.is_waiting(LOCK_SECONDS) and not cleanup.ended:
+            await self._pacing.pause()
+        else:
+            cleanup.begin()
+            self._pacing.progressed()
+        return True
