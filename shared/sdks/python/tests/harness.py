@@ -6,20 +6,17 @@ STANDFAST_TEST_BINARY names the server program. The default is `standfast` on th
 from __future__ import annotations
 
 import contextlib
-import json
 import os
 import socket
-import subprocess
-import tempfile
 import threading
 import time
 import unittest
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 from standfast import Client, TaskBlocked, TaskHandle, Worker
+from standfast.testing import LocalServer
 
 PROGRAM = os.environ.get("STANDFAST_TEST_BINARY", "standfast")
 PATIENCE_SECONDS = 60.0
@@ -38,33 +35,16 @@ def until(what: str, poll: Callable[[], T | None]) -> T:
     raise AssertionError(f"timed out waiting for {what}")
 
 
-class Server:
-    """`standfast dev` in a temporary folder."""
+class Server(LocalServer):
+    """The binary under test."""
 
     def __init__(self) -> None:
-        self.folder = tempfile.TemporaryDirectory()
-        self.state = Path(self.folder.name) / ".standfast"
+        super().__init__(binary=PROGRAM)
+        self.folder, self.state = self._folder, self.data
 
-    def start(self, address: str = "127.0.0.1:0") -> None:
-        command = [PROGRAM, "dev", "--listen", address]
-        with (Path(self.folder.name) / "log").open("a") as log:
-            self.process = subprocess.Popen(command, cwd=self.folder.name, stdout=log, stderr=log)
-        file = self.state / "endpoint"
-        until(
-            "the server",
-            lambda: file.exists() and json.loads(file.read_text())["pid"] == self.process.pid,
-        )
-        endpoint = json.loads(file.read_text())
-        self.url: str = endpoint["url"]
-        self.token: str = endpoint["token"]
-
-    def kill(self) -> None:
-        self.process.kill()
-        self.process.wait()
-
-    def close(self) -> None:
-        self.kill()
-        self.folder.cleanup()
+    def start(self, listen: str = "127.0.0.1:0") -> None:
+        self._env = dict(os.environ)  # Tests configure it by patching the environment.
+        super().start(listen)
 
 
 def run_worker(
@@ -106,8 +86,7 @@ class ServerTest(unittest.TestCase):
         cls.server = Server()
         cls.addClassCleanup(cls.server.close)
         cls.server.start()
-        cls.client = Client.local(cls.server.state)
-        cls.addClassCleanup(cls.client.close)
+        cls.client = cls.server.client
 
     def work(
         self, *handlers: Callable[..., Any], via: Proxy | None = None, **options: Any

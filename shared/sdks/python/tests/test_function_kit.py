@@ -23,10 +23,13 @@ import standfast as sf
 from standfast import sync
 from standfast.testing import (
     EXPIRE,
+    After,
     Modify,
+    NotSimulated,
     Reject,
     ReplayMismatch,
     TaskStuck,
+    UnusedScript,
     crash_test,
     replay,
     run_handler,
@@ -275,20 +278,102 @@ class Kit(unittest.TestCase):
 
     def test_misspelled_fakes_and_approvals_are_rejected(self) -> None:
         flow = task(lambda: sync.call("remote"))
-        self.assertEqual(run_task(flow, fakes={"remote": 1}, approvals={"pay-2": True}).output, 1)
+        with self.assertWarnsRegex(UnusedScript, "'pay-2' in `approvals`"):
+            run_task(flow, fakes={"remote": 1}, approvals={"pay-2": True})
         with self.assertRaisesRegex(ValueError, "`fakes` has 'remtoe'"):
             run_task(flow, fakes={"remtoe": 1})
         with self.assertRaisesRegex(ValueError, "`approvals` has 'pya'"):
             run_task(flow, fakes={"remote": 1}, approvals={"pya": True})
 
-    def test_a_call_by_name_has_the_options_of_the_step(self) -> None:
-        flow = task(lambda **options: sync.call("pay", {"amount": 1}, **options))
-        self.assertRaises(sf.Expired, run_task, flow)
-        self.assertEqual(len(run_task(flow, {"approval": False}).effects), 1)
+    def test_a_synchronous_task_calls_starts_and_loses_children(self) -> None:
+        child = task(lambda n: 2 // n)
 
-    def test_a_failed_child_fails_its_call(self) -> None:
-        child = task(lambda: 1 / 0)
-        run = run_task(task(lambda: child()), check=False)
-        assert isinstance(run.error, sf.ChildFailed)
-        self.assertEqual(run.error.task, f"test-{child.name}-1")
-        self.assertEqual(run.journal["entries"][0]["status"], "failed")
+        def flow() -> Any:
+            with self.assertRaises(sf.ChildFailed) as caught:
+                child(0)
+            child.start(3)
+            return [caught.exception.task, *sync.parallel(partial(child, 1), partial(child, 2))]
+
+        run = run_task(task(flow))
+        self.assertEqual(run.output, [f"test-{child.name}-1", 2, 1])
+        self.assertEqual(run.started, [(child.name, {"n": 3})])
+
+    def test_delayed_answers_race_native_timers_in_skipped_time(self) -> None:
+        @task
+        async def flow() -> list[Any]:
+            await asyncio.sleep(3600)
+            found = []
+            for call in (partial(pay.aio, Decimal(1)), partial(double, 1), partial(wait, "go")):
+                with contextlib.suppress(asyncio.TimeoutError):
+                    found.append(await asyncio.wait_for(call(), 600))
+            return found
+
+        def run(delay: str, signal: str) -> tuple[Any, int, int]:
+            run = crash_test(
+                flow,
+                approvals={pay: After(delay, True)},
+                fakes={double: After(delay, 7)},
+                signals={"go": [After(signal, "sent")]},
+            )
+            return run.output, len(run.effects), run.elapsed // timedelta(minutes=1)
+
+        wait = sf.wait_for_signal
+        self.assertEqual(run("9m", "80m"), (["1", 7, "sent"], 1, 80))
+        with self.assertWarnsRegex(UnusedScript, "'go' in `signals`"):
+            self.assertEqual(run("11m", "1d"), ([], 0, 90))
+
+    def test_a_cancellation_reaches_a_real_step_and_reports_refused_calls(self) -> None:
+        stopped = []
+
+        async def hang() -> None:
+            try:
+                await asyncio.Event().wait()
+            finally:
+                stopped.append(True)
+
+        @task
+        async def flow() -> None:
+            try:
+                await sf.run_step("hang", hang)
+            finally:
+                await double(1)
+
+        with self.assertRaisesRegex(AssertionError, "cleanup failed.*double"):
+            run_task(flow, cancel=0.3)
+        self.assertEqual(stopped, [True])
+
+    def test_limits_and_retries_take_time(self) -> None:
+        def minutes(fake: Any, **options: Any) -> float:
+            calls = [partial(double.options(**options).blocking, n) for n in (1, 1, 2)]
+            run = run_task(task(lambda: sync.parallel(*calls)), fakes={double: fake})
+            return run.elapsed / timedelta(minutes=1)
+
+        slow = After("1m", 0)
+        self.assertEqual(minutes(slow), 1)
+        self.assertEqual(minutes(slow, concurrency=1), 3)
+        self.assertEqual(minutes(slow, concurrency={"max": 1, "key": "${{ args.n }}"}), 2)
+        self.assertEqual(minutes(0, rate={"limit": 2, "per": "hour"}), 60)
+        self.assertEqual(minutes(0, rate={"limit": 60, "per": "hour", "burst": 1}), 2)
+        self.assertEqual(minutes([0, 0, OSError(), OSError(), 0], retry={"backoff": "20s"}), 1)
+        self.assertEqual(minutes([0, 0, sf.RateLimited(retry_after=300), 0]), 5)
+        self.assertEqual(minutes([0, 0, After("1h"), 0], timeout={"heartbeat": "59s"}), 1)
+        self.assertRaisesRegex(TaskStuck, "timed out", minutes, slow, timeout={"total": "30s"})
+        self.assertEqual(run_task(task(lambda: 1).options(start="1m")).elapsed.seconds, 60)
+
+    def test_what_is_not_simulated_is_refused(self) -> None:
+        def adds() -> None:
+            sync.current_attempt().add_step({"id": "more", "uses": "double"})
+
+        limited = double.options(concurrency={"max": 1, "key": "${{ args.n + 1 }}"}).blocking
+        for flow in (
+            task(lambda: sync.run_step("adds", adds)),
+            task(lambda: sync.parallel(partial(limited, 1), partial(limited, 2))),
+            task(lambda: double.blocking(1)).options(lease={"limit": {"usd": 1}}),
+            task(lambda: double.blocking(1)).options(lease={"limits": {"seconds": 1}}),
+        ):
+            with self.assertRaisesRegex(NotSimulated, "local_server"):
+                run_task(flow, fakes={double: After("1m", 0)})
+
+    def test_a_decision_against_a_step_that_never_asks_fails_the_test(self) -> None:
+        with self.assertRaisesRegex(AssertionError, "ran without asking"):
+            run_task(task(lambda: double.blocking(1)), approvals={double: False})

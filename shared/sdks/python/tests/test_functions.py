@@ -1,4 +1,4 @@
-"""The calls of durable functions against a real server."""
+"""What only Python's functions do on a real server. `test_scenarios.py` has the rest."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import date
-from functools import partial
 from typing import Any
 from unittest import mock
 
@@ -19,7 +18,6 @@ from standfast import sync
 from standfast._worker.socket import Socket
 from standfast.testing import replay
 
-QUICK = {"max_attempts": 2, "backoff": "10ms"}
 TEMPLATE = "${{ secrets.KEY }}"
 
 
@@ -111,7 +109,7 @@ class Calls(FunctionTest):
         handle.signal("go")
         self.finish(handle)
         self.assertEqual(observed, [observed[0]] * 2)
-        self.assertEqual(observed[0][3:], [True, "fast", (date(2030, 1, 1), [1, 2])])
+        self.assertEqual(observed[0][3:], [True, "fast", (date(2030, 1, 1), (1, 2))])
         self.assertEqual(self.runs, ["fast", "finally"])
         self.assertEqual(self.client.get(handle.id)["cost_usd_micros"], 500_000)
         replay(moves, handle.id)
@@ -131,46 +129,6 @@ class Calls(FunctionTest):
             handle.signal("go", n, key=TEMPLATE)
             self.assertEqual(self.finish(handle), n)
         self.assertEqual(self.runs, [0, 1, 2, 0])
-
-    def test_an_early_signal_wins_a_race_and_the_losers_are_cancelled(self) -> None:
-        @self.app.task
-        async def races() -> Any:
-            timers = [asyncio.create_task(sf.sleep("1d")) for _ in range(60)]
-            signal = asyncio.create_task(sf.wait_for_signal("go"))
-            await asyncio.wait([signal, *timers], return_when=asyncio.FIRST_COMPLETED)
-            timers[0].cancel()
-            await sf.sleep_until(await sf.now())
-            with self.assertRaises(sf.Expired):
-                await sf.wait_for_signal("never", timeout=0.01, by="service:bank")
-            return signal.result()
-
-        handle = races.start()
-        handle.signal("go", "early")
-        self.serve(cache_size=0)
-        self.assertEqual(self.finish(handle), "early")
-        statuses = self.statuses(handle)
-        self.assertEqual(list(statuses)[:2], ["signal.go-1", "sleep-1"])
-        self.assertEqual(list(statuses.values()).count("cancelled"), 60)
-
-    def test_retries_do_not_multiply(self) -> None:
-        def flaky() -> None:
-            self.runs.append(sync.current_attempt().number)
-            raise KeyError("gone")
-
-        @self.app.task(retry=QUICK)
-        async def retries() -> None:
-            await self.echo("once")
-            if sf.current_attempt().number == 1:
-                raise OSError
-            with self.assertRaises(sf.StepFailed) as caught:
-                await sf.run_step("in line", flaky, retry=QUICK, raise_on_failure=True)
-            self.assertEqual(caught.exception.type, "KeyError")
-            await sf.call("flaky", retry=QUICK, raise_on_failure=True)
-
-        self.app.step(flaky)
-        self.serve(cache_size=0)
-        self.assertEqual(self.blocked(retries.start()).type, "StepFailed")
-        self.assertEqual(self.runs, ["once", 1, 2, 1, 2])
 
     def test_a_running_step_streams_its_log_while_other_queues_make_progress(self) -> None:
         release = threading.Event()
@@ -194,42 +152,6 @@ class Calls(FunctionTest):
         self.assertEqual(next(self.client.follow_logs(handle.id, "stream-1")), "token\n")
         release.set()
         self.assertEqual(self.finish(handle), [True, 1])
-
-    def test_child_tasks_fan_in_fail_and_detach(self) -> None:
-        @self.app.task(labels={"role": "child"}, retention="1d")
-        def child(text: str) -> str:
-            return text or sync.continue_as_new("again")
-
-        @self.app.task
-        def parent() -> list[str]:
-            with self.assertRaisesRegex(sf.ChildFailed, "continue_as_new") as caught:
-                child("")
-            self.assertIsNotNone(caught.exception.task)
-            return [
-                child.start("").id,
-                *sync.parallel(partial(child, "a"), partial(child, TEMPLATE)),
-            ]
-
-        self.serve(concurrency=1)
-        detached, *results = self.finish(parent.start())
-        self.assertEqual(results, ["a", TEMPLATE])
-        self.assertEqual(self.finish(self.client.task(detached)), "again")
-
-    def test_handles_follow_continue_as_new(self) -> None:
-        @self.app.task
-        async def loops(n: int) -> Any:
-            if n:
-                await sf.continue_as_new(n - 1)
-            await self.echo(n)
-            return await sf.wait_for_signal("go")
-
-        self.serve()
-        signalled, cancelled = loops.start(10), loops.start(2)
-        until("the last tasks", lambda: len(self.runs) == 2)
-        signalled.signal("go", "done")
-        self.assertEqual(self.finish(self.client.task(signalled.id)), "done")
-        cancelled.cancel()
-        self.assertRaises(sf.TaskCancelled, self.finish, cancelled)
 
     def test_a_lost_response_repeats_no_step(self) -> None:
         proxy = Proxy(self, self.server.url)
@@ -261,3 +183,61 @@ class Calls(FunctionTest):
         self.assertEqual(self.blocked(misuses.start(True)).type, "UsageError")
         self.assertIn("sleep-1", self.blocked(misuses.start(False)).message)
         self.assertEqual(self.runs, [])
+
+    def test_a_shutdown_hands_over_at_the_next_boundary(self) -> None:
+        def stop() -> None:
+            self.runs.append("stop")
+            first.stop()
+            until("the shutdown", lambda: first._active and first._active[1]._stopping.is_set())
+
+        @self.app.task(retry=1)
+        def deploys() -> None:
+            sync.run_step("stop", stop)
+            self.echo.blocking("next")
+
+        first = self.serve(grace=600)
+        handle = deploys.start()
+        until("the worker to stop", lambda: not first._is_running)
+        self.assertEqual(self.statuses(handle), {"stop-1": "succeeded"})
+        self.serve()
+        self.finish(handle)
+        self.assertEqual(self.runs, ["stop", "next"])
+
+    def test_step_options_apply_everywhere_unless_a_call_overrides_them(self) -> None:
+        @self.app.step(approval=True, effect="irreversible", undo=self.echo)
+        def pay() -> bool:
+            return bool(sync.current_attempt().effect_key)
+
+        @self.app.task
+        def pays() -> bool:
+            return pay.options(approval=False)() and sync.call("pay")
+
+        early = self.client.start(pay, wait_for_handlers=True)
+        self.answer(early, "main", "approve")
+        self.serve()
+        named, called = self.client.start("pay", queue=self.queue), pays.start()
+        self.answer(named, "main", "approve")
+        self.answer(called, "pay-2", "approve")
+        for handle in (early, named, called, self.client.start(pay.options(approval=False))):
+            self.assertTrue(self.finish(handle))
+
+    def test_a_reached_limit_is_logged_without_a_traceback(self) -> None:
+        @self.app.task(lease={"limits": {"usd": 1}})
+        def overspends() -> None:
+            sync.run_step("spend", lambda: sync.current_attempt().reserve(usd=2))
+
+        self.serve()
+        with self.assertLogs("standfast", "WARNING") as logs:
+            overspends.start()
+            until("the warning", lambda: logs.output)
+        self.assertIn("reached a limit", logs.output[0])
+        self.assertIsNone(logs.records[0].exc_info)
+
+    def test_a_continuation_keeps_its_queue_and_labels(self) -> None:
+        @self.app.task(labels={"team": "default"})
+        def moves(n: int) -> str:
+            return sync.continue_as_new(n - 1) if n else sync.current_attempt().task
+
+        self.serve(queues="moved")
+        last = self.finish(moves.options(queue="moved", labels={"team": "billing"}).start(2))
+        self.assertEqual(self.client.get(last)["labels"], {"team": "billing"})

@@ -1,8 +1,15 @@
-// Tests tasks and handlers without a server.
+// Tests tasks and handlers in memory, or on a throwaway server.
 
+export { NotSimulated, ReplayMismatch, TaskStuck } from "./testing/errors.js";
 export { runHandler } from "./testing/handlers.js";
-export { ReplayMismatch } from "./testing/mismatch.js";
 export { type Replayed, replay } from "./testing/replay.js";
-export type { Approval, Scenario, TaskRun } from "./testing/scenario.js";
+export {
+  type After,
+  type Approval,
+  after,
+  type Scenario,
+  type TaskRun,
+} from "./testing/scenario.js";
+export { type LocalServer, localServer, type ServerOptions } from "./testing/server.js";
 export { crashAtEveryBoundary, runTask } from "./testing/tasks.js";
 export type { TestOptions, TestRun } from "./worker/memory-backend.js";

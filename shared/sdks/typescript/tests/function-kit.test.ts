@@ -1,5 +1,6 @@
 // Durable functions without a server: types, misuse and the test kit.
 
+import { once } from "node:events";
 import { readFile } from "node:fs/promises";
 import { setTimeout as delay } from "node:timers/promises";
 import { expect, expectTypeOf, onTestFinished, test, vi } from "vitest";
@@ -12,17 +13,25 @@ import {
   Expired,
   now,
   patched,
+  RateLimited,
   random,
   requestInput,
   runStep,
-  StepFailed,
+  type StepOptions,
   scope,
   sleep,
   sleepUntil,
   uuid,
   waitForSignal,
 } from "../src/index.js";
-import { crashAtEveryBoundary, replay, runHandler, runTask } from "../src/testing.js";
+import {
+  after,
+  crashAtEveryBoundary,
+  NotSimulated,
+  replay,
+  runHandler,
+  runTask,
+} from "../src/testing.js";
 import { supportAgent } from "./support-agent.js";
 
 const ticket = { ticket: "broken" };
@@ -142,19 +151,6 @@ test("durations have the grammar of the server", async () => {
   }
 });
 
-test("exhausted retries block the task unless the step throws", async () => {
-  const fakes = { flaky: () => Promise.reject(new Error("down")) };
-  const run = (options: object) =>
-    runTask(
-      taskOf(() => call("flaky", {}, options)),
-      {},
-      { fakes },
-    );
-  await expect(run({})).rejects.toThrow(/blocked: flaky-1 exhausted/);
-  await expect(run({ effect: "irreversible" })).rejects.toThrow(/uncertain/);
-  await expect(run({ throwOnFailure: true })).rejects.toThrow(StepFailed);
-});
-
 test("short non-durable waits neither hang nor count as missing calls", async () => {
   const branch = async () => {
     await delay(30);
@@ -242,13 +238,82 @@ test("an unawaited call causes a warning, but the loser of a race does not", asy
   expect(warn.mock.calls).toEqual([[expect.stringContaining("without awaiting pay-1")]]);
 });
 
-test("the kit applies a step's options by name, and fails the call of a failed child", async () => {
-  const app = new App();
-  app.step("pay", () => 1, { approval: true });
-  const child = app.task("child", () => call("pay"));
-  const parent = app.task("parent", () => child().catch((error) => error.task));
-  expect(await runTask(parent, {}, { approvals: { pay: "expire" } })).toMatchObject({
-    output: "test1-child-1",
-    journal: { entries: [{ status: "failed", class: "permanent" }] },
+test("delayed answers race native timers in skipped time", async () => {
+  const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
+  onTestFinished(() => warn.mockRestore());
+  const limited = () => ({ signal: AbortSignal.timeout(600_000) });
+  const job = taskOf(async () => {
+    await delay(3_600_000);
+    const pay = { approval: true, effect: "irreversible", ...limited() } as const;
+    return [
+      await runStep("pay", () => "paid", pay).catch(() => "late"),
+      await call("slow", {}, { interruptible: true, ...limited() }).catch(() => "late"),
+      await waitForSignal("go", limited()).catch(() => "late"),
+    ];
   });
+  const run = async (answer: string, signal: string) => {
+    const { output, effects, elapsedMs } = await crashAtEveryBoundary(job, undefined, {
+      approvals: { pay: after(answer, "approve") },
+      fakes: { slow: after(answer, () => 7) },
+      signals: { go: [after(signal, "sent")] },
+    });
+    return [output, effects.length, elapsedMs / 60_000];
+  };
+  expect(await run("9m", "80m")).toEqual([["paid", 7, "sent"], 1, 80]);
+  expect(warn).not.toHaveBeenCalled();
+  expect(await run("11m", "1d")).toEqual([["late", "late", "late"], 0, 90]);
+  expect(warn).toHaveBeenCalledWith(expect.stringContaining('never used 1 of `signals` for "go"'));
+});
+
+test("a cancellation reaches a real step and reports refused calls", async () => {
+  const stopped = vi.fn();
+  const job = taskOf(() =>
+    runStep("hang", ({ signal }) => once(signal, "abort").then(stopped)).finally(() =>
+      runStep("tidy", () => 1),
+    ),
+  );
+  await expect(runTask(job, {}, { cancel: 300 })).rejects.toThrow(/cleanup failed.*tidy/);
+  expect(stopped).toHaveBeenCalledOnce();
+});
+
+const three = (options: StepOptions) =>
+  taskOf(() => Promise.all([1, 1, 2].map((n) => call("work", { n }, options as object))));
+const SLOW = { fakes: { work: after("1m", () => 0) } };
+
+test("limits and retries take time", async () => {
+  const minutes = async (options: StepOptions, scenario: object = SLOW) =>
+    (await runTask(three(options), {}, scenario)).elapsedMs / 60_000;
+  const failing = (times: number, error: Error) => ({
+    fakes: {
+      work: (_: unknown, { number }: { number: number }) => number > times || Promise.reject(error),
+    },
+  });
+  const quick = failing(0, new Error());
+  expect(await minutes({})).toBe(1);
+  expect(await minutes({ concurrency: 1 })).toBe(3);
+  expect(await minutes({ concurrency: { max: 1, key: `\${{ args.n }}` } })).toBe(2);
+  expect(await minutes({ rate: { limit: 2, per: "hour" } }, quick)).toBe(60);
+  expect(await minutes({ rate: { limit: 60, per: "hour", burst: 1 } }, quick)).toBe(2);
+  expect(await minutes({ retry: { backoff: "20s" } }, failing(2, new Error()))).toBe(1);
+  expect(await minutes({}, failing(1, new RateLimited("", 300_000)))).toBe(5);
+  await expect(minutes({ timeout: { heartbeat: "9s" } })).rejects.toThrow("no progress");
+  await expect(minutes({ timeout: { total: "30s" } })).rejects.toThrow("timed out");
+  expect((await runTask(new App().task("later", () => 1, { start: "1s" }))).elapsedMs).toBe(1000);
+});
+
+test("what is not simulated is refused", async () => {
+  const leased = (lease: object) => new App().task("job", () => call("work"), { lease });
+  for (const job of [
+    taskOf(() => call("work").then(() => runStep("adds", (it) => it.setResult(1)))),
+    three({ concurrency: { max: 1, key: `\${{ args.n + 1 }}` } }),
+    leased({ limit: { usd: 1 } }),
+    leased({ limits: { seconds: 1 } }),
+  ]) {
+    await expect(runTask<object, unknown>(job, {}, SLOW)).rejects.toThrow(NotSimulated);
+  }
+});
+
+test("a decision against a step that never asks fails the test", async () => {
+  const scenario = { ...SLOW, approvals: { work: { reject: "no" } } };
+  await expect(runTask(three({}), {}, scenario)).rejects.toThrow("ran without asking");
 });

@@ -1,4 +1,4 @@
-// Durable functions against a real server: calls, waits and workers.
+// What only TypeScript's functions do on a real server. `scenarios.test.ts` has the rest.
 
 import { once } from "node:events";
 import { setTimeout as delay } from "node:timers/promises";
@@ -9,13 +9,9 @@ import {
   continueAsNew,
   currentAttempt,
   now,
-  Permanent,
   random,
-  requestInput,
   runStep,
   scope,
-  sleep,
-  sleepUntil,
   TaskCancelled,
   uuid,
   waitForSignal,
@@ -27,8 +23,6 @@ import { gate, ReverseProxy, until } from "./rig.js";
 import { supportAgent } from "./support-agent.js";
 
 const rig = new FunctionRig();
-const UNCACHED = { cache: { functions: 0 } };
-const TWICE = { max_attempts: 2, backoff: "10ms" };
 const TEMPLATE = `\${{ secrets.KEY }}`;
 const range = (length: number) => [...Array(length).keys()];
 
@@ -74,19 +68,6 @@ test("a call takes two requests, and a conversation is sent once", async () => {
     range(20).flatMap(() => ["sync", "complete"]),
   );
   expect(encode(requests, "requests").length).toBeLessThan(440_000);
-});
-
-test("an approver's change does not leak into calls that share arguments", async () => {
-  const app = rig.app();
-  const text = "x".repeat(2000);
-  const echo = app.step("echo", (input: { text: string }) => input.text, { approval: true });
-  const task = await app
-    .task("edited", async () => [await echo({ text }), await echo({ text })])
-    .start();
-  rig.serve(app);
-  await rig.answer(task.id, "echo-1", "modify", { input: { text: "short" } });
-  await rig.answer(task.id, "echo-2", "approve");
-  expect(await rig.result(task)).toEqual(["short", text]);
 });
 
 test("values, order and cost survive replay, and suspension is invisible", async () => {
@@ -137,105 +118,6 @@ test.each([
   }
   expect(await rig.result(task)).toEqual([1, 2]);
   expect(body).toHaveBeenCalledTimes(starts);
-});
-
-test("waits receive early signals and input, expire, and can be cancelled", async () => {
-  const app = rig.app();
-  const job = app.task("waits", async () => {
-    const race = new AbortController();
-    const loser = sleep("1d", { signal: race.signal });
-    const early = await Promise.race([waitForSignal("early", { key: TEMPLATE }), loser]);
-    race.abort();
-    const late = waitForSignal("late", { timeout: 20 });
-    const ends = await Promise.allSettled([loser, late, sleep(0), sleepUntil(new Date(0))]);
-    const answer = await requestInput<number>(TEMPLATE, { schema: { type: "number" } });
-    for (const _ of range(60)) void sleep("1d");
-    return [early, answer, ...ends.map((end) => ("reason" in end ? end.reason.name : "ok"))];
-  });
-  const task = await job.start();
-  await task.signal("early", "bird", { key: TEMPLATE });
-  rig.serve(app, UNCACHED);
-  expect((await rig.held(task.id, "input-1")).question?.asked.card).toMatchObject({
-    says: TEMPLATE,
-  });
-  await rig.answer(task.id, "input-1", "respond", { input: 7 });
-  expect(await rig.result(task)).toEqual(["bird", 7, "CallCancelled", "Expired", "ok", "ok"]);
-  expect((await rig.client.journal(task.id)).open).toEqual([]);
-});
-
-test("failures are typed, and retries do not multiply", async () => {
-  const app = rig.app();
-  const body = vi.fn(() => Promise.reject(new RangeError("down")));
-  const flaky = app.step("flaky", body, { retry: TWICE });
-  const crashOnce = vi.fn().mockRejectedValueOnce(new Error("the function's own failure"));
-  let caught: unknown[] = [];
-  const job = app.task("failures", async () => {
-    caught = [
-      await runStep("inline", body, { retry: TWICE, throwOnFailure: true }).catch((it) => it),
-    ];
-    await crashOnce();
-    caught.push(await flaky().catch((it) => it));
-    await flaky({}, { throwOnFailure: true });
-  });
-  const task = await job.start({}, { retry: { max_attempts: 5, backoff: "0s" } });
-  rig.serve(app);
-  await rig.answer(task.id, "flaky-1", "skip");
-  await expect(task.result()).rejects.toMatchObject({ step: "main", remoteType: "StepFailed" });
-  expect(caught).toMatchObject([
-    { name: "StepFailed", remoteType: "RangeError" },
-    { name: "Skipped" },
-  ]);
-  expect(body).toHaveBeenCalledTimes(6);
-});
-
-test("an invalid call fails the function permanently", async () => {
-  const app = rig.app();
-  const job = app.task("invalid", () => sleep("soon"));
-  rig.serve(app);
-  await expect(job.start().result()).rejects.toMatchObject({ reason: "permanent" });
-});
-
-test("one slot serves child tasks, wide fan-out and calls that are not awaited", async () => {
-  const app = rig.app();
-  const forgotten = vi.fn();
-  const double = app.step("double", (n: number) => n * 2);
-  const child = app.task("child", async ({ n, text }: { n: number; text?: string }) => {
-    if (n < 0) throw new Permanent("negative");
-    return n === 0 ? continueAsNew() : `${text}${await double(n)}`;
-  });
-  const parent = app.task("parent", async () => {
-    const children = await Promise.all(
-      [1, -1, 0].map((n) => child({ n, text: TEMPLATE }).catch(String)),
-    );
-    const doubled = await Promise.all(range(40).map((n) => double(n)));
-    const detached = await child.start({ n: 5, text: "" }).id;
-    for (const _ of range(20)) void runStep("forgotten", forgotten);
-    return { children, doubled, detached };
-  });
-  rig.serve(app, { concurrency: 1 });
-  const { children, doubled, detached } = await rig.result(parent.start());
-  const failures = [/ChildFailed.*negative/, /ChildFailed.*continueAsNew/];
-  expect(children).toEqual([`${TEMPLATE}2`, ...failures.map((it) => expect.stringMatching(it))]);
-  expect(doubled).toEqual(range(40).map((n) => n * 2));
-  expect(await rig.result(rig.client.task(detached))).toBe("10");
-  expect(forgotten).toHaveBeenCalledTimes(20);
-});
-
-test("handles follow continuations", async () => {
-  const app = rig.app();
-  const last = new Set<string>();
-  const loop = app.task("loop", async ({ left }: { left: number }, { id }) => {
-    if (left > 0) return continueAsNew({ left: left - 1 });
-    last.add(id);
-    return waitForSignal<string>("end");
-  });
-  rig.serve(app);
-  const [signalled, cancelled] = [await loop.start({ left: 1 }), await loop.start({ left: 1 })];
-  await Promise.all([rig.client.wait(signalled.id), rig.client.wait(cancelled.id)]);
-  await until(() => last.size === 2);
-  await Promise.all([signalled.signal("end", "bye"), cancelled.cancel()]);
-  expect(await rig.result(rig.client.task(signalled.id))).toBe("bye");
-  await expect(cancelled.result()).rejects.toThrow(TaskCancelled);
 });
 
 test("plans and clients start a function by name, and it calls other handlers", async () => {
@@ -332,4 +214,38 @@ test.each(["step", "background job"])("cancellation reaches a running %s", async
   await expect(task.result()).rejects.toThrow(TaskCancelled);
   expect(await rig.result(next.start())).toBe("free");
   expect(after).not.toHaveBeenCalled();
+});
+
+test("a step's options apply everywhere unless a call overrides them", async () => {
+  const app = rig.app();
+  const undo = app.step("repay", () => null);
+  const options = { approval: true, effect: "irreversible", undo } as const;
+  const pay = app.step("pay", (_, attempt) => Boolean(attempt.effectKey), options);
+  const job = app.task(
+    "payer",
+    async () => (await pay({}, { approval: false })) && call<boolean>("pay"),
+  );
+  const early = await rig.client.start(pay, {}, { waitForHandlers: true });
+  await rig.answer(early.id, "main", "approve");
+  rig.serve(app);
+  await rig.online("pay");
+  const [named, called] = [await rig.client.start<boolean>("pay"), await job.start()];
+  await rig.answer(named.id, "main", "approve");
+  await rig.answer(called.id, "pay-2", "approve");
+  for (const task of [early, named, called, await rig.client.start(pay, {}, { approval: false })]) {
+    expect(await rig.result(task)).toBe(true);
+  }
+});
+
+test("a continuation keeps its queue and labels", async () => {
+  const app = rig.app();
+  const job = app.task(
+    "mover",
+    async ({ n }: { n: number }, { id }) => (n ? continueAsNew({ n: n - 1 }) : id),
+    { labels: { team: "default" } },
+  );
+  rig.serve(app, { queues: ["moved"] });
+  const labels = { team: "billing" };
+  const last = await rig.result(job.start({ n: 2 }, { queue: "moved", labels }));
+  expect((await rig.client.get(last)).labels).toEqual(labels);
 });

@@ -3,26 +3,30 @@
 import { once } from "node:events";
 import { createServer, request } from "node:http";
 import { type AddressInfo, connect, type Server as Listener, type Socket } from "node:net";
+import { fileURLToPath } from "node:url";
 import { afterAll, beforeAll, onTestFinished, vi } from "vitest";
-import { Server } from "../../../../services/console/tests/server.js";
-import { Client, type Handler, Worker, type WorkerOptions } from "../src/index.js";
+import { type Client, type Handler, Worker, type WorkerOptions } from "../src/index.js";
+import { type LocalServer, localServer } from "../src/testing.js";
+
+const BUILT = fileURLToPath(new URL("../../../../target/debug/standfast", import.meta.url));
+export const BINARY = process.env.STANDFAST_TEST_BINARY ?? BUILT;
 
 export const ONCE = { retry: { max_attempts: 1 } };
 
 export class Rig {
-  server!: Server;
+  server!: LocalServer;
   client!: Client;
 
   constructor() {
     beforeAll(async () => {
-      this.server = await Server.start();
-      this.client = await Client.local(this.data);
+      this.server = await localServer({ binary: BINARY, env: process.env });
+      this.client = this.server.client;
     });
-    afterAll(() => this.server?.stop());
+    afterAll(() => this.server?.close());
   }
 
   get data(): string {
-    return `${this.server.folder}/.standfast`;
+    return this.server.data;
   }
 
   /** Starts a worker and waits until it is online. */

@@ -19,7 +19,9 @@ const PATTERN = new RegExp(
 );
 const GROUP_MS = [PLAIN, ISO_DATE, ISO_TIME].flatMap((units) => Object.values(units));
 
-export function durationMs(text: string): number {
+/** A number is in milliseconds, and an absent duration never ends. */
+export function durationMs(text: string | number = Infinity): number {
+  if (typeof text === "number") return text;
   const match = PATTERN.exec(text);
   if (!match) {
     throw new Permanent(

@@ -3,6 +3,9 @@
 import { resolve } from "node:path";
 import { copy, type Decoded } from "../codec.js";
 import type { Handler, HandlerDefinition } from "../handler.js";
+import { STEP_FIELDS } from "../plan.js";
+import { packInput } from "../values/pack.js";
+import { unpack } from "../values/unpack.js";
 import { Attempt } from "../worker/attempt.js";
 import { MemoryBackend, type TestOptions, type TestRun } from "../worker/memory-backend.js";
 import { LocalWorkspace } from "./workspace.js";
@@ -23,7 +26,9 @@ export async function runHandler<Input, Output>(
   });
   let output: unknown;
   try {
-    output = await run(copy(input === undefined ? {} : input, "input"), new Attempt(backend));
+    const given = input === undefined ? {} : input;
+    const sent = STEP_FIELDS in handler ? packInput(given, "input") : given;
+    output = await run(copy(sent, "input"), new Attempt(backend));
   } finally {
     temporary.close();
   }
@@ -33,7 +38,7 @@ export async function runHandler<Input, Output>(
   if (lost) throw lost.notAwaited();
   return {
     ...backend.recorded,
-    output: copy(output, "output"),
+    output: unpack(copy(output, "output"), "output"),
     result: result && copy(result, "result"),
     addedSteps: copy(steps, "steps"),
     checkpoint: checkpoint && copy<string>(checkpoint, "checkpoint"),

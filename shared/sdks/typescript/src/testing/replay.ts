@@ -4,7 +4,8 @@ import { copy, decode } from "../codec.js";
 import type { Result, TaskDefinition } from "../functions/definitions.js";
 import { Driver, type FunctionHost } from "../functions/driver.js";
 import type { Journal } from "../functions/protocol.js";
-import { ReplayMismatch } from "./mismatch.js";
+import { unpack } from "../values/unpack.js";
+import { ReplayMismatch } from "./errors.js";
 
 /** Where the code stands at the end of the journal. `calls` are the IDs that it waits for. */
 export type Replayed<Output> =
@@ -12,7 +13,7 @@ export type Replayed<Output> =
 
 /**
  * Replays a journal from `Client.journal`, or its JSON text, without running any step. Rejects with
- * `ReplayMismatch` or the task's own error. The arguments of open calls are not compared.
+ * `ReplayMismatch` or the task's own error.
  */
 export async function replay<Output>(
   task: TaskDefinition<never, Output>,
@@ -22,7 +23,7 @@ export async function replay<Output>(
     typeof recorded === "string" ? decode(recorded) : recorded,
     "journal",
   );
-  const { entries, open, input, step = "main" } = journal;
+  const { entries, input, step = "main", runtime = 1, described = {} } = journal;
   if (journal.function !== task.name) {
     throw new TypeError(`journal: expected a run of ${task.name}, found ${journal.function}`);
   }
@@ -34,12 +35,16 @@ export async function replay<Output>(
     handler: () => undefined,
     runCall: async () => undefined,
     async sync({ from, calls, missing, suspend }) {
-      const changed = calls?.find((call) => settled.has(call.step.id));
+      const changed = calls?.find(
+        ({ step: { id }, fingerprint }) =>
+          settled.has(id) || (described[id]?.fingerprint ?? fingerprint) !== fingerprint,
+      );
       if (changed) throw new ReplayMismatch(changed.step.id, "changed");
       if (missing) throw new ReplayMismatch(missing, "missing");
       const status = suspend ? "ended" : "running";
       const { length } = entries;
-      return { status, run: 1, length, entries: entries.slice(from), open, is_root: true };
+      const page = { ...journal, runtime, length, entries: entries.slice(from) };
+      return { ...page, status, run: 1, is_root: true };
     },
   };
   const driver = new Driver(host, task);
@@ -47,6 +52,7 @@ export async function replay<Output>(
   if (typeof exit === "object" && "error" in exit) throw exit.error;
   const [missing] = driver.execution.expected;
   if (missing) throw new ReplayMismatch(missing, "missing");
-  if (typeof exit === "object") return { status: "completed", output: copy(exit.output, "output") };
+  if (typeof exit === "object")
+    return { status: "completed", output: unpack(copy(exit.output, "output"), "output") };
   return { status: "waiting", calls: [...driver.execution.pending.keys()] };
 }

@@ -1,8 +1,35 @@
 // The inputs and the record of a task that runs without a server.
 
 import { inspect } from "node:util";
+import type { Duration } from "../functions/operations.js";
 import type { Journal } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
+import type { Cost } from "../worker/costs.js";
+import { durationMs } from "./duration.js";
+
+/** A scripted item with a delay. See `after`. */
+export class After<T = unknown> {
+  constructor(
+    readonly ms: number,
+    readonly value: T,
+  ) {}
+}
+
+/**
+ * Delays a scripted item. A signal is sent that long after the task starts. An approval or an answer
+ * is given that long after its request, and a fake takes that long.
+ *
+ * @example signals: { paid: [after("2h", { cents: 500 })] }
+ */
+export function after<const T = null>(delay: Duration, value: T = null as T): After<T> {
+  return new After(durationMs(delay), value);
+}
+
+export function undelayed<T>(item: T | After<T>): T {
+  return item instanceof After ? item.value : item;
+}
+
+type Timed<T> = T | After<T>;
 
 /** An approver's decision. `reject` holds the note, and `modify` the new input. */
 export type Approval = "approve" | "expire" | { reject: string; by?: string } | { modify: unknown };
@@ -11,7 +38,7 @@ export type Approval = "approve" | "expire" | { reject: string; by?: string } | 
 export function checkApprovals({ approvals = {} }: Scenario): void {
   for (const [key, script] of Object.entries(approvals)) {
     for (const decision of [script].flat()) {
-      if (isApproval(decision)) continue;
+      if (isApproval(undelayed(decision))) continue;
       throw new TypeError(
         `\`approvals\` has ${inspect(decision)} for "${key}"; expected "approve", "expire", ` +
           '{ reject: "note" } or { modify: input }, or a list of them',
@@ -28,20 +55,33 @@ function isApproval(value: unknown): boolean {
 /** The world around a task. A wait without a scripted response expires, or else fails the test. */
 export interface Scenario {
   /** Replaces steps, other handlers and child tasks by name. All others run their real code. */
-  fakes?: Record<string, Handler>;
+  fakes?: Record<string, Timed<Handler>>;
   /** Decisions by step ID or name. A list is used in order. */
-  approvals?: Record<string, Approval | Approval[]>;
-  /** Payloads by signal name, in order. */
+  approvals?: Record<string, Timed<Approval> | Timed<Approval>[]>;
+  /** Payloads by signal name, in order. They match any key and any sender. */
   signals?: Record<string, unknown[]>;
   /** The answers to `requestInput`, in order. */
   inputs?: unknown[];
+  /**
+   * How long after its start the task is cancelled. The run then resolves with the status
+   * `cancelled`. With the mode `undo`, the task's effects are undone first.
+   */
+  cancel?: Duration | { after: Duration; mode?: "halt" | "undo" };
   /** The time at which the task starts. */
   now?: Date;
+  /** If false, the run resolves with the task's `error` instead of rejecting. */
+  check?: boolean;
 }
 
 /** The record of a task, including its child tasks and continuations. */
 export interface TaskRun<Output> {
+  /** A task is `blocked` when its own code throws. */
+  status: "completed" | "blocked" | "failed" | "cancelled";
+  /** `null` unless the task has completed. */
   output: Output;
+  error?: unknown;
+  /** Why the cleanup of a cancelled or failed task did not finish, such as a refused call. */
+  cleanupErrors: string[];
   /** Each attempt of a step, in the order in which they started. */
   calls: { step: string; name: string; input: unknown }[];
   /** The successful steps that declare an effect, and the effects sent with `attempt.effect`. */
@@ -54,7 +94,9 @@ export interface TaskRun<Output> {
   chunks: unknown[];
   /** The last version passed to `attempt.source`, by name. */
   sources: Record<string, string>;
-  /** The time skipped for sleeps and timeouts. */
+  /** What the steps reported, by meter. */
+  cost: Cost;
+  /** The time skipped for sleeps, timeouts and retries. */
   elapsedMs: number;
   /** The journal of the task itself, or of its last continuation. */
   journal: Journal;

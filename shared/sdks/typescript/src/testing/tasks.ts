@@ -2,22 +2,32 @@
 
 import { deepStrictEqual } from "node:assert";
 import { copy } from "../codec.js";
+import { TaskCancelled, TaskFailed } from "../errors.js";
 import {
   type Arguments,
   type Result,
   type TaskDefinition,
+  taskFields,
   taskInput,
 } from "../functions/definitions.js";
 import { fingerprint } from "../functions/identity.js";
 import { continuationOf } from "../functions/protocol.js";
 import { checkOptions } from "../plan.js";
-import { MemoryTask } from "./memory-task.js";
+import type { Schemas } from "../types.js";
+import { unpack } from "../values/unpack.js";
+import { durationMs } from "./duration.js";
+import { blocked, NotSimulated, TaskStuck } from "./errors.js";
+import type { TaskPlan } from "./options.js";
 import { checkApprovals, type Scenario, type TaskRun } from "./scenario.js";
+import { Simulation } from "./simulation.js";
 import { World } from "./world.js";
 
+const CANCEL = "the test cancelled it";
+
 /**
- * Runs a task against an in-memory journal, skipping time whenever it waits. Steps are retried without
- * delay. Rejects with the task's own error, or if the task would wait forever or for an operator.
+ * Runs a task in memory, skipping time whenever it waits. Options apply as on a server. Rejects with
+ * the task's own error, with `TaskStuck` if the task would wait forever or for an operator, and with
+ * `NotSimulated` if the outcome depends on something that needs `localServer`.
  */
 export async function runTask<Input, Output>(
   task: TaskDefinition<Input, Output>,
@@ -57,14 +67,14 @@ export async function crashAtEveryBoundary<Input, Output>(
 }
 
 /** Ignores the order of calls, which may differ between parallel branches. */
-function comparable({ output, calls, effects, started }: TaskRun<unknown>): object {
+function comparable({ status, output, calls, effects, started }: TaskRun<unknown>): object {
   const sorted = (items: object[]) =>
     items
       .map((item) => ({ item, key: fingerprint("", item) }))
       .sort((one, other) => one.key.localeCompare(other.key))
       .map(({ item }) => item);
   const steps = sorted(calls.map(({ name, input }) => ({ name, input })));
-  return { output, steps, effects: sorted(effects), started: sorted(started) };
+  return { status, output, steps, effects: sorted(effects), started: sorted(started) };
 }
 
 async function run<Output>(
@@ -72,40 +82,84 @@ async function run<Output>(
   given: unknown,
   world: World,
 ): Promise<TaskRun<Result<Output>>> {
-  checkOptions(world.scenario, ["fakes", "approvals", "signals", "inputs", "now"]);
-  checkApprovals(world.scenario);
-  const running = runToEnd(definition, given, world).finally(() => world.close());
-  const record = await running.catch((cause) => {
-    world.checkNames(definition.registry, { cause });
+  const { scenario, record, clock } = world;
+  checkOptions(scenario, ["fakes", "approvals", "signals", "inputs", "cancel", "now", "check"]);
+  checkApprovals(scenario);
+  const running = runChain(definition, given, world).then((last) => {
+    const { status = "blocked", output, function: code } = last;
+    const failure = failureOf(last);
+    const [unclean] = scenario.cancel === undefined ? [] : record.cleanupErrors;
+    if (scenario.check !== false) {
+      if (failure) throw failure.error;
+      if (unclean) throw new Error(`the cleanup failed: ${unclean}`);
+    }
+    const elapsedMs = clock.now - world.startedAt;
+    const { journal } = code;
+    return {
+      ...record,
+      ...failure,
+      status,
+      output: unpack<Result<Output>>(output, "output"),
+      elapsedMs,
+      journal,
+    };
+  });
+  const result = await running.catch((cause) => {
+    if (!(cause instanceof NotSimulated)) world.checkNames(definition.registry, { cause });
     throw cause;
   });
   world.checkNames(definition.registry);
-  return record;
+  if (!world.crashAt) world.checkUnused();
+  return result;
 }
 
-async function runToEnd<Output>(
-  definition: TaskDefinition<never, Output>,
+/** Runs a task and its continuations, and returns the last of them. */
+async function runChain(
+  definition: TaskDefinition,
   given: unknown,
   world: World,
-): Promise<TaskRun<Result<Output>>> {
-  let input = copy(taskInput(definition.name, given), "input");
-  for (let number = 1; ; number++) {
-    const task = new MemoryTask(world, definition, `test${number}`, input, true);
-    for (await task.advance(); !task.ending; await task.advance()) skipTime(task, world);
-    if ("error" in task.ending) throw task.ending.error;
-    const output = copy<Result<Output>>(task.ending.output, "output");
-    if (!continuationOf(output)) return { ...world.record, output, journal: task.journal };
-    input = world.record.started.pop()?.input;
+): Promise<Simulation> {
+  const { clock, tasks, record } = world;
+  const { name, options } = definition;
+  let number = 0;
+  const create = (plan: TaskPlan, input: unknown) =>
+    new Simulation(world, `test${++number}`, definition, plan, input, continueAfter);
+  const continueAfter = ({ output, queue }: Simulation) => {
+    if (!continuationOf(output) || !world.lastStarted) return;
+    record.started.pop();
+    world.dropUnreadSignals();
+    last = create({ queue, ...world.lastStarted.plan }, world.lastStarted.input);
+    last.begin(world.startedAt);
+  };
+  const plan = copy<TaskPlan>({ function: name, ...taskFields(options) }, "options");
+  let last = create(plan, copy(taskInput(name, given), "input"));
+  const { cancel } = world.scenario;
+  const { after, mode = "halt" } = typeof cancel === "object" ? cancel : { after: cancel };
+  if (mode !== "halt" && mode !== "undo") throw new NotSimulated(`cancelling in the mode ${mode}`);
+  clock.after(durationMs(after), () => last.stop("cancelled", CANCEL, mode === "undo"));
+  try {
+    last.begin();
+    if (!(await clock.runUntil(() => tasks.size === 0 || last.status === "blocked"))) {
+      throw new TaskStuck(
+        `the task would wait forever for ${[...tasks].flatMap((it) => it.waits).join(", ")}; ` +
+          "add a response to the scenario's `approvals`, `signals` or `inputs`",
+      );
+    }
+  } finally {
+    clock.close();
+    for (const task of tasks) task.close();
   }
+  if (cancel !== undefined && last.reason !== CANCEL) world.missed.push("`cancel`");
+  return last;
 }
 
-function skipTime({ waits }: MemoryTask, world: World): void {
-  const dueAt = Math.min(...waits.map((wait) => wait.dueAt));
-  if (dueAt === Infinity) {
-    throw new Error(
-      `the task would wait forever for ${waits.map(({ id }) => id).join(", ")}; ` +
-        "add a response to the scenario's `approvals`, `signals` or `inputs`",
-    );
+function failureOf(last: Simulation): { error: unknown } | undefined {
+  const { id: task, status = "blocked", reason: message } = last;
+  if (status === "completed" || message === CANCEL) return undefined;
+  if (status !== "blocked") {
+    const result = { task, state: status, status, error: { message } } as Schemas["TaskResult"];
+    return { error: new (status === "failed" ? TaskFailed : TaskCancelled)(result) };
   }
-  world.record.elapsedMs += dueAt - world.now;
+  if (last.function.exception) return last.function.exception;
+  throw blocked(message);
 }

@@ -1,44 +1,18 @@
 // The state that the tasks of one test share: scripts, the clock and the record of what ran.
 
-import { copy } from "../codec.js";
 import type { Registry } from "../functions/definitions.js";
-import type { JournalEntry } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
-import { Attempt } from "../worker/attempt.js";
-import { MemoryBackend } from "../worker/memory-backend.js";
-import { returned, thrown } from "../worker/outcome.js";
-import { durationMs } from "./duration.js";
-import type { Approval, Scenario, TaskRun } from "./scenario.js";
-import { LocalWorkspace } from "./workspace.js";
+import { Clock } from "./clock.js";
+import { Flow } from "./flow.js";
+import type { TaskPlan } from "./options.js";
+import { After, type Approval, type Scenario, type TaskRun, undelayed } from "./scenario.js";
+import type { Simulation } from "./simulation.js";
+import type { Step } from "./steps.js";
 
-/** The server's default for `retry.max_attempts`. */
-const ATTEMPTS = 3;
-
-/** The fields of a call's step that the test kit interprets. */
-export interface TestStep {
-  id: string;
-  uses: string;
-  args?: unknown;
-  with?: {
-    name?: string;
-    for?: string;
-    until?: string;
-    expires?: string;
-    plan?: { function: string };
-  };
-  approval?: { expires?: string };
-  retry?: { max_attempts?: number };
-  effect?: { class: string };
-  on_failure?: string;
-  checkpoint?: string;
-  join?: string;
-  workspace?: boolean;
-}
-
-export type Settlement = Omit<JournalEntry, "step" | "fingerprint">;
+type Table = "approvals" | "signals" | "inputs";
 
 export class World {
-  readonly record: Omit<TaskRun<never>, "output" | "journal"> = {
+  readonly record: Omit<TaskRun<never>, "status" | "output" | "journal" | "elapsedMs"> = {
     calls: [],
     effects: [],
     started: [],
@@ -46,32 +20,41 @@ export class World {
     logs: [],
     chunks: [],
     sources: {},
-    elapsedMs: 0,
+    cost: {},
+    cleanupErrors: [],
   };
+  readonly clock: Clock;
+  readonly flow: Flow;
+  /** The tasks that have not ended. */
+  readonly tasks = new Set<Simulation>();
+  /** The detached task that was started last. */
+  lastStarted: { plan: TaskPlan; input: unknown } | undefined;
   /** The names of the steps and tasks that were called, by call ID. */
   readonly called = new Map<string, string>();
+  /** The IDs and names of those that needed no approval. */
+  readonly unasked = new Set<string>();
+  /** Describes the signals and the cancellation that had no effect. */
+  readonly missed: string[] = [];
   /** The number of step boundaries passed so far. */
   boundaries = 0;
-  /** The number of items taken from each scripted list. */
+  /** The number of items taken from each script. */
   private readonly used = new Map<string, number>();
-  /** By task. */
-  private readonly workspaces = new Map<string, LocalWorkspace>();
+  private readonly waits = new Map<string, Step[]>();
 
   constructor(
     readonly scenario: Scenario,
-    private readonly startedAt: number,
+    readonly startedAt: number,
     /** Random values by call. Runs that are compared share them. */
     readonly values = new Map<string, unknown>(),
-    private readonly crashAt = 0,
-  ) {}
-
-  get now(): number {
-    return this.startedAt + this.record.elapsedMs;
-  }
-
-  /** Returns the time after a duration. */
-  after(duration: string | undefined): number {
-    return duration === undefined ? Infinity : this.now + durationMs(duration);
+    readonly crashAt = 0,
+  ) {
+    this.clock = new Clock(startedAt);
+    this.flow = new Flow(this.clock);
+    for (const name of Object.keys(this.table("signals"))) {
+      for (const signal of this.unused("signals", name)) {
+        if (signal instanceof After) this.clock.after(signal.ms, () => this.deliver(name));
+      }
+    }
   }
 
   /** Passes a step boundary, and returns whether the function crashes there. */
@@ -79,11 +62,34 @@ export class World {
     return ++this.boundaries === this.crashAt;
   }
 
-  /** Takes the next item of a scripted list. Returns an empty array if none is left. */
-  take<T>(script: string, items: T[] = []): T[] {
-    const index = this.used.get(script) ?? 0;
-    this.used.set(script, index + 1);
-    return items.slice(index, index + 1);
+  /** Returns the replacement of a handler, and the time that it takes. */
+  fake(name: string): { handler: Handler | undefined; ms: number } {
+    const fake = this.scenario.fakes?.[name];
+    return { handler: undelayed(fake), ms: fake instanceof After ? fake.ms : 0 };
+  }
+
+  /** Takes the next item of a script. Returns an empty array if none is left. */
+  take(table: Table, ...keys: string[]): unknown[] {
+    const key = keys.find((it) => it in this.table(table)) ?? "";
+    const script = this.table(table)[key];
+    const items = Array.isArray(script) ? this.unused(table, key).slice(0, 1) : [script];
+    this.used.set(`${table}:${key}`, this.count(table, key) + 1);
+    return script === undefined ? [] : items;
+  }
+
+  awaitSignal(name: string, wait: Step): void {
+    this.waits.set(name, [...(this.waits.get(name) ?? []).filter((it) => !it.isOver), wait]);
+    this.deliver(name);
+  }
+
+  /** Signals that were sent to a task do not carry over to its continuation. */
+  dropUnreadSignals(): void {
+    for (const name of Object.keys(this.table("signals"))) {
+      while (this.isSent(this.unused("signals", name)[0])) {
+        this.take("signals", name);
+        this.missed.push(`a signal "${name}" that was sent before continueAsNew()`);
+      }
+    }
   }
 
   /** Rejects misspelled keys. A closure's name is not known until it is called. */
@@ -100,59 +106,52 @@ export class World {
     }
   }
 
-  approval({ id, uses }: TestStep): Approval | undefined {
-    const { approvals = {} } = this.scenario;
-    const key = id in approvals ? id : uses;
-    const script = approvals[key];
-    return Array.isArray(script) ? this.take(`approval:${key}`, script)[0] : script;
-  }
-
-  /** Deletes the workspaces. */
-  close(): void {
-    for (const workspace of this.workspaces.values()) workspace.close();
-  }
-
-  private workspaceOf(task: string): LocalWorkspace {
-    const workspace = this.workspaces.get(task) ?? new LocalWorkspace();
-    this.workspaces.set(task, workspace);
-    return workspace;
-  }
-
-  /** Runs a step and its retries. Throws where a server would wait for an operator. */
-  async runStep(task: string, step: TestStep, handler: Handler): Promise<Settlement> {
-    const { id, uses: name, args: input = null } = step;
-    const effect = step.effect?.class ?? "none";
-    const receipts: Record<string, unknown> = {};
-    const workspace = step.workspace ? this.workspaceOf(task) : undefined;
-    for (let attempt = 1; ; attempt++) {
-      this.record.calls.push({ step: id, name, input });
-      const options = { attempt, receipts, workspace: workspace?.path };
-      const backend = new MemoryBackend(options, { task, step: id });
-      const key = effect === "none" ? undefined : `${task}/${id}/main/1`;
-      const run = async () => handler(copy(input, "input"), new Attempt(backend, key));
-      const finish = () => run().then(returned, thrown);
-      const outcome = await (workspace ? workspace.run(finish) : finish());
-      this.record.logs.push(...backend.recorded.logs);
-      for (const chunk of backend.recorded.chunks) this.record.chunks.push(chunk);
-      Object.assign(this.record.sources, backend.recorded.sources);
-      this.record.effects.push(...backend.recorded.effects);
-      for (const sent of backend.recorded.effects) receipts[sent.name] = sent.receipt;
-      const hasOwn = backend.additions.effectCalls.some(({ method }) => method === "effect");
-      const isEffect = effect !== "none" && !hasOwn;
-      if (outcome.status === "succeeded") {
-        const output = copy(outcome.output, "output");
-        if (isEffect) this.record.effects.push({ name, request: input, receipt: output });
-        return { status: "succeeded", output };
+  /** Only warns if the outcome is right regardless, because tests often share a scenario. */
+  checkUnused(): void {
+    const unused = [...this.missed];
+    for (const table of ["approvals", "signals", "inputs"] as const) {
+      for (const key of Object.keys(this.table(table))) {
+        const items = this.unused(table, key);
+        if (items.length === 0) continue;
+        const isUnasked = table === "approvals" && this.unasked.has(key) && !this.count(table, key);
+        if (isUnasked && undelayed(items[0] as Approval) !== "approve") {
+          throw new Error(
+            `\`approvals\` has a decision against "${key}", but it ran without asking; ` +
+              "set `approval: true` on it, or `approve` in the task's lease",
+          );
+        }
+        unused.push(`${items.length} of \`${table}\`${table === "inputs" ? "" : ` for "${key}"`}`);
       }
-      const { class: kind, message, error, notSent } = outcome;
-      const blocked = (reason: string) =>
-        new Error(`the task is blocked: ${id} ${reason}: ${error?.stack ?? message}`);
-      if (isEffect && effect !== "idempotent" && !notSent) throw blocked("has an uncertain effect");
-      if (kind !== "permanent") {
-        if (attempt < (step.retry?.max_attempts ?? ATTEMPTS)) continue;
-        if (step.on_failure !== "continue") throw blocked("exhausted its retries");
-      }
-      return { status: "failed", class: kind, message, error };
+    }
+    if (unused.length > 0) this.warn(`the task never used ${unused.join(", ")}`);
+  }
+
+  warn(message: string): void {
+    if (!this.crashAt) console.warn(`standfast/testing: ${message}`);
+  }
+
+  private table(name: Table): Record<string, unknown> {
+    return name === "inputs" ? { input: this.scenario.inputs ?? [] } : (this.scenario[name] ?? {});
+  }
+
+  private count(table: Table, key: string): number {
+    return this.used.get(`${table}:${key}`) ?? 0;
+  }
+
+  private unused(table: Table, key: string): unknown[] {
+    return [this.table(table)[key] ?? []].flat().slice(this.count(table, key));
+  }
+
+  private isSent(signal: unknown): boolean {
+    return signal instanceof After && this.startedAt + signal.ms <= this.clock.now;
+  }
+
+  /** Passes signals to the oldest waits. One without a time is sent once the code waits. */
+  private deliver(name: string): void {
+    for (const wait of this.waits.get(name) ?? []) {
+      const next = this.unused("signals", name);
+      if (next.length === 0 || (next[0] instanceof After && !this.isSent(next[0]))) return;
+      if (!wait.isOver) wait.succeed(undelayed(this.take("signals", name)[0]));
     }
   }
 }

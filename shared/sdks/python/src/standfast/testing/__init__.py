@@ -1,7 +1,21 @@
-"""Runs tasks and handlers in unit tests, without a server."""
+"""Runs tasks and handlers in tests: in memory, or on a throwaway server."""
 
 from ._handlers import HandlerRun, RunOptions, run_handler, run_handler_async
-from ._script import EXPIRE, Modify, Reject, ReplayMismatch, Script, StepRun, TaskRun, TaskStuck
+from ._script import (
+    EXPIRE,
+    After,
+    Cancel,
+    Modify,
+    NotSimulated,
+    Reject,
+    ReplayMismatch,
+    Script,
+    StepRun,
+    TaskRun,
+    TaskStuck,
+    UnusedScript,
+)
+from ._server import LocalServer, local_server, server_fixture
 from ._tasks import (
     crash_test,
     crash_test_async,
@@ -13,8 +27,12 @@ from ._tasks import (
 
 __all__ = [
     "EXPIRE",
+    "After",
+    "Cancel",
     "HandlerRun",
+    "LocalServer",
     "Modify",
+    "NotSimulated",
     "Reject",
     "ReplayMismatch",
     "RunOptions",
@@ -22,12 +40,15 @@ __all__ = [
     "StepRun",
     "TaskRun",
     "TaskStuck",
+    "UnusedScript",
     "crash_test",
     "crash_test_async",
+    "local_server",
     "replay",
     "replay_async",
     "run_handler",
     "run_handler_async",
     "run_task",
     "run_task_async",
+    "server_fixture",
 ]

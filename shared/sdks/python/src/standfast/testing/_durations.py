@@ -1,9 +1,12 @@
-"""Parses durations with the server's grammar."""
+"""Parses durations and times with the server's grammar."""
 
 from __future__ import annotations
 
 import re
-from datetime import timedelta
+from datetime import datetime, timedelta
+from typing import Any
+
+from .._client.plans import duration_field
 
 _Units = dict[str, int]
 """The length of each unit in milliseconds, by a pattern for its names, in descending order."""
@@ -30,7 +33,13 @@ _PATTERN = re.compile(
 _GROUP_MS = [*_PLAIN.values(), *_ISO_DATE.values(), *_ISO_TIME.values()]
 
 
-def parse_duration(text: str) -> timedelta:
+def parse_time(text: str) -> datetime:
+    return datetime.fromisoformat(text.replace("Z", "+00:00"))
+
+
+def parse_duration(duration: Any) -> timedelta:
+    """Also accepts seconds and a `timedelta`."""
+    text = str(duration_field(duration))
     if not (match := _PATTERN.fullmatch(text)):
         raise ValueError(
             f"invalid duration {text!r}: expected a form such as 90s, 1h30m, 5 minutes or PT5M"

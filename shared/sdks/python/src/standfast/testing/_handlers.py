@@ -24,6 +24,9 @@ from .._worker.state import AttemptState, Perform, Returned
 from ..errors import AttemptEnded, LimitReached, Permanent
 from ..types import Json
 
+UNWIND_SECONDS = 1.0
+"""How long a cancelled handler may take to end before it is abandoned."""
+
 
 class RunOptions(TypedDict, total=False):
     """The situation in which the handler runs."""
@@ -117,10 +120,11 @@ async def invoke(target: Handler, state: AttemptState) -> Returned:
     invocation = Invocation(executor, target, state, done)
     invocation.start()
     try:
-        return await finished
+        return await asyncio.shield(finished)
     except asyncio.CancelledError:
         state.cancelled = True
         invocation.cancel()
+        await asyncio.wait([finished], timeout=UNWIND_SECONDS)
         raise
     finally:
         executor.close()
@@ -161,7 +165,7 @@ class LocalAttempt(AttemptState):
         self.run.chunks.append(json.loads(chunk))
 
     async def source(self, name: str, version: str) -> None:
-        if not any(_matches(pattern, name) for pattern in self._data):
+        if not matches(self._data, name):
             raise LimitReached(f"the lease does not allow the data source {name}")
         self.run.sources[name] = version
 
@@ -179,6 +183,9 @@ class LocalAttempt(AttemptState):
     async def download(self, artifact: Json) -> bytes:
         return self._artifacts[artifact["step"], artifact["name"]]
 
+    def key_of(self, effect: str) -> str:
+        return f"{self.claim['task']}/{self.claim['step']}/{effect}/1"
+
     async def effect(self, name: str, intent: Json, perform: Perform) -> Returned:
         if self._requests.setdefault(name, intent["request"]) != intent["request"]:
             raise Permanent(
@@ -188,14 +195,14 @@ class LocalAttempt(AttemptState):
         if name in self.run.receipts:
             return Returned(self.run.receipts[name], stored=True)
         self.run.effects[name] = intent["request"]
-        returned = await perform("send", f"test/{self.claim['step']}/{name}/1")
+        returned = await perform("send", self.key_of(name))
         if returned.error is None:
             self.run.receipts[name] = encode(returned.value, "receipt")
         return returned
 
 
-def _matches(pattern: str, name: str) -> bool:
-    return name.startswith(pattern[:-1]) if pattern.endswith("*") else name == pattern
+def matches(patterns: Sequence[str], name: str) -> bool:
+    return any(name.startswith(it[:-1]) if it.endswith("*") else name == it for it in patterns)
 
 
 def _describe(step: str, name: str, content: bytes) -> Json:

@@ -1,103 +1,100 @@
-"""The server's side of the function protocol, in memory."""
+"""A function's journal in memory, and the attempts that read it."""
 
 from __future__ import annotations
 
 import copy
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, cast
 
+from .._codec import encode
 from .._functions.cache import Cache
 from .._functions.driver import Driver, Local
-from .._functions.execution import Execution
 from .._handlers import Handler
-from .._worker.state import Returned
 from ..types import Journal, Json
-from ._handlers import LocalAttempt, invoke
+from ._handlers import LocalAttempt
 from ._script import ReplayMismatch
 
 
-class Interrupt(Exception):
-    """Ends the attempt without a result, like a crash."""
+class MemoryHost(LocalAttempt):
+    """One attempt of a function. `sync` stands for the server."""
 
+    skips_time = True
 
-class MemoryJournal(LocalAttempt):
-    """Serves a recorded journal, and ends the attempt when the code waits for anything else."""
-
-    def __init__(self, handler: Handler, journal: Journal) -> None:
-        super().__init__(None, {})
-        self.claim |= {"step": journal.get("step", "main"), "queue": handler.queue or "default"}
-        self.cache, self.is_draining = Cache(), False
-        self.handlers: Mapping[str, Handler] = {}
+    def __init__(
+        self,
+        claim: Json,
+        handlers: Mapping[str, Handler],
+        cache: Cache,
+        sync: Callable[[Json, Local], Awaitable[Json]],
+        wake: Callable[[], None] = lambda: None,
+    ) -> None:
+        super().__init__(claim["input"], {})
+        self.claim |= copy.deepcopy(claim)
+        self.handlers, self.cache, self.sync = handlers, cache, sync
+        self.wake, self.is_draining = wake, False
         self.driver: Driver | None = None
-        self.execution: Execution | None = None
-        self.journal, self.is_root = journal, True
-        self.status = "running"
-        #: The steps of the calls received, with their whole arguments.
-        self.steps: dict[str, Json] = {}
-        self._handler = handler
-        self._fingerprints = {e["step"]: e.get("fingerprint") for e in journal["entries"]}
-        self._failure: Exception | None = None
-
-    async def attempt(self) -> Returned:
-        self.status = "running"
-        self.claim["attempt"] += 1
-        self.claim["input"] = copy.deepcopy(self.journal["input"])
-        returned = await invoke(self._handler, self)
-        if self._failure:
-            raise self._failure
-        return returned
 
     def hand_back(self) -> None:
         raise AssertionError("a test run never shuts down")
 
-    async def sync(self, request: Json, local: Local) -> Json:
-        self.execution = self.driver.code if self.driver else None
-        try:
-            if id := request.get("missing"):
-                raise ReplayMismatch(id, "is in the journal, but the code did not make it")
-            for call in request.get("calls", ()):
-                self._add(call)
-            for id in request.get("cancel", ()):
-                self.settle(id, "cancelled")
-            await self.proceed(request, local)
-        except Exception as error:
-            self.status = "ended"
-            self._failure = None if isinstance(error, Interrupt) else error
+
+class MemoryJournal:
+    def __init__(self, journal: Journal) -> None:
+        self.journal = journal
+        self._fingerprints = {e["step"]: e.get("fingerprint") for e in journal["entries"]}
+        #: The fingerprints and hints of the open calls.
+        self.described: Json = cast(Json, journal).setdefault("described", {})
+        #: The whole arguments of the calls received.
+        self._args: Json = {}
+
+    def add(self, request: Json) -> list[Json]:
+        """Returns the steps of a request's new calls. Raises `ReplayMismatch` if one differs."""
+        if id := request.get("missing"):
+            raise ReplayMismatch(id, "is in the journal, but the code did not make it")
+        return [step for call in request.get("calls", ()) if (step := self._add(call))]
+
+    def settle(self, id: str, entry: Json) -> None:
+        self.journal["open"].remove(id)
+        self.journal["entries"].append({"step": id, **self.described.pop(id, {}), **entry})
+
+    def suspend(self, request: Json) -> None:
+        cast(Json, self.journal)["delivered"] = request["from"]
+
+    def response(self, request: Json, status: str, **fields: Any) -> Json:
         entries = self.journal["entries"]
         return {
-            "status": self.status,
+            "status": status,
             "run": 1,
-            "is_root": self.is_root,
+            "runtime": self.journal.get("runtime", 1),
+            "delivered": self.journal.get("delivered", 0),
+            "described": dict(self.described) if request.get("describe") else {},
             "length": len(entries),
             "entries": copy.deepcopy(entries[request["from"] :]),
-            "open": self.journal["open"],
+            "open": list(self.journal["open"]),
+            **fields,
         }
 
-    async def proceed(self, request: Json, local: Local) -> None:
-        if request.get("suspend"):
-            raise Interrupt
-
-    def settle(self, id: str, status: str, **fields: Any) -> None:
-        self.journal["open"].remove(id)
-        entry = {"step": id, "fingerprint": self._fingerprints.get(id), "status": status}
-        self.journal["entries"].append(entry | fields)
-
-    def _add(self, call: Json) -> None:
-        step = {**copy.deepcopy(call["step"]), "kind": call.get("kind", "step")}
+    def _add(self, call: Json) -> Json | None:
+        step = {**call, **encode(call["step"], "step")}
         id = step["id"]
-        if base := self.steps.get(call.get("base", "")):
-            restore(base["args"], step["args"], call["shared"])
+        if base := self._args.get(call.get("base", "")):
+            restore(base, step["args"], call["shared"])
+        if recorded := self.described.get(id, {}).get("fingerprint"):
+            self._fingerprints[id] = recorded
         if id not in self._fingerprints:
-            self._fingerprints[id], self.steps[id] = call["fingerprint"], step
+            self._fingerprints[id], self._args[id] = call["fingerprint"], step.get("args")
+            self.described[id] = {k: call[k] for k in ("fingerprint", "hint") if k in call}
             if id not in self.journal["open"]:
                 self.journal["open"].append(id)
-        elif self._fingerprints[id] != call["fingerprint"]:
-            was = f", recorded {self.steps[id].get('args')!r:.500}" if id in self.steps else ""
+            return step
+        if self._fingerprints[id] != call["fingerprint"]:
+            was = f", recorded {self._args[id]!r:.500}" if id in self._args else ""
             raise ReplayMismatch(
                 id,
                 f"has different arguments: now {step.get('args')!r:.500}{was}; compute values "
                 "that vary in a step, or guard a code change with `patched`",
             )
+        return None
 
 
 def restore(base: Json, args: Json, shared: Json) -> None:

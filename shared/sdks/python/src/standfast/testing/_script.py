@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from typing_extensions import TypedDict
 
-from ..types import Journal
+from ..types import Duration, Journal
 
 EXPIRE: Any = object()
 """A scripted approval, input or signal that never arrives, so that the wait times out."""
@@ -30,6 +30,26 @@ class Modify:
     args: Mapping[str, Any]
 
 
+@dataclass(frozen=True)
+class After:
+    """Delays a scripted item: `After("2h", payload)`.
+
+    A signal is sent that long after the task starts. An approval or an answer is given that long
+    after its request, and a fake takes that long.
+    """
+
+    delay: Duration
+    value: Any = None
+
+
+@dataclass(frozen=True)
+class Cancel:
+    """Cancels the task this long after it starts. With `undo`, its effects are undone first."""
+
+    after: Duration
+    mode: Literal["halt", "undo"] = "halt"
+
+
 class Script(TypedDict, total=False):
     """The environment of a task under test. A key is a definition, its name or a call's ID."""
 
@@ -38,10 +58,12 @@ class Script(TypedDict, total=False):
     fakes: Mapping[Any, Any]
     #: `True`, `False`, `Reject`, `Modify` or `EXPIRE`, or a list of them for successive calls.
     approvals: Mapping[Any, Any]
-    #: The successive payloads of each signal.
+    #: The successive payloads of each signal. They match any key and any sender.
     signals: Mapping[str, Sequence[Any]]
     #: The successive answers to input requests.
     inputs: Sequence[Any]
+    #: When to cancel the task. The run then ends with the status `cancelled` instead of raising.
+    cancel: Duration | Cancel
     #: The time at which the task starts.
     now: datetime
     #: If false, the task's exception is returned as `error` instead of raised.
@@ -61,8 +83,12 @@ class TaskRun:
 
     #: The task's journal, for `replay`. After `continue_as_new`, that of the last task.
     journal: Journal = field(init=False)
+    #: A task is `blocked` by an exception of its own code, unless it has `on_failure="fail"`.
+    status: Literal["completed", "blocked", "failed", "cancelled"] = "completed"
     output: Any = None
     error: BaseException | None = None
+    #: Why the cleanup of a cancelled or failed task did not finish, such as a refused call.
+    cleanup_errors: list[str] = field(default_factory=list)
     #: One item for each attempt of a step, in order.
     steps: list[StepRun] = field(default_factory=list)
     #: The steps that declare an effect, and the requests of `attempt.effect`.
@@ -89,4 +115,18 @@ class ReplayMismatch(AssertionError):
 
 
 class TaskStuck(AssertionError):
-    """The task waits for something that the test does not provide, such as an approval."""
+    """The task waits for an operator, or for an answer or signal that the test does not provide."""
+
+
+class NotSimulated(AssertionError):
+    """The outcome depends on something that only a real server does."""
+
+    def __init__(self, subject: str) -> None:
+        super().__init__(
+            f"the test kit does not simulate {subject}; "
+            "run this test on a real server with `standfast.testing.local_server`"
+        )
+
+
+class UnusedScript(UserWarning):
+    """The task ended without using a scripted approval, signal, answer or cancellation."""

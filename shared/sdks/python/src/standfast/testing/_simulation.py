@@ -1,200 +1,207 @@
-"""Settles a task's calls from a script, one at a time, and skips the time in between."""
+"""The life of one task in a test run: its start, its deadline and lease, and how it ends."""
 
 from __future__ import annotations
 
-import copy
-from datetime import datetime
-from typing import Any
+from collections.abc import Callable
+from datetime import datetime, timedelta
+from typing import Any, Literal
 
-from .._codec import encode
-from .._functions.driver import Local
-from .._functions.steps import needs_approval
 from .._handlers import Handler
-from .._worker.outcomes import completion_of, failed
-from .._worker.state import Returned
-from ..errors import LimitReached, NotSent, RateLimited
 from ..types import Json
-from ._durations import parse_duration
-from ._handlers import LocalAttempt, invoke
-from ._journal import MemoryJournal
-from ._script import EXPIRE, Modify, Reject, StepRun, TaskStuck
+from ._attempts import HandlerStep
+from ._clock import Action, Timer
+from ._durations import parse_duration, parse_time
+from ._function import FunctionStep
+from ._lease import Exceeded, Lease
+from ._options import check_fields
+from ._script import NotSimulated, TaskStuck
+from ._steps import Step
 from ._workspace import LocalWorkspace
 from ._world import World
 
-ATTEMPTS = 3
-"""The server's default for `retry.max_attempts`."""
+CLEANUP_ALLOWANCE = timedelta(minutes=10)
+LEVELS_MAX = 8
+"""The server's limits."""
+
+_FUNCTION_OPTIONS = ("retry", "timeout", "approval", "concurrency", "rate", "encoding")
+
+Status = Literal["completed", "blocked", "failed", "cancelled"]
 
 
-class Simulation(MemoryJournal):
-    """One task of a test run."""
+class Simulation:
+    """`plan` has the task's options. `on_end` is called once it has cleaned up."""
 
-    def __init__(self, world: World, handler: Handler, args: Json, *, is_root: bool) -> None:
-        super().__init__(
-            handler, {"function": handler.name, "input": args, "entries": [], "open": []}
+    def __init__(
+        self,
+        world: World,
+        id: str,
+        handler: Handler,
+        plan: Json,
+        input: Any,
+        on_end: Callable[[Simulation], None],
+        parent: Simulation | None = None,
+    ) -> None:
+        check_fields(handler.name, plan)
+        self.world, self.id, self.handler, self.input = world, id, handler, input
+        self.parent, self._plan, self._on_end = parent, plan, on_end
+        self.queue: str = plan.get("queue", "default")
+        self.lease: Lease = Lease(
+            plan.get("lease", {}), parent.lease if parent else None, self._at_limit
         )
-        self._world, self.is_root = world, is_root
-        self.run.logs = world.run.logs
-        #: The calls that wait, with the time at which each fires or expires.
-        self._waits: dict[str, datetime | None] = {}
-        self._children: dict[str, Simulation] = {}
-        self._workspace: LocalWorkspace | None = None
+        self.workspace = LocalWorkspace()
+        #: Set once its outcome is decided.
+        self.status: Status | None = None
+        self.output: Any = None
+        self.reason = ""
+        #: The exception of the step that failed, as it is stored and as it was raised.
+        self.error: Json | None = None
+        self.exception: BaseException | None = None
+        #: The steps with a running attempt.
+        self.running: set[Step] = set()
+        #: The steps that would undo its effects and those of its finished children, oldest first.
+        self.undos: list[Json] = []
+        self.must_undo = False
+        self._level: int = parent._level + 1 if parent else 0
+        self._timers: list[Timer] = []
+        options = {name: plan[name] for name in _FUNCTION_OPTIONS if name in plan}
+        fields = {"id": "main", "uses": handler.name, "args": input, **options}
+        self.function = FunctionStep(self, fields, self._function_settled)
+        self._cleanup: FunctionStep | None = None
+        self._undo: HandlerStep | None = None
 
-    async def complete(self) -> Returned:
-        try:
-            while not (returned := await self._run()):
-                if not (times := [time for _, time in self._waiting() if time]):
-                    raise TaskStuck(
-                        f"the task waits for {', '.join(id for id, _ in self._waiting())}; "
-                        "script a response in `approvals`, `signals` or `inputs`"
-                    )
-                self._world.now = min(times)
-            return returned
-        finally:
-            self._discard()
+    def begin(self, delay: timedelta = timedelta(), since: datetime | None = None) -> None:
+        """`since` is the start of its lease, if it continues an earlier task."""
+        self.world.tasks.append(self)
+        plan, now = self._plan, self.world.clock.now
+        if deadline := plan.get("deadline"):
+            self._after(self._until(deadline), lambda: self._at_deadline(deadline.get("then")))
+        if span := self.lease.terms.get("for"):
+            self._after((since or now) + parse_duration(span) - now, self._at_lease_end)
+        if forbidden := self.lease.forbidden_tool(None, self.queue):
+            raise TaskStuck(
+                f"{self.handler.name} needs {forbidden}, which its lease does not allow"
+            )
+        if self.parent and (
+            name := self.parent.lease.forbidden_tool(self.handler.name, self.queue)
+        ):
+            raise TaskStuck(f"child task {self.id} needs {name}, which its lease does not allow")
+        if debounce := plan.get("debounce"):
+            delay = parse_duration(debounce["period"] if isinstance(debounce, dict) else debounce)
+        self._after(self._until(plan["start"]) if "start" in plan else delay, self.function.begin)
 
-    async def _run(self) -> Returned | None:
-        """Runs until the task ends, or until time has to pass."""
-        while True:
-            returned = await self.attempt()
-            if self.status != "ended":
-                return returned if self.status == "running" else None
-
-    def _waiting(self) -> list[tuple[str, datetime | None]]:
-        waits = []
-        for id in self.journal["open"]:
-            child = self._children.get(id)
-            waits += child._waiting() if child else [(id, self._waits.get(id))]
-        return waits
-
-    def _discard(self) -> None:
-        self.cache.clear()
-        if self._workspace:
-            self._workspace.close()
-        for child in self._children.values():
-            child._discard()
-
-    async def proceed(self, request: Json, local: Local) -> None:
-        for id in list(self.journal["open"]):
-            step = self.steps[id]
-            if id in self._waits:
-                if request.get("suspend"):
-                    await self._check(id, step)
-            elif step["kind"] != "inline" or id in local:
-                self._world.boundary(f"before {id}")
-                await self._begin(id, step, local[id][0] if id in local else None)
-        if request.get("suspend") and request["from"] == len(self.journal["entries"]):
-            self.status = "suspended"
-
-    def settle(self, id: str, status: str, **fields: Any) -> None:
-        super().settle(id, status, **fields)
-        self._world.boundary(f"after {id}")
-
-    async def _check(self, id: str, step: Json) -> None:
-        if child := self._children.get(id):
-            if returned := await child._run():
-                self._child_ended(id, returned)
-        elif (time := self._waits[id]) and time <= self._world.now:
-            self.settle(id, "succeeded" if step["uses"] == "timer" else "expired")
-
-    async def _begin(self, id: str, step: Json, closure: Handler | None) -> None:
-        world, fields, uses = self._world, step.get("with", {}), step.get("uses", "")
-        if step["kind"] == "value":
-            self.settle(id, "succeeded", output=world.value(step))
-        elif uses == "timer":
-            until = fields.get("until")
-            self._waits[id] = datetime.fromisoformat(until) if until else self._after(fields["for"])
-        elif uses in ("signal", "input"):
-            answer = world.answer(f"{uses}s", fields.get("name", uses))
-            if self._is_given(id, answer, fields):
-                self.settle(id, "succeeded", output=encode(answer, uses))
-        elif uses == "task":
-            await self._start_child(id, step, fields["plan"]["function"], step["args"]["input"])
-        else:
-            world.called |= {id, uses}
-            handler = closure or world.handlers.get(uses)
-            if handler and handler.step_defaults:
-                step = handler.step_defaults | step
-            answer = world.answer("approvals", id, uses) if needs_approval(step) else True
-            if self._is_given(id, answer or Reject(), step.get("approval") or {}):
-                args = answer.args if isinstance(answer, Modify) else step.get("args")
-                await self._execute(id, step, handler, encode(args, "args"))
-
-    def _is_given(self, id: str, answer: Any, fields: Json) -> bool:
-        if answer is EXPIRE:
-            self._waits[id] = self._after(fields["expires"]) if "expires" in fields else None
-        elif isinstance(answer, Reject):
-            self.settle(id, "rejected", by=answer.by, note=answer.note, message=answer.note)
-        else:
-            return True
-        return False
-
-    def _after(self, duration: str) -> datetime:
-        return self._world.now + parse_duration(duration)
-
-    async def _start_child(self, id: str, step: Json, name: str, args: Json) -> None:
-        world, real = self._world, self._world.handlers.get(name)
-        world.called |= {id, name}
-        if step["join"] == "none":
-            world.run.started.append(StepRun(name, args))
-            child = {"task": f"test-{len(world.run.started)}"}
-            self.settle(id, "succeeded", output={"results": [child]})
-        elif fake := world.fake(id, name, real, copy.deepcopy(args)):
-            self._child_ended(id, await invoke(fake, LocalAttempt(args, {})))
-        elif real:
-            self._waits[id], self._children[id] = None, Simulation(world, real, args, is_root=False)
-        else:
+    def start_child(
+        self, call: str, plan: Json, input: Any, on_end: Callable[[Simulation], None]
+    ) -> Simulation:
+        name, real = plan["function"], self.world.handlers.get(plan["function"])
+        fake, delay = self.world.fake(call, name, real)
+        if not (handler := fake or real):
             raise TaskStuck(f"the app has no task {name}; add it to `fakes`")
+        if self._level >= LEVELS_MAX:
+            raise NotSimulated(f"the server's limit of {LEVELS_MAX} levels of child tasks")
+        plan = plan | {"retry": {"max_attempts": 1}} if fake else plan
+        child = Simulation(self.world, f"{self.id}-{call}", handler, plan, input, on_end, self)
+        child.queue = plan.get("queue", self.queue)
+        child.begin(delay)
+        return child
 
-    def _child_ended(self, id: str, returned: Returned) -> None:
-        if returned.error:
-            reason = completion_of(returned.error)["outcome"]["message"]
-            self.settle(id, **failed("permanent", f"task test-{id}, 1 of 1, failed: {reason}"))
+    def fail(self, step: str, entry: Json, exception: BaseException | None) -> None:
+        if not self.status:
+            self.error, self.exception = entry.get("error"), exception
+            self.stop("failed", f"step `{step}` failed: {entry['message']}")
+
+    def stop(self, status: Status, reason: str, *, undo: bool = False) -> None:
+        if not self.status:
+            self.status, self.reason, self.must_undo = status, reason, undo
+            self._clear_timers()
+            self.function.abort()
+            self.changed()
+
+    def changed(self) -> None:
+        """Called when an attempt or a child task has ended."""
+        if self.status:
+            self.world.clock.soon(self._wind_down)
+
+    def waits(self) -> list[str]:
+        function = self._cleanup or self.function
+        return list(function.calls) or [function.fields["uses"]]
+
+    def close(self) -> None:
+        self._clear_timers()
+        self.workspace.close()
+        for function in filter(None, (self.function, self._cleanup)):
+            function.discard()
+
+    def _function_settled(self, entry: Json) -> None:
+        exception = self.function.exception
+        if entry["status"] == "succeeded":
+            self.status, self.output = "completed", entry["output"]
+            self._end()
+        elif self._plan.get("on_failure", "fail" if self.parent else "pause") == "fail":
+            self.fail("main", entry, exception)
+        elif exception and not self.parent:
+            self.status, self.exception = "blocked", exception
+            self._end()
         else:
-            child = {"task": f"test-{id}", "status": "completed", "output": returned.value}
-            self.settle(id, "succeeded", output={"results": [child]})
+            raise TaskStuck(
+                f"task {self.handler.name} is blocked: {entry['message']}"
+            ) from exception
 
-    async def _execute(self, id: str, step: Json, real: Handler | None, args: Any) -> None:
-        name, effect = step["uses"], step.get("effect", {}).get("class", "none")
-        receipts: Json = {}
-        for number in range(1, step.get("retry", {}).get("max_attempts", ATTEMPTS) + 1):
-            handler = self._world.fake(id, name, real, copy.deepcopy(args)) or real
-            if handler is None:
-                raise TaskStuck(f"the app has no step {name}; add it to `fakes`")
-            state = LocalAttempt(args, {"number": number, "receipts": receipts})
-            state.claim["step"] = id
-            state.effect_key = None if effect == "none" else f"test/{id}/main/1"
-            returned = await self._invoke(handler, state, step)
-            error, receipts = returned.error, state.run.receipts
-            was_sent = effect != "none" and state.was_called and not receipts
-            was_sent &= not isinstance(error, (NotSent, RateLimited, LimitReached))
-            self._record(StepRun(name, args), state, was_sent)
-            if error is None:
-                return self.settle(id, "succeeded", output=returned.value)
-            if was_sent and effect != "idempotent":
-                raise TaskStuck(f"step {id} failed, so its effect is uncertain") from error
-            failure = completion_of(error)
-            if failure["outcome"]["class"] == "permanent":
-                break
+    def _wind_down(self) -> None:
+        """Once nothing runs any more, undoes the effects, runs the cleanup and ends the task."""
+        is_busy = any(step and not step.is_over for step in (self._undo, self._cleanup))
+        tasks = self.world.tasks
+        if is_busy or self.running or self not in tasks or any(it.parent is self for it in tasks):
+            return
+        if self.must_undo and self.undos:
+            self._undo = HandlerStep(self, self.undos.pop(), "undo", lambda _: self.changed())
+            self._undo.begin()
+        elif self.function.has_calls and not self._cleanup:
+            fields = self.function.fields | {"id": "main~cleanup-1", "approval": False, "retry": {}}
+            self._cleanup = FunctionStep(self, fields, self._cleaned_up, self.function)
+            timed_out = {"status": "failed", "message": "it took more than 10 minutes"}
+            self._after(CLEANUP_ALLOWANCE, lambda: self._cleaned_up(timed_out))
+            self._cleanup.make_ready()
         else:
-            if step.get("on_failure") != "continue":
-                raise TaskStuck(f"step {id} exhausted its retries and blocks the task") from error
-        self.settle(id, **failure["outcome"], error=failure["error"])
+            self._end()
 
-    async def _invoke(self, handler: Handler, state: LocalAttempt, step: Json) -> Returned:
-        if not step.get("workspace"):
-            return await invoke(handler, state)
-        self._workspace = self._workspace or LocalWorkspace()
-        state.workspace = self._workspace.open()
-        returned = await invoke(handler, state)
-        self._workspace.finish(succeeded=returned.error is None)
-        return returned
+    def _cleaned_up(self, entry: Json) -> None:
+        assert self._cleanup
+        self._cleanup.abort()
+        if entry["status"] != "succeeded":
+            self.world.run.cleanup_errors.append(entry["message"])
+        self.changed()
 
-    def _record(self, step: StepRun, state: LocalAttempt, was_sent: bool) -> None:
-        run = self._world.run
-        run.steps.append(step)
-        run.effects += [step] if was_sent else map(StepRun._make, state.run.effects.items())
-        run.logs += state.run.logs
-        run.chunks += state.run.chunks
-        run.sources |= state.run.sources
-        for meter, amount in state.costs.total().items():
-            run.cost[meter] = round(run.cost.get(meter, 0) + amount, 6)
+    def _end(self) -> None:
+        self.close()
+        self.world.tasks.remove(self)
+        if self.parent:
+            self.parent.undos += self.undos
+            self.parent.changed()
+        self._on_end(self)
+
+    def _at_limit(self, excess: Exceeded, what: str) -> None:
+        self._act(excess.action, f"{what}: {excess}")
+
+    def _at_deadline(self, action: str | None) -> None:
+        self._act(action, "its deadline has passed")
+
+    def _at_lease_end(self) -> None:
+        self._act("pause", f"its lease ended while it waited for {', '.join(self.waits())}")
+
+    def _act(self, action: str | None, reason: str) -> None:
+        if action not in ("fail", "stop"):
+            raise TaskStuck(f"task {self.handler.name} waits for an operator: {reason}")
+        self.stop("failed" if action == "fail" else "cancelled", reason)
+
+    def _until(self, when: Any) -> timedelta:
+        """Reads a delay or a time, in its short or long form."""
+        text: Any = when.get("in", when.get("at", 0)) if isinstance(when, dict) else when
+        is_time = ":" in str(text)
+        return parse_time(text) - self.world.clock.now if is_time else parse_duration(text)
+
+    def _after(self, delay: timedelta, action: Action) -> None:
+        self._timers.append(self.world.clock.after(delay, action))
+
+    def _clear_timers(self) -> None:
+        while self._timers:
+            self._timers.pop().cancel()

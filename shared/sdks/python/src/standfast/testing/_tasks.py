@@ -14,16 +14,25 @@ from typing_extensions import Unpack
 
 from .._client.continuations import successor
 from .._client.plans import NO_INPUT, check_options
+from .._codec import decode, encode
+from .._functions.cache import Cache
+from .._functions.driver import Local
+from .._functions.execution import Execution
 from .._functions.identity import canonical
+from .._functions.values import start_encoding
 from ..definitions import Task
-from ..errors import CallError
-from ..types import Journal
-from ._journal import MemoryJournal
-from ._script import ReplayMismatch, Script, TaskRun
+from ..errors import CallError, TaskCancelled, TaskFailed
+from ..types import Duration, Journal, Json
+from ._durations import parse_duration
+from ._handlers import invoke
+from ._journal import MemoryHost, MemoryJournal
+from ._script import Cancel, NotSimulated, ReplayMismatch, Script, TaskRun, TaskStuck
 from ._simulation import Simulation
 from ._world import World
 
 T = TypeVar("T")
+
+_CANCEL = "the test cancelled it"
 
 
 def run_task(
@@ -31,8 +40,9 @@ def run_task(
 ) -> TaskRun:
     """Runs a task to its end. `input` has its arguments by name.
 
-    Steps run one at a time unless they are faked, and time is skipped. Leases, timeouts and the
-    task's own retries are not applied.
+    Steps really run unless they are faked, and time is skipped whenever the task waits. Options
+    apply as on a server. Raises `TaskStuck` where the task would wait for an operator, and
+    `NotSimulated` if the outcome depends on something that needs `local_server`.
     """
     return _block(run_task_async(task, input, **script))
 
@@ -52,7 +62,6 @@ def replay(task: Task[..., Any], recorded: Journal | str | os.PathLike[str]) -> 
     """Raises `ReplayMismatch` unless the code can continue a recorded task. No step runs.
 
     `recorded` is a task ID, the result of `Client.journal`, or the `Path` of a JSON file with one.
-    The journal lists open calls without their arguments, so only their IDs are checked.
     """
     _block(replay_async(task, recorded))
 
@@ -90,12 +99,31 @@ async def replay_async(task: Task[..., Any], recorded: Journal | str | os.PathLi
         journal = recorded
     if journal["function"] != task.name:
         raise ValueError(f"the journal belongs to {journal['function']}, not to {task.name}")
-    memory = MemoryJournal(task._handler, copy.deepcopy(journal))
-    error = (await memory.attempt()).error
+    memory = MemoryJournal(copy.deepcopy(journal))
+    mismatches: list[ReplayMismatch] = []
+    code: Execution | None = None
+
+    async def sync(request: Json, local: Local) -> Json:
+        nonlocal code
+        code = host.driver.code if host.driver else None
+        try:
+            memory.add(request)
+        except ReplayMismatch as mismatch:
+            mismatches.append(mismatch)
+        for id in request.get("cancel", ()):
+            memory.settle(id, {"status": "cancelled"})
+        is_over = mismatches or request.get("suspend")
+        return memory.response(request, "ended" if is_over else "running", is_root=True)
+
+    claim = {"step": journal.get("step", "main"), "attempt": 2, "input": journal["input"]}
+    claim |= start_encoding(journal["input"])
+    host = MemoryHost(claim, task._app._handlers, Cache(), sync)
+    error = (await invoke(task._handler, host)).error
+    if mismatches:
+        raise mismatches[0]
     if error and not isinstance(error, CallError):
         raise error
-    assert memory.execution
-    if unmade := memory.execution.history():
+    if unmade := code and code.history():
         raise ReplayMismatch(min(unmade), "is in the journal, but the code did not make it")
 
 
@@ -106,29 +134,77 @@ async def _simulate(
     if not isinstance(task, Task) or not isinstance(input, Mapping):
         raise TypeError('expected an @app.task and its arguments by name: (task, {"name": value})')
     world = World(task._app._handlers, script, crash_at)
-    run, args = world.run, task._handler.arguments((), input)
+    run, cancel = world.run, script.get("cancel")
     try:
-        while True:
-            simulation = Simulation(world, task._handler, args, is_root=True)
-            returned = await simulation.complete()
-            if not (following := successor(returned.value)):
-                break
-            args = run.started.pop(int(following.removeprefix("test-")) - 1).args
-        run.journal, run.elapsed = simulation.journal, world.now - world.start
-        run.output, run.error = task._handler.result(returned.value), returned.error
+        last = await _run_chain(world, task, task._handler.arguments((), input), cancel)
+        run.journal, run.elapsed = last.function.journal, world.clock.now - world.start
+        run.status, run.error = last.status or "blocked", last.exception
+        if last.output is not None:
+            run.output = decode(last.output, task._handler.output_type, "result", may_guess=True)
+        if not run.error and run.status != "completed" and last.reason != _CANCEL:
+            result: Any = {"task": last.id, "status": run.status, "error": {"message": last.reason}}
+            run.error = (TaskFailed if run.status == "failed" else TaskCancelled)(result)
         if run.error and script.get("check", True):
             raise run.error
-    finally:
-        if not crash_at:
+        if cancel is not None and run.cleanup_errors and script.get("check", True):
+            raise AssertionError(f"the cleanup failed: {run.cleanup_errors[0]}")
+    except Exception as error:
+        if not crash_at and not isinstance(error, NotSimulated):
             world.check_names()
+        raise
+    if not crash_at:
+        world.check_names()
+        world.check_unused()
     return world
+
+
+async def _run_chain(
+    world: World, task: Task[..., Any], args: Json, cancel: Duration | Cancel | None
+) -> Simulation:
+    """Runs a task and its continuations, and returns the last of them."""
+    last: Simulation
+
+    def start(id: str, plan: Json, args: Json) -> None:
+        nonlocal last
+        last = Simulation(world, id, task._handler, plan, args, ended)
+        last.begin(since=world.start)
+
+    def ended(_: Simulation) -> None:
+        if id := successor(last.output):
+            world.drop_unread_signals()
+            world.run.started.pop()
+            plan, input = world.last_started
+            start(id, {"queue": last.queue} | plan, input)
+
+    if cancel is not None:
+        cancel = cancel if isinstance(cancel, Cancel) else Cancel(cancel)
+        if cancel.mode not in ("halt", "undo"):
+            raise NotSimulated(f"cancelling in the mode {cancel.mode!r}")
+        undo = cancel.mode == "undo"
+        world.clock.after(
+            parse_duration(cancel.after), lambda: last.stop("cancelled", _CANCEL, undo=undo)
+        )
+    try:
+        start("test", task._fields | start_encoding(args), encode(args, "input"))
+        if not await world.clock.run_until(lambda: not world.tasks or last.status == "blocked"):
+            raise TaskStuck(
+                f"the task waits for {', '.join(id for it in world.tasks for id in it.waits())}; "
+                "script a response in `approvals`, `signals` or `inputs`"
+            )
+    finally:
+        await world.clock.close()
+        for simulation in world.tasks:
+            simulation.close()
+    if cancel is not None and last.reason != _CANCEL:
+        world.missed.append("`cancel`")
+    return last
 
 
 def _observed(run: TaskRun) -> dict[str, Any]:
     """Parallel calls may run in another order after a crash, so the lists are sorted."""
     calls = {"effects": run.effects, "steps": run.steps, "started tasks": run.started}
     ordered = {k: sorted(v, key=lambda call: canonical(*call)) for k, v in calls.items()}
-    return {"error": repr(run.error), "result": run.output, **ordered}
+    return {"error": repr(run.error), "status": run.status, "result": run.output, **ordered}
 
 
 def _block(work: Coroutine[Any, Any, T]) -> T:

@@ -8,14 +8,14 @@ from pathlib import Path
 
 
 class LocalWorkspace:
-    """A temporary directory that loses the changes of failed attempts."""
+    """A temporary directory that loses the changes of failed attempts. Created on first use."""
 
-    def __init__(self) -> None:
-        self._root = tempfile.TemporaryDirectory(prefix="standfast-")
-        self._path = Path(self._root.name, "workspace")
-        self._path.mkdir()
+    _root: tempfile.TemporaryDirectory[str] | None = None
 
     def open(self) -> Path:
+        self._root = self._root or tempfile.TemporaryDirectory(prefix="standfast-")
+        self._path = Path(self._root.name, "workspace")
+        self._path.mkdir(exist_ok=True)
         self._backup = tempfile.TemporaryDirectory(dir=self._root.name)
         shutil.copytree(self._path, Path(self._backup.name, "before"), symlinks=True)
         return self._path
@@ -27,4 +27,5 @@ class LocalWorkspace:
                 Path(backup, "before").rename(self._path)
 
     def close(self) -> None:
-        self._root.cleanup()
+        if self._root:
+            self._root.cleanup()

@@ -6,16 +6,23 @@ import functools
 import random
 import re
 import uuid
-from collections import Counter
+import warnings
+from collections import Counter, defaultdict, deque
 from collections.abc import Mapping
-from datetime import datetime, timezone
-from typing import Any
+from datetime import datetime, timedelta, timezone
+from typing import TYPE_CHECKING, Any
 
-from .._functions.handlers import InlineHandler, StepHandler
 from .._handlers import Handler
 from ..types import Json
-from ._journal import Interrupt
-from ._script import EXPIRE, Modify, Reject, Script, TaskRun, TaskStuck
+from ._clock import Clock
+from ._durations import parse_duration
+from ._flow import Flow
+from ._script import EXPIRE, After, Modify, Reject, Script, TaskRun, TaskStuck, UnusedScript
+from ._values import Fake, external
+
+if TYPE_CHECKING:
+    from ._simulation import Simulation
+    from ._steps import Step
 
 START = datetime(2030, 1, 1, tzinfo=timezone.utc)
 """A fixed default, so that runs are repeatable."""
@@ -24,11 +31,21 @@ START = datetime(2030, 1, 1, tzinfo=timezone.utc)
 class World:
     def __init__(self, handlers: Mapping[str, Handler], script: Script, crash_at: int) -> None:
         self.handlers, self.run = handlers, TaskRun()
-        self.start = self.now = script.get("now", START).astimezone(timezone.utc)
+        self.start = script.get("now", START).astimezone(timezone.utc)
+        self.clock = Clock(self.start)
+        self.flow = Flow(self.clock)
+        #: The tasks that have not ended.
+        self.tasks: list[Simulation] = []
         #: Describes each boundary that the run has passed.
         self.boundaries: list[str] = []
         #: The IDs and names of the steps and tasks that were called.
         self.called: set[str] = set()
+        #: Those of them that needed no approval.
+        self.unasked: set[str] = set()
+        #: Describes the signals and the cancellation that had no effect.
+        self.missed: list[str] = []
+        #: The options and input of the detached task that was started last.
+        self.last_started: tuple[Json, Json] = {}, {}
         self._crash_at = crash_at
         self._tables: dict[str, Json] = {
             "fakes": _by_name(script.get("fakes", {})),
@@ -36,15 +53,21 @@ class World:
             "signals": dict(script.get("signals", {})),
             "inputs": {"input": script.get("inputs", [])},
         }
-        for key, answers in self._tables["approvals"].items():
-            _check_approvals(key, answers)
         self._used: Counter[tuple[str, str]] = Counter()
         self._random = random.Random(0)
+        self._waits: defaultdict[str, deque[Step]] = defaultdict(deque)
+        for key in self._tables["approvals"]:
+            _check_approvals(key, self._unused("approvals", key))
+        for name in self._tables["signals"]:
+            for signal in self._unused("signals", name):
+                if isinstance(signal, After):
+                    deliver = functools.partial(self._deliver, name)
+                    self.clock.after(parse_duration(signal.delay), deliver)
 
-    def boundary(self, description: str) -> None:
-        self.boundaries.append(description)
-        if len(self.boundaries) == self._crash_at:
-            raise Interrupt
+    def crashes(self, boundary: str) -> bool:
+        """Passes a boundary, and returns whether the function crashes there."""
+        self.boundaries.append(boundary)
+        return len(self.boundaries) == self._crash_at
 
     def check_names(self) -> None:
         """Rejects misspelled keys. A closure's name is not known until it is called."""
@@ -56,15 +79,40 @@ class World:
                         f"`{table}` has {key!r}, but no step with that name was defined or called"
                     )
 
+    def check_unused(self) -> None:
+        """Only warns if the outcome is right regardless, because tests often share a script."""
+        unused = list(self.missed)
+        for table in ("approvals", "signals", "inputs"):
+            for key in self._tables[table]:
+                items = [it for it in self._unused(table, key) if it is not EXPIRE]
+                unused += [f"{items!r:.200} for {key!r} in `{table}`"] if items else []
+        for key in self.unasked & self._tables["approvals"].keys():
+            decisions = [undelayed(it) for it in self._unused("approvals", key)]
+            if not self._used["approvals", key] and decisions and decisions[0] is not True:
+                raise AssertionError(
+                    f"`approvals` has a decision against {key!r}, but it ran without asking; "
+                    "set `approval=True` on it, or `approve` in the task's lease"
+                )
+        if unused:
+            warnings.warn(f"the task never used {', '.join(unused)}", UnusedScript, stacklevel=2)
+
     def answer(self, table: str, *keys: str) -> Any:
         """Takes the next scripted item, or returns `EXPIRE` if there is none."""
         key = next((key for key in keys if key in self._tables[table]), "")
-        items = self._tables[table].get(key, [])
-        if not isinstance(items, (list, tuple)):
-            return items
-        index = self._used[table, key]
+        item = self._next(table, key)
         self._used[table, key] += 1
-        return items[index] if index < len(items) else EXPIRE
+        return item
+
+    def await_signal(self, name: str, wait: Step) -> None:
+        self._waits[name].append(wait)
+        self._deliver(name)
+
+    def drop_unread_signals(self) -> None:
+        """Signals that were sent to a task do not carry over to its continuation."""
+        for name in self._tables["signals"]:
+            while self._unused("signals", name) and self._is_sent(self._next("signals", name)):
+                self.answer("signals", name)
+                self.missed.append(f"a signal {name!r} that was sent before `continue_as_new`")
 
     def value(self, step: Json) -> Any:
         """Replaces the time and random values with repeatable ones."""
@@ -73,43 +121,63 @@ class World:
             return step["args"]
         match step["id"].rpartition("-")[0].rpartition(".")[2], step["args"]:
             case "now", str():
-                return self.now.isoformat()
+                return self.clock.now.isoformat()
             case "random", float():
                 return self._random.random()
             case "uuid", str():
                 return str(uuid.UUID(int=self._random.getrandbits(128), version=4))
         return step["args"]
 
-    def fake(self, id: str, name: str, real: Handler | None, args: Any) -> Handler | None:
-        """Returns the replacement for one attempt of a call, if the script has one."""
+    def fake(self, id: str, name: str, real: Handler | None) -> tuple[Handler | None, timedelta]:
+        """Returns the replacement for one attempt of a call, if any, and the time that it takes."""
         if not self._tables["fakes"].keys() & {id, name}:
-            return None
-        fake = self.answer("fakes", id, name)
+            return None, timedelta()
+        item = self.answer("fakes", id, name)
+        fake, delay = undelayed(item), parse_duration(item.delay if isinstance(item, After) else 0)
         if fake is EXPIRE:
             raise TaskStuck(f"`fakes` has no result left for call {id}")
-        if not callable(fake):
-            return InlineHandler(functools.partial(_produce, fake), name)
-        if isinstance(real, StepHandler):
-            bound = real.signature.bind(**real.keywords(args))
-            bound.apply_defaults()
-            return InlineHandler(functools.partial(fake, *bound.args, **bound.kwargs), name)
-        return InlineHandler(fake if real else functools.partial(fake, args), name)
+        return Fake(fake, name, real), delay
+
+    def _next(self, table: str, key: str) -> Any:
+        items, index = self._tables[table].get(key, []), self._used[table, key]
+        if not isinstance(items, (list, tuple)):
+            return items
+        return items[index] if index < len(items) else EXPIRE
+
+    def _unused(self, table: str, key: str) -> list[Any]:
+        items = self._tables[table].get(key, [])
+        return list(items if isinstance(items, (list, tuple)) else [items])[
+            self._used[table, key] :
+        ]
+
+    def _is_sent(self, signal: Any) -> bool:
+        elapsed = self.clock.now - self.start
+        return isinstance(signal, After) and parse_duration(signal.delay) <= elapsed
+
+    def _deliver(self, name: str) -> None:
+        """Passes signals to the oldest waits. One without a time is sent once the code waits."""
+        waits = self._waits[name]
+        while waits:
+            if isinstance(signal := self._next("signals", name), After):
+                if not (self._is_sent(signal) and self._unused("signals", name)):
+                    return
+            if not (wait := waits.popleft()).is_over:
+                if (payload := undelayed(self.answer("signals", name))) is not EXPIRE:
+                    wait.settle("succeeded", output=external(payload, "signal"))
+
+
+def undelayed(item: Any) -> Any:
+    return item.value if isinstance(item, After) else item
 
 
 def _by_name(table: Mapping[Any, Any]) -> Json:
     return {getattr(key, "name", key): value for key, value in table.items()}
 
 
-def _check_approvals(key: str, answers: Any) -> None:
-    for answer in answers if isinstance(answers, (list, tuple)) else [answers]:
+def _check_approvals(key: str, answers: list[Any]) -> None:
+    for answer in map(undelayed, answers):
         if answer is not EXPIRE and not isinstance(answer, (bool, Reject, Modify)):
             raise TypeError(
                 f"`approvals` has {answer!r} for {key!r}; expected True, False, "
                 'Reject("note"), Modify({"name": value}) or EXPIRE, or a list of them'
             )
-
-
-def _produce(result: Any) -> Any:
-    if isinstance(result, BaseException):
-        raise result
-    return result

@@ -1,0 +1,288 @@
+"""Runs the attempts of a handler in a simulated task, with their timeouts, costs and effects."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from datetime import timedelta
+from fractions import Fraction
+from typing import TYPE_CHECKING, Any
+
+from .._codec import encode
+from .._functions.steps import needs_approval
+from .._handlers import Handler
+from .._worker.outcomes import completion_of, failed
+from .._worker.state import Perform, Returned
+from ..errors import LimitReached, NotSent, Permanent, RateLimited
+from ..types import Json
+from ._handlers import LocalAttempt, invoke
+from ._lease import Exceeded
+from ._script import NotSimulated, StepRun, TaskStuck
+from ._steps import Attempted, Group
+from ._values import recorded
+
+if TYPE_CHECKING:
+    from ._simulation import Simulation
+
+HEAD_START_SECONDS = 0.02
+"""How long a step runs before its siblings start, so that quick steps end in a fixed order."""
+
+_UNSENT = (NotSent, RateLimited, LimitReached)
+
+
+class StepAttempt(LocalAttempt):
+    """Applies the task's lease to what the handler does."""
+
+    def __init__(self, step: HandlerStep, previous: StepAttempt | None) -> None:
+        super().__init__(step.fields.get("args"), {"number": step.number})
+        self._step = step
+        self._lease = step.task.lease if step.group == "main" else None
+        self.claim |= {
+            "task": step.task.id,
+            "step": step.id,
+            "encoding": step.fields.get("encoding"),
+        }
+        self.claim["limited"] = self._lease.limited() if self._lease else []
+        self.effect_key = None if step.effect == "none" else self.key_of("main")
+        #: The classes of the effects that may have been sent, by name.
+        self.uncertain: dict[str, str] = {}
+        self.has_own_effects = False
+        self.excess: Exceeded | None = None
+        self.forbidden_source: str | None = None
+        if previous:
+            self.claim["last_details"] = next(reversed(previous.run.progress), None)
+            self.run.receipts, self._requests = previous.run.receipts, previous._requests
+            self.uncertain = previous.uncertain
+
+    async def reserve(self, more: dict[str, Fraction]) -> None:
+        await super().reserve(more)
+        if excess := self._lease and self._lease.excess(self.costs.total(more)):
+            self.excess = excess
+            raise LimitReached(f"the reservation does not fit: {excess}")
+
+    async def source(self, name: str, version: str) -> None:
+        if self._lease and not self._lease.allows_source(name):
+            self.forbidden_source = name
+            raise LimitReached(f"the lease does not allow the data source {name}")
+        await super().source(name, version)
+
+    async def effect(self, name: str, intent: Json, perform: Perform) -> Returned:
+        kind, lease, self.has_own_effects = intent["class"], self._lease, True
+        if lease and lease.requires_approval(kind) and not needs_approval(self._step.fields):
+            raise Permanent(
+                f"effect {name} was rejected: {kind} effects require the step to be approved"
+            )
+        if lease and not lease.allows_effect(kind):
+            raise Permanent(f"effect {name} was rejected: its lease does not allow {kind} effects")
+        if self.uncertain.get(name) == "checkable":
+            checked = await perform("check", self.key_of(name))
+            if checked.error:
+                return checked
+            if checked.value is not None:
+                self.run.receipts[name] = encode(checked.value, "receipt")
+        self.uncertain[name] = kind
+        returned = await super().effect(name, intent, perform)
+        if returned.error is None or isinstance(returned.error, NotSent):
+            del self.uncertain[name]
+        return returned
+
+
+class HandlerStep(Attempted):
+    """A call of a step or closure, or an undo."""
+
+    def __init__(
+        self,
+        task: Simulation,
+        fields: Json,
+        group: Group,
+        on_settled: Callable[[Json], None],
+        wake: Callable[[], None] | None = None,
+    ) -> None:
+        """Only its function can start a closure, so `wake` is called when it is ready."""
+        self._real = None if wake else task.world.handlers.get(fields["uses"])
+        fields = ((self._real and self._real.step_defaults) or {}) | fields
+        self.effect: str = fields.get("effect", {}).get("class", "none")
+        if task.lease.requires_approval(self.effect) and not needs_approval(fields):
+            fields["approval"] = {}
+        super().__init__(task, fields, group, on_settled)
+        self._wake = wake
+        self._attempt: StepAttempt | None = None
+        #: The outcome of an attempt that is being stopped.
+        self._interruption: Json | None = None
+        #: Called when an attempt that its function started has ended.
+        self._on_attempt_end: Callable[[], None] | None = None
+
+    @property
+    def is_inline(self) -> bool:
+        return self._wake is not None
+
+    @property
+    def is_queued(self) -> bool:
+        return self.is_released and not self.is_inline
+
+    def begin(self) -> None:
+        lease, fields = self.task.lease, self.fields
+        needed = lease.forbidden_tool(fields["uses"], fields.get("queue", self.task.queue))
+        if not needed and not lease.allows_effect(self.effect):
+            needed = f"an effect that is {self.effect}"
+        if needed and self.group != "undo":
+            reason = f"needs {needed}, which its lease does not allow"
+            if self.group == "cleanup":
+                return self.fail(failed("permanent", f"it {reason}"))
+            raise TaskStuck(f"step {self.id} {reason}")
+        try:
+            if self.group == "main":
+                lease.check_repeat(fields["fingerprint"], counts=not needs_approval(fields))
+        except Exceeded as excess:
+            return lease.on_limit(excess, f"step `{self.id}` cannot start")
+        super().begin()
+
+    def dispatch(self) -> None:
+        if self._wake:
+            self._wake()
+        else:
+            self.after(timedelta(), self._start)
+
+    async def claim(self, handler: Handler, on_end: Callable[[], None]) -> bool:
+        """Starts it in its function's process. Returns whether it is still running there."""
+        is_remote = needs_approval(self.fields) or self.number > 0
+        is_remote |= self.fields.get("queue", self.task.queue) != self.task.queue
+        if self.is_ready and (self.is_inline or not is_remote):
+            self._start(handler)
+            if self._activity:
+                await asyncio.wait([self._activity.task], timeout=HEAD_START_SECONDS)
+            if self._activity:
+                self._on_attempt_end = on_end
+        return self._on_attempt_end is on_end
+
+    def cancel(self) -> None:
+        if not self.is_running or (self.fields.get("interruptible") and self.effect == "none"):
+            super().cancel()
+
+    def abort(self) -> None:
+        super().abort()
+        if self.is_running:
+            self._interrupt(failed("cancelled", "the attempt was cancelled"))
+
+    def _start(self, local: Handler | None = None) -> None:
+        if not self.is_ready or self.is_over or not self.admit():
+            return
+        name, args, real = self.fields["uses"], self.fields.get("args"), local or self._real
+        fake, delay = self.world.fake(self.id, name, real)
+        if not (handler := fake or real):
+            raise TaskStuck(f"the app has no step {name}; add it to `fakes`")
+        attempt = self._attempt = StepAttempt(self, self._attempt)
+        self._started_at, self._real_start = self.world.clock.now, time.monotonic()
+        self._interruption = None
+        self.world.run.steps.append(recorded(name, args))
+        if self.fields.get("workspace"):
+            attempt.workspace = self.task.workspace.open()
+        timed_out = failed("timeout", "the attempt timed out")
+        self.after(self.attempt_timeout(), lambda: self._interrupt(timed_out))
+        self._watch_progress(attempt, -1)
+
+        def run() -> None:
+            self._activity = self.world.clock.run(invoke(handler, attempt), self._ended)
+
+        if delay:
+            attempt.was_called = True
+            self.after(delay, run)
+        else:
+            run()
+
+    def _watch_progress(self, attempt: StepAttempt, before: int) -> None:
+        if (reports := len(attempt.run.progress)) == before:
+            self._interrupt(failed("timeout", "the handler reported no progress"))
+        elif interval := self.timeout("heartbeat"):
+            self.after(interval, lambda: self._watch_progress(attempt, reports))
+
+    def _interrupt(self, outcome: Json) -> None:
+        self.clear_timers()
+        if self._interruption:
+            return
+        self._interruption = outcome
+        if self._activity:
+            self._activity.cancel()
+        else:
+            self.world.clock.soon(lambda: self._ended(None))
+
+    def _ended(self, returned: Returned | None) -> None:
+        attempt, error = self._attempt, returned.error if returned else None
+        assert attempt
+        outcome = self._interruption or outcome_of(returned or Returned())
+        has_succeeded = outcome["status"] == "succeeded"
+        was_sent = self.effect != "none" and attempt.was_called and not attempt.has_own_effects
+        was_sent &= not isinstance(error, _UNSENT)
+        cost = self._record(attempt, was_sent, has_succeeded)
+        self.release(cost, outcome)
+        if on_end := self._on_attempt_end:
+            self._on_attempt_end = None
+            on_end()
+        is_uncertain = was_sent and not has_succeeded and self.effect != "idempotent"
+        if is_uncertain or "irreversible" in attempt.uncertain.values():
+            if self.is_over:
+                raise NotSimulated(f"stopping a task while step {self.id} sends its effect")
+            raise TaskStuck(f"step {self.id} failed, so its effect is uncertain") from error
+        if not self.is_over:
+            self._apply_lease(attempt, has_succeeded)
+        if self.is_over:
+            return
+        if has_succeeded:
+            self._succeed(attempt, outcome["output"])
+        else:
+            self.retry(outcome, error)
+
+    def fail(self, outcome: Json, cause: BaseException | None = None) -> None:
+        if self._attempt and "checkable" in self._attempt.uncertain.values():
+            raise TaskStuck(f"step {self.id} failed, so its effect is uncertain") from cause
+        super().fail(outcome, cause)
+
+    def _record(self, attempt: StepAttempt, was_sent: bool, has_succeeded: bool) -> Json:
+        """Adds an attempt to the run, and returns what its lease is charged."""
+        run, own, cost = self.world.run, attempt.run, attempt.costs.total()
+        step = recorded(self.fields["uses"], self.fields.get("args"))
+        run.effects += [step] if was_sent else map(StepRun._make, own.effects.items())
+        run.logs += own.logs
+        run.chunks += own.chunks
+        run.sources |= own.sources
+        for meter, amount in cost.items():
+            run.cost[meter] = round(run.cost.get(meter, 0) + amount, 6)
+        if self.fields.get("workspace"):
+            self.task.workspace.finish(succeeded=has_succeeded)
+        skipped = (self.world.clock.now - self._started_at).total_seconds()
+        seconds = max(skipped, time.monotonic() - self._real_start)
+        if self.group == "main" and self.task.lease.excess({"seconds": seconds}):
+            raise NotSimulated(f"stopping step {self.id} at its lease's limit on `seconds`")
+        counted = "idle_steps" if has_succeeded else "failures"
+        return cost | {"seconds": seconds, "attempts": 1, counted: 1}
+
+    def _apply_lease(self, attempt: StepAttempt, has_succeeded: bool) -> None:
+        if name := attempt.forbidden_source:
+            raise TaskStuck(f"step {self.id} reads the source {name}, which its lease forbids")
+        # A step that succeeds without the budget withdraws its request for more.
+        if (excess := attempt.excess) and not (has_succeeded and excess.action == "pause"):
+            excess.lease.on_limit(excess, f"step `{self.id}` cannot reserve its cost")
+
+    def _succeed(self, attempt: StepAttempt, output: Any) -> None:
+        if attempt.on_success.get("then") or attempt.task_result:
+            raise NotSimulated(f"`add_step` and `set_result` in step {self.id}")
+        if attempt.uncertain:
+            raise NotSimulated(f"step {self.id} returning although an effect is uncertain")
+        if checkpoint := attempt.on_success.get("checkpoint"):
+            self.world.run.checkpoints.append(checkpoint)
+            self.task.lease.checkpoint()
+        if undo := self.fields.get("undo"):
+            args = dict.fromkeys(undo["with"], output)
+            self.task.undos.append(
+                undo
+                | {"id": f"{self.id}~undo", "args": args, "encoding": self.fields.get("encoding")}
+            )
+        self.settle("succeeded", output=output)
+
+
+def outcome_of(returned: Returned) -> Json:
+    if returned.error is None:
+        return {"status": "succeeded", "output": returned.value}
+    completion = completion_of(returned.error)
+    return {**completion["outcome"], "error": completion["error"]}

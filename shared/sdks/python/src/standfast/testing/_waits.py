@@ -1,0 +1,92 @@
+"""The calls that need no worker: values, timers, signals, input requests and child tasks."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from .._worker.outcomes import failed
+from ..types import Json
+from ._durations import parse_duration, parse_time
+from ._lease import Exceeded
+from ._script import EXPIRE
+from ._steps import Step
+from ._values import external, recorded
+
+if TYPE_CHECKING:
+    from ._simulation import Simulation
+
+
+class Value(Step):
+    def begin(self) -> None:
+        if "checkpoint" in self.fields:
+            self.task.lease.checkpoint()
+        self.settle("succeeded", output=self.world.value(self.fields))
+
+
+class Sleep(Step):
+    def begin(self) -> None:
+        given, now = self.fields["with"], self.world.clock.now
+        delay = (
+            parse_time(given["until"]) - now if "until" in given else parse_duration(given["for"])
+        )
+        self.after(delay, lambda: self.settle("succeeded"))
+
+
+class SignalWait(Step):
+    def begin(self) -> None:
+        self.ask(self.fields["with"], EXPIRE, lambda _: None)
+        self.world.await_signal(self.fields["with"]["name"], self)
+
+
+class InputRequest(Step):
+    def begin(self) -> None:
+        self.ask(
+            self.fields["with"],
+            self.world.answer("inputs", "input"),
+            lambda answer: self.settle("succeeded", output=external(answer, "input")),
+        )
+
+
+class ChildCall(Step):
+    _child: Simulation | None = None
+
+    def begin(self) -> None:
+        plan, input = self.fields["with"]["plan"], self.fields["args"]["input"]
+        self.world.called |= {self.id, plan["function"]}
+        if self.fields["join"] == "none":
+            real = self.world.handlers.get(plan["function"])
+            terms = plan.get("lease", ((real and real.defaults) or {}).get("lease", {}))
+            try:
+                plan = plan | {"lease": self.task.lease.give_share(terms)}
+            except Exceeded as excess:
+                return excess.lease.on_limit(excess, f"step `{self.id}` cannot start")
+            started = self.world.run.started
+            started.append(recorded(plan["function"], input))
+            self.world.last_started = plan, input
+            self.settle("succeeded", output={"results": [{"task": f"test-{len(started)}"}]})
+        else:
+            self._child = self.task.start_child(self.id, plan, input, self._ended)
+
+    def abort(self) -> None:
+        super().abort()
+        if self._child:
+            self._child.stop("cancelled", "its parent cancelled it", undo=self.task.must_undo)
+
+    def _ended(self, child: Simulation) -> None:
+        if self.is_over:
+            return
+        if child.status == "completed":
+            self.task.lease.charge({"idle_steps": 1})
+            result: Json = {"task": child.id, "status": "completed", "output": child.output}
+            return self.settle("succeeded", output={"results": [result]})
+        how = "failed" if child.status == "failed" else "was cancelled"
+        entry = failed("permanent", f"task {child.id}, 1 of 1, {how}: {child.reason}")
+        self.settle(**entry, error=child.error)
+
+
+WAITS: dict[str, type[Step]] = {
+    "timer": Sleep,
+    "signal": SignalWait,
+    "input": InputRequest,
+    "task": ChildCall,
+}

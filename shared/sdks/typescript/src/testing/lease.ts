@@ -1,0 +1,150 @@
+// A task's budget and permissions in a test run.
+
+import type { Cost } from "../worker/costs.js";
+import type { Limit, Terms } from "./options.js";
+
+/** Amounts are in millionths, as on the server, so that sums are exact. */
+const ONE = 1_000_000;
+/** The meters that count within each task. */
+const UNSHARED = ["failures", "repeats", "idle_steps"];
+const COUNTED = [...UNSHARED, "seconds", "attempts"];
+
+/** One limit of a lease. */
+export class Meter {
+  spent = 0;
+  reserved = 0;
+  private readonly bound: number;
+  readonly action: string;
+
+  constructor(
+    readonly name: string,
+    given: Limit,
+    readonly lease: Lease,
+  ) {
+    const terms = typeof given === "object" ? given : { limit: given };
+    const { limit = Infinity, ask = Infinity, then = "pause" } = terms;
+    this.bound = micros(Math.min(limit, ask));
+    this.action = ask < limit ? "pause" : then;
+  }
+
+  get left(): number {
+    return this.bound - this.spent;
+  }
+
+  /** Holds, fails or cancels the task that owns the limit. */
+  exceed(what: string): void {
+    this.lease.onLimit(this.action, `${what}: its lease allows ${this.bound / ONE} ${this.name}`);
+  }
+}
+
+export type Reservation = Map<Meter, number>;
+
+/** Its terms also apply to child tasks. */
+export class Lease {
+  private readonly meters: Meter[];
+  private readonly calls = new Map<string, number>();
+
+  constructor(
+    readonly terms: Terms,
+    private readonly parent: Lease | undefined,
+    readonly onLimit: (action: string, reason: string) => void,
+  ) {
+    const own = Object.entries(terms.limits ?? {}).map(([name, it]) => new Meter(name, it, this));
+    this.meters = [...own, ...(parent?.shared ?? [])];
+  }
+
+  /** The meters that a handler can report on and that have a limit. */
+  get limited(): string[] {
+    return this.meters.map(({ name }) => name).filter((name) => !COUNTED.includes(name));
+  }
+
+  private get shared(): Meter[] {
+    return this.meters.filter(({ name }) => !UNSHARED.includes(name));
+  }
+
+  /** Sets aside the budget of a detached task: its own limits, or else all that is left. */
+  giveShare(terms: Terms): Terms | Meter {
+    const share: Cost = {};
+    for (const meter of this.shared) {
+      const { name, left, lease } = meter;
+      const limit = terms.limits?.[name];
+      const wanted = limit === undefined ? left : new Meter(name, limit, this).left;
+      if (lease === this && (wanted <= 0 || wanted > left)) return meter;
+      share[name] = Math.min(Math.max(Math.min(wanted, left), 0) / ONE, share[name] ?? Infinity);
+    }
+    this.charge(share);
+    return { ...this.terms, ...terms, limits: { ...this.terms.limits, ...share, ...terms.limits } };
+  }
+
+  requiresApproval(effect: string): boolean {
+    return this.lists("approve").some((names) => names.includes(effect));
+  }
+
+  allowsEffect(effect: string): boolean {
+    return effect === "none" || this.lists("effects").every((names) => names.includes(effect));
+  }
+
+  allowsSource(name: string): boolean {
+    return this.lists("data").every((patterns) => matches(patterns, name));
+  }
+
+  /** A list restricts only the kinds that it names, unless it is empty. */
+  forbiddenTool(handler: string | undefined, queue: string): string | undefined {
+    for (const tools of this.lists("tools")) {
+      const queues = tools.filter((it) => it.startsWith("queue:"));
+      const handlers = tools.filter((it) => !queues.includes(it));
+      const hasHandlers = handlers.length > 0 || tools.length === 0;
+      if (handler && hasHandlers && !matches(handlers, handler)) return `handler \`${handler}\``;
+      if (queues.length > 0 && !matches(queues, `queue:${queue}`)) return `queue \`${queue}\``;
+    }
+    return undefined;
+  }
+
+  /** Returns the limit that another call with this fingerprint would exceed. */
+  repeat(fingerprint: string, counts: boolean): Meter | undefined {
+    const count = (this.calls.get(fingerprint) ?? 0) + ONE;
+    if (counts) this.calls.set(fingerprint, count);
+    return this.meters.find(({ name, left }) => name === "repeats" && count > left);
+  }
+
+  /** Returns what an attempt must reserve, or the limit that it exceeds. */
+  allowance(estimate: Cost, seconds: number): Reservation | Meter | "wait" {
+    const needs: Cost = { ...estimate, attempts: 1 };
+    const least = new Map<string, number>();
+    for (const meter of this.meters) {
+      const { name, left, reserved } = meter;
+      const need = name in needs ? micros(needs[name] ?? 0) : undefined;
+      if (name === "repeats" || need === 0) continue;
+      if (left < (need ?? 1)) return meter;
+      if (left - reserved < (need ?? 1)) return "wait";
+      const most = name === "seconds" ? micros(seconds) : (need ?? Infinity);
+      least.set(name, Math.min(most, left - reserved, least.get(name) ?? Infinity));
+    }
+    return new Map(this.shared.map((meter) => [meter, least.get(meter.name) ?? 0]));
+  }
+
+  charge(cost: Cost): void {
+    for (const meter of this.meters) meter.spent += micros(cost[meter.name] ?? 0);
+  }
+
+  checkpoint(): void {
+    for (const meter of this.meters) if (meter.name === "idle_steps") meter.spent = 0;
+  }
+
+  excess(cost: Cost): Meter | undefined {
+    return this.meters.find(({ name, left }) => micros(cost[name] ?? 0) > Math.max(left, 0));
+  }
+
+  private lists(term: "tools" | "effects" | "approve" | "data"): string[][] {
+    const [own, above] = [this.terms[term], this.parent?.lists(term) ?? []];
+    return own === undefined ? above : [[own].flat(), ...above];
+  }
+}
+
+function micros(amount: number): number {
+  return Math.round(amount * ONE);
+}
+
+function matches(patterns: string[], name: string): boolean {
+  return patterns.some((it) => (it.endsWith("*") ? name.startsWith(it.slice(0, -1)) : name === it));
+}

@@ -1,0 +1,188 @@
+// The life of one task in a test run: its start, its deadline and lease, and how it ends.
+
+import type { TaskDefinition } from "../functions/definitions.js";
+import { call } from "../functions/steps.js";
+import { HandlerStep } from "./attempts.js";
+import type { Timer } from "./clock.js";
+import { durationMs } from "./duration.js";
+import { blocked, NotSimulated, notDefined } from "./errors.js";
+import { FunctionStep } from "./function.js";
+import { Lease } from "./lease.js";
+import { checkFields, type StepFields, type TaskPlan, type When } from "./options.js";
+import type { TaskRun } from "./scenario.js";
+import type { Settlement, Step } from "./steps.js";
+import { LocalWorkspace } from "./workspace.js";
+import type { World } from "./world.js";
+
+/** The server's limits. */
+const CLEANUP_MS = 600_000;
+const LEVELS_MAX = 8;
+
+export class Simulation {
+  readonly queue: string;
+  readonly lease: Lease;
+  readonly function: FunctionStep;
+  readonly workspace = new LocalWorkspace();
+  /** The steps with a running attempt. */
+  readonly running = new Set<Step>();
+  /** The steps that would undo its effects and those of its finished children, oldest first. */
+  readonly undos: StepFields[] = [];
+  /** Set once its outcome is decided. */
+  status: TaskRun<never>["status"] | undefined;
+  output: unknown = null;
+  reason = "";
+  /** The stored exception of the step that failed. */
+  error: Settlement["error"];
+  mustUndo = false;
+
+  private readonly level: number;
+  private readonly timers: Timer[] = [];
+  private cleanup: FunctionStep | undefined;
+  private undo: HandlerStep | undefined;
+
+  constructor(
+    readonly world: World,
+    readonly id: string,
+    readonly definition: TaskDefinition,
+    readonly plan: TaskPlan,
+    readonly input: unknown,
+    /** Called once it has cleaned up. */
+    private readonly onEnd: (task: Simulation) => void,
+    readonly parent?: Simulation,
+  ) {
+    checkFields(plan.function, plan);
+    this.queue = plan.queue ?? parent?.queue ?? "default";
+    this.lease = new Lease(plan.lease ?? {}, parent?.lease, (...limit) => this.act(...limit));
+    this.level = parent ? parent.level + 1 : 0;
+    const fields = { ...plan, id: "main", uses: plan.function, args: input };
+    this.function = new FunctionStep(this, fields, (it) => this.functionSettled(it));
+  }
+
+  get waits(): string[] {
+    const { calls } = this.cleanup ?? this.function;
+    return calls.size > 0 ? [...calls.keys()] : [this.plan.function];
+  }
+
+  /** `since` is the start of its lease, if it continues an earlier task. */
+  begin(since = this.world.clock.now): void {
+    const { function: name, deadline, lease, debounce, start } = this.plan;
+    const { tasks, clock } = this.world;
+    tasks.add(this);
+    if (deadline) {
+      this.after(this.msUntil(deadline), () => this.act(deadline.then, "its deadline has passed"));
+    }
+    this.after(since + durationMs(lease?.for) - clock.now, () =>
+      this.act("pause", `its lease ended while it waited for ${this.waits.join(", ")}`),
+    );
+    const tool =
+      this.lease.forbiddenTool(undefined, this.queue) ??
+      this.parent?.lease.forbiddenTool(name, this.queue);
+    if (tool) throw blocked(`${name} needs ${tool}, which its lease does not allow`);
+    const delay = start ?? (typeof debounce === "object" ? debounce.period : debounce);
+    this.after(delay ? this.msUntil(delay) : 0, () => this.function.begin());
+  }
+
+  startChild(id: string, plan: TaskPlan, input: unknown, onEnd: Simulation["onEnd"]): Simulation {
+    const { registry } = this.definition;
+    const name = plan.function;
+    const body = () => call(name, input, { retry: 1, throwOnFailure: true });
+    const isFaked = this.world.fake(name).handler;
+    const definition = isFaked ? { name, options: {}, registry, body } : registry.tasks.get(name);
+    if (!definition) throw notDefined(name);
+    if (this.level >= LEVELS_MAX) {
+      throw new NotSimulated(`the server's limit of ${LEVELS_MAX} levels of child tasks`);
+    }
+    const child = new Simulation(this.world, id, definition, plan, input, onEnd, this);
+    child.begin();
+    return child;
+  }
+
+  fail(step: string, { message, error }: Settlement): void {
+    if (!this.status) this.error = error;
+    this.stop("failed", `step \`${step}\` failed: ${message}`);
+  }
+
+  stop(status: "failed" | "cancelled", reason: string, mustUndo = false): void {
+    if (this.status) return;
+    Object.assign(this, { status, reason, mustUndo });
+    this.clearTimers();
+    this.function.abort();
+    this.changed();
+  }
+
+  /** Called when an attempt or a child task has ended. */
+  changed(): void {
+    if (this.status) this.world.clock.after(0, () => this.windDown());
+  }
+
+  close(): void {
+    this.clearTimers();
+    this.workspace.close();
+    this.function.discard();
+    this.cleanup?.discard();
+  }
+
+  private functionSettled(settlement: Settlement): void {
+    const { status, output, message = "" } = settlement;
+    if (status !== "succeeded" && this.parent) this.fail("main", settlement);
+    else {
+      this.status = status === "succeeded" ? "completed" : "blocked";
+      this.output = output ?? null;
+      this.reason = message;
+      this.end();
+    }
+  }
+
+  /** Once nothing runs any more, undoes the effects, runs the cleanup and ends the task. */
+  private windDown(): void {
+    const { tasks } = this.world;
+    const isBusy =
+      this.running.size > 0 || [this.undo, this.cleanup].some((it) => it && !it.isOver);
+    if (isBusy || !tasks.has(this) || [...tasks].some(({ parent }) => parent === this)) return;
+    const undo = this.mustUndo && this.undos.pop();
+    if (undo) {
+      this.undo = new HandlerStep(this, undo, "undo", () => this.changed());
+      this.undo.begin();
+    } else if (this.function.hasCalls && !this.cleanup) {
+      const fields = { ...this.function.fields, id: "main~cleanup-1", retry: {} };
+      this.cleanup = new FunctionStep(this, fields, (it) => this.cleanedUp(it), this.function);
+      const message = "it took more than 10 minutes";
+      this.after(CLEANUP_MS, () => this.cleanedUp({ status: "failed", message }));
+      this.cleanup.makeReady();
+    } else this.end();
+  }
+
+  private cleanedUp({ status, message = "" }: Settlement): void {
+    this.clearTimers();
+    this.cleanup?.abort();
+    if (status !== "succeeded") this.world.record.cleanupErrors.push(message);
+    this.changed();
+  }
+
+  private end(): void {
+    this.close();
+    this.world.tasks.delete(this);
+    this.parent?.undos.push(...this.undos);
+    this.parent?.changed();
+    this.onEnd(this);
+  }
+
+  private act(action: string | undefined, reason: string): void {
+    if (action !== "fail" && action !== "stop") throw blocked(reason);
+    this.stop(action === "fail" ? "failed" : "cancelled", reason);
+  }
+
+  /** Reads a delay or a time, in its short or long form. */
+  private msUntil(when: When): number {
+    const text = typeof when === "string" ? when : (when.in ?? when.at ?? "0s");
+    return text.includes(":") ? Date.parse(text) - this.world.clock.now : durationMs(text);
+  }
+
+  private after(ms: number, action: () => void): void {
+    this.timers.push(this.world.clock.after(ms, action));
+  }
+
+  private clearTimers(): void {
+    for (const timer of this.timers.splice(0)) timer.action = undefined;
+  }
+}

@@ -1,0 +1,95 @@
+// The calls that need no worker: values, timers, signals, input requests and child tasks.
+
+import { fingerprint } from "../functions/identity.js";
+import { unpack } from "../values/unpack.js";
+import { durationMs } from "./duration.js";
+import { Meter } from "./lease.js";
+import type { TaskPlan } from "./options.js";
+import type { Simulation } from "./simulation.js";
+import { Step } from "./steps.js";
+
+const NOW = fingerprint("value:now", null);
+const RANDOM = [fingerprint("value:random", null), fingerprint("value:uuid", null)];
+
+export class Value extends Step {
+  begin(): void {
+    const { values, record, clock } = this.world;
+    const { args, checkpoint, fingerprint = "" } = this.fields;
+    const key = `${this.task.id}/${this.id}`;
+    if (checkpoint) {
+      record.checkpoints.push(checkpoint);
+      this.task.lease.checkpoint();
+    }
+    if (RANDOM.includes(fingerprint) && !values.has(key)) values.set(key, args);
+    this.succeed(fingerprint === NOW ? new Date(clock.now) : (values.get(key) ?? args));
+  }
+}
+
+class Sleep extends Step {
+  begin(): void {
+    const { until, for: duration } = this.fields.with ?? {};
+    const ms = until ? Date.parse(until) - this.world.clock.now : durationMs(duration);
+    this.after(ms, () => this.succeed());
+  }
+}
+
+class SignalWait extends Step {
+  begin(): void {
+    const request = this.fields.with ?? {};
+    this.ask(request, [], () => {});
+    this.world.awaitSignal(request.name ?? "", this);
+  }
+}
+
+class InputRequest extends Step {
+  begin(): void {
+    this.ask(this.fields.with ?? {}, this.world.take("inputs", "input"), (it) => this.succeed(it));
+  }
+}
+
+class ChildCall extends Step {
+  private child: Simulation | undefined;
+
+  begin(): void {
+    const { world } = this;
+    const plan = this.fields.with?.plan as TaskPlan;
+    const { input } = this.fields.args as { input: unknown };
+    const task = `${this.task.id}-${this.id}`;
+    world.called.set(this.id, plan.function);
+    if (this.fields.join === "none") {
+      const defined = this.task.definition.registry.tasks.get(plan.function)?.options.lease;
+      const lease = this.task.lease.giveShare(plan.lease ?? defined ?? {});
+      if (lease instanceof Meter) {
+        lease.exceed(`step \`${this.id}\` cannot start`);
+        return;
+      }
+      world.record.started.push({ name: plan.function, input: unpack(input, "input") });
+      world.lastStarted = { plan: { ...plan, lease }, input };
+      this.succeed({ results: [{ task }] });
+    } else this.child = this.task.startChild(task, plan, input, (child) => this.ended(child));
+  }
+
+  override abort(): void {
+    super.abort();
+    this.child?.stop("cancelled", "its parent cancelled it", this.task.mustUndo);
+  }
+
+  private ended({ id: task, status, output, reason, error }: Simulation): void {
+    if (this.isOver) return;
+    if (status === "completed") {
+      this.task.lease.charge({ idle_steps: 1 });
+      this.succeed({ results: [{ task, status, output }] });
+      return;
+    }
+    const how = status === "failed" ? "failed" : "was cancelled";
+    const message = `task ${task}, 1 of 1, ${how}: ${reason}`;
+    this.settle({ status: "failed", class: "permanent", message, error });
+  }
+}
+
+export const WAITS = new Map<string, typeof Sleep>([
+  ["timer", Sleep],
+  ["signal", SignalWait],
+  ["input", InputRequest],
+  ["task", ChildCall],
+]);
