@@ -30,7 +30,10 @@ const vectors: {
 
 test.each(vectors.ids)("IDs: $name", ({ step, calls }) => {
   const ids = new CallIds(step);
-  for (const { scopes, name, id } of calls) expect(ids.next([...scopes, name].join("."))).toBe(id);
+  for (const { scopes, name, id } of calls) {
+    expect(ids.peek(ids.stem([...scopes, name].join(".")))).toBe(id);
+    ids.take(id);
+  }
 });
 
 test.each(vectors.fingerprints)("fingerprint of $target $args", (vector) => {

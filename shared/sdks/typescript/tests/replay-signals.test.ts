@@ -81,7 +81,7 @@ test("waits for different names in one race keep both signals", async () => {
   expect(await rig.result(task)).toEqual([1, 2, 3]);
 });
 
-test("concurrent waits, and one that is awaited later, each receive a signal", async () => {
+test("concurrent waits, and one that is awaited later, receive signals in order", async () => {
   const app = rig.app();
   const job = app.task("several", async () => {
     const later = waitForSignal("x");
@@ -91,7 +91,7 @@ test("concurrent waits, and one that is awaited later, each receive a signal", a
   const task = await job.start();
   for (const n of [1, 2, 3]) await task.signal("x", n);
   rig.serve(app);
-  expect(await rig.result(task)).toEqual([[2, 3], 1]);
+  expect(await rig.result(task)).toEqual([[1, 2], 3]);
 });
 
 test("a returned signal skips a wait that allows other senders", async () => {

@@ -2,7 +2,7 @@
 
 import { setTimeout as delay } from "node:timers/promises";
 import { expect, test, vi } from "vitest";
-import { CallCancelled, runStep, waitForSignal } from "../src/index.js";
+import { CallCancelled, Permanent, runStep, waitForSignal } from "../src/index.js";
 import { FunctionRig } from "./function-rig.js";
 import { gate } from "./rig.js";
 
@@ -64,6 +64,17 @@ test("a race against a timer withdraws an approval, until the call is awaited ag
   await rig.answer(task.id, "pay-2", "approve");
   expect(await rig.result(task)).toEqual(["late", 1, "paid"]);
   expect(body).toHaveBeenCalledTimes(1);
+});
+
+test("a timeout that fails the function withdraws the approval", async () => {
+  const app = rig.app();
+  const pay = app.step("pay", () => "paid", { approval: true });
+  const timeout = () => delay(400).then(() => Promise.reject(new Permanent("too late")));
+  const job = app.task("impatient", () => Promise.race([pay(), timeout()]));
+  const task = await job.start();
+  rig.serve(app, UNCACHED);
+  await expect(task.result()).rejects.toThrow("too late");
+  expect((await rig.client.journal(task.id)).open).toEqual([]);
 });
 
 test("a timer that won against a running step wins on replay", async () => {

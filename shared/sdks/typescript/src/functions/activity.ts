@@ -144,12 +144,10 @@ export class Activity {
     if (this.isClosed) return;
     const isCrypto = CRYPTO_JOB.test(type);
     if (type === "Timeout") {
-      const owner = this.execution.timers.adopt(resource as Timeout);
-      if (!owner) {
-        const promise = enclosingExecutor();
-        if (promise) this.explain(promise, "timer");
-        this.execution.onAction();
-      }
+      const promise = enclosingExecutor();
+      const owner = this.execution.timers.adopt(resource as Timeout, promise);
+      if (!owner && promise) this.explain(promise, "timer");
+      if (!owner) this.execution.onAction();
       if (owner !== "code") return;
       if ((resource as Timeout)._idleTimeout > TIMER_MS_MAX) return;
     } else if (!isCrypto && !REQUEST.test(type)) {

@@ -64,7 +64,7 @@ export class Calls {
     return [...this.bases, ...this.all].reduce((sum, { bytes }) => sum + bytes, 0);
   }
 
-  /** Whether the server has the next call of this name, or may have it under another ID. */
+  /** Whether the server has the next call of this name. */
   isRecorded(name: string): boolean {
     const stem = this.ids.stem(name);
     const next = this.ids.peek(stem);

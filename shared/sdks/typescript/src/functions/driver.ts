@@ -174,8 +174,8 @@ export class Driver implements Runner {
     while (this.isBehind && !this.exit) await this.sync({ describe: true });
     if (this.exit) return;
     const { execution } = this;
-    if (execution.isDiscarded || (run !== undefined && run !== execution.run))
-      return this.restart();
+    const isRewound = run !== undefined && run !== execution.run;
+    if (isRewound || execution.isDiscarded) return this.restart();
     for (const id of new Set([...this.open, ...Object.keys(this.described)])) {
       execution.noteOpen(id, this.described[id] ?? {});
     }
@@ -250,7 +250,7 @@ export class Driver implements Runner {
   private concludeCleanup(cleanup: Cleanup): boolean {
     const { execution, waitedMs } = this;
     const { activity, timers } = execution;
-    if (timers.hasPending && !(activity.isBusy && this.mayResume)) {
+    if (timers.isAwaited && !(activity.isBusy && this.mayResume)) {
       execution.turn(() => cleanup.excuse(() => timers.expire()));
       return true;
     }
@@ -262,9 +262,8 @@ export class Driver implements Runner {
 
   /** A timeout that fails the function must still withdraw the approval that it waited for. */
   private flush(ending: Ending): Action {
-    if (this.host.signal.aborted || this.execution.cleanup || !("error" in ending))
-      return undefined;
-    return this.cancel();
+    const isFailing = "error" in ending && !this.execution.cleanup;
+    return isFailing && !this.host.signal.aborted ? this.cancel(true) : undefined;
   }
 
   private takeCompletions(): void {
@@ -321,11 +320,8 @@ export class Driver implements Runner {
       return this.idle(POLL_MS_MAX);
     }
     if (calls.adopt(id, this.mayResume) || this.numberUnmatched(true)) return undefined;
-    if (
-      !ending &&
-      activity.isWaiting &&
-      waitedMs < (this.isContended ? REPLAY_MS_MAX : BUSY_MS_MAX)
-    ) {
+    const patienceMs = this.isContended ? REPLAY_MS_MAX : BUSY_MS_MAX;
+    if (!ending && activity.isWaiting && waitedMs < patienceMs) {
       if (calls.size > 0) stalledReplays.add(this);
       return this.stall();
     }
@@ -370,9 +366,10 @@ export class Driver implements Runner {
   }
 
   /** Sends the cancellations. Returns `undefined` if there are none. */
-  private cancel(): Action {
+  private cancel(isLeaving = false): Action {
     const { calls, timers } = this.execution;
-    const sendable = take(calls.cancelled, BATCH_MAX, (call) => !calls.unsent.has(call));
+    // A replayed call is sent first, so that a mismatch is found.
+    const sendable = take(calls.cancelled, BATCH_MAX, (it) => isLeaving || !calls.unsent.has(it));
     for (const id of timers.cleared) if (!this.open.has(id)) timers.cleared.delete(id);
     const cleared = take(timers.cleared, BATCH_MAX - sendable.length);
     if (sendable.length + cleared.length === 0) return undefined;

@@ -7,7 +7,7 @@ import { setImmediate, setTimeout } from "node:timers";
 import { AttemptEnded, CallCancelled, Permanent } from "../errors.js";
 import { describe } from "../worker/diagnostics.js";
 import { runInScope, type Scope } from "../worker/process-guard.js";
-import { Activity } from "./activity.js";
+import { Activity, afterMicrotasks } from "./activity.js";
 import type { Call, CallSpec, Receiver } from "./call.js";
 import { Calls } from "./calls.js";
 import { Cleanup } from "./cleanup.js";
@@ -298,10 +298,8 @@ export class Execution implements Scope {
   /** Rejects the calls of discarded code, so that it releases what other functions wait for. */
   unwind(): void {
     this.state = "unwound";
-    this.turn(() => {
-      this.rejectAll(abandonment());
-      this.timers.expire();
-    });
+    this.turn(() => this.rejectAll(abandonment()));
+    afterMicrotasks(() => this.turn(() => this.timers.expire()));
   }
 
   call(prefix: string, given: CallSpec): Promise<unknown> {

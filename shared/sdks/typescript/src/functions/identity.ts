@@ -22,14 +22,7 @@ export class CallIds {
     this.prefix = step === "main" ? "" : `${step}.`;
   }
 
-  /** Takes the next ID for a name that includes its scopes. */
-  next(name: string): string {
-    const id = this.peek(this.stem(name));
-    this.take(id);
-    return id;
-  }
-
-  /** Returns the part of an ID before its counter. */
+  /** Returns the part of an ID before its counter, for a name that includes its scopes. */
   stem(name: string): string {
     let stem = (this.prefix + name).replace(/[^\w.-]/gu, "_");
     if (!/^[A-Za-z0-9]/.test(stem)) stem = `x${stem}`;

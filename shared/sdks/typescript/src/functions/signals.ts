@@ -24,17 +24,10 @@ interface Wait {
 
 /** The waits for one name and key. */
 interface Channel {
-  /** Leaves out the abandoned waits that have no call. */
+  /** Leaves out the waits that nothing reads, until something does. */
   waits: Wait[];
   /** The signals that no wait has received, oldest first. */
-  unread: Unread[];
-}
-
-interface Unread {
-  entry: JournalEntry;
-  senders: string[];
-  /** The wait that keeps it until the code either reads or aborts that wait. */
-  holder?: Wait | undefined;
+  unread: { entry: JournalEntry; senders: string[] }[];
 }
 
 export class Signals {
@@ -109,42 +102,28 @@ export class Signals {
     const channel = this.channel(key);
     const { unread } = channel;
     channel.waits = channel.waits.filter(({ result }) => !result.isSettled);
-    const live = new Set(channel.waits.filter(isLive));
-    for (const signal of unread) {
-      if (signal.holder && !live.delete(signal.holder)) signal.holder = undefined;
-    }
-    for (const signal of unread) {
-      const wait = signal.holder ?? [...live].find((it) => allows(sendersOf(it), signal.senders));
+    const live = channel.waits.filter(isLive);
+    for (const [index, { entry, senders }] of unread.entries()) {
+      const wait = live.find((it) => allows(sendersOf(it), senders));
       if (!wait) continue;
-      live.delete(wait);
-      this.detach(wait);
-      if (wait.result.node.isRead) {
-        unread.splice(unread.indexOf(signal), 1);
-        return () => wait.result.settle(signal.entry);
-      }
-      if (!signal.holder) this.reserve(key, wait, signal);
+      return () => {
+        unread.splice(index, 1);
+        this.detach(wait);
+        wait.result.settle(entry);
+      };
     }
     channel.waits = channel.waits.filter((wait) => {
-      if (wait.result.node.isWanted) return true;
+      const { node } = wait.result;
+      if (node.isRead && node.isWanted) return true;
       // Open calls are limited. A wait with a timeout keeps its call, and with it its deadline.
-      if (live.size > 0 && !fieldsOf(wait).expires) this.detach(wait);
-      wait.result.node.whenRead(() => this.enter(key, wait));
+      if (node.isRead && live.length > 0 && !fieldsOf(wait).expires) this.detach(wait);
+      node.whenRead(() => this.enter(key, wait));
       return false;
     });
-    const callless = channel.waits.find((it) => !it.fetch && (live.has(it) || !isLive(it)));
+    const callless = channel.waits.find(({ fetch }) => !fetch);
     if (callless) return () => this.fetch(key, callless);
     if (channel.waits.length + unread.length === 0) this.channels.delete(key);
     return undefined;
-  }
-
-  private reserve(key: string, wait: Wait, signal: Unread): void {
-    const onChange = () => {
-      this.changed.add(key);
-      if (!wait.result.node.isRead) wait.result.node.whenRead(onChange);
-    };
-    signal.holder = wait;
-    wait.result.node.whenRead(onChange);
-    wait.spec.signal?.addEventListener("abort", () => this.changed.add(key), { once: true });
   }
 
   private detach(wait: Wait): void {
@@ -155,7 +134,7 @@ export class Signals {
 }
 
 function isLive({ result, spec }: Wait): boolean {
-  return result.node.isWanted && !spec.signal?.aborted;
+  return result.node.isRead && result.node.isWanted && !spec.signal?.aborted;
 }
 
 function fieldsOf({ spec }: Wait): { by?: string | string[]; expires?: string } {

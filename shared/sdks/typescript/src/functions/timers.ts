@@ -14,6 +14,7 @@ import { AsyncResource } from "node:async_hooks";
 import { afterMicrotasks } from "./activity.js";
 import { framesBelow } from "./frames.js";
 import { digest, fingerprint } from "./identity.js";
+import type { PromiseNode } from "./promises.js";
 import type { CallMessage, JournalEntry } from "./protocol.js";
 
 /** A function waits for a timer that is due this soon, instead of suspending. */
@@ -86,12 +87,16 @@ interface Timer {
   readonly nth: number;
   readonly ticks: number;
   readonly isLibrary: boolean;
+  /** The `new Promise` that set it. */
+  readonly promise: PromiseNode | undefined;
   /** Whether it was set outside a turn, so that its anchor may vary. */
   readonly followsIo: boolean;
   isDue: boolean;
   /** The ID of its `timer` call. */
   call?: string;
 }
+
+type Place = "anchor" | "index" | "nth" | "followsIo";
 
 export class Timers {
   /** The calls to send before any call or cancellation that the code has made since. */
@@ -167,12 +172,17 @@ export class Timers {
     return !this.isReleased && (this.isBehind || (!this.isScripted && !!this.assumed()));
   }
 
+  /** Whether the code awaits a pending timer. */
+  get isAwaited(): boolean {
+    return [...this.pending].some(isAwaited);
+  }
+
   get isFiring(): boolean {
     return this.firing !== undefined;
   }
 
   /** Takes over a new timer. Returns its owner if it stays an ordinary one. */
-  adopt(timeout: Timeout): "node" | "code" | undefined {
+  adopt(timeout: Timeout, promise: PromiseNode | undefined): "node" | "code" | undefined {
     const files = framesBelow(this.adopt, 12).map((frame) => frame.getFileName() ?? "");
     const setters = files.slice(files.findIndex((file) => TIMER_MODULES.test(file)));
     const file = setters.find((it) => it !== "" && !TIMER_MODULES.test(it)) ?? "";
@@ -194,7 +204,7 @@ export class Timers {
       return "code";
     }
     const isLibrary = file.includes("node_modules") && !file.includes("timeout-signal");
-    this.intercept(timeout, () => this.add({ timeout, run, ms, ticks, isLibrary }));
+    this.intercept(timeout, () => this.add({ timeout, run, ms, ticks, isLibrary, promise }));
     return undefined;
   }
 
@@ -314,9 +324,9 @@ export class Timers {
     }
   }
 
-  /** Fires the released timers early, since nothing can reject the promises that wait for them. */
+  /** Fires the timers that the code awaits, since nothing can reject their promises. */
   expire(): number {
-    const timers = [...this.pending].filter((timer) => !isBackground(timer));
+    const timers = [...this.pending].filter(isAwaited);
     for (const timer of timers) this.onDue(timer);
     return timers.length;
   }
@@ -361,7 +371,7 @@ export class Timers {
     this.stopping = undefined;
   }
 
-  private add(fields: Pick<Timer, "timeout" | "run" | "ms" | "ticks" | "isLibrary">): Timer {
+  private add(fields: Omit<Timer, Place | "dueAt" | "isDue">): Timer {
     const { anchor } = this;
     const { ms } = fields;
     const nth = anchor.counts.get(ms) ?? 0;
@@ -484,6 +494,10 @@ export class Timers {
       fingerprint: fingerprint(target, null),
     });
   }
+}
+
+function isAwaited({ promise }: Timer): boolean {
+  return promise?.isRead === true && promise.isWanted;
 }
 
 /** A library does not let its housekeeping keep the process alive. */
