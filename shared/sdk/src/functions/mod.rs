@@ -28,8 +28,8 @@ pub(crate) use app::Definition;
 pub use call::Call;
 pub use error::CallError;
 pub use operations::{
-    checkpoint, now, patched, random, request_input, scope, sleep, sleep_until, task_id, uuid,
-    wait_for_signal,
+    checkpoint, now, patched, random, request_input, scope, sleep, sleep_until, task_id, timeout,
+    uuid, wait_for_signal,
 };
 pub(crate) use operations::{format_time, parse_time};
 pub use options::{InputOptions, SignalOptions, StepOptions, TaskOptions};

@@ -25,6 +25,19 @@ pub fn sleep_until(time: SystemTime) -> Call<()> {
     Call::new(format_time(time).map(|time| timer(json!({ "until": time }))), ignore_output)
 }
 
+/// Awaits `future` for at most `duration`, and then drops it, which cancels its calls. Returns `None`
+/// in that case. Unlike `tokio::time::timeout`, this works across suspensions and restarts.
+pub async fn timeout<T>(
+    duration: Duration,
+    future: impl Future<Output = T>,
+) -> Result<Option<T>, CallError> {
+    tokio::select! {
+        biased;
+        output = future => Ok(Some(output)),
+        slept = sleep(duration) => slept.map(|()| None),
+    }
+}
+
 /// Waits for a signal and returns its payload. A signal sent to this task earlier also counts.
 pub fn wait_for_signal<T: DeserializeOwned>(name: &str, options: SignalOptions) -> Call<T> {
     let SignalOptions { with, key } = options;

@@ -69,6 +69,7 @@ impl Host for Recording<'_> {
         let mut response = if is_read { SyncResponse::default() } else { ended() };
         response.entries = self.journal.entries[request.from as usize..].to_vec();
         (response.open, response.is_root) = (self.journal.open.clone(), true);
+        response.runtime = self.journal.runtime.max(1);
         *lock(&self.last_request) = request;
         Box::pin(async { Ok(response) })
     }

@@ -81,6 +81,25 @@ async fn a_dropped_call_is_cancelled() {
 }
 
 #[tokio::test]
+async fn the_signals_of_dropped_waits_reach_later_ones_in_order() {
+    let task = Task::new("job", |()| async {
+        let wait = || wait_for_signal::<u32>("go", SignalOptions::new());
+        let (mut first, mut second) = (wait(), wait());
+        assert!(
+            futures::poll!(&mut first).is_pending() && futures::poll!(&mut second).is_pending()
+        );
+        // Both waits receive a signal meanwhile, and the code reads neither.
+        sleep(DAY).await?;
+        drop((second, first));
+        let received = [wait().await?, wait().await?, wait().await?];
+        Ok((received, timeout(DAY, wait()).await?.is_none()))
+    });
+    let run =
+        kit().signal("go", 1).signal("go", 2).signal("go", 3).run_with_crashes(&task, ()).await;
+    assert_eq!(run.result, Ok(([1, 2, 3], true)));
+}
+
+#[tokio::test]
 async fn a_branch_may_await_something_that_is_not_durable() {
     let task = Task::new("job", |()| async {
         let branch = async {

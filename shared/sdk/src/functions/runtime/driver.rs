@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::execution::Waiting;
 use super::journal::PendingCall;
-use super::{CallSpec, Execution, Journal, Target};
+use super::{CallSpec, Execution, Journal, RUNTIME, Target};
 use crate::functions::Definition;
 use crate::handler::ErasedHandler;
 use crate::{Context, HandlerError, lock};
@@ -372,13 +372,24 @@ impl Driver<'_> {
         if !self.running.is_empty() {
             return self.poll();
         }
-        let grace = match self.execution.waiting(journal) {
+        let waiting = self.execution.waiting(journal);
+        let grace = match waiting {
             Waiting::Calls => Duration::ZERO,
             Waiting::Unknown => UNKNOWN_GRACE,
             Waiting::Mixed => MIXED_GRACE,
             Waiting::Other => Duration::MAX,
         };
-        if self.active_at.elapsed() < grace { self.poll() } else { self.suspend(journal) }
+        if self.active_at.elapsed() < grace {
+            return self.poll();
+        }
+        if matches!(waiting, Waiting::Mixed) {
+            tracing::warn!(
+                task = self.context.task(),
+                "the function is suspended while it awaits something that is not durable, which \
+                 cannot wake it; use `functions::timeout` or `sleep`, and move I/O into a step"
+            );
+        }
+        self.suspend(journal)
     }
 
     /// Reads the journal and offers inline calls again, when that is due.
@@ -431,7 +442,7 @@ impl Driver<'_> {
 
     async fn sync(&mut self, mut request: SyncRequest) {
         request.from = lock(&self.execution.journal).received();
-        request.recorded = self.execution.recorded;
+        (request.recorded, request.runtime) = (self.execution.recorded, Some(RUNTIME));
         let response = match self.host.sync(request).await {
             Ok(response) => response,
             Err(error) => {
@@ -449,6 +460,7 @@ impl Driver<'_> {
         let recorded = response.length + self.open.len() as u32;
         self.execution.recorded = self.execution.recorded.max(recorded);
         let mut journal = lock(&self.execution.journal);
+        journal.is_version_1 = response.runtime == 1;
         response.entries.into_iter().for_each(|entry| journal.receive(entry));
         self.is_behind = response.length > journal.received();
         for mut claim in response.claims {

@@ -5,16 +5,20 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use serde_json::Value;
-use standfast_protocol::functions::{FunctionCall, JournalEntry};
+use standfast_protocol::functions::{CallStatus, FunctionCall, JournalEntry};
 
 use super::identity::CallIds;
 use super::sharing::json_size;
+use super::signals::{SignalWait, UnreadSignal};
 use super::spec::{Base, CallSpec};
 use crate::HandlerError;
 
 /// The number of recent calls whose arguments are kept for sharing, in total and per handler.
 const BASES_MAX: usize = 6;
 const HANDLER_BASES_MAX: usize = 2;
+
+/// The version of the replay rules. Version 2 passes the signal of a dropped wait to the next one.
+pub(crate) const RUNTIME: u32 = 2;
 
 /// The state that a function's code shares with its driver.
 #[derive(Default)]
@@ -23,6 +27,8 @@ pub(crate) struct Journal {
     pub ending: Option<Result<Value, HandlerError>>,
     /// The recorded calls that the code has not made yet.
     pub expected: BTreeSet<String>,
+    /// Whether the journal was recorded under version 1 of the replay rules.
+    pub(super) is_version_1: bool,
     /// The calls whose entries have not been delivered.
     pub(super) pending: HashMap<String, PendingCall>,
     /// The pending calls that have not been sent, by sequence number.
@@ -35,6 +41,10 @@ pub(crate) struct Journal {
     pub(super) entries: VecDeque<JournalEntry>,
     /// The delivered entries that their futures have not taken yet.
     results: HashMap<String, JournalEntry>,
+    /// The signals among `results`.
+    signal_results: HashMap<String, UnreadSignal>,
+    /// The signals of dropped waits, by journal position.
+    unread_signals: BTreeMap<u32, UnreadSignal>,
     /// The entries without a fingerprint whose calls the code has not made, with their positions.
     kept: HashMap<String, (u32, JournalEntry)>,
     markers: HashMap<String, bool>,
@@ -95,6 +105,12 @@ impl Journal {
             self.results.insert(id, entry);
             return;
         }
+        if let Some(wait) = SignalWait::of(&spec).filter(|_| !is_recorded)
+            && let Some(signal) =
+                self.unread_signals.extract_if(.., |_, it| wait.covers(&it.wait)).next()
+        {
+            return self.set_signal(id, signal.1);
+        }
         self.calls_made += 1;
         let (sequence, seen) = (self.calls_made, self.delivered);
         let bases = if spec.is_shareable() { self.bases.clone() } else { Vec::new() };
@@ -104,15 +120,45 @@ impl Journal {
     }
 
     pub fn poll_result(&mut self, id: &str, waker: &Waker) -> Poll<JournalEntry> {
+        if let Some(entry) = self.results.remove(id) {
+            self.signal_results.remove(id);
+            return Poll::Ready(entry);
+        }
         if let Some(call) = self.pending.get_mut(id) {
             call.waker = Some(waker.clone());
         }
-        self.results.remove(id).map_or(Poll::Pending, Poll::Ready)
+        Poll::Pending
+    }
+
+    fn set_signal(&mut self, id: String, signal: UnreadSignal) {
+        self.results.insert(id.clone(), signal.entry.clone());
+        self.signal_results.insert(id, signal);
+    }
+
+    /// Passes the signal of a dropped wait to the oldest wait that accepts it, now or later. That
+    /// wait's own call is cancelled; if a signal reaches it first, that one is passed on in turn.
+    fn return_signal(&mut self, signal: UnreadSignal) {
+        let accepts = |call: &&PendingCall| {
+            call.waker.is_some()
+                && SignalWait::of(&call.spec).is_some_and(|it| it.covers(&signal.wait))
+        };
+        let oldest = self.pending.values().filter(accepts).min_by_key(|call| call.sequence);
+        match oldest.and_then(|call| Some((call.id.clone(), call.waker.clone()?))) {
+            Some((id, waker)) => {
+                self.cancel(&id);
+                self.set_signal(id, signal);
+                waker.wake();
+            }
+            None => drop(self.unread_signals.insert(signal.position, signal)),
+        }
     }
 
     /// Once the server has a call, it stays pending until its entry arrives.
     pub fn cancel(&mut self, id: &str) {
         self.results.remove(id);
+        if let Some(signal) = self.signal_results.remove(id) {
+            return self.return_signal(signal);
+        }
         let Some(call) = self.pending.get_mut(id) else { return };
         call.waker = None;
         if self.unsent.remove(&call.sequence).is_some() && !call.is_recorded {
@@ -157,6 +203,14 @@ impl Journal {
         self.unsent.remove(&call.sequence);
         self.inline.remove(&call.id);
         self.cancelled.remove(&call.id);
+        let has_signal = entry.status == CallStatus::Succeeded && !self.is_version_1;
+        if let Some(wait) = SignalWait::of(&call.spec).filter(|_| has_signal) {
+            self.delivered_bytes += json_size(&entry.output);
+            let signal = UnreadSignal { position: self.delivered, wait, entry };
+            let Some(waker) = call.waker else { return self.return_signal(signal) };
+            self.set_signal(call.id, signal);
+            return waker.wake();
+        }
         if call.spec.is_shareable() && entry.fingerprint.is_some() {
             self.add_base(Base { id: call.id.clone(), spec: call.spec });
         }

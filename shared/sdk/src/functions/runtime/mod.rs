@@ -6,6 +6,7 @@ mod execution;
 pub(crate) mod identity;
 mod journal;
 pub(crate) mod sharing;
+mod signals;
 mod spec;
 #[cfg(test)]
 mod vectors;
@@ -13,5 +14,5 @@ mod vectors;
 pub(crate) use cache::Cache;
 pub(crate) use driver::{Exit, Host, StoredOutput, drive, ended};
 pub(crate) use execution::{Execution, Scope};
-pub(crate) use journal::Journal;
+pub(crate) use journal::{Journal, RUNTIME};
 pub(crate) use spec::{CallSpec, Target};
