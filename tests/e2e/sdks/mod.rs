@@ -1,4 +1,5 @@
 //! The SDKs against real servers.
 
 mod python;
+mod replay;
 mod rust;

@@ -130,6 +130,8 @@ def changed(files: list[str], packages: list[Any]) -> Iterator[str]:
                 yield f"module {suite.name} {'::'.join(it for it in module if it != 'mod')}::"
     if touches(PYTHON_SDK, *VECTORS, "examples/"):
         yield "module e2e sdks::python::"
+    if touches("shared/sdks/", "tests/e2e/sdks/replay/", "tests/fixtures/journals/"):
+        yield "module e2e sdks::replay::"
     if touches(TYPESCRIPT_SDK, *VECTORS):
         yield f"node {TYPESCRIPT_SDK}"
     if touches(CONSOLE, f"{TYPESCRIPT_SDK}/src"):

@@ -156,7 +156,8 @@ stage_scripts() {
     use_python
     "$STANDFAST_TEST_PYTHON" -m ruff check --no-cache --config $sdk/pyproject.toml $sdk examples tests services/cli
     "$STANDFAST_TEST_PYTHON" -m mypy --config-file $sdk/pyproject.toml --cache-dir "$TARGET/mypy" \
-        $sdk/src $sdk/tests tests/e2e/docs tests/scripts/lib services/cli/src/commands/start/init/python
+        $sdk/src $sdk/tests tests/e2e/docs tests/e2e/sdks/replay tests/scripts/lib \
+        services/cli/src/commands/start/init/python
     require_programs prometheus promtool
     promtool test rules services/prometheus/alerts.test.yaml
 }
