@@ -138,6 +138,9 @@ pub struct Claim {
     /// Present if the step runs in its task's workspace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workspace: Option<crate::workspaces::ClaimedWorkspace>,
+    /// The step's `encoding`, with which an SDK marks input that it has encoded itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encoding: Option<String>,
 }
 
 /// An artifact that an attempt may read.

@@ -10,8 +10,8 @@ use crate::claims::Claim;
 use crate::is_false;
 use crate::results::ErrorDetails;
 
-/// A request from a running function. It has at most one of `calls`, `cancel`, `close`, `suspend`
-/// and `missing`.
+/// A request from a running function. It has at most one of `calls`, `cancel`, `close`, `suspend`,
+/// `missing` and `wake`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 #[serde(deny_unknown_fields)]
@@ -53,6 +53,12 @@ pub struct SyncRequest {
     /// The ID of a recorded call that the code did not make.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing: Option<String>,
+    /// Ends the suspension that ended this attempt, because the code has continued. HTTP only.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub wake: bool,
+    /// Requests `described` in the response.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub describe: bool,
 }
 
 /// A call that a function makes.
@@ -66,6 +72,9 @@ pub struct FunctionCall {
     pub seen: u32,
     /// A digest of the target and arguments.
     pub fingerprint: String,
+    /// Up to 128 bytes that help the SDK to recognise the call on replay. It is never compared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hint: Option<String>,
     /// How the call is executed.
     #[serde(default)]
     pub kind: CallKind,
@@ -115,9 +124,27 @@ pub struct SyncResponse {
     /// The version of the replay rules that recorded the journal, or the request's if it is empty.
     #[serde(default)]
     pub runtime: u32,
+    /// The number of entries that an earlier attempt is known to have passed to the code.
+    #[serde(default)]
+    pub delivered: u32,
+    /// The open calls by ID, if the request has `describe`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub described: Option<BTreeMap<String, OpenCall>>,
     /// Set if this attempt runs the cleanup of a function.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cleanup: Option<FunctionCleanup>,
+}
+
+/// What an SDK recognises an open call by.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct OpenCall {
+    /// The fingerprint that the code must reproduce. If absent, any is accepted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<String>,
+    /// The hint with which the call was made.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hint: Option<String>,
 }
 
 /// The function that a cleanup step replays and then cancels.
@@ -155,6 +182,9 @@ pub struct JournalEntry {
     /// The fingerprint that the code must reproduce. If absent, any is accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,
+    /// The hint with which the call was made.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hint: Option<String>,
     /// How the call settled.
     pub status: CallStatus,
     /// The output of a successful call; otherwise null.
@@ -211,6 +241,9 @@ pub struct JournalPage {
     pub entries: Vec<JournalEntry>,
     /// The IDs of the calls that have not settled.
     pub open: Vec<String>,
+    /// The open calls by ID.
+    #[serde(default)]
+    pub described: BTreeMap<String, OpenCall>,
     /// The version of the replay rules that recorded the journal.
     #[serde(default)]
     pub runtime: u32,

@@ -90,9 +90,12 @@ pub struct StepView {
     /// The output. Included only when fetching a single step that has succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Value>,
-    /// Whether it is one of the plan's `finally` steps.
+    /// Whether it is one of the plan's `finally` steps, or belongs to the cleanup of a function.
     #[serde(default, skip_serializing_if = "is_false")]
     pub finally: bool,
+    /// Whether it runs a durable function.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub function: bool,
     /// The durable function that called this step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub called_by: Option<String>,

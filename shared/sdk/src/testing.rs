@@ -121,6 +121,7 @@ impl Default for TestAttempt {
             traceparent: None,
             limited: Vec::new(),
             workspace: None,
+            encoding: None,
         };
         Self { claim, api: MockApi::default(), cancelled: false }
     }

@@ -1,16 +1,17 @@
 //! A durable function, with as much of an SDK as it takes to replay it.
 //!
 //! Its input lists `stages` of parallel calls. A stage begins when the first call of the previous
-//! one has settled, and receives that call's values. The other calls may still be open at the end.
+//! one has settled, and receives that call's values. The other calls may still be open at the end,
+//! or are interrupted. Its cleanup calls `tidy`.
 
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use standfast_domain::ids::StepId;
+use standfast_domain::ids::{HandlerName, StepId};
 use standfast_domain::queries::journal::JournalEntry;
-use standfast_domain::rules::functions::{FunctionAction, FunctionRequest};
+use standfast_domain::rules::functions::{FunctionAction, FunctionRequest, SdkSupport};
 use standfast_domain::state::outcome::FailureClass;
-use standfast_domain::state::record::{Call, CallKind};
+use standfast_domain::state::record::{Call, CallKind, Runtime};
 use standfast_domain::state::view::Attempt;
 use standfast_engine::EngineError;
 use standfast_engine::dispatch::claims::OutcomeReport;
@@ -40,6 +41,11 @@ impl<'a> Function<'a> {
     pub async fn run(mut self) -> Result<Value, Interrupted> {
         let input = &self.attempt.job.input;
         let (mut values, mut seen) = (json!({ "cents": input["cents"], "data": input["data"] }), 0);
+        if self.at.step.is_cleanup() {
+            let tidy = json!([{ "id": format!("{}.tidy", self.at.step), "uses": "tidy" }]);
+            self.call(&tidy, &values, 0).await?;
+            return self.wait_for(text(&tidy[0]["id"])).await.map(|_| Value::Null);
+        }
         for stage in items(&input["stages"]) {
             self.call(stage, &values, seen).await?;
             seen = self.wait_for(text(&stage[0]["id"])).await? + 1;
@@ -48,7 +54,9 @@ impl<'a> Function<'a> {
             {
                 values["cents"] = output["cents"].clone();
             }
-            let losers = self.open.iter().filter(|call| role(call.as_str()) == "timer");
+            let interrupts = self.attempt.process.world.chance(500);
+            let loses = |role: &str| role == "timer" || (interrupts && role == "work");
+            let losers = self.open.iter().filter(|call| loses(role(call.as_str())));
             self.sync(FunctionAction::Cancel(losers.cloned().collect())).await?;
         }
         Ok(values)
@@ -78,7 +86,9 @@ impl<'a> Function<'a> {
                 _ => (step["with"], step["args"]) = (json!({}), values.clone()),
             }
             let fingerprint = values["cents"].to_string();
-            let call = Call { seen: seen as u32, fingerprint, kind, ..Call::default() };
+            // Payments are marked too, because the server must never interrupt a side effect.
+            let (seen, is_interruptible) = (seen as u32, true);
+            let call = Call { seen, fingerprint, kind, is_interruptible, ..Call::default() };
             calls.push(
                 claims.prepare_call(task, &context, RawCall { step, call, extends: None }).await?,
             );
@@ -108,13 +118,18 @@ impl<'a> Function<'a> {
         let request = FunctionRequest {
             received: 0,
             recorded: 0,
-            sdk: Default::default(),
+            sdk: SdkSupport {
+                runtime: Runtime(2),
+                cleanup: Some(vec![HandlerName::new("tidy").unwrap()]),
+            },
             at: self.at.clone(),
             action,
             start,
             ceiling: Arc::default(),
             is_queue_paused: false,
         };
+        let wake =
+            FunctionRequest { action: FunctionAction::Wake, start: vec![], ..request.clone() };
         let Synced { status, entries, open, claims: inline, .. } =
             claims.sync(&task, request, self.journal.len() as u32, actor.clone()).await?;
         self.journal.extend(entries);
@@ -132,6 +147,9 @@ impl<'a> Function<'a> {
                 },
             };
             claims.complete_call(&task, claim.at(&self.at.worker), report, actor.clone()).await?;
+        }
+        if status == AttemptStatus::Suspended && self.attempt.process.world.chance(100) {
+            claims.sync(&task, wake, 0, actor).await?;
         }
         if status == AttemptStatus::Running { Ok(()) } else { Err(None) }
     }

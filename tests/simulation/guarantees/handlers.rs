@@ -29,7 +29,7 @@ pub fn all(
     claims: &ClaimsSlot,
     journal: &Arc<Mutex<Journal>>,
 ) -> BuiltinHandlers {
-    BuiltinHandlers::new(["work", "pay", "check", "refund", "flow"].map(|name| {
+    BuiltinHandlers::new(["work", "pay", "check", "refund", "flow", "tidy"].map(|name| {
         let (process, claims, journal) = (process.clone(), claims.clone(), journal.clone());
         Arc::new(RecordingHandler { name, process, claims, journal }) as Arc<dyn Handler>
     }))

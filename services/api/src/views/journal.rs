@@ -1,12 +1,24 @@
 //! Renders the journal of a function.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
-use standfast_domain::queries::journal::{CallError, JournalEntry as Stored};
-use standfast_protocol::functions::{CallStatus, JournalEntry};
+use standfast_domain::queries::journal::{CallError, CallIdentity, JournalEntry as Stored};
+use standfast_protocol::functions::{CallStatus, JournalEntry, OpenCall};
+
+pub(crate) fn described(calls: Vec<CallIdentity>) -> BTreeMap<String, OpenCall> {
+    let view = |call: CallIdentity| {
+        let mut view = OpenCall::default();
+        (view.fingerprint, view.hint) = (call.fingerprint, call.hint);
+        (call.step.to_string(), view)
+    };
+    calls.into_iter().map(view).collect()
+}
 
 pub(crate) fn entry(stored: Stored<Value>) -> JournalEntry {
     let mut entry = JournalEntry::default();
     (entry.step, entry.fingerprint) = (stored.step.to_string(), stored.fingerprint);
+    entry.hint = stored.hint;
     match stored.result {
         Ok(output) => entry.output = output,
         Err(CallError::Expired) => entry.status = CallStatus::Expired,

@@ -159,6 +159,7 @@ pub(crate) fn view(parts: StepDetails<'_>) -> StepView {
         input: None,
         output: None,
         finally: definition.finally,
+        function: definition.plan.function,
         called_by: definition.called_by().map(ToString::to_string),
     }
 }

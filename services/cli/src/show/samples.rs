@@ -77,6 +77,7 @@ pub fn step(id: &str, state: StepState) -> StepView {
         input: None,
         output: None,
         finally: false,
+        function: false,
         called_by: None,
     }
 }

@@ -13,8 +13,8 @@ use crate::ids::HandlerName;
 /// The input of a function whose step has none of its own.
 pub const TASK_INPUT: &str = "${{ input }}";
 /// The options of a function that apply to its step.
-const STEP_OPTIONS: [&str; 7] =
-    ["queue", "retry", "timeout", "approval", "on_failure", "concurrency", "rate"];
+const STEP_OPTIONS: [&str; 8] =
+    ["queue", "retry", "timeout", "approval", "on_failure", "concurrency", "rate", "encoding"];
 /// The options that a worker may announce for a handler that is not a function.
 const GUARDS: [&str; 7] =
     ["approval", "effect", "undo", "concurrency", "rate", "priority", "workspace"];

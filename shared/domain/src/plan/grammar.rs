@@ -304,6 +304,7 @@ pub(super) const STEP: ObjectSpec = ObjectSpec {
             "Runs the step in the task's shared directory, which is saved when the step succeeds.",
             form::boolean,
         ),
+        field("encoding", "Set by SDKs, to tell a worker how the input is encoded.", form::name),
     ],
     required: &["id", "uses"],
 };

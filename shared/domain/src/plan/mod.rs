@@ -231,6 +231,9 @@ pub struct StepPlan {
     /// Whether it runs in the task's workspace.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub workspace: bool,
+    /// How an SDK encoded the input. The server only passes it on to the worker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encoding: Option<String>,
 }
 
 impl StepPlan {

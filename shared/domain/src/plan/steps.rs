@@ -73,9 +73,7 @@ fn read(value: &Value, at: String, number: usize, faults: &mut FaultCollector) -
         timeout: timeouts(&fields, faults),
         retry: retry(&fields, &RETRY, ATTEMPTS_MAX, faults),
         artifact: fields.read("artifact", faults, values::artifact),
-        checkpoint: fields.read("checkpoint", faults, |value| {
-            values::name(value, |text| check_name(&text).map(|()| text))
-        }),
+        checkpoint: fields.read("checkpoint", faults, plain_name),
         on_failure,
         effect: effect(&fields, faults),
         undo: undo(&fields, faults),
@@ -85,6 +83,7 @@ fn read(value: &Value, at: String, number: usize, faults: &mut FaultCollector) -
         limits: super::flow::limits(&fields, faults),
         priority: super::flow::priority(&fields, faults),
         workspace: false,
+        encoding: fields.read("encoding", faults, plain_name),
     };
     super::workspace::read(&fields, &mut step, faults);
     let need_places = needs.into_iter().map(|(place, _)| place).collect();
@@ -96,6 +95,10 @@ fn read(value: &Value, at: String, number: usize, faults: &mut FaultCollector) -
         need_indexes: need_places,
         has_artifact,
     }
+}
+
+fn plain_name(value: &Value) -> Result<String, String> {
+    values::name(value, |text| check_name(&text).map(|()| text))
 }
 
 fn approval(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<ApprovalRequestPlan> {

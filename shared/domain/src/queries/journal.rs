@@ -15,6 +15,7 @@ pub struct JournalEntry<O> {
     pub step: StepId,
     /// The fingerprint that the code must reproduce; `None` if any is accepted.
     pub fingerprint: Option<String>,
+    pub hint: Option<String>,
     /// Its output, or why it has none.
     pub result: Result<O, CallError>,
 }
@@ -63,8 +64,33 @@ pub fn page(
             }
             _ => break, // a rewind has withdrawn it since the journal was read
         };
-        let fingerprint = view.expected_fingerprint(call)?.map(str::to_owned);
-        entries.push(JournalEntry { step: call.clone(), fingerprint, result });
+        let CallIdentity { step, fingerprint, hint } = identity(view, call)?;
+        entries.push(JournalEntry { step, fingerprint, hint, result });
     }
     Ok(entries)
+}
+
+/// What an SDK recognises a call by.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CallIdentity {
+    pub step: StepId,
+    /// `None` if any is accepted.
+    pub fingerprint: Option<String>,
+    pub hint: Option<String>,
+}
+
+/// Describes the open calls of a function. A cleanup step also replays those of its function.
+pub fn open_calls(view: &View, function: &StepId) -> Result<Vec<CallIdentity>, DecideError> {
+    let mut open = Vec::from_iter(&view.function(function)?.open);
+    if let Some(target) = function.cleanup_target() {
+        open.extend(&view.function(&target)?.open);
+    }
+    view.require_steps(open.iter().copied())?;
+    open.into_iter().map(|call| identity(view, call)).collect()
+}
+
+fn identity(view: &View, step: &StepId) -> Result<CallIdentity, DecideError> {
+    let fingerprint = view.expected_fingerprint(step)?.map(str::to_owned);
+    let hint = view.definition(step)?.call.as_ref().and_then(|call| call.hint.clone());
+    Ok(CallIdentity { step: step.clone(), fingerprint, hint })
 }

@@ -130,7 +130,7 @@ fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideEr
         Change::HandedOver(change) => owner::handed_over(view, change),
         Change::TreeChanged(change) => tree::changed(view, event, change),
         Change::FunctionSuspended(suspension) => attempts::suspended(view, at, suspension),
-        Change::JournalChanged(change) => functions::journal_changed(view, change),
+        Change::JournalChanged(change) => functions::journal_changed(view, at, change),
         Change::StepThrottled(event) => flow::throttled(view, event),
         Change::StepUnthrottled(event) => flow::unthrottled(view, event),
         Change::StartReached => start(view),

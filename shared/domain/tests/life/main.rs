@@ -7,6 +7,7 @@ mod children;
 mod effects;
 mod endings;
 mod forks;
+mod functions;
 mod hand_over;
 mod leases;
 mod model;

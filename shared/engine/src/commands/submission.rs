@@ -3,6 +3,7 @@
 
 mod added_steps;
 mod announced;
+mod arguments;
 pub(crate) mod flow;
 mod upstream;
 
@@ -10,7 +11,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
-use standfast_domain::arguments;
+use standfast_domain::arguments::to_input;
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::{HandlerName, Principal, StepId};
 use standfast_domain::plan::{
@@ -26,6 +27,7 @@ use standfast_expressions::{Expression, References, find_faults_and_references};
 
 pub use self::added_steps::{AddedStepsContext, prepare_added_steps};
 pub use self::announced::{Announced, AnnouncedHandlers};
+use self::arguments::argument_faults;
 use self::upstream::UpstreamIndex;
 use crate::commands::trace_context;
 
@@ -73,11 +75,12 @@ pub fn prepare_submission(
     announced: &dyn Announced,
 ) -> Result<Submission, Vec<Fault>> {
     let has_handler = |name: &str| announced.has_handler(name);
-    let body = arguments::to_input(&submitted.body, announced.functions(), has_handler)?;
+    let body = to_input(&submitted.body, announced.functions(), has_handler)?;
     let draft = read::read(&function::expand(&body, announced.functions()));
     let mut faults = draft.faults;
     let mut plan = draft.plan;
-    let sha256 = digest_hex(&json!({ "plan": submitted.body, "dir": submitted.plan_dir }));
+    faults.extend(argument_faults(&submitted.body, &body, announced.functions()));
+    let sha256 = body_digest(submitted.body, submitted.plan_dir.as_deref());
     let plan_dir = submitted.plan_dir.is_some();
     let check = PlanChecker {
         handlers,
@@ -113,6 +116,14 @@ pub fn prepare_submission(
         result_to: None,
         prewritten: false,
     })
+}
+
+/// Ignores `encoding`, so that a start can be repeated under the same key after an SDK upgrade.
+fn body_digest(mut body: Value, dir: Option<&str>) -> String {
+    if let Value::Object(fields) = &mut body {
+        fields.remove("encoding");
+    }
+    digest_hex(&json!({ "plan": body, "dir": dir }))
 }
 
 /// Why a plan was rejected.

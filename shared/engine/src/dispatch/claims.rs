@@ -104,6 +104,8 @@ pub struct ClaimedAttempt {
     pub limited: Vec<Meter>,
     /// The workspace to start from, if the step has one.
     pub workspace: Option<Box<WorkspaceHead>>,
+    /// How an SDK encoded the input.
+    pub encoding: Option<String>,
 }
 
 impl ClaimedAttempt {

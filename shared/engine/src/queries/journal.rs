@@ -3,7 +3,7 @@
 use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::queries::journal::{JournalEntry, page};
+use standfast_domain::queries::journal::{CallIdentity, JournalEntry, open_calls, page};
 use standfast_domain::state::record::{Payload, Record, Runtime};
 use standfast_domain::state::view::View;
 
@@ -26,7 +26,7 @@ pub struct Recording {
     /// The requested entries.
     pub entries: Vec<JournalEntry<Value>>,
     /// The calls that have not settled.
-    pub open: Vec<StepId>,
+    pub open: Vec<CallIdentity>,
     /// The version of the replay rules that recorded it.
     pub runtime: Runtime,
 }
@@ -48,12 +48,13 @@ pub async fn recording(
             _ if definition.templated => &Value::Null,
             _ => &definition.plan.with,
         };
+        let open = open_calls(view, step)?;
         Ok(definition.plan.function.then(|| Recording {
             function: definition.plan.uses.as_str().to_owned(),
             input: input.clone(),
             length: function.length,
             entries: Vec::new(),
-            open: function.open.clone(),
+            open,
             runtime: function.runtime,
         }))
     };
@@ -84,7 +85,8 @@ pub(crate) async fn entries(
             Err(error) => Err(error),
         };
         bytes += result.as_ref().map_or(0, standfast_expressions::json_bytes);
-        entries.push(JournalEntry { step: entry.step, fingerprint: entry.fingerprint, result });
+        let JournalEntry { step, fingerprint, hint, .. } = entry;
+        entries.push(JournalEntry { step, fingerprint, hint, result });
         if bytes >= PAGE_FULL_BYTES {
             break;
         }

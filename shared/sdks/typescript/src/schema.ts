@@ -2095,6 +2095,8 @@ export interface components {
              */
             attempt_deadline_ms?: number | null;
             effect?: components["schemas"]["DeclaredEffect"] | null;
+            /** @description The step's `encoding`, with which an SDK marks input that it has encoded itself. */
+            encoding?: string | null;
             /**
              * Format: int32
              * @description The task's epoch.
@@ -2414,6 +2416,8 @@ export interface components {
         ErrorDetails: {
             /** @description The type and message of the exception that caused this one. */
             cause?: string | null;
+            /** @description The exception's data fields. They are dropped if they exceed 16 KiB. */
+            data?: unknown;
             /** @description The stack trace, in the format of the handler's language. */
             stack?: string | null;
             /** @description The exception's type, such as `KeyError`. */
@@ -2620,6 +2624,10 @@ export interface components {
             base?: string | null;
             /** @description A digest of the target and arguments. */
             fingerprint: string;
+            /** @description Up to 128 bytes that help the SDK to recognise the call on replay. It is never compared. */
+            hint?: string | null;
+            /** @description Whether cancelling the call also ends its running attempt, unless it has a side effect. */
+            interruptible?: boolean;
             /** @description How the call is executed. */
             kind?: components["schemas"]["CallKind"];
             /**
@@ -2633,6 +2641,18 @@ export interface components {
             };
             /** @description The step, written as in a plan. */
             step: unknown;
+        };
+        /** @description The function that a cleanup step replays and then cancels. */
+        FunctionCleanup: {
+            /**
+             * Format: int32
+             * @description The number of leading journal entries that belong to the function.
+             */
+            at: number;
+            /** @description The function's step ID. */
+            function: string;
+            /** @description `cancelled` or `failed`. */
+            reason: string;
         };
         /**
          * @description Whether a function's attempt continues.
@@ -2866,6 +2886,8 @@ export interface components {
             error?: components["schemas"]["ErrorDetails"] | null;
             /** @description The fingerprint that the code must reproduce. If absent, any is accepted. */
             fingerprint?: string | null;
+            /** @description The hint with which the call was made. */
+            hint?: string | null;
             /** @description The error message. */
             message?: string | null;
             /** @description That approver's note. */
@@ -2879,6 +2901,10 @@ export interface components {
         };
         /** @description A page of a function's journal, for replaying it against other code. */
         JournalPage: {
+            /** @description The open calls by ID. */
+            described?: {
+                [key: string]: components["schemas"]["OpenCall"];
+            };
             /** @description The next entries, starting at `from`. */
             entries: components["schemas"]["JournalEntry"][];
             /** @description The function's name. */
@@ -2892,6 +2918,11 @@ export interface components {
             length: number;
             /** @description The IDs of the calls that have not settled. */
             open: string[];
+            /**
+             * Format: int32
+             * @description The version of the replay rules that recorded the journal.
+             */
+            runtime?: number;
         };
         /** @description Outcomes and costs of the tasks of one kind. */
         KindReport: {
@@ -3165,6 +3196,13 @@ export interface components {
             text: string[];
             /** @description Side effects whose outcome is unknown. */
             uncertain?: string[];
+        };
+        /** @description What an SDK recognises an open call by. */
+        OpenCall: {
+            /** @description The fingerprint that the code must reproduce. If absent, any is accepted. */
+            fingerprint?: string | null;
+            /** @description The hint with which the call was made. */
+            hint?: string | null;
         };
         /** @description The outcome of an attempt, as reported by its worker. */
         Outcome: {
@@ -4018,8 +4056,10 @@ export interface components {
             /** @description When the step finished. */
             ended_at?: string | null;
             failure?: components["schemas"]["FailureView"] | null;
-            /** @description Whether it is one of the plan's `finally` steps. */
+            /** @description Whether it is one of the plan's `finally` steps, or belongs to the cleanup of a function. */
             finally?: boolean;
+            /** @description Whether it runs a durable function. */
+            function?: boolean;
             hold?: components["schemas"]["HoldView"] | null;
             /** @description The step's ID, unique within the task. */
             id: string;
@@ -4419,8 +4459,8 @@ export interface components {
             url: string;
         };
         /**
-         * @description A request from a running function. It has at most one of `calls`, `cancel`, `close`, `suspend`
-         *     and `missing`.
+         * @description A request from a running function. It has at most one of `calls`, `cancel`, `close`, `suspend`,
+         *     `missing` and `wake`.
          */
         SyncRequest: {
             /**
@@ -4432,8 +4472,12 @@ export interface components {
             calls?: components["schemas"]["FunctionCall"][];
             /** @description The IDs of calls to cancel. */
             cancel?: string[];
+            /** @description The names of the app's cleanup steps. Absent if the SDK cannot run a cleanup. */
+            cleanup?: string[] | null;
             /** @description Cancels waiting calls, because the code has returned. */
             close?: boolean;
+            /** @description Requests `described` in the response. */
+            describe?: boolean;
             /**
              * Format: int32
              * @description The task's epoch.
@@ -4452,10 +4496,17 @@ export interface components {
              *     fewer after a failover, the attempt is handed back and the function replays.
              */
             recorded?: number;
+            /**
+             * Format: int32
+             * @description The latest version of the replay rules that the SDK implements. The default is 1.
+             */
+            runtime?: number | null;
             /** @description The IDs of calls to claim for this worker. */
             start?: string[];
             /** @description Ends the attempt until a call settles, unless the function has something to do. */
             suspend?: boolean;
+            /** @description Ends the suspension that ended this attempt, because the code has continued. HTTP only. */
+            wake?: boolean;
             /** @description The worker's ID. */
             worker: string;
         };
@@ -4463,6 +4514,16 @@ export interface components {
         SyncResponse: {
             /** @description The calls that were claimed. `input` is null if the request already has it. */
             claims: components["schemas"]["Claim"][];
+            cleanup?: components["schemas"]["FunctionCleanup"] | null;
+            /**
+             * Format: int32
+             * @description The number of entries that an earlier attempt is known to have passed to the code.
+             */
+            delivered?: number;
+            /** @description The open calls by ID, if the request has `describe`. */
+            described?: {
+                [key: string]: components["schemas"]["OpenCall"];
+            } | null;
             /** @description The next journal entries, starting at `from`. */
             entries: components["schemas"]["JournalEntry"][];
             /** @description Whether the function is the only planned step of a task without a parent. */
@@ -4476,6 +4537,11 @@ export interface components {
             open: string[];
             /** @description Changes when the function is rewound, which invalidates cached state. */
             run: string;
+            /**
+             * Format: int32
+             * @description The version of the replay rules that recorded the journal, or the request's if it is empty.
+             */
+            runtime?: number;
             /** @description Whether the attempt continues. */
             status: components["schemas"]["FunctionStatus"];
         };

@@ -4,13 +4,42 @@ use serde_json::Value;
 
 use super::{Check, Oracle};
 use crate::guarantees::journal::{Event, items, text};
-use crate::guarantees::plans::stem;
+use crate::guarantees::plans::{role, stem};
 
 fn withdraws(event: &Event, call: &str) -> bool {
     items(&event.data["withdrawn"]).any(|withdrawn| withdrawn == call)
 }
 
 impl Oracle<'_> {
+    pub(super) fn check_cleanups(&self) {
+        for (task, end) in self.events("task_ended") {
+            let additions = task.between(0, end.moment).filter(|it| it.kind == "steps_added");
+            for added in additions.filter(|it| role(text(&it.data["by"])) == "flow") {
+                let function = text(&added.data["by"]);
+                let cleanup = format!("{function}~cleanup");
+                let holds = task.between(added.moment - 1, end.moment).any(|it| {
+                    (it.step == function && it.is_success())
+                        || (it.step.starts_with(&cleanup) && !it.step.contains('.') && it.settles())
+                });
+                self.require(Check::CleanupRuns, holds, task, end.moment, function);
+            }
+        }
+        for (task, claim) in self.events("claimed").filter(|it| it.1.step.contains("~cleanup")) {
+            let phases = ["finally_started", "task_ended", "task_rewound"];
+            let phase = task.between(0, claim.moment).rfind(|it| phases.contains(&&*it.kind));
+            let holds = phase.is_some_and(|it| it.kind == "finally_started");
+            self.require(Check::CleanupRunsOnlyAtTheEnd, holds, task, claim.moment, &claim.step);
+        }
+        for (task, end) in self.events("attempt_failed") {
+            if end.data["message"] == "interrupted by its function" {
+                let declares = !self.definition(task, &end.step)["effect"].is_null();
+                let mut intents = task.all("effect_intended").filter(|it| it.moment < end.moment);
+                let holds = !declares && !intents.any(|it| it.step == end.step);
+                self.require(Check::InterruptionSparesEffects, holds, task, end.moment, &end.step);
+            }
+        }
+    }
+
     pub(super) fn check_functions(&self) {
         // The code never changes, so only a replaced input can cause a mismatch.
         for (task, event) in self.events("journal_changed") {

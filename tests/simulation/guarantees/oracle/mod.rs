@@ -60,6 +60,9 @@ checks! {
     ReplayMatches,
     SettledCallDoesNotRerun,
     RewindKeepsEarlierCalls,
+    CleanupRuns,
+    CleanupRunsOnlyAtTheEnd,
+    InterruptionSparesEffects,
     DataIsUnchanged,
     LargeDataArrives,
     InputIsEvaluated,
@@ -98,6 +101,7 @@ pub fn check(journal: &Journal, world: &Simulation, data: &Value) -> Vec<String>
     oracle.check_data(data);
     oracle.check_guards();
     oracle.check_functions();
+    oracle.check_cleanups();
     oracle.check_flow();
     oracle.check_agents();
     oracle.violations.into_inner()

@@ -61,6 +61,7 @@ pub(crate) fn claim_view(claimed: ClaimedAttempt, now: Time) -> Claim {
         task: task.to_string(),
         step: step.to_string(),
         input: claimed.with,
+        encoding: claimed.encoding,
         failure: claimed.failure,
         last_details: claimed.last_details,
         artifact: claimed.artifact,

@@ -5,6 +5,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use standfast_domain::ids::{HandlerName, StepId, TaskId};
+use standfast_domain::queries::journal::open_calls;
 use standfast_domain::rules::functions::{
     CALLS_MAX, Cleanup, FunctionAction, FunctionRequest, SdkSupport,
 };
@@ -62,13 +63,13 @@ pub(crate) async fn execute(
     let read = || Box::pin(claims.function_context(&task, &at.step));
     let context = found_or_fenced(path, context.get_or_try_init(read).await)?;
     let sdk = sdk_support(&request)?;
-    let SyncRequest { from, recorded, calls: sent, start, .. } = request;
+    let SyncRequest { from, recorded, calls: sent, start, describe, .. } = request;
     let mut calls = Vec::with_capacity(sent.len());
     for call in sent {
         calls.push(claims.prepare_call(&task, context, raw_call(call)?).await?);
     }
     let request = FunctionRequest {
-        at,
+        at: at.clone(),
         action: action.unwrap_or(FunctionAction::Call(calls)),
         start: start.iter().map(|id| step_id("/start", id)).collect::<Result<_, _>>()?,
         ceiling: caller.identity.ceiling.clone(),
@@ -90,7 +91,11 @@ pub(crate) async fn execute(
     response.open = synced.open.iter().map(ToString::to_string).collect();
     response.claims = synced.claims.into_iter().map(|it| claim_view(it, now)).collect();
     response.is_root = context.is_root;
-    response.runtime = synced.runtime.0;
+    (response.runtime, response.delivered) = (synced.runtime.0, synced.delivered);
+    if describe {
+        let open = api.engine().query(&task, |view| open_calls(view, &at.step)).await;
+        response.described = Some(views::journal::described(found_or_fenced(path, open)?));
+    }
     response.cleanup = synced.cleanup.map(cleanup_view);
     Ok(response)
 }
@@ -117,7 +122,7 @@ fn cleanup_view(cleanup: Cleanup) -> FunctionCleanup {
 
 /// Checks a request's limits, and returns its action unless that is making calls.
 fn other_action(request: &SyncRequest) -> Result<Option<FunctionAction>, ApiError> {
-    let SyncRequest { from, calls, start, cancel, close, suspend, missing, .. } = request;
+    let SyncRequest { from, calls, start, cancel, close, suspend, missing, wake, .. } = request;
     let lengths = [("/calls", calls.len()), ("/start", start.len()), ("/cancel", cancel.len())];
     if let Some((field, found)) = lengths.into_iter().find(|(_, length)| *length > CALLS_MAX) {
         return Err(bad_parameter(field, format!("expected at most {CALLS_MAX}, found {found}")));
@@ -126,6 +131,7 @@ fn other_action(request: &SyncRequest) -> Result<Option<FunctionAction>, ApiErro
         cancel.iter().map(|id| step_id("/cancel", id)).collect::<Result<_, _>>()?;
     let actions = [
         (!cancel.is_empty()).then_some(FunctionAction::Cancel(cancel)),
+        wake.then_some(FunctionAction::Wake),
         close.then_some(FunctionAction::Close),
         suspend.then_some(FunctionAction::Suspend(*from)),
         missing
@@ -135,14 +141,15 @@ fn other_action(request: &SyncRequest) -> Result<Option<FunctionAction>, ApiErro
             .map(FunctionAction::Missing),
     ];
     if actions.iter().flatten().count() + usize::from(!calls.is_empty()) > 1 {
-        let fields = "`calls`, `cancel`, `close`, `suspend` and `missing`";
+        let fields = "`calls`, `cancel`, `close`, `suspend`, `missing` and `wake`";
         return Err(ApiError::invalid(format!("expected at most one of {fields}")));
     }
     Ok(actions.into_iter().flatten().next())
 }
 
 fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
-    let FunctionCall { step, seen, fingerprint, kind, interruptible, base, shared, .. } = sent;
+    let FunctionCall { step, seen, fingerprint, hint, kind, interruptible, base, shared, .. } =
+        sent;
     extract::check_depth(&step, "/calls/step")?;
     let kind = match kind {
         CallKind::Inline => Kind::Inline,
@@ -154,7 +161,8 @@ fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
         None if shared.is_empty() => None,
         None => return Err(bad_parameter("/calls/base", "required with `shared`")),
     };
-    let call = Call { seen, fingerprint, kind, is_interruptible: interruptible, ..Call::default() };
+    let call =
+        Call { seen, fingerprint, hint, kind, is_interruptible: interruptible, ..Call::default() };
     Ok(RawCall { step, call, extends })
 }
 

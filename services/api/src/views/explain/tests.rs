@@ -30,6 +30,7 @@ fn definition(name: &str, dependents: &[&str]) -> (StepId, Definition) {
         limits: Vec::new(),
         priority: None,
         workspace: false,
+        encoding: None,
         literal: Default::default(),
         id: id(name),
         uses: Uses::Handler(HandlerName::new("exec").unwrap()),

@@ -302,9 +302,20 @@ pub(crate) fn result_lines(
             .take(SHOWN_MAX)
             .map(|wait| format!("waiting for {wait}")),
     );
+    lines.extend(settlement.items.iter().filter_map(failed_finally_line).take(SHOWN_MAX));
     lines.extend(unresolved_lines(base, settlement));
     lines.push(format!("details: standfast cancel {} --report", base.task));
     lines
+}
+
+fn failed_finally_line(settled: &SettledItem) -> Option<String> {
+    let (StopSubject::Finally { .. }, ItemOutcome::Failed(_)) =
+        (&settled.item.subject, settled.outcome)
+    else {
+        return None;
+    };
+    let why = settled.item.says.as_deref().map(|why| format!(": {}", plain(why)));
+    Some(format!("`{}` failed{}", label(&settled.item), why.unwrap_or_default()))
 }
 
 fn count(settlement: &domain::Settlement, wanted: impl Fn(ItemOutcome) -> bool) -> usize {

@@ -1,6 +1,7 @@
 //! `standfast logs`: prints the logs of attempts.
 
 use std::io::Write;
+use std::time::Duration;
 
 use clap::Args;
 use standfast_protocol::limits::WAIT_MS_MAX;
@@ -17,6 +18,9 @@ use crate::show::quantities::bytes;
 use crate::text;
 use crate::values;
 
+/// How often `--follow` checks whether a suspended function has resumed.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
 /// The arguments of `standfast logs`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -29,10 +33,10 @@ pub struct LogsArgs {
     task: String,
     /// Step ID; defaults to all steps that have started
     step: Option<String>,
-    /// Attempt number; defaults to the latest. Requires a step
+    /// Attempt number; defaults to the latest, or to all for a function. Requires a step
     #[arg(long, value_name = "N")]
     attempt: Option<u32>,
-    /// Stream the log until the attempt finishes
+    /// Stream the log until the attempt or function finishes
     #[arg(long, short)]
     follow: bool,
     /// Print JSON, one log chunk per line
@@ -51,11 +55,17 @@ pub async fn execute(mut args: LogsArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let reader = LogReader { client: &connection.client, args: &args };
     match &args.step {
-        Some(step) => reader.show(step).await?,
+        Some(step) if args.attempt.is_some() => reader.show_attempt(step, args.attempt).await?,
+        Some(step) => reader.show(&connection.client.step(&args.task, step).await?).await?,
         None => reader.show_all().await?,
     }
     connection.close().await;
     Ok(Exit::Completed)
+}
+
+fn has_ended(state: StepState) -> bool {
+    use StepState::{Cancelled, Failed, Skipped, Succeeded};
+    matches!(state, Succeeded | Failed | Skipped | Cancelled)
 }
 
 struct LogReader<'a> {
@@ -71,23 +81,44 @@ impl LogReader<'_> {
             output::note("no steps have started");
         }
         // Running ones last: with `--follow` the others would never be reached.
-        begun.sort_by_key(|step| step.state == StepState::Running);
+        let is_followed = |step: &StepView| step.function && self.args.follow;
+        begun.sort_by_key(|step| (is_followed(step), step.state == StepState::Running));
         for step in begun {
             if !self.args.json {
                 let (id, attempt) = (text::plain(&step.id), step.attempt);
-                output::line(&format!("── {id}, attempt {attempt} ──"))?;
+                output::line(&match step.function {
+                    true => format!("── {id} ──"),
+                    false => format!("── {id}, attempt {attempt} ──"),
+                })?;
             }
-            self.show(&step.id).await?;
+            self.show(step).await?;
         }
         Ok(())
     }
 
-    async fn show(&self, step: &str) -> Result<(), CliError> {
-        let mut query = LogQuery {
-            attempt: self.args.attempt,
-            offset: Some(0),
-            wait_ms: self.args.follow.then_some(WAIT_MS_MAX),
-        };
+    /// A function continues in a new attempt after each suspension, so its log spans all of them.
+    async fn show(&self, step: &StepView) -> Result<(), CliError> {
+        if !step.function {
+            return self.show_attempt(&step.id, None).await;
+        }
+        let (mut attempt, mut last) = (1, step.attempt);
+        let mut is_open = !has_ended(step.state);
+        while attempt <= last || (is_open && self.args.follow) {
+            if attempt <= last {
+                self.show_attempt(&step.id, Some(attempt)).await?;
+                attempt += 1;
+                continue;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let current = self.client.step(&self.args.task, &step.id).await?;
+            (last, is_open) = (current.attempt, !has_ended(current.state));
+        }
+        Ok(())
+    }
+
+    async fn show_attempt(&self, step: &str, attempt: Option<u32>) -> Result<(), CliError> {
+        let mut query =
+            LogQuery { attempt, offset: Some(0), wait_ms: self.args.follow.then_some(WAIT_MS_MAX) };
         loop {
             let page = self.client.log(&self.args.task, step, &query).await?;
             self.print(&page)?;

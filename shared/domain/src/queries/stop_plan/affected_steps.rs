@@ -271,7 +271,12 @@ impl StepRecords<'_> {
             _ => self.definition.finally.then(|| self.step.clone())?,
         };
         let names = Vec::from_iter(handlers.iter().map(HandlerName::as_str));
-        let says = (!names.is_empty()).then(|| format!("may call {}", names.join(", ")));
+        let says = match self.state.map(|state| (&state.status, &state.failure)) {
+            Some((StepStatus::Failed { .. }, Some(failure))) if self.step.is_cleanup() => {
+                Some(failure.message.clone())
+            }
+            _ => (!names.is_empty()).then(|| format!("may call {}", names.join(", "))),
+        };
         let subject = StopSubject::Finally { step };
         Some(PlanItem { says, ..PlanItem::new(subject, ItemState::Waiting, PlannedAction::Runs) })
     }

@@ -62,8 +62,8 @@ pub(crate) fn claim(
     if let Some(why) = ineligibility_reason(request, definition, &state, given) {
         return refuse(why);
     }
-    if is_reserved_for_function(view, request, definition)? {
-        return refuse("is an inline call, which only its function can run");
+    if let Some(why) = reserved_for_function(view, request, definition, given)? {
+        return refuse(why);
     }
     if claimed.is_some() {
         // This applies to the same worker too: a duplicate message would start the attempt twice.
@@ -140,15 +140,23 @@ fn time_limits(definition: &Definition) -> (Span, Option<Span>) {
     }
 }
 
-/// Returns true for an inline call, unless the request comes from its function.
-fn is_reserved_for_function(
+/// Returns why only its function may start a call now, unless the request comes from that function.
+fn reserved_for_function(
     view: &View,
     request: &ClaimParams<'_>,
     definition: &Definition,
-) -> Result<bool, DecideError> {
-    let function = definition.called_by().filter(|_| definition.is_call(CallKind::Inline));
-    let Some(function) = function else { return Ok(false) };
-    Ok(request.request != Some(&functions::claim_request(function, view.step(function)?.attempt)))
+    given: &DecisionContext,
+) -> Result<Option<&'static str>, DecideError> {
+    let Some(function) = definition.called_by() else { return Ok(None) };
+    let why = if definition.is_call(CallKind::Inline) {
+        "is an inline call, which only its function can run"
+    } else if functions::may_have_timed_out(view, definition, given)? {
+        "may have timed out, which its function has yet to decide"
+    } else {
+        return Ok(None);
+    };
+    let own = functions::claim_request(function, view.step(function)?.attempt);
+    Ok((request.request != Some(&own)).then_some(why))
 }
 
 /// Returns why this worker cannot claim this attempt, if it cannot.

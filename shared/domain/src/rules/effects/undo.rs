@@ -333,6 +333,7 @@ fn undo_step(
         limits: Vec::new(),
         priority: None,
         workspace: false,
+        encoding: of.plan.encoding.clone(),
     };
     // It needs no approval: requesting the undo is the decision.
     Definition {

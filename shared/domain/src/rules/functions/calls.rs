@@ -27,6 +27,9 @@ const DELTAS_MAX: u32 = 512;
 /// The maximum size of a fingerprint: a SHA-256 in hex.
 const FINGERPRINT_BYTES_MAX: usize = 64;
 
+/// The maximum size of a hint: a few digests.
+const HINT_BYTES_MAX: usize = 128;
+
 /// A call that a function makes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NewCall {
@@ -119,6 +122,8 @@ fn check_limits(view: &View, function: &Definition, new: &[&NewCall]) -> Result<
             "the ID of a cleanup step must start the IDs of its calls, and no others"
         } else if call.fingerprint.len() > FINGERPRINT_BYTES_MAX {
             "`fingerprint` must have at most 64 bytes"
+        } else if call.hint.as_ref().is_some_and(|hint| hint.len() > HINT_BYTES_MAX) {
+            "`hint` must have at most 128 bytes"
         } else if !plan.needs.is_empty() || plan.condition.is_some() {
             "a call cannot have `needs` or `if`; express them in code"
         } else if plan.function {
@@ -145,7 +150,7 @@ fn define(
 ) -> Result<Definition, DecideError> {
     let (mut plan, mut call) = (new.plan.clone(), new.call.clone());
     call.runtime = sdk.runtime_of(view, &function.plan.id)?;
-    call.is_cleanup = call.kind == CallKind::Step
+    call.is_cleanup = call.kind != CallKind::Value
         && sdk.cleanup.iter().flatten().any(|name| name.as_str() == plan.uses.as_str());
     if is_first && sdk.cleanup != view.function(&function.plan.id)?.cleanup {
         call.cleanup.clone_from(&sdk.cleanup);

@@ -104,8 +104,7 @@ pub(super) fn restrict(
     call: &mut Definition,
     given: &DecisionContext,
 ) -> Result<(), DecideError> {
-    let is_declared = call.is_cleanup_call() && call.is_call(CallKind::Step);
-    if !(is_declared || call.is_call(CallKind::Value)) || call.plan.undo.is_some() {
+    if !(call.is_cleanup_call() || call.is_call(CallKind::Value)) || call.plan.undo.is_some() {
         let id = &call.plan.id;
         return Err(invalid(format!("`{id}`: only cleanup steps can run once the task is ending")));
     }

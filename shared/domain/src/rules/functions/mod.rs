@@ -24,7 +24,7 @@ use crate::error::{CommandRejection, DecideError};
 use crate::ids::{HandlerName, StepId};
 use crate::plan::OnFailure;
 use crate::state::ceiling::Ceiling;
-use crate::state::event::{Change, Suspension};
+use crate::state::event::{Change, JournalChange, Suspension};
 use crate::state::outcome::{Failure, FailureClass};
 use crate::state::record::{CallKind, Claim, ClaimRequestId, Definition, Runtime, StepStatus};
 use crate::state::view::{Attempt, View};
@@ -32,6 +32,8 @@ use crate::time::Span;
 
 /// The shortest and longest delay before a function is offered again after an SDK was too old.
 const OUTDATED_SDK_DELAY: (Span, Span) = (Span::from_secs(1), Span::from_secs(10 * 60));
+/// How long a function gets to replay its journal and cancel the calls that have timed out.
+const REPLAY_TIME: Span = Span::from_secs(15);
 
 /// What the SDK that runs a function supports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -88,6 +90,8 @@ pub enum FunctionAction {
     Suspend(u32),
     /// Reports that the code did not make a recorded call.
     Missing(StepId),
+    /// Ends the suspension that ended this attempt, because the code has continued.
+    Wake,
 }
 
 impl FunctionRequest {
@@ -143,6 +147,9 @@ pub(super) fn decide(
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let at = &request.at;
+    if request.action == FunctionAction::Wake {
+        return wake(view, at);
+    }
     let (header, _) = view.attempt(at)?;
     let (function, claim) = (view.definition(&at.step)?, claim::held_claim(view, at)?);
     if !function.plan.function {
@@ -165,7 +172,40 @@ pub(super) fn decide(
         FunctionAction::Close => cancel::waits(view, &at.step, given).map(Decision::from),
         FunctionAction::Suspend(received) => suspend(view, at, claim, *received, given),
         FunctionAction::Missing(call) => mismatch::missing(view, function, claim, call, given),
+        FunctionAction::Wake => unreachable!("a wake needs no claim, and was decided above"),
     }
+}
+
+fn wake(view: &View, at: &Attempt) -> Result<Decision, DecideError> {
+    view.require_steps([&at.step])?;
+    let state = view.step(&at.step)?;
+    let is_own = state.last.as_ref().is_some_and(|last| {
+        (last.attempt, last.epoch, &last.worker) == (at.attempt, at.epoch, &at.worker)
+    });
+    let may_run = release::may_progress(&view.header()?.phase, view.definition(&at.step)?);
+    match is_own && may_run && state.is_suspended() {
+        true => Ok(Change::JournalChanged(JournalChange::Woken { step: at.step.clone() }).into()),
+        false => Err(end_attempt::fenced(at)),
+    }
+}
+
+/// Returns true for an approved call whose function has yet to react to a timer, which may be this
+/// call's timeout. Otherwise an approval that came too late would run after a worker outage.
+pub(super) fn may_have_timed_out(
+    view: &View,
+    step: &Definition,
+    given: &DecisionContext,
+) -> Result<bool, DecideError> {
+    let (Some(call), Some(function), Some(_)) = (&step.call, &step.added_by, &step.plan.approval)
+    else {
+        return Ok(false);
+    };
+    let has_fired = view.function(function)?.fired_timer.is_some_and(|at| at >= call.seen);
+    if !has_fired || view.step(function)?.is_settled() {
+        return Ok(false);
+    }
+    // A function that keeps running does not report which entries it has received.
+    Ok(view.claim(function)?.is_none_or(|it| given.now < it.started_at.after(REPLAY_TIME)))
 }
 
 /// Hands a function back from an SDK that would replay it under the wrong rules. The delay grows

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use sha2::{Digest, Sha256};
 
-use super::{Change, Event};
+use super::{Change, Event, JournalChange};
 use crate::canonical::base64url;
 use crate::commit::CommitId;
 use crate::plan::OnStop;
@@ -32,6 +32,7 @@ impl Change {
             Self::StepsAdded { steps, .. } => steps.iter().any(|(step, _)| step.is_cleanup()),
             Self::AttemptFailed { error: Some(error), .. } => error.data.is_some(),
             Self::StepFailed { error, .. } => error.is_some(),
+            Self::JournalChanged(JournalChange::Woken { .. }) => true,
             _ => false,
         }
     }

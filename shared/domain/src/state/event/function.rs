@@ -14,7 +14,7 @@ pub struct Suspension {
     pub started_at: Time,
 }
 
-/// A change to a function's journal, other than a new entry.
+/// A change to a function or its journal, other than a new entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "change")]
 pub enum JournalChange {
@@ -36,4 +36,6 @@ pub enum JournalChange {
     },
     /// An operator accepted the journal for the changed code.
     Kept { step: StepId },
+    /// The code continued after it was suspended, so it needs a worker again.
+    Woken { step: StepId },
 }

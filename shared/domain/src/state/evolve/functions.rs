@@ -95,11 +95,16 @@ pub(super) fn call_settled(view: &mut View, step: &StepId, at: Time) -> Result<(
     let position = view.function(&function)?.length;
     view.edit_step(step, |state| state.position = Some(position))?;
     append(view, &function, step)?;
+    let has_fired = view.definition(step)?.plan.uses == Uses::Timer
+        && matches!(view.step(step)?.status, StepStatus::Succeeded { .. });
     view.edit_step(&function, |state| {
         // Retries count from the last progress.
         state.charged = 0;
         state.first_ready_at = state.first_ready_at.and(Some(at));
         let function = state.function.get_or_insert_default();
+        if has_fired && !function.runtime.is_default() {
+            function.fired_timer = Some(position);
+        }
         function.open.retain(|open| open != step);
         function.inline.retain(|open| open != step);
     })?;
@@ -133,7 +138,11 @@ pub(super) fn suspend(view: &mut View, step: &StepId, at: Time) -> Result<(), De
         timers::reset(state);
         state.attempt += 1;
         (state.remaining, state.start_by, state.failure) = (1, None, None);
-        state.function.get_or_insert_default().is_suspended = true;
+        let function = state.function.get_or_insert_default();
+        (function.is_suspended, function.fired_timer) = (true, None);
+        if !function.runtime.is_default() {
+            function.delivered = function.length;
+        }
     })
 }
 
@@ -150,7 +159,11 @@ fn wake(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideError> {
     edit(view, step, |function| function.is_suspended = false)
 }
 
-pub(super) fn journal_changed(view: &mut View, change: &JournalChange) -> Result<(), DecideError> {
+pub(super) fn journal_changed(
+    view: &mut View,
+    at: Time,
+    change: &JournalChange,
+) -> Result<(), DecideError> {
     match change {
         JournalChange::Cut { step, length, kept, open } => {
             let tail = view.journal(step, length - length % JOURNAL_CHUNK..*length)?;
@@ -159,6 +172,8 @@ pub(super) fn journal_changed(view: &mut View, change: &JournalChange) -> Result
                 (function.length, function.tail, function.open) = (*length, tail, open.clone());
                 function.inline.retain(|call| open.contains(call));
                 function.kept_until = function.kept_until.min(*length);
+                (function.delivered, function.fired_timer) =
+                    (function.delivered.min(*length), None);
             })?;
             kept.iter().try_for_each(|call| append(view, step, call))
         }
@@ -171,5 +186,6 @@ pub(super) fn journal_changed(view: &mut View, change: &JournalChange) -> Result
             }
             edit(view, step, |function| function.kept_until = function.length)
         }
+        JournalChange::Woken { step } => wake(view, step, at),
     }
 }

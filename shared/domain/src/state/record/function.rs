@@ -23,7 +23,8 @@ impl Default for Runtime {
 }
 
 impl Runtime {
-    fn is_default(&self) -> bool {
+    /// Returns true for version 1.
+    pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
 }
@@ -62,6 +63,12 @@ pub struct FunctionState {
     /// In a cleanup step, the number of leading journal entries that belong to its function.
     #[serde(skip_serializing_if = "is_zero")]
     pub replayed: u32,
+    /// The length of the journal at its last suspension. Not maintained for version 1.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub delivered: u32,
+    /// The position of the last timer that has fired since then. Not maintained for version 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fired_timer: Option<u32>,
 }
 
 impl FunctionState {
@@ -102,6 +109,9 @@ pub struct Call {
     /// The version that made it.
     #[serde(default, skip_serializing_if = "Runtime::is_default")]
     pub runtime: Runtime,
+    /// Helps the SDK to recognise it on replay. Unlike the fingerprint, it is never compared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hint: Option<String>,
     /// Replaces [`FunctionState::cleanup`]. Only set if that has changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cleanup: Option<Vec<HandlerName>>,
@@ -156,7 +166,9 @@ impl Record {
     pub(super) fn needs_cleanup_format(&self) -> bool {
         match self {
             Self::Header(header) => header.cleanups > 0 || !header.needs_cleanup.is_empty(),
-            Self::Definition(step) => has_versioned_call(step) || step.plan.id.is_cleanup(),
+            Self::Definition(step) => {
+                has_versioned_call(step) || step.plan.id.is_cleanup() || has_encoding(&step.plan)
+            }
             Self::Step(state) => {
                 let is_versioned =
                     |it: &FunctionState| !it.runtime.is_default() || it.cleanup.is_some();
@@ -177,9 +189,15 @@ fn has_versioned_call(step: &Definition) -> bool {
     step.call.as_ref().is_some_and(|call| {
         !call.runtime.is_default()
             || call.cleanup.is_some()
+            || call.hint.is_some()
             || call.is_cleanup
             || call.is_interruptible
     })
+}
+
+fn has_encoding(step: &StepPlan) -> bool {
+    step.encoding.is_some()
+        || step.uses.children().is_some_and(|it| it.plan.steps.iter().any(has_encoding))
 }
 
 fn has_error_data(failure: &LastFailure) -> bool {

@@ -211,7 +211,7 @@ impl HistoryChecker {
 
     /// Returns whether a step is a main step, an undo or a `finally` step.
     pub fn part(&self, step: &StepId) -> StepGroup {
-        match (self.finally.contains(step), step.undo_target()) {
+        match (self.finally.contains(step) || step.is_cleanup(), step.undo_target()) {
             (true, _) => StepGroup::Finally,
             (false, Some(_)) => StepGroup::Undo,
             (false, None) => StepGroup::Main,
@@ -219,7 +219,8 @@ impl HistoryChecker {
     }
 
     fn is_of_the_end(&self, step: &StepId) -> bool {
-        self.finally.contains(step) || (self.raised && step.undo_target().is_some())
+        self.finally.contains(step)
+            || (self.raised && (step.undo_target().is_some() || step.is_cleanup()))
     }
 
     /// Checks that a possibly sent effect is resent only if its class or an operator allows it, and

@@ -44,6 +44,7 @@ pub fn step(name: &str, needs: &[&str]) -> StepPlan {
         limits: Vec::new(),
         priority: None,
         workspace: false,
+        encoding: None,
     }
 }
 

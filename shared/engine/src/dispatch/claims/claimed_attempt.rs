@@ -156,5 +156,6 @@ fn build_claimed_attempt(
         traceparent: None,
         limited: claim.limited,
         workspace: None,
+        encoding: definition.plan.encoding.clone(),
     })
 }

@@ -50,6 +50,8 @@ pub struct Synced {
     pub claims: Vec<ClaimedAttempt>,
     /// The version of the replay rules that applies.
     pub runtime: Runtime,
+    /// The number of entries that an earlier attempt is known to have passed to the code.
+    pub delivered: u32,
     /// Set in a cleanup step.
     pub cleanup: Option<Cleanup>,
 }
@@ -101,6 +103,7 @@ impl ClaimService {
             open: function.open.clone(),
             claims: Vec::new(),
             runtime: starter.sdk.runtime_of(&view, &at.step).map_err(view_error)?,
+            delivered: function.delivered.max(function.replayed),
             cleanup: Cleanup::of(&view, &at.step).map_err(view_error)?,
         };
         let (limited, others): (Vec<_>, Vec<_>) =

@@ -40,7 +40,8 @@ pub(crate) async fn page(
     let mut page = JournalPage::default();
     (page.function, page.input, page.length) = (found.function, found.input, found.length);
     page.entries = found.entries.into_iter().map(views::journal::entry).collect();
-    page.open = found.open.iter().map(ToString::to_string).collect();
+    page.open = found.open.iter().map(|call| call.step.to_string()).collect();
+    page.described = views::journal::described(found.open);
     page.runtime = found.runtime.0;
     Ok(Json(page))
 }
