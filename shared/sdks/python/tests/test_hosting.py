@@ -159,9 +159,10 @@ class Hosting(FunctionTest):
                 reported.append(repr(error))
                 raise
 
-        @self.app.step(cleanup=True)
-        async def release() -> None:
-            logger.info("released")
+        class Desk:
+            @self.app.step(cleanup=True)
+            async def release(self) -> None:
+                logger.info("released")
 
         @self.app.task(on_failure="fail", retry=1)
         async def job(fails: bool) -> None:
@@ -174,7 +175,7 @@ class Hosting(FunctionTest):
                 await sf.wait_for_signal("go")
             finally:
                 logger.info("leaving")
-                await release()
+                await Desk().release()
 
         self.serve()
         failing = job.start(True)
