@@ -11,7 +11,7 @@ import sys
 import tempfile
 import unittest
 from collections.abc import AsyncIterator, Callable
-from datetime import timedelta
+from datetime import datetime, timedelta
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
@@ -359,6 +359,14 @@ class Kit(unittest.TestCase):
         self.assertEqual(minutes([0, 0, After("1h"), 0], timeout={"heartbeat": "59s"}), 1)
         self.assertRaisesRegex(TaskStuck, "timed out", minutes, slow, timeout={"total": "30s"})
         self.assertEqual(run_task(task(lambda: 1).options(start="1m")).elapsed.seconds, 60)
+
+    def test_a_task_fails_by_its_own_options(self) -> None:
+        nap = task(lambda hours: sync.sleep(3600 * hours) or 1 / 0)
+        late = nap.options(deadline=datetime.now() + timedelta(hours=2), retry=1)
+        self.assertEqual(run_task(late, {"hours": 1}, check=False).status, "blocked")
+        self.assertRaisesRegex(sf.TaskFailed, "deadline", run_task, late, {"hours": 3})
+        run = run_task(late.options(on_failure="fail"), {"hours": 1}, check=False)
+        self.assertEqual((run.status, type(run.error)), ("failed", ZeroDivisionError))
 
     def test_what_is_not_simulated_is_refused(self) -> None:
         def adds() -> None:

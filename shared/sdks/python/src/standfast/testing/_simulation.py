@@ -196,8 +196,10 @@ class Simulation:
     def _until(self, when: Any) -> timedelta:
         """Reads a delay or a time, in its short or long form."""
         text: Any = when.get("in", when.get("at", 0)) if isinstance(when, dict) else when
-        is_time = ":" in str(text)
-        return parse_time(text) - self.world.clock.now if is_time else parse_duration(text)
+        if ":" not in str(text):
+            return parse_duration(text)
+        offset = timedelta() if self.parent else self.world.offset
+        return parse_time(text) + offset - self.world.clock.now
 
     def _after(self, delay: timedelta, action: Action) -> None:
         self._timers.append(self.world.clock.after(delay, action))

@@ -33,6 +33,8 @@ class World:
         self.handlers, self.run = handlers, TaskRun()
         self.start = script.get("now", START).astimezone(timezone.utc)
         self.clock = Clock(self.start)
+        #: How far the default start is from the time at which a test computes a task's options.
+        self.offset = self.start - script.get("now", datetime.now()).astimezone(timezone.utc)
         self.flow = Flow(self.clock)
         #: The tasks that have not ended.
         self.tasks: list[Simulation] = []
