@@ -25,8 +25,8 @@ pub fn sleep_until(time: SystemTime) -> Call<()> {
     Call::new(format_time(time).map(|time| timer(json!({ "until": time }))), ignore_output)
 }
 
-/// Awaits `future` for at most `duration`, and then drops it, which cancels its calls. Returns `None`
-/// in that case. Unlike `tokio::time::timeout`, this works across suspensions and restarts.
+/// Awaits `future` for at most `duration`, and then drops it, which cancels its calls. Returns
+/// `None` in that case. Unlike `tokio::time::timeout`, this works across suspensions and restarts.
 pub async fn timeout<T>(
     duration: Duration,
     future: impl Future<Output = T>,

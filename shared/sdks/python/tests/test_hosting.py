@@ -220,6 +220,8 @@ class Hosting(FunctionTest):
             self.runs.append("paid")
             return sf.in_task()
 
+        look = self.app.step(name="look")(sf.in_task)
+
         @self.app.task
         def job() -> None:
             pool.submit(inside.set)  # The task starts the pool's thread.
@@ -230,7 +232,10 @@ class Hosting(FunctionTest):
         self.serve()
         handle = job.start()
         self.assertTrue(inside.wait(PATIENCE_SECONDS))
-        self.assertIs(pool.submit(pay).result(), False)
+        self.assertIs(pool.submit(look).result(), False)
+        with self.assertRaisesRegex(sf.UsageError, "belongs to no task"):
+            pool.submit(pay).result()
+        self.assertIs(pool.submit(pay.function).result(), False)
         release.set()
         self.assertIn("`pay` was called from a thread", str(self.blocked(handle)))
         self.assertEqual(self.runs, ["paid"])

@@ -32,7 +32,7 @@ Examples:
   TASK=$(standfast start support ticket=Hello --key ticket-42)
 
 Values are checked against the function's annotations or schema. Without those, a value is JSON or
-else a string, a number or boolean prints a warning, and account='\"1042\"' passes digits as a string.
+else a string, and a number or boolean prints a warning: account='\"1042\"' passes a string.
 
 Starting the same function with the same arguments and key returns the same task.
 

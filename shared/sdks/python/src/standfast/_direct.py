@@ -44,6 +44,16 @@ def refuse_lost_call(name: str, *, is_guarded: bool) -> None:
     raise error
 
 
+def refuse_on_unknown_thread(name: str) -> None:
+    """Raises for a guarded call on any other thread, which a task may be feeding from a queue."""
+    if threading.current_thread() is not threading.main_thread():
+        raise UsageError(
+            f"`{name}` was called on a thread that belongs to no task, which would skip its "
+            "approval and effect tracking; in a task, use `asyncio.gather` or "
+            f"`standfast.sync.parallel`, and elsewhere call `{name}.function(…)`"
+        )
+
+
 def is_under_test() -> bool:
     """Whether unittest or pytest is running a test in this process."""
     if "unittest.case" not in sys.modules and "_pytest.runner" not in sys.modules:

@@ -24,7 +24,7 @@ from typing import (
 from typing_extensions import Self, Unpack
 
 from ._client.plans import ROOT_OPTIONS, function_fields
-from ._direct import refuse_lost_call, warn_once
+from ._direct import refuse_lost_call, refuse_on_unknown_thread, warn_once
 from ._functions.binding import NO_INSTANCE, DefinedStep
 from ._functions.calls import Call
 from ._functions.context import make
@@ -94,6 +94,8 @@ class _Definition(ABC, Generic[P, R]):
             raise asyncio.CancelledError  # A discarded generator is finalized.
         warning = self._direct_call_warning()
         refuse_lost_call(self.name, is_guarded=bool(warning))
+        if (needs_approval(self._fields) or "effect" in self._fields) and self._app._is_serving():
+            refuse_on_unknown_thread(self.name)
         if warning:
             warn_once(f"{warning}, or call `{self.name}.function(…)` if that is intended")
 
