@@ -493,3 +493,23 @@ async fn tasks_continue_from_redis_in_format_12() {
         assert!(result["stdout"].as_str().unwrap().starts_with("naïve"), "{result}");
     }
 }
+
+#[test]
+fn tasks_continue_from_a_data_directory_in_format_13() {
+    let run = runner("format-13/embedded");
+    let page: Value = serde_json::from_str(&run(&["list", "--json"])).unwrap();
+    let [cancelled, waiting] = ["cancelled", "waiting"].map(|state| {
+        let task = page["tasks"].as_array().unwrap().iter().find(|task| task["state"] == state);
+        let id = task.unwrap()["id"].as_str().unwrap();
+        assert!(run(&["verify", id]).contains("the hash chain is intact"));
+        assert!(run(&["steps", id, "--json"]).contains("sold_out"), "the data of an error");
+        id
+    });
+    assert!(run(&["cancel", cancelled, "--report"]).contains("release-1: succeeded"));
+    assert!(run(&["cancel", waiting, "--preview"]).contains("may call release"));
+    run(&["signal", "go", "--task", waiting]);
+    run(&["take", &format!("{waiting}/main")]);
+    run(&["settle", &format!("{waiting}/main"), "--output", "13"]);
+    assert_eq!(run(&["result", waiting]).trim(), "13");
+    assert!(run(&["verify", waiting]).contains("the hash chain is intact"));
+}
