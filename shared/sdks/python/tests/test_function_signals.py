@@ -149,6 +149,18 @@ async def left_by_a_timeout() -> list[Any]:
 
 
 @scenario
+async def inside_an_abandoned_branch() -> list[Any]:
+    async def branch() -> None:
+        earlier = asyncio.ensure_future(message())
+        await sf.wait_for_signal("first")
+        found.put_nowait([await message(), await earlier])
+
+    found: asyncio.Queue[list[Any]] = asyncio.Queue()
+    await asyncio.wait([asyncio.ensure_future(branch())], timeout=0.001)
+    return await found.get()
+
+
+@scenario
 async def a_background_listener_keeps_its_signal() -> list[Any]:
     found = []
 

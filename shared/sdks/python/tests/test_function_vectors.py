@@ -9,10 +9,14 @@ from pathlib import Path
 from typing import Any
 
 from standfast import App, call, patched, scope
+from standfast._functions.cache import Cache
 from standfast._functions.driver import Local
+from standfast._functions.execution import RUNTIME
 from standfast._functions.identity import CallIds, canonical, digest
 from standfast._functions.sharing import share
-from standfast.testing._journal import MemoryJournal, restore
+from standfast._handlers import Handler
+from standfast.testing._handlers import invoke
+from standfast.testing._journal import MemoryHost, MemoryJournal, restore
 from standfast.types import Json
 
 VECTORS = json.loads((Path(__file__).parents[2] / "vectors" / "functions.json").read_bytes())
@@ -38,15 +42,20 @@ async def operate(operation: Json) -> Any:
     return await call(operation["call"], operation["args"])
 
 
-class FirstRequest(MemoryJournal):
-    found: Json | None = None
+async def first_request(handler: Handler, case: Any) -> Json:
+    """Returns the first request with `calls` or `missing`, or else the output."""
+    journal, found = MemoryJournal({"runtime": RUNTIME} | case), dict[str, Any]()
 
-    async def sync(self, request: Json, local: Local) -> Json:
+    async def sync(request: Json, local: Local) -> Json:
         if calls := request.get("calls"):
-            self.found = {"calls": [{"id": c["step"]["id"], "seen": c["seen"]} for c in calls]}
+            found["calls"] = [{"id": c["step"]["id"], "seen": c["seen"]} for c in calls]
         elif "missing" in request:
-            self.found = {"missing": request["missing"]}
-        return {"status": "ended"} if self.found else await super().sync(request, local)
+            found["missing"] = request["missing"]
+        return journal.response(request, "ended" if found else "running")
+
+    host = MemoryHost({"attempt": 2, "input": {"script": case["script"]}}, {}, Cache(), sync)
+    output = (await invoke(handler, host)).unwrap()
+    return found or {"output": output}
 
 
 class FunctionVectors(unittest.TestCase):
@@ -74,6 +83,4 @@ class FunctionVectors(unittest.TestCase):
         handler = App().task(interpret)._handler
         for case in VECTORS["replay"]:
             with self.subTest(case["name"]):
-                journal = FirstRequest(handler, case | {"input": {"script": case["script"]}})
-                output = asyncio.run(journal.attempt()).unwrap()
-                self.assertEqual(journal.found or {"output": output}, case["expect"])
+                self.assertEqual(asyncio.run(first_request(handler, case)), case["expect"])

@@ -149,9 +149,7 @@ class Signals:
     def _offers(self, name: str) -> list[tuple[_Signal, _Wait, FunctionTask | None]]:
         offers: list[tuple[_Signal, _Wait, FunctionTask | None]] = []
         for signal in self._buffered.get(name, ()):
-            waits = self._suitable(signal)
-            if wait := min(waits, key=lambda it: it.task.is_abandoned(), default=None):
-                offers.append((signal, wait, None))
+            offers += ((signal, wait, None) for wait in self._suitable(signal)[:1])
         for task, receipt in self.unread.get(name, {}).items():
             if wait := self._rival(receipt.signal, receipt.wait, task):
                 offers.append((receipt.signal, wait, task))
@@ -159,7 +157,8 @@ class Signals:
 
     def _suitable(self, signal: _Signal) -> list[_Wait]:
         waits = self._waits.get(signal.call.fingerprint, {}).values()
-        return [it for it in waits if not it.call.entry.done() and signal.suits(it)]
+        suitable = (it for it in waits if not it.call.entry.done() and signal.suits(it))
+        return sorted(suitable, key=lambda it: _rank(it.task))
 
     def _rival(self, signal: _Signal, own: _Wait, task: FunctionTask) -> _Wait | None:
         """Returns the oldest live wait for which the code has abandoned a task."""
@@ -167,7 +166,11 @@ class Signals:
             return None
         for wait in self._suitable(signal):
             later = wait.task if wait.number > own.number else None
-            if wait is not own and task.is_abandoned(later) and not wait.task.is_abandoned():
+            if (
+                wait is not own
+                and _rank(wait.task) < _rank(task, later)
+                and task.is_abandoned(later)
+            ):
                 return wait
         return None
 
@@ -197,6 +200,11 @@ class Signals:
         repeated.id, repeated.is_cancelled = self._code.ids.next(*call.path), False
         repeated.position = token(call.position, "again")
         return repeated
+
+
+def _rank(task: FunctionTask, rival: FunctionTask | None = None) -> int:
+    """Orders tasks by their claim to a signal. Abandoned code still runs, unlike a bare wait."""
+    return 1 + task.is_bare if task.is_abandoned(rival) else 0
 
 
 def _has_failed(task: FunctionTask) -> bool:
