@@ -147,7 +147,9 @@ pub(crate) fn view(parts: StepDetails<'_>) -> StepView {
         stalled: claim.as_ref().is_some_and(|claim| is_stalled(claim, now)),
         summary: match &claim {
             Some(claim) => claim.details.as_deref().map(plain),
-            None if record.is_suspended() => Some("waiting for its calls".to_owned()),
+            None if record.is_suspended() && word == StepState::Pending => {
+                Some("waiting for its calls".to_owned())
+            }
             None => record.details.as_deref().map(plain),
         },
         failure: record.failure.as_deref().map(failure),
