@@ -138,6 +138,23 @@ class Threads(ReplayTest):
             self.finish(self.replayed(job, uses_anyio))
         self.assertEqual((observed, self.runs), ([["b", "a", 1]] * 4, [1, 1]))
 
+    def test_a_replay_waits_for_threads_that_have_called_steps(self) -> None:
+        @self.app.task
+        async def job() -> Any:
+            room = asyncio.Semaphore(2)
+
+            async def branch(n: int) -> Any:
+                async with room:
+                    return await asyncio.to_thread(self.echo.blocking, n)
+
+            await self.echo([await it for it in asyncio.as_completed(map(branch, range(5)))])
+            return await sf.wait_for_signal("go")
+
+        self.serve(cache_size=0)
+        self.finish(self.replayed(job))
+        *numbers, found = self.runs
+        self.assertEqual((sorted(numbers), sorted(found)), ([*range(5)], [*range(5)]))
+
     def test_synchronous_branches_can_share_a_semaphore(self) -> None:
         @self.app.task
         def job() -> list[int]:
