@@ -367,6 +367,21 @@ class Kit(unittest.TestCase):
         self.assertRaisesRegex(sf.TaskFailed, "deadline", run_task, late, {"hours": 3})
         run = run_task(late.options(on_failure="fail"), {"hours": 1}, check=False)
         self.assertEqual((run.status, type(run.error)), ("failed", ZeroDivisionError))
+        stuck = task(asyncio.Event().wait).options(timeout="1ms", retry=1)
+        self.assertRaisesRegex(TaskStuck, "timed out", run_task, stuck)
+
+    def test_an_uncertain_effect_is_checked_instead_of_repeated(self) -> None:
+        sent: list[str] = []
+
+        def send(key: str) -> int:
+            sent.append(key)
+            raise OSError
+
+        def book() -> int:
+            return sync.current_attempt().effect("book", "checkable", 1, send, check=sent.count)
+
+        run = run_task(task(lambda: sync.run_step("book", book)))
+        self.assertEqual((run.output, len(sent)), (1, 1))
 
     def test_what_is_not_simulated_is_refused(self) -> None:
         def adds() -> None:

@@ -67,15 +67,16 @@ class Calls(FunctionTest):
         stored = self.client.step(handle.id, "count-30")["input"]
         self.assertEqual(stored, {"messages": [f"{turn:5000}" for turn in range(30)]})
 
-    def test_large_values_and_a_wide_fan_out_fit_one_slot(self) -> None:
+    def test_a_large_value_is_replayed(self) -> None:
         @self.app.task
-        async def wide() -> list[int]:
-            large = await self.echo("x" * (3 << 20))
-            return [len(large), *await asyncio.gather(*map(self.echo, range(40)))]
+        async def large() -> int:
+            text = await self.echo("x" * (3 << 20))
+            await sf.sleep(0)
+            return len(text)
 
-        self.serve(concurrency=1, cache_size=0)
-        self.assertEqual(self.finish(wide.start()), [3 << 20, *range(40)])
-        self.assertEqual(len(self.runs), 41)
+        self.serve(cache_size=0)
+        self.assertEqual(self.finish(large.start()), 3 << 20)
+        self.assertEqual(len(self.runs), 1)
 
     def test_values_order_and_costs_are_the_same_on_another_worker(self) -> None:
         observed = []

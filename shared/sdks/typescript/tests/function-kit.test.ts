@@ -21,6 +21,7 @@ import {
   scope,
   sleep,
   sleepUntil,
+  type TaskContext,
   uuid,
   waitForSignal,
 } from "../src/index.js";
@@ -299,6 +300,19 @@ test("limits and retries take time", async () => {
   await expect(minutes({ timeout: { heartbeat: "9s" } })).rejects.toThrow("no progress");
   await expect(minutes({ timeout: { total: "30s" } })).rejects.toThrow("timed out");
   expect((await runTask(new App().task("later", () => 1, { start: "1s" }))).elapsedMs).toBe(1000);
+});
+
+test("a task's own code times out", async () => {
+  const body = (_: object, { signal }: TaskContext) => once(signal, "abort");
+  const stuck = new App().task("stuck", body, { timeout: "1ms", retry: 1 });
+  await expect(runTask(stuck, {})).rejects.toThrow("blocked: the attempt timed out");
+});
+
+test("an uncertain effect is checked instead of repeated", async () => {
+  const send = vi.fn(() => Promise.reject(new Error("lost")));
+  const effect = { name: "book", class: "checkable", request: 1, send, check: () => 7 } as const;
+  const { output } = await runTask(taskOf(() => runStep("book", (it) => it.effect(effect))));
+  expect([output, send.mock.calls.length]).toEqual([7, 1]);
 });
 
 test("what is not simulated is refused", async () => {
