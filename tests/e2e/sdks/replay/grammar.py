@@ -75,6 +75,11 @@ class Node:
     #: Whether the task outlasts a `finally` block, and nothing cancels the call in it.
     must_release: bool = False
 
+    @property
+    def is_native(self) -> bool:
+        """Whether it waits for a timer or a thread of the language, rather than for the server."""
+        return self.kind in ("timer", "timeout") or self.style in ("shield", "to_thread")
+
     def waits(self, signal: str) -> int:
         """Returns the most signals of this name that the node can consume."""
         return (self.signal == signal) + self.times * sum(it.waits(signal) for it in self.children)

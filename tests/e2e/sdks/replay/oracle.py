@@ -35,22 +35,42 @@ def until_return(trace: list[Row]) -> list[Row]:
     return trace[: kinds.index("returned") + 1] if "returned" in kinds else trace
 
 
-def observations(trace: list[Row]) -> list[tuple[str, str, Any]]:
+def without_unwinding(trace: list[Row]) -> list[Row]:
     """Drops what follows the last result: discarded code may do anything while it unwinds."""
-    seen = [(row["kind"], row["label"], row["value"]) for row in trace]
-    while seen and seen[-1][2] is None:
-        seen.pop()
-    return seen
+    ends = (index + 1 for index, row in enumerate(trace) if row["value"] is not None)
+    return trace[: max(ends, default=0)]
 
 
-def violations(program: Program, rows: list[Row], entries: list[Row]) -> Iterator[str]:
-    """`entries` are the journal entries of the function and of its cleanup."""
+def committed(trace: list[Row], stored_gate: Row | None) -> list[Row]:
+    """Returns the observations that precede a call which is known to be stored.
+
+    When a native timer fires or a thread returns, that is recorded with the next call. If the
+    execution is lost before then, nothing depends on what it saw, and the next one may differ.
+    """
+    answered = {row["label"] for row in trace if row["value"] is not None}
+    for end in range(len(trace), 0, -1):
+        row = trace[end - 1]
+        is_answered = row["kind"] == "calls" and row["label"] in answered
+        if is_answered or row["kind"] == "returned" or row is stored_gate:
+            return trace[:end]
+    return []
+
+
+def violations(
+    program: Program, rows: list[Row], entries: list[Row], stored_gate: Row | None
+) -> Iterator[str]:
+    """`entries` are those of the function and of its cleanup. `stored_gate` is the row of an
+    execution that has stored its wait at the gate, or began after that.
+    """
     traces = executions(rows)
     stored = {found[0] for found in RESULT.finditer(json.dumps(entries))}
     for trace in traces:
         yield from own_results(program, trace, stored)
         yield from signals_in_order(trace)
-    yield from same_on_replay(traces)
+    if any(node.is_native for node in program.body.walk()):
+        yield from same_on_replay([committed(trace, stored_gate) for trace in traces])
+    else:
+        yield from same_on_replay([without_unwinding(trace) for trace in traces])
     yield from no_repeats(rows, stored)
     yield from no_early_timeouts(program, rows)
     yield from released(program, rows, stored)
@@ -81,7 +101,7 @@ def signals_in_order(trace: list[Row]) -> Iterator[str]:
 
 
 def same_on_replay(traces: list[list[Row]]) -> Iterator[str]:
-    seen = [observations(trace) for trace in traces]
+    seen = [[(row["kind"], row["label"], row["value"]) for row in trace] for trace in traces]
     longest = max(seen, key=len, default=[])
     for other in seen:
         for index, (one, another) in enumerate(zip(other, longest, strict=False)):

@@ -25,6 +25,7 @@ class Run:
         self.random = Random(name)
         self.task = ""
         self.entries: list[Row] = []
+        self.stored_gate: Row | None = None
 
     @property
     def rows(self) -> list[Row]:
@@ -54,7 +55,7 @@ class Run:
             if re.fullmatch(r"main~cleanup-\d+", step["id"]):
                 self.entries += (await self.api.journal(self.task, step["id"]))[len(self.entries) :]
         self.workers.ledger.read()
-        found = list(violations(self.program, self.rows, self.entries))
+        found = list(violations(self.program, self.rows, self.entries, self.stored_gate))
         if state != STATES[self.program.ending]:
             result = await self.api.request(f"/tasks/{self.task}/result?wait_ms=0")
             unsettled = {it["id"]: it["state"] for it in steps if it["state"] != "succeeded"}
@@ -110,8 +111,13 @@ class Run:
             await self.until(bool)
             await asyncio.sleep(self.random.uniform(0, 1.5))
         else:
-            gate = await self.until(lambda rows: [it for it in rows if it["kind"] == "gate"])
-            await self.workers.outlive(gate[0]["pid"])
+            await self.until(gates)
+            journal = f"/tasks/{self.task}/steps/main/journal"
+            while "signal.gate-1" not in (await self.api.request(journal)).get("open", []):
+                await asyncio.sleep(0.2)
+            self.workers.ledger.read()
+            self.stored_gate = gates(self.rows)[-1]
+            await self.workers.outlive(self.stored_gate["pid"])
         if self.program.ending == "cancel":
             await self.post("stop", {})
         elif self.program.ending == "return":
@@ -124,3 +130,7 @@ def progress(rows: list[Row]) -> int:
 
 def has_asked(signal: str, times: int, rows: list[Row]) -> bool:
     return any(sum(row["label"] == signal for row in it) > times for it in executions(rows))
+
+
+def gates(rows: list[Row]) -> list[Row]:
+    return [row for trace in executions(rows) for row in trace if row["kind"] == "gate"]

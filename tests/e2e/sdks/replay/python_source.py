@@ -94,13 +94,15 @@ class Writer:
         if write := getattr(self, f"write_{node.kind}", None):
             return "\n".join(write(node))
         line = f"t.got({label(node)}, {self.await_}{self.call(node)})"
+        if node.kind == "step":
+            line = f't.note("calls", {label(node)})\n{line}'
         if node.fails == "always" and not node.raises:
             error = "StepFailed"
         elif node.kind == "signal" and node.ms:
             error = "Expired"
         else:
             return line
-        return f"try:\n    {line}\nexcept {error} as error:\n    t.got({label(node)}, error)"
+        return f"try:\n{nest(line)}\nexcept {error} as error:\n    t.got({label(node)}, error)"
 
     def write_sequence(self, node: Node) -> list[str]:
         return [self.statement(child) for child in node.children]

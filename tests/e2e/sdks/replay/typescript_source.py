@@ -77,10 +77,12 @@ class Writer:
         raise ValueError(node)
 
     def statement(self, node: Node) -> str:
-        lines = [f"t.got({label(node)}, await {self.call(node)});"] if is_call(node) else []
-        if not lines:
-            lines = getattr(self, f"write_{node.kind}")(node)
-        elif node.fails == "always" and not node.raises:
+        if write := getattr(self, f"write_{node.kind}", None):
+            return "\n".join(write(node))
+        lines = [f"t.got({label(node)}, await {self.call(node)});"]
+        if node.kind == "step":
+            lines.insert(0, f't.note("calls", {label(node)});')
+        if node.fails == "always" and not node.raises:
             lines = catching(lines, "error instanceof StepFailed", f"t.got({label(node)}, error);")
         elif node.kind == "signal" and node.ms:
             lines = catching(lines, "error instanceof Expired", f"t.got({label(node)}, error);")
@@ -202,7 +204,3 @@ class Writer:
             f"const losers{node.site} = new AbortController();",
             f"const inner{node.site} = either(signal, losers{node.site}.signal);",
         ]
-
-
-def is_call(node: Node) -> bool:
-    return not hasattr(Writer, f"write_{node.kind}")
