@@ -76,7 +76,7 @@ class Run:
             await asyncio.sleep(0.2)
 
     async def stall(self, patience: float) -> None:
-        """Returns once no step has run and no execution has got any further for `patience` seconds."""
+        """Returns after `patience` seconds in which no step ran and no execution got further."""
         furthest = 0
         with contextlib.suppress(TimeoutError):
             while True:

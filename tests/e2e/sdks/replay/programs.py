@@ -36,7 +36,7 @@ def parse() -> argparse.Namespace:
     add("language", choices=["python", "typescript"])
     add("--count", type=int, default=2000 if is_long else 60, help="the number of programs")
     add("--from", dest="first", type=int, default=0, help="the first seed")
-    add("--seed", type=int, default=seed, help="run `count` copies of this program")
+    add("--seed", type=int, nargs="+", default=seed and [int(seed)], help="repeat these programs")
     add("--print", action="store_true", help="print the programs instead of running them")
     add("--width", type=int, default=60, help="how many programs run at once")
     add("--patience", type=float, default=120, help="seconds that a program may stall")
@@ -103,8 +103,8 @@ async def run_all(programs: list[Program], options: argparse.Namespace, folder: 
 def main() -> None:
     options = parse()
     seeds = list(range(options.first, options.first + options.count))
-    if options.seed is not None:
-        seeds = [options.seed] * (1 if options.print else options.count)
+    if options.seed:
+        seeds = options.seed * (1 if options.print else max(options.count // len(options.seed), 1))
     programs = [generate(options.language, seed, options.without) for seed in seeds]
     if options.print:
         print(*map(source, programs), sep="\n")
