@@ -183,7 +183,8 @@ class HandlerStep(Attempted):
         self._watch_progress(attempt, -1)
 
         def run() -> None:
-            self._activity = self.world.clock.run(invoke(handler, attempt), self._ended)
+            work = invoke(handler, attempt, self.world.executor)
+            self._activity = self.world.clock.run(work, self._ended)
 
         if delay:
             attempt.was_called = True

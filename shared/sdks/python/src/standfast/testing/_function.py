@@ -120,7 +120,8 @@ class FunctionStep(Attempted):
             self._wake,
         )
         self._host.run.logs, self._status = self.world.run.logs, "running"
-        self._activity = clock.run(invoke(task.handler, self._host), self._ended)
+        work = invoke(task.handler, self._host, self.world.executor)
+        self._activity = clock.run(work, self._ended)
         self._arm_timeout()
 
     def _arm_timeout(self) -> None:

@@ -108,9 +108,10 @@ async def run_handler_async(
     return run
 
 
-async def invoke(target: Handler, state: AttemptState) -> Returned:
+async def invoke(target: Handler, state: AttemptState, shared: Executor | None = None) -> Returned:
+    """The attempts of one test run share an executor, like those of one worker."""
     loop = asyncio.get_running_loop()
-    executor = Executor(loop)
+    executor = shared or Executor(loop)
     finished: asyncio.Future[Returned] = loop.create_future()
 
     def done(returned: Returned) -> None:
@@ -127,7 +128,8 @@ async def invoke(target: Handler, state: AttemptState) -> Returned:
         await asyncio.wait([finished], timeout=UNWIND_SECONDS)
         raise
     finally:
-        executor.close()
+        if not shared:
+            executor.close()
 
 
 class LocalAttempt(AttemptState):

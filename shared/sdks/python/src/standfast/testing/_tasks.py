@@ -195,6 +195,7 @@ async def _run_chain(
         await world.clock.close()
         for simulation in world.tasks:
             simulation.close()
+        world.executor.close()
     if cancel is not None and last.reason != _CANCEL:
         world.missed.append("`cancel`")
     return last

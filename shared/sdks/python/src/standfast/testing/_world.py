@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import random
 import re
@@ -13,6 +14,7 @@ from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any
 
 from .._handlers import Handler
+from .._worker.invocation import Executor
 from ..types import Json
 from ._clock import Clock
 from ._durations import parse_duration
@@ -35,6 +37,7 @@ class World:
         self.clock = Clock(self.start)
         #: How far the default start is from the time at which a test computes a task's options.
         self.offset = self.start - script.get("now", datetime.now()).astimezone(timezone.utc)
+        self.executor = Executor(asyncio.get_running_loop())
         self.flow = Flow(self.clock)
         #: The tasks that have not ended.
         self.tasks: list[Simulation] = []
