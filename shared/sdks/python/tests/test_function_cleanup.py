@@ -54,6 +54,27 @@ class Cleanup(FunctionTest):
         self.assertEqual(self.cancelled(handle)["state"], "succeeded")
         self.assertEqual(sorted(self.runs), ["a", "background", "flaky", "outer"])
 
+    def test_branches_that_are_left_at_the_return_clean_up(self) -> None:
+        async def twice() -> None:
+            try:
+                await self.hold("flaky")
+            finally:
+                await self.give_back("second")
+
+        @self.app.task
+        async def job() -> Any:
+            branches = [asyncio.ensure_future(it) for it in (twice(), self.hold("dropped"))]
+            result = await sf.wait_for_signal("go")
+            branches[0].cancel()
+            branches.append(asyncio.ensure_future(self.echo("not awaited")))
+            return result
+
+        self.serve(cache_size=0)
+        self.suspended(handle := job.start(), "signal.go-1")
+        handle.signal("go", 1)
+        self.assertEqual(self.finish(handle), 1)
+        self.assertEqual(sorted(self.runs), ["dropped", "flaky", "not awaited", "second"])
+
     def test_synchronous_branches_clean_up(self) -> None:
         def hold(item: str) -> None:
             try:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
-from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from .._worker.state import Returned
@@ -26,8 +25,8 @@ log = logging.getLogger("standfast")
 class Cleanup:
     """The code sees the function's journal, a cancellation, and the cleanup step's journal."""
 
-    def __init__(self, code: Execution, terms: Json, steps: Collection[str]) -> None:
-        self._code, self._steps = code, steps
+    def __init__(self, code: Execution, terms: Json) -> None:
+        self._code = code
         #: The length of the function's journal.
         self.at: int = terms["at"]
         self.has_begun = False
@@ -64,7 +63,7 @@ class Cleanup:
         code.events.release(keep=lambda timer: timer.is_sleep)
         code.clock_offset = 0
         for call in code.withdraw_calls():
-            if self._is_cleanup(call):
+            if call.is_cleanup:
                 call.is_shielded = True
                 self._rename(call)
                 code.submit(call)
@@ -81,25 +80,21 @@ class Cleanup:
                 self._stale.pop(0).entry.cancel()
         elif self.ended and not self._has_cancelled_tasks:
             self._has_cancelled_tasks = True
-            for call in code.pending_calls():
-                call.is_shielded = True
-            for task in code.tasks:
-                task.cancel()
+            code.cancel_tasks()
         else:
             return False
         code.expect_activity()
         return True
 
     def postpone(self, task: asyncio.Task[object]) -> None:
-        """Takes back a cancellation. The task gets it at its next call that is not allowed."""
+        """Notes that a task gets its cancellation at its next call that is not allowed."""
         self._postponed.add(task)
-        getattr(task, "uncancel", int)()
 
     async def admit(self, call: Call) -> None:
         """Raises the cancellation again unless the call is allowed."""
         if not self.has_begun:
             return
-        if self._is_cleanup(call) or call.kind == "value":
+        if call.is_cleanup or call.kind == "value":
             return self._rename(call)
         if (task := asyncio.current_task()) in self._postponed:
             self._postponed.remove(task)
@@ -145,9 +140,6 @@ class Cleanup:
         if isinstance(error, CallError):
             return not error.step.startswith(self._prefix)
         return isinstance(error, asyncio.CancelledError)
-
-    def _is_cleanup(self, call: Call) -> bool:
-        return call.is_cleanup or (call.kind == "step" and call.step["uses"] in self._steps)
 
     def _rename(self, call: Call) -> None:
         if not call.id.startswith(self._prefix):

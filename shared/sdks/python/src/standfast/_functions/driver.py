@@ -87,7 +87,7 @@ class Driver:
         self._synced_at = self.code.loop.time()
 
     def _use(self, code: Execution) -> None:
-        self.code = code
+        self.code, code.cleanup_steps = code, self._cleanup_steps
         self._pacing = Pacing(code, self._host, self._restarts)
         self._delivery = Delivery(code, self._pacing)
 
@@ -178,7 +178,7 @@ class Driver:
             code.runtime, described = first.get("runtime", RUNTIME), first.get("described", {})
             open = {id: described.get(id, {}) for id in first.get("open", ()) if id in code.open}
             if terms := first.get("cleanup"):
-                code.cleanup = Cleanup(code, terms, self._cleanup_steps)
+                code.cleanup = Cleanup(code, terms)
                 settled = {entry["step"] for entry in code.entries}
                 open |= {id: it for id, it in described.items() if id not in settled}
             code.replay.load(code.entries, open, first.get("delivered", 0))
@@ -194,6 +194,10 @@ class Driver:
         code.changed.clear()
         if code.returned and not code.is_frozen:
             code.freeze(code.returned)
+            is_success = not code.returned.error and not code.cleanup
+            if is_success and code.tasks and self._cleanup_steps and code.runtime > 1:
+                code.unwind_branches()
+                return None
         if not code.is_frozen and code.signals.hand_over():
             pass
         elif code.cleanup and not code.is_frozen and await self._delivery.clean_up(code.cleanup):
@@ -367,7 +371,7 @@ class Driver:
             elif await self._pacing.pause() and code.open:
                 self._is_behind = True
                 self._declined.clear()
-        elif not code.returned or code.inline or code.unsent:
+        elif not code.returned or code.inline or code.unsent or code.is_cleaning_up:
             if not self._record_timers():
                 await self._suspend()
         elif code.events.unrecorded and (code.open or min(code.events.unrecorded) < code.seen):

@@ -8,7 +8,7 @@ import inspect
 import logging
 import time
 from collections import OrderedDict, deque
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Collection, Coroutine
 from typing import Any
 
 from .._codec import dumps
@@ -56,6 +56,8 @@ class Execution(Scheduler):
         self.runtime = RUNTIME
         self.replay, self.events, self.signals = Replay(), Events(self), Signals(self)
         self.cleanup: Cleanup | None = None
+        #: The names of the app's cleanup steps.
+        self.cleanup_steps: Collection[str] = ()
         self.main: FunctionTask
         #: The calls whose entries have not been delivered, and subsets of them. During a replay, a
         #: call is in `replay` until it is known which record it belongs to, if any.
@@ -86,7 +88,7 @@ class Execution(Scheduler):
         self.is_frozen = False
         self.is_suspended = False
         self.notifications = 0
-        self._is_closed = False
+        self._is_unwinding = self._is_closed = False
         #: The Unix time at which the last entry was delivered, on the code's clock.
         self.delivered_at = 0.0
         self._passed_over: dict[str, Json] = {}
@@ -176,6 +178,7 @@ class Execution(Scheduler):
     def identify(self, call: Call, path: tuple[str, ...]) -> None:
         """Numbers a call. One that brings its own ID is matched by that alone."""
         call.path = path
+        call.is_cleanup |= call.kind == "step" and call.step["uses"] in self.cleanup_steps
         if self.cleanup:
             self.cleanup.note_exception()
         if call.id:
@@ -190,7 +193,7 @@ class Execution(Scheduler):
     async def perform(self, call: Call) -> Any:
         """Makes a call and waits for its result."""
         self.unawaited.pop(call.id, None)
-        if self.is_frozen:
+        if self.is_frozen and not self._outlives_return(call):
             if call.is_cleanup and self.returned and not self.returned.error:
                 log.warning(
                     "task %s has returned, so %s was not run; wait for the branch that calls it",
@@ -210,16 +213,23 @@ class Execution(Scheduler):
                     return await self.signals.receive(call, call.task)
                 return call.result(await call.entry)
             except asyncio.CancelledError:
-                if not (self.cleanup and call.task and call.is_shielded) or self.is_frozen:
+                if self._is_closed or not (call.is_shielded and call.task):
                     if self.is_suspended and getattr(
                         call.task, "was_cancelled_from_outside", False
                     ):
                         self.close()  # The journal does not explain this, so replay instead.
-                    self.cancel(call)
+                    if not self.is_frozen:
+                        self.cancel(call)
                     raise
-                self.cleanup.postpone(call.task)
+                getattr(call.task, "uncancel", int)()
+                if self.cleanup:
+                    self.cleanup.postpone(call.task)
                 if call.entry.cancelled():
                     call.entry = OwnFuture(loop=self.loop)
+
+    def _outlives_return(self, call: Call) -> bool:
+        is_allowed = call.is_cleanup or call.kind == "value"
+        return self._is_unwinding and is_allowed and not self._is_closed
 
     def _is_signal(self, call: Call) -> bool:
         return self.runtime > 1 and call.kind == "step" and call.step["uses"] == "signal"
@@ -237,7 +247,7 @@ class Execution(Scheduler):
 
     def cancel(self, call: Call) -> None:
         call.is_cancelled = True
-        if self.calls.get(call.id) is call and not self.is_frozen:
+        if self.calls.get(call.id) is call:
             self.cancelled.add(call.id)
             self.notify()
 
@@ -311,7 +321,7 @@ class Execution(Scheduler):
         call = self.drop(entry["step"])
         if call is None:
             self._passed_over[entry["step"]] = entry
-        elif self.is_frozen:
+        elif self.is_frozen and not self._outlives_return(call):
             pass
         elif self._is_signal(call):
             self.signals.settle(call, entry)
@@ -351,6 +361,23 @@ class Execution(Scheduler):
                     self.cancel(call)
         self.is_frozen = True
 
+    def unwind_branches(self) -> None:
+        """Cancels the branches that are left after the return, and runs their cleanup steps."""
+        self._is_unwinding = True
+        self._teardown_calls = TEARDOWN_CALLS_MAX * len(self.tasks)
+        self.cancel_tasks()
+
+    @property
+    def is_cleaning_up(self) -> bool:
+        return self._is_unwinding and any(call.is_cleanup for call in self.pending_calls())
+
+    def cancel_tasks(self) -> None:
+        """Cancels every task, but not the cleanup steps and values that they are waiting for."""
+        for call in self.pending_calls():
+            call.is_shielded = call.is_cleanup or call.kind == "value"
+        for task in self.tasks:
+            task.cancel()
+
     def _forgotten_call(self) -> str | None:
         for id, coroutine in self.unawaited.items():
             if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
@@ -369,8 +396,7 @@ class Execution(Scheduler):
         self._teardown_calls = TEARDOWN_CALLS_MAX * (len(self.tasks) + 1)
         self.events.release()
         self.clock_offset = 0
-        for task in self.tasks:
-            task.cancel()
+        self.cancel_tasks()
 
     def size(self) -> int:
         """Estimates the bytes that the code holds, assuming that it keeps every result."""
