@@ -179,6 +179,18 @@ test("a model that fails inside a tool retries the tool, but never its effect", 
   expect(inner.requests).toHaveLength(3);
 });
 
+test("returning interrupts a model call that has lost a race", async () => {
+  const { model, requests } = await scripted(() => gate().opened.then(() => ({})));
+  const task = await rig.start(() =>
+    Promise.race([ask(durable({ model })), waitForSignal("stop")]),
+  );
+  await until(() => requests.length > 0);
+  await task.signal("stop", "stopped");
+  expect(await rig.result(task)).toBe("stopped");
+  const { entries } = await rig.client.journal(task.id);
+  expect(entries.at(-1)).toMatchObject({ step: "model-1", status: "cancelled" });
+});
+
 test("cancelling the task aborts the request", async () => {
   const { model, requests } = await scripted(() => gate().opened.then(() => ({})));
   const task = await rig.start(() => ask(durable({ model })));
