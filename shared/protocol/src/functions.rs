@@ -185,6 +185,9 @@ pub struct JournalEntry {
     /// The hint with which the call was made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
+    /// When the signal that the call received arrived, in milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signal_at_ms: Option<i64>,
     /// How the call settled.
     pub status: CallStatus,
     /// The output of a successful call; otherwise null.

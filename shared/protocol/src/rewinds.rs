@@ -75,6 +75,9 @@ pub struct RewindPlan {
     /// The functions among `steps` that keep their calls, except the `withdrawn` ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub resumed: Vec<String>,
+    /// Cleanup calls that have run. A resumed function may use something that they released.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cleaned_up: Vec<String>,
     /// The steps among `steps` that will wait for a new approval before they run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub approvals: Vec<String>,

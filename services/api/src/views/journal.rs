@@ -18,7 +18,7 @@ pub(crate) fn described(calls: Vec<CallIdentity>) -> BTreeMap<String, OpenCall> 
 pub(crate) fn entry(stored: Stored<Value>) -> JournalEntry {
     let mut entry = JournalEntry::default();
     (entry.step, entry.fingerprint) = (stored.step.to_string(), stored.fingerprint);
-    entry.hint = stored.hint;
+    (entry.hint, entry.signal_at_ms) = (stored.hint, stored.signal_at.map(|at| at.0));
     match stored.result {
         Ok(output) => entry.output = output,
         Err(CallError::Expired) => entry.status = CallStatus::Expired,

@@ -5,6 +5,7 @@ use crate::ids::StepId;
 use crate::state::outcome::FailureClass;
 use crate::state::record::{Key, LastFailure, Payload, SkipReason, StepStatus};
 use crate::state::view::View;
+use crate::time::Time;
 
 /// The maximum number of entries in one page.
 const PAGE_ENTRIES_MAX: u32 = 128;
@@ -16,6 +17,8 @@ pub struct JournalEntry<O> {
     /// The fingerprint that the code must reproduce; `None` if any is accepted.
     pub fingerprint: Option<String>,
     pub hint: Option<String>,
+    /// When the signal that it received arrived.
+    pub signal_at: Option<Time>,
     /// Its output, or why it has none.
     pub result: Result<O, CallError>,
 }
@@ -65,7 +68,7 @@ pub fn page(
             _ => break, // a rewind has withdrawn it since the journal was read
         };
         let CallIdentity { step, fingerprint, hint } = identity(view, call)?;
-        entries.push(JournalEntry { step, fingerprint, hint, result });
+        entries.push(JournalEntry { step, fingerprint, hint, signal_at: state.signal_at, result });
     }
     Ok(entries)
 }

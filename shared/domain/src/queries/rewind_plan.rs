@@ -13,6 +13,8 @@ pub struct RewindPlan {
     pub withdrawn: Vec<StepId>,
     /// The functions among `steps` that keep their other calls.
     pub resumed: Vec<StepId>,
+    /// Cleanup calls that have run. The code may continue with something that they released.
+    pub cleaned_up: Vec<StepId>,
     /// The steps among `steps` that will wait for approval. A separate dry run finds them, because
     /// that requires their expressions.
     pub approvals: Vec<StepId>,

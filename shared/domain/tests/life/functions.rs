@@ -16,6 +16,8 @@ use crate::model::drive::{failure, success};
 use crate::model::harness::{CommandResult, DomainHarness};
 use crate::model::plans::{effect, id, plan, step, submission};
 use crate::model::stop_plan_checker::{evaluate_on, view_of};
+use crate::rewinds::{planned_as, to};
+use crate::signals::{awaiting, paid, send};
 
 const CLEANUP: &str = "main~cleanup-1";
 const RELEASE: &str = "main~cleanup-1.release";
@@ -284,4 +286,36 @@ fn an_approved_call_waits_until_its_function_has_seen_a_timer_that_fired() {
     assert!(function.world.claim(0, "pay", "w2").is_err());
     function.suspend("main", 1); // The code has kept the call.
     assert_eq!(function.world.claim(0, "pay", "w2"), Ok(true));
+}
+
+#[test]
+fn the_entry_of_a_signal_has_its_arrival_time_even_if_it_was_buffered() {
+    let mut function = Function::start(&[]);
+    let wait = |name| with_plan(call(name, "work"), |_| awaiting(name, &[], Default::default()));
+    function.call("main", wait("early"));
+    let mut sent = Vec::new();
+    for _ in 0..2 {
+        assert_eq!(send(&mut function.world, paid(None)), Ok(true));
+        sent.push(Some(function.world.now));
+        function.world.pass(5);
+    }
+    function.call("main", wait("late"));
+    let mut view = view_of(&function.world.task, &function.world.store.records());
+    let entries = evaluate_on(&mut view, |view| journal::page(view, &id("main"), 0, 9)).unwrap();
+    assert_eq!(Vec::from_iter(entries.iter().map(|entry| entry.signal_at)), sent);
+}
+
+#[test]
+fn a_rewind_preview_names_the_cleanup_that_has_run_since_its_target() {
+    let mut function = Function::start(&["release"]);
+    for (name, seen) in [("use", 0), ("release", 1), ("report", 2)] {
+        let new = NewCall { call: Call { seen, ..Call::default() }, ..call(name, name) };
+        function.call("main", new);
+        function.world.work(name, success(Vec::new()));
+    }
+    function.finish("main");
+    for (target, expected) in [("use", vec![id("release")]), ("report", vec![]), ("main", vec![])] {
+        let plan = planned_as(&mut function.world, to(Some(target))).unwrap();
+        assert_eq!(plan.cleaned_up, expected, "{target}");
+    }
 }

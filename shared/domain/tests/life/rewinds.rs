@@ -23,12 +23,12 @@ use standfast_domain::time::Time;
 
 use crate::model::drive::failure;
 
-fn to(step: Option<&str>) -> RewindRequest {
+pub fn to(step: Option<&str>) -> RewindRequest {
     let to = step.map_or(RewindTarget::Failed, |step| RewindTarget::Step(id(step)));
     RewindRequest { to, ..RewindRequest::default() }
 }
 
-fn planned_as(
+pub fn planned_as(
     world: &mut DomainHarness,
     wanted: RewindRequest,
 ) -> Result<RewindPlan, CommandRejection> {

@@ -16,13 +16,13 @@ use crate::model::harness::{CommandResult, DomainHarness};
 use crate::model::plans::step;
 use crate::scenarios::{done, start_task};
 
-fn awaiting(name: &str, needs: &[&str], plan: ApprovalRequestPlan) -> StepPlan {
+pub fn awaiting(name: &str, needs: &[&str], plan: ApprovalRequestPlan) -> StepPlan {
     let plan = Box::new(ApprovalRequestPlan { is_signal: true, ..plan });
     let with = json!({ "name": "paid", "key": "order-1" });
     StepPlan { uses: Uses::Signal(plan), with, ..step(name, needs) }
 }
 
-fn paid(id: Option<&str>) -> Signal {
+pub fn paid(id: Option<&str>) -> Signal {
     Signal {
         signal: SignalName { name: "paid".to_owned(), key: Some("order-1".to_owned()) },
         id: id.map(str::to_owned),
@@ -33,7 +33,7 @@ fn paid(id: Option<&str>) -> Signal {
     }
 }
 
-fn send(world: &mut DomainHarness, signal: Signal) -> CommandResult {
+pub fn send(world: &mut DomainHarness, signal: Signal) -> CommandResult {
     world.run(0, Command::Signal(Box::new(signal)))
 }
 

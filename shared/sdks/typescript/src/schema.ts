@@ -2894,6 +2894,11 @@ export interface components {
             note?: string | null;
             /** @description The output of a successful call; otherwise null. */
             output?: unknown;
+            /**
+             * Format: int64
+             * @description When the signal that the call received arrived, in milliseconds since the Unix epoch.
+             */
+            signal_at_ms?: number | null;
             /** @description How the call settled. */
             status: components["schemas"]["CallStatus"];
             /** @description The call's step ID. */
@@ -3606,6 +3611,8 @@ export interface components {
         RewindPlan: {
             /** @description The steps among `steps` that will wait for a new approval before they run. */
             approvals?: string[];
+            /** @description Cleanup calls that have run. A resumed function may use something that they released. */
+            cleaned_up?: string[];
             /** @description The preview's digest, to pass in the rewind request. */
             digest: string;
             /** @description The confirmed side effects of `steps` and `withdrawn`. */

@@ -16,6 +16,8 @@ use crate::views::text::{self, clock, line, names, plain, span};
 
 /// Characters of an author's words within a line.
 const DESCRIPTION_CHARS_MAX: usize = 80;
+/// The same for the failure of a cleanup step.
+const FAILURE_CHARS_MAX: usize = 400;
 /// Columns of the name of a line.
 const NAME_WIDTH: usize = 11;
 /// Items of one kind that have a line of their own.
@@ -211,6 +213,10 @@ fn item_text(item: &PlanItem, now: Time) -> String {
     let words: Vec<&str> = item.says.iter().chain(&item.target).map(String::as_str).collect();
     let words = match words.is_empty() {
         true => String::new(),
+        // The failure of a cleanup ends with its advice.
+        false if item.step().is_some_and(|step| step.is_cleanup()) => {
+            format!(" ({})", line(&words.join(", "), FAILURE_CHARS_MAX))
+        }
         false => format!(" ({})", line(&words.join(", "), DESCRIPTION_CHARS_MAX)),
     };
     let since = item.since.map(|since| clock(since, now)).unwrap_or_default();

@@ -184,7 +184,7 @@ async fn rewind(client: &Client, args: &RetryArgs) -> Result<Vec<String>, CliErr
     }
     let repeats_work =
         preview.steps.iter().chain(&preview.withdrawn).any(|it| succeeded.contains(it));
-    if repeats_work || !preview.effects.is_empty() {
+    if repeats_work || !preview.effects.is_empty() || !preview.cleaned_up.is_empty() {
         rewind_plan::lines(&preview).iter().for_each(|line| output::note(line));
         if !args.yes && !confirm::ask("Rerun these steps?", "to rerun these steps, add --yes")? {
             return Err(CliError::new("nothing was retried"));

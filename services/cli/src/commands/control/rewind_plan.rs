@@ -193,6 +193,13 @@ pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
     if !plan.withdrawn.is_empty() {
         lines.push(format!("remove      {}", named(&plan.withdrawn)));
     }
+    if !plan.cleaned_up.is_empty() {
+        lines.push(format!(
+            "warning     the cleanup {} has run, so the code may continue with something that it \
+             released; rewind to the step that acquired it instead",
+            named(&plan.cleaned_up)
+        ));
+    }
     if plan.kept > 0 {
         let steps = if plan.kept == 1 { "step" } else { "steps" };
         lines.push(format!("keep        {} other {steps}", plan.kept));
@@ -254,6 +261,7 @@ mod tests {
             steps,
             withdrawn: Vec::new(),
             resumed: Vec::new(),
+            cleaned_up: Vec::new(),
             approvals: Vec::new(),
             kept: 3,
             effects,

@@ -62,7 +62,10 @@ fn hold(
     let (task, step) = (view.task(), function.plan.id.clone());
     if function.finally {
         // An ending task cannot be rewound, so there is nothing to wait for.
-        let message = format!("the cleanup could not run, because call `{call}` {problem}");
+        let message = format!(
+            "the cleanup could not run, because the code no longer makes call `{call}` as it was \
+             recorded; release the task's resources manually"
+        );
         let failure = Failure::new(FailureClass::Permanent, message);
         return end_attempt::after_failure(
             view,

@@ -70,6 +70,25 @@ pub(super) fn cut(
     Ok(cuts)
 }
 
+/// Returns the cleanup calls that a resumed function has made since the point where it resumes.
+pub(super) fn finished_cleanups(
+    view: &View,
+    cuts: &JournalCuts,
+) -> Result<Vec<StepId>, DecideError> {
+    let mut finished = Vec::new();
+    for call in view.definitions()?.into_iter().filter(|it| it.is_cleanup_call()) {
+        let Some(caller) = call.called_by() else { continue };
+        let function = caller.cleanup_target().unwrap_or_else(|| caller.clone());
+        let is_later = cuts.affected.contains(&call.plan.id)
+            || *caller == function.cleanup_step(view.step(&function)?.round);
+        let has_run = matches!(view.step(&call.plan.id)?.status, StepStatus::Succeeded { .. });
+        if is_later && has_run && cuts.resumed.contains(&function) {
+            finished.push(call.plan.id.clone());
+        }
+    }
+    Ok(finished)
+}
+
 /// The failed calls that made their functions fail, by function.
 #[derive(Default)]
 pub(super) struct FailureCauses(BTreeMap<StepId, BTreeSet<StepId>>);

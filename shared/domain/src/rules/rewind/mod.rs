@@ -272,10 +272,12 @@ fn plan(
     let digest = digest_hex(&known);
     let withdrawn = scope.added.withdrawn.clone();
     let resumed = scope.journals.resumed.clone();
+    let cleaned_up = journals::finished_cleanups(view, &scope.journals)?;
     let forks = undo::forks_with_receipts(view, &effects)?;
     Ok(RewindPlan {
         steps,
         resumed,
+        cleaned_up,
         approvals: Vec::new(),
         withdrawn,
         kept,

@@ -5,10 +5,11 @@ use crate::ids::StepId;
 use crate::state::event::{Change, Event, ReceivedSignal, TakenSignal};
 use crate::state::record::{Key, Record, SIGNAL_IDS_MAX, Signals, StepStatus};
 use crate::state::view::View;
+use crate::time::Time;
 
 pub(super) fn changed(view: &mut View, event: &Event) -> Result<(), DecideError> {
-    match event.change {
-        Change::SignalTaken(TakenSignal { number, .. }) => taken(view, number),
+    match &event.change {
+        Change::SignalTaken(TakenSignal { step, number }) => taken(view, step, *number),
         _ => received(view, event),
     }
 }
@@ -43,9 +44,12 @@ pub(super) fn end_wait(view: &mut View, step: &StepId) -> Result<(), DecideError
 }
 
 fn received(view: &mut View, event: &Event) -> Result<(), DecideError> {
-    let Change::SignalReceived(ReceivedSignal { id, kept, .. }) = &event.change else {
+    let Change::SignalReceived(ReceivedSignal { id, kept, step, .. }) = &event.change else {
         return Ok(());
     };
+    if let Some(step) = step {
+        record_arrival(view, step, event.at)?;
+    }
     edit(view, |signals| {
         if let Some(id) = id {
             let excess = (signals.ids.len() + 1).saturating_sub(SIGNAL_IDS_MAX);
@@ -59,7 +63,18 @@ fn received(view: &mut View, event: &Event) -> Result<(), DecideError> {
     })
 }
 
-fn taken(view: &mut View, number: u32) -> Result<(), DecideError> {
+/// Lets an SDK pass the signals of racing waits to the code in the order in which they were sent.
+fn record_arrival(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideError> {
+    match view.definition(step)?.call.as_ref().is_some_and(|call| !call.runtime.is_default()) {
+        true => view.edit_step(step, |state| state.signal_at = Some(at)),
+        false => Ok(()),
+    }
+}
+
+fn taken(view: &mut View, step: &StepId, number: u32) -> Result<(), DecideError> {
+    if let Some(kept) = view.signals()?.kept.iter().find(|kept| kept.number == number) {
+        record_arrival(view, step, kept.at)?;
+    }
     edit(view, |signals| signals.kept.retain(|kept| kept.number != number))?;
     view.put(Key::Signal(number), None)
 }

@@ -173,6 +173,7 @@ impl Record {
                 let is_versioned =
                     |it: &FunctionState| !it.runtime.is_default() || it.cleanup.is_some();
                 state.function.as_deref().is_some_and(is_versioned)
+                    || state.signal_at.is_some()
                     || state.failure.as_deref().is_some_and(has_error_data)
             }
             Self::Inherited(step) => {

@@ -90,6 +90,9 @@ pub struct InheritedResult {
     /// Why it had failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<LastFailure>,
+    /// When the signal that it had received arrived.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signal_at: Option<Time>,
     /// The digest, name and size of each artifact.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub artifacts: Vec<ArtifactSummary>,

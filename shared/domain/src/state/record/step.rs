@@ -294,6 +294,9 @@ pub struct StepState {
     /// For a settled call, its journal position when it settled. A rewind can move it forward.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<u32>,
+    /// For a call that received a signal, when the signal arrived. Not recorded for version 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signal_at: Option<Time>,
     /// For a call, whether an operator kept it although the code has changed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_kept: bool,
@@ -353,6 +356,7 @@ impl StepState {
             inputs_given: 0,
             function: None,
             position: None,
+            signal_at: None,
             is_kept: false,
             flow: None,
             workspace: None,
