@@ -16,6 +16,7 @@ import standfast as sf
 from function_harness import FunctionTest
 from harness import PATIENCE_SECONDS, until
 from standfast import sync
+from standfast.testing import replay, run_task
 
 
 class ReplayTest(FunctionTest):
@@ -99,6 +100,20 @@ class Identity(ReplayTest):
         handle = self.replayed(job)
         self.assertEqual(self.blocked(handle).reason, "replay_mismatch")
         self.assertEqual(self.client.journal(handle.id)["open"], ["echo-1"])
+
+    def test_the_kit_shows_the_exception_behind_a_mismatch(self) -> None:
+        table = {"key": 1}
+
+        @self.app.task
+        async def job() -> None:
+            try:
+                await self.echo(table["key"])
+            finally:
+                await sf.now()
+
+        journal = run_task(job).journal
+        table.clear()
+        self.assertRaises(KeyError, replay, job, journal)
 
     def test_sets_of_tasks_iterate_alike(self) -> None:
         @self.app.task
@@ -190,6 +205,19 @@ class SharedState(ReplayTest):
         handles = [job.start(n) for n in range(3)]
         self.serve(concurrency=1)
         self.assertEqual([self.finish(handle) for handle in handles], [0, 1, 2])
+
+    def test_a_shared_semaphore_works_in_successive_test_runs(self) -> None:
+        limit = asyncio.Semaphore(1)
+
+        async def one(n: int) -> Any:
+            async with limit:
+                return await self.echo(n)
+
+        @self.app.task
+        async def job() -> Any:
+            return await asyncio.gather(one(1), one(2))
+
+        self.assertEqual([run_task(job).output for _ in range(2)], [[1, 2]] * 2)
 
     def test_a_replay_waits_for_a_shared_lock_that_was_free_before(self) -> None:
         lock, holders = asyncio.Lock(), []

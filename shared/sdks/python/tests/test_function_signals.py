@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
@@ -12,6 +13,7 @@ import anyio
 import standfast as sf
 from function_harness import FunctionTest
 from standfast import sync
+from standfast.testing import After, crash_test
 
 Scenario = Callable[[], Awaitable[list[Any]]]
 SCENARIOS: dict[str, Scenario] = {}
@@ -221,3 +223,50 @@ class Signals(FunctionTest):
 
         self.deliver(handle := job.start())
         self.assertEqual(self.finish(handle), [0, 1])
+
+
+async def inbox(is_hoisted: bool, cancels: bool, works: bool) -> list[Any]:
+    """Races two names until `stop` arrives."""
+    found: list[Any] = []
+    stop = asyncio.ensure_future(sf.wait_for_signal("stop"))
+    while "stop" not in found:
+        tasks = [stop, asyncio.ensure_future(message())]
+        done, pending = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        found += [task.result() for task in done]
+        for task in pending - {stop if is_hoisted else None} if cancels else ():
+            task.cancel()
+        if works:
+            await sf.sleep(0.01)
+        if not is_hoisted:
+            stop = asyncio.ensure_future(sf.wait_for_signal("stop"))
+    return found
+
+
+class Order(FunctionTest):
+    FORMS = tuple(itertools.product([False, True], repeat=3))
+
+    def test_racing_waits_get_signals_of_different_names_in_the_order_of_sending(self) -> None:
+        task = self.app.task(inbox)
+        worker, handles = self.serve(), [task.start(*form) for form in self.FORMS]
+        for handle in handles:
+            self.suspended(handle, "signal.message-1")
+        self.retire(worker)
+        for name, payload in [("message", 1), ("message", 2), ("message", 3), ("stop", "stop")]:
+            for handle in handles:
+                handle.signal(name, payload)
+        self.serve(cache_size=0)
+        for form, handle in zip(self.FORMS, handles, strict=True):
+            with self.subTest(form):
+                self.assertEqual(self.finish(handle), [1, 2, 3, "stop"])
+
+    def test_the_kit_keeps_that_order_too(self) -> None:
+        @self.app.task
+        async def late(form: list[bool]) -> list[Any]:
+            await sf.sleep("1h")
+            return await inbox(*form)
+
+        signals = {"message": [After(n, n) for n in (1, 2, 3)], "stop": [After(4, "stop")]}
+        for form in self.FORMS:
+            with self.subTest(form):
+                run = crash_test(late, {"form": list(form)}, signals=signals)
+                self.assertEqual(run.output, [1, 2, 3, "stop"])

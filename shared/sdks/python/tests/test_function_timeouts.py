@@ -196,8 +196,9 @@ class Interruption(FunctionTest):
             self.runs.clear()
             handle = chat.start(cancels)
             until("the step", lambda: self.runs)
-            handle.signal("stop")
-            self.finish(handle)
+            with self.assertNoLogs("standfast", "WARNING"):
+                handle.signal("stop")
+                self.finish(handle)
             self.assertEqual(self.statuses(handle)["talk-1"], "cancelled")
             self.assertEqual(self.runs, ["started", "stopped"])
 

@@ -306,7 +306,9 @@ class RunningAttempt(AttemptState):
         answer = report_answer(response)
         if answer == "refused":
             self._rejection = str(response)
-        if answer != "unreachable":
+        if answer == "fenced" and self.cancelled:  # Its caller has interrupted it.
+            log.debug("%s was cancelled", str(self))
+        elif answer != "unreachable":
             log.warning("could not report %s: %s", str(self), response)
         elif not self._has_warned:
             self._has_warned = True

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import sys
 from typing import TYPE_CHECKING
 
 from .._worker.state import Returned
@@ -38,15 +37,10 @@ class Cleanup:
         self._stale: list[Call] = []
         self._refused: list[str] = []
         #: The exceptions that were already unwinding the code before the cancellation.
-        self._earlier_errors: list[BaseException] = []
+        self.earlier_errors: list[BaseException] = []
         #: The tasks whose cancellation was postponed because they were running a cleanup step.
         self._postponed: set[object] = set()
         code.ids = CallIds(terms["function"])
-
-    def note_exception(self) -> None:
-        """Called where the code makes a call, which may be in a `finally` block."""
-        if not self.has_begun and (error := sys.exc_info()[1]):
-            self._earlier_errors.append(error)
 
     def precedes(self, point: tuple[int, int]) -> bool:
         """Whether the code has to be cancelled before it can reach a point of the journal."""
@@ -100,12 +94,7 @@ class Cleanup:
             self._postponed.remove(task)
             raise asyncio.CancelledError
         if call.name not in self._refused:
-            log.warning(
-                "task %s has ended, so its call of %s was not made; "
-                "declare steps that must run then with @app.step(cleanup=True)",
-                self._code.attempt.claim["task"],
-                call.name,
-            )
+            log.warning("task %s: %s", self._code.attempt.claim["task"], _refusal([call.name]))
         self._refused.append(call.name)
         if len(self._refused) >= REFUSALS_MAX:
             self.ended = self.ended or Returned()
@@ -115,13 +104,7 @@ class Cleanup:
     def outcome(self) -> Returned:
         assert self.ended
         if self._refused:
-            names = ", ".join(f"`{name}`" for name in dict.fromkeys(self._refused))
-            return Returned(
-                error=Permanent(
-                    f"the code called {names} after the task had ended, which did not run; "
-                    "declare steps that must run then with @app.step(cleanup=True)"
-                )
-            )
+            return Returned(error=Permanent(_refusal(self._refused)))
         error = self.ended.error
         if self._had_ended or error is None or self._is_expected(error):
             return Returned()
@@ -133,7 +116,7 @@ class Cleanup:
 
     def _is_expected(self, error: BaseException) -> bool:
         """Whether an exception belongs to the task's end, and not to its cleanup."""
-        if any(error is earlier for earlier in self._earlier_errors):
+        if any(error is earlier for earlier in self.earlier_errors):
             return True
         if isinstance(members := getattr(error, "exceptions", None), tuple):  # A group.
             return all(map(self._is_expected, members))
@@ -144,3 +127,11 @@ class Cleanup:
     def _rename(self, call: Call) -> None:
         if not call.id.startswith(self._prefix):
             call.id = self._code.ids.next(*call.path)
+
+
+def _refusal(names: list[str]) -> str:
+    listed = ", ".join(f"`{name}`" for name in dict.fromkeys(names))
+    return (
+        f"{listed} did not run, because the task had ended; "
+        "only if a step releases something, declare it with cleanup=True"
+    )

@@ -64,6 +64,10 @@ class Delivery:
         if not (call := code.calls.get(id)) and (call := code.replay.find(record)):
             code.match(record, call)
         is_early = not call or (entry["status"] == "cancelled" and not call.is_cancelled)
+        if is_early and not code.is_frozen and (offers := code.signals.offers()):
+            if not await self._pacing.wait_for_code():
+                code.signals.accept(offers[0])  # The first run did not know of an older one.
+            return
         if is_early and await self._pacing.wait_for_code(is_stuck=True):
             return
         cleanup = code.cleanup
@@ -75,6 +79,10 @@ class Delivery:
         else:
             if not call and (call := code.replay.find_changed(record)):
                 code.match(record, call)
+            if error := code.unexpected_error():
+                task = code.attempt.claim["task"]
+                message = "the replay of task %s raised this before it failed to repeat %s"
+                log.warning(message, task, id, exc_info=error)
             raise Mismatch(id, {"calls": [call.message()]} if call and not code.cleanup else None)
 
     async def _deliver_own(self, entry: Json) -> None:

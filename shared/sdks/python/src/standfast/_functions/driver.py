@@ -21,6 +21,7 @@ from .events import DURABLE_TIMERS_MAX, Event, Timer, own_kind
 from .execution import RUNTIME, Execution
 from .identity import canonical, digest
 from .pacing import POLL_SECONDS, Pacing, Restart
+from .signals import Offer
 from .waits import Wait
 
 BATCH_CALLS_MAX = 25
@@ -198,7 +199,11 @@ class Driver:
             if is_success and code.tasks and self._cleanup_steps and code.runtime > 1:
                 code.unwind_branches()
                 return None
-        if not code.is_frozen and code.signals.hand_over():
+        if (
+            not code.is_frozen
+            and (offers := code.signals.offers())
+            and await self._pass_signal(offers)
+        ):
             pass
         elif code.cleanup and not code.is_frozen and await self._delivery.clean_up(code.cleanup):
             pass
@@ -238,6 +243,26 @@ class Driver:
         else:
             return await self._rest()
         return None
+
+    async def _pass_signal(self, offers: list[Offer]) -> bool:
+        """Gives the oldest signal to the code. False if an older one has yet to be delivered."""
+        code = self.code
+        competing = code.signals.competing_calls(offers)
+        # The server settles a new wait at once if it has buffered a signal for it.
+        unsent = (call for call in competing if not code.cleanup and code.is_new(call))
+        if calls := list(itertools.islice(unsent, min(self._room(), BATCH_CALLS_MAX))):
+            code.events.record()
+            for call in calls:
+                if call in code.replay.unmatched:
+                    code.release(call)
+            await self._send([*self._own_calls(), *calls][:BATCH_CALLS_MAX])
+        elif competing and self._is_behind:
+            await self._sync({})
+        elif code.signals.is_overtaken(offers[0], competing):
+            return False
+        else:
+            code.signals.accept(offers[0])
+        return True
 
     def _collect(self) -> None:
         """Turns the completions of local calls into entries, which saves a request."""

@@ -6,6 +6,7 @@ import asyncio
 import contextvars
 import inspect
 import logging
+import sys
 import time
 from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Collection, Coroutine
@@ -14,7 +15,7 @@ from typing import Any
 from .._codec import dumps
 from .._transport.loops import settle
 from .._worker.state import AttemptState, Returned, current
-from ..errors import UsageError
+from ..errors import CallError, UsageError
 from ..types import Json
 from .calls import Call, Hint
 from .captures import captures
@@ -95,6 +96,7 @@ class Execution(Scheduler):
         #: The IDs that calls have given up for those of their records, by stem.
         self._spare_ids: dict[str, deque[str]] = {}
         self._bases: tuple[Base, ...] = ()
+        self._last_error: tuple[int, Exception | None] = 0, None
         self._output_bytes = 0
         self._teardown_calls = 0
 
@@ -175,12 +177,23 @@ class Execution(Scheduler):
         if self.is_suspended and (wake := getattr(self.attempt, "wake", None)):
             wake()
 
+    def note_error(self, error: BaseException) -> None:
+        if self.cleanup and not self.cleanup.has_begun:
+            self.cleanup.earlier_errors.append(error)
+        if self.is_catching_up and isinstance(error, Exception):
+            self._last_error = self.seen, error
+
+    def unexpected_error(self) -> Exception | None:
+        """Returns an exception that the replay has just raised, which may explain a mismatch."""
+        seen, error = self._last_error
+        return error if seen == self.seen and not isinstance(error, CallError) else None
+
     def identify(self, call: Call, path: tuple[str, ...]) -> None:
         """Numbers a call. One that brings its own ID is matched by that alone."""
         call.path = path
         call.is_cleanup |= call.kind == "step" and call.step["uses"] in self.cleanup_steps
-        if self.cleanup:
-            self.cleanup.note_exception()
+        if (self.cleanup or self.is_catching_up) and (error := sys.exc_info()[1]):
+            self.note_error(error)  # The call is in an `except` or `finally` block.
         if call.id:
             return
         call.id = self.ids.next(*path)
@@ -259,6 +272,12 @@ class Execution(Scheduler):
         call.id = record.id
         self._add(call)
 
+    def is_new(self, call: Call) -> bool:
+        """Whether no attempt has sent a call."""
+        if call in self.replay.unmatched:
+            return not self.replay.may_have_record(call)
+        return self.unsent.get(call.id) is call and call.id not in self.replay.ids
+
     def release(self, call: Call) -> None:
         """Accepts that a call has no record."""
         self.replay.remove(call)
@@ -302,6 +321,7 @@ class Execution(Scheduler):
 
     def receive(self, entry: Json) -> None:
         self.entries.append(entry)
+        self.signals.expect(entry)
         self.open.discard(entry["step"])
 
     def next_entry(self) -> Json:

@@ -38,6 +38,7 @@ def _wrap_asyncio() -> None:
     vars(asyncio.tasks)["set"] = _set
     for kind in (asyncio.Lock, asyncio.Semaphore, asyncio.Event, asyncio.Condition, asyncio.Queue):
         _track_instances(kind)
+        _allow_new_loop(kind)
 
 
 @functools.cache
@@ -55,6 +56,18 @@ def _wrap_anyio() -> None:
             return await work
 
         module.AsyncIOBackend.run_sync_in_worker_thread = classmethod(run_in_thread)
+
+
+def _allow_new_loop(kind: Any) -> None:
+    """Lets a module's lock outlive the loop that it was bound to. Each test has a new loop."""
+    get_loop = getattr(kind, "_get_loop", None)
+
+    def rebinding(self: Any) -> Any:
+        if _owner() and self._loop and self._loop.is_closed():
+            self._loop = None
+        return get_loop and get_loop(self)
+
+    kind._get_loop = rebinding
 
 
 def _track_instances(kind: Any) -> None:

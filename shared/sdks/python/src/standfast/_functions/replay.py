@@ -56,6 +56,7 @@ class Replay:
         self.unmatched: dict[Call, None] = {}
         #: A record that went to the wrong closure.
         self.swapped: str | None = None
+        self._positions: set[str] = set()
         self._times: list[tuple[int, float]] = []
         self._by_id: dict[str, Call] = {}
         self._by_position: dict[str, Call] = {}
@@ -81,6 +82,7 @@ class Replay:
                 if hint := record.hint:
                     milestones.append(Milestone(hint.seen, hint.events_seen, record))
                     self._times.append((hint.seen, hint.time))
+                    self._positions.add(hint.position)
         self._times.sort()
         milestones.sort(key=lambda it: (it.seen, it.events_seen, isinstance(it.subject, Key)))
         self.milestones.extend(milestones)
@@ -120,6 +122,15 @@ class Replay:
             return True
         position = record.hint and record.hint.position
         return position in self._by_position if position else record.id in self._by_id
+
+    def may_have_record(self, call: Call) -> bool:
+        """Whether an earlier attempt may have sent an unmatched call."""
+        return call.position in self._positions or any(
+            record.stem == call.stem
+            and not (record.hint and record.hint.seen > call.seen)
+            and not self.was_made(record)
+            for record in self.records.values()
+        )
 
     def find(self, record: Record) -> Call | None:
         """Returns the best call with the record's fingerprint, or the one with its ID."""

@@ -122,6 +122,9 @@ class RunningFunction(RunningAttempt):
         if self._log and request.get("suspend"):
             self._tasks.spawn(self._log.flush()).add_done_callback(lambda _: send())
         else:
+            # A replay does not repeat the lines that precede a stored call.
+            if self._log and request.get("calls"):
+                self._log.hurry()
             send()
 
     def _synced(self, response: Json, local: Local, requested_at: float) -> None:

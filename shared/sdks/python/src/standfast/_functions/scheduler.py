@@ -61,6 +61,10 @@ class Scheduler(ABC):
     def run_in_executor(self, submit: Any, executor: Any, function: Any, args: Any) -> Any:
         """Returns the future of a job. `submit` is the loop's own method."""
 
+    @abstractmethod
+    def note_error(self, error: BaseException) -> None:
+        """Learns of an exception that has ended a task."""
+
     def call_soon(
         self, callback: Any, args: Any, context: contextvars.Context | None
     ) -> asyncio.Handle:
@@ -83,6 +87,8 @@ class Scheduler(ABC):
         del _alive[id(task)], self.tasks[task]
         self.waits.forget(task)
         task.ended()
+        if error := getattr(task, "_exception", None):  # `exception()` would mark it as retrieved.
+            self.note_error(error)
 
     @property
     def is_spinning(self) -> bool:

@@ -3,6 +3,9 @@
 The server gives a signal to the oldest open wait, which the code may have cancelled or abandoned by
 then. Such a signal goes to the next wait instead. Every decision depends only on the journal and on
 the code, so a replay repeats it.
+
+Signals of different names are journaled when their waits are made, which may not be the order in
+which they were sent. So a signal stays in the buffer while another wait has an older one coming.
 """
 
 from __future__ import annotations
@@ -12,10 +15,10 @@ import copy
 import functools
 import itertools
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ..types import Json
-from .calls import Call
+from .calls import Call, Hint
 from .identity import token
 from .tasks import FunctionTask, signal_given_away
 
@@ -38,11 +41,24 @@ class _Signal:
     entry: Json
     #: The call for which the server accepted it.
     call: Call
+    #: The wait of that call, which gets no other entry.
+    wait: _Wait | None
+
+    @property
+    def sent_at(self) -> int | None:
+        return self.entry.get("signal_at_ms")
 
     def suits(self, wait: _Wait) -> bool:
         """Whether a wait allows every sender that this signal may have come from."""
         accepted, allowed = _senders(self.call), _senders(wait.call)
         return accepted == allowed or (bool(accepted) and accepted <= allowed)
+
+
+class Offer(NamedTuple):
+    signal: _Signal
+    wait: _Wait
+    #: The finished task that gives it up.
+    holder: FunctionTask | None = None
 
 
 @dataclass(eq=False)
@@ -70,6 +86,12 @@ class _Receipt:
         if isinstance(reader := asyncio.current_task(), FunctionTask):
             self.signals.hand_to(reader, self.signal, self.wait, self.value)
 
+    def task_raced(self, task: FunctionTask) -> None:
+        """Takes the signal back, so that it cannot beat an older one that the race waits for."""
+        is_unread = task in self.signals.unread.get(self.signal.call.fingerprint, ())
+        if is_unread and self.signal.sent_at is not None and self.is_result_of(task):
+            self.signals.take_from(task, self.signal)
+
     def is_result_of(self, task: FunctionTask) -> bool:
         return task.is_bare or (self.value is not None and asyncio.Task.result(task) is self.value)
 
@@ -84,6 +106,8 @@ class Signals:
         self._buffered: dict[str, dict[_Signal, None]] = {}
         #: The tasks that ended with a signal, and whose results the code has not read.
         self.unread: dict[str, dict[FunctionTask, _Receipt]] = {}
+        #: When the signals of undelivered entries were sent, by the positions of their calls.
+        self._coming: dict[str, int] = {}
         self._handed = 0
 
     @property
@@ -112,47 +136,64 @@ class Signals:
     def hand_to(self, task: FunctionTask, signal: _Signal, wait: _Wait, value: Any) -> None:
         task.receipt = _Receipt(self, signal, wait, value, None if task.receipt else self.moment)
 
+    def expect(self, entry: Json) -> None:
+        """Notes an entry that has been received but not delivered."""
+        if "signal_at_ms" in entry and (hint := Hint.parse(entry.get("hint"))):
+            self._coming[hint.position] = entry["signal_at_ms"]
+
     def settle(self, call: Call, entry: Json) -> None:
         """Handles the entry of a wait's call."""
         own = self._waits.get(call.fingerprint, {}).get(call.entry)
+        self._coming.pop(call.position, None)
         if own and (own.call is not call or call.entry.done()):
             own = None
-        if entry["status"] != "succeeded":
-            if own:
-                call.entry.set_result(entry)
-            return
-        signal = _Signal(self._code.seen, entry, call)
-        if own is None:
-            self._buffer(signal)
-        elif rival := self._rival(signal, own, own.task):
-            self._give(signal, rival)
-            own.call = self._repeat(call)
-            self._code.submit(own.call)
-        else:
-            self._give(signal, own)
+        if entry["status"] == "succeeded":
+            self._buffer(_Signal(self._code.seen, entry, call, own))
+        elif own:
+            call.entry.set_result(entry)
 
-    def hand_over(self) -> bool:
-        """Gives one signal that the code has not received to a wait. The code must be idle."""
+    def offers(self) -> list[Offer]:
+        """Returns the signals that a wait could receive, oldest first. The code must be idle."""
         if not self._waits or not (self._buffered or self.unread):
-            return False
+            return []
         names = (self._waits.keys() & self._buffered) | (self._waits.keys() & self.unread)
         offers = [offer for name in names for offer in self._offers(name)]
-        if not offers:
-            return False
-        signal, wait, holder = min(offers, key=lambda offer: offer[0].position)
+        is_dated = all(offer.signal.sent_at is not None for offer in offers)
+        return sorted(offers, key=lambda it: (is_dated and it.signal.sent_at, it.signal.position))
+
+    def competing_calls(self, offers: list[Offer]) -> list[Call]:
+        """Returns the calls for which the server may have a signal older than the first offer."""
+        if offers[0].signal.sent_at is None:
+            return []
+        served = {offer.wait for offer in offers}
+        waits = (wait for named in self._waits.values() for wait in named.values())
+        return [wait.call for wait in waits if wait not in served and not wait.call.entry.done()]
+
+    def is_overtaken(self, offer: Offer, competing: list[Call]) -> bool:
+        sent_at = offer.signal.sent_at or 0
+        return any(self._coming.get(call.position, sent_at) < sent_at for call in competing)
+
+    def accept(self, offer: Offer) -> None:
+        signal, wait, holder = offer
         if holder:
-            self._take_from(holder, signal.call.fingerprint)
+            self.take_from(holder, signal)
         _discard(self._buffered, signal.call.fingerprint, signal)
         self._give(signal, wait)
-        return True
+        own, signal.wait = signal.wait, None
+        if own and not own.call.entry.done():
+            own.call = self._repeat(own.call)
+            self._code.submit(own.call)
 
-    def _offers(self, name: str) -> list[tuple[_Signal, _Wait, FunctionTask | None]]:
-        offers: list[tuple[_Signal, _Wait, FunctionTask | None]] = []
+    def _offers(self, name: str) -> list[Offer]:
+        offers: list[Offer] = []
         for signal in self._buffered.get(name, ()):
-            offers += ((signal, wait, None) for wait in self._suitable(signal)[:1])
+            if (own := signal.wait) and not own.call.entry.done():
+                offers.append(Offer(signal, self._rival(signal, own, own.task) or own))
+            else:
+                offers += (Offer(signal, wait) for wait in self._suitable(signal)[:1])
         for task, receipt in self.unread.get(name, {}).items():
             if wait := self._rival(receipt.signal, receipt.wait, task):
-                offers.append((receipt.signal, wait, task))
+                offers.append(Offer(receipt.signal, wait, task))
         return offers
 
     def _suitable(self, signal: _Signal) -> list[_Wait]:
@@ -184,7 +225,10 @@ class Signals:
         wait.call.entry.set_result(signal.entry)
         self._code.cancel(wait.call)
 
-    def _take_from(self, task: FunctionTask, name: str) -> None:
+    def take_from(self, task: FunctionTask, signal: _Signal) -> None:
+        """Returns the signal of a finished task to the buffer."""
+        name = signal.call.fingerprint
+        self._buffer(signal)
         receipt = self.unread[name][task]
         _discard(self.unread, name, task)
         call = receipt.wait.call if receipt.is_result_of(task) else None

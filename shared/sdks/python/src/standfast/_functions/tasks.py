@@ -23,6 +23,8 @@ class Receipt(Protocol):
 
     def task_read(self, task: FunctionTask) -> None: ...
 
+    def task_raced(self, task: FunctionTask) -> None: ...
+
 
 class OwnFuture(asyncio.Future[Any]):
     """A future that the function's runtime resolves."""
@@ -111,12 +113,18 @@ class FunctionTask(asyncio.Task[Any]):
             receipt.task_read(self)
 
     def _current(self) -> asyncio.Future[Any]:
+        # A successor can give up its signal too. Skipping it keeps the chain short.
+        while isinstance(last := self._successor, FunctionTask) and last.restart:
+            self.restart, self._successor = last.restart, last._successor
         if self._successor is None:
             assert self.restart
             self._successor = self.restart()
         return self._successor
 
     def add_done_callback(self, fn: Any, /, *, context: Any = None) -> None:
+        latest = self._current() if self.restart else self
+        if isinstance(latest, FunctionTask) and latest.receipt and _is_asyncio():
+            latest.receipt.task_raced(latest)
         if self.restart:
             return self._current().add_done_callback(_Relay(fn, self), context=context)
         watcher = fn.callback if isinstance(fn, _Relay) else fn

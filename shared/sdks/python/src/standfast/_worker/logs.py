@@ -42,6 +42,11 @@ class LogWriter:
         elif not self._buffer.endswith(marker := b"[lines dropped]\n"):
             self._buffer += marker
 
+    def hurry(self) -> None:
+        """Starts to send the collected lines now."""
+        if self._buffer:
+            self._flushing.set()
+
     async def flush(self) -> None:
         self._flushing.set()
         if self._sender:
@@ -50,6 +55,7 @@ class LogWriter:
     async def _send(self) -> None:
         with contextlib.suppress(asyncio.TimeoutError):
             await asyncio.wait_for(self._flushing.wait(), GATHER_SECONDS)
+        self._flushing.clear()
         delays = backoff(longest=1.0)
         while self._buffer:
             # Decoding drops a character that the limit has split.

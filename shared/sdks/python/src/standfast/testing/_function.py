@@ -178,7 +178,7 @@ class FunctionStep(Attempted):
             if self.group == "cleanup" and isinstance(error, ReplayMismatch):
                 self.fail(failed("permanent", str(error)))
             else:
-                self.world.clock.fail(error)
+                self.world.clock.fail(self._host.explain(error, request) if self._host else error)
             self._status, is_ended = "ended", True
         if request.get("suspend") and not is_ended and self._may_suspend(request):
             self._status = "suspended"

@@ -34,6 +34,11 @@ class MemoryHost(LocalAttempt):
         self.wake, self.is_draining = wake, False
         self.driver: Driver | None = None
 
+    def explain(self, error: Exception, request: Json) -> Exception:
+        """Replaces the report of a missing call by the exception that kept the code from it."""
+        cause = self.driver.code.unexpected_error() if self.driver else None
+        return cause if cause and "missing" in request else error
+
     def hand_back(self) -> None:
         raise AssertionError("a test run never shuts down")
 

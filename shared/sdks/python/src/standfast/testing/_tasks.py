@@ -100,7 +100,7 @@ async def replay_async(task: Task[..., Any], recorded: Journal | str | os.PathLi
     if journal["function"] != task.name:
         raise ValueError(f"the journal belongs to {journal['function']}, not to {task.name}")
     memory = MemoryJournal(copy.deepcopy(journal))
-    mismatches: list[ReplayMismatch] = []
+    mismatches: list[Exception] = []
     code: Execution | None = None
 
     async def sync(request: Json, local: Local) -> Json:
@@ -109,7 +109,7 @@ async def replay_async(task: Task[..., Any], recorded: Journal | str | os.PathLi
         try:
             memory.add(request)
         except ReplayMismatch as mismatch:
-            mismatches.append(mismatch)
+            mismatches.append(host.explain(mismatch, request))
         for id in request.get("cancel", ()):
             memory.settle(id, {"status": "cancelled"})
         is_over = mismatches or request.get("suspend")

@@ -168,7 +168,11 @@ class World:
                     return
             if not (wait := waits.popleft()).is_over:
                 if (payload := undelayed(self.answer("signals", name))) is not EXPIRE:
-                    wait.settle("succeeded", output=external(payload, "signal"))
+                    fields = {"output": external(payload, "signal")}
+                    if isinstance(signal, After):
+                        sent = self.start + parse_duration(signal.delay)
+                        fields["signal_at_ms"] = round(sent.timestamp() * 1000)
+                    wait.settle("succeeded", **fields)
 
 
 def undelayed(item: Any) -> Any:
