@@ -170,6 +170,27 @@ class Threads(ReplayTest):
         *numbers, found = self.runs
         self.assertEqual((sorted(numbers), sorted(found)), ([*range(5)], [*range(5)]))
 
+    def test_a_replay_waits_for_the_call_of_a_cancelled_thread(self) -> None:
+        @self.app.task
+        async def job() -> Any:
+            started, cancelled = threading.Event(), threading.Event()
+
+            def work() -> None:
+                started.set()
+                cancelled.wait(PATIENCE_SECONDS)
+                self.echo.blocking("late")
+
+            task = asyncio.ensure_future(asyncio.to_thread(work))
+            await sf.run_step("started", lambda: started.wait(PATIENCE_SECONDS))
+            task.cancel()
+            threading.Timer(0.05, cancelled.set).start()
+            await sf.run_step("called", lambda: bool(until("the call", lambda: self.runs)))
+            return await sf.wait_for_signal("go")
+
+        self.serve(cache_size=0)
+        self.finish(self.replayed(job))
+        self.assertEqual(self.runs, ["late"])
+
     def test_synchronous_branches_can_share_a_semaphore(self) -> None:
         @self.app.task
         def job() -> list[int]:

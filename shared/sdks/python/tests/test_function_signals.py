@@ -163,6 +163,14 @@ async def inside_an_abandoned_branch() -> list[Any]:
 
 
 @scenario
+async def the_later_of_two_finished_waits_first() -> list[Any]:
+    earlier, later = asyncio.ensure_future(message()), asyncio.ensure_future(message())
+    await sf.wait_for_signal("first")
+    await sf.now()
+    return [await later, await earlier]
+
+
+@scenario
 async def a_background_listener_keeps_its_signal() -> list[Any]:
     found = []
 

@@ -104,11 +104,12 @@ class Job:
         self.outer = OwnFuture(loop=inner.get_loop())
 
     def deliver(self) -> None:
+        error = None if self.inner.cancelled() else self.inner.exception()
         if self.outer.done():
             return
         if self.inner.cancelled():
             self.outer.cancel()
-        elif (error := self.inner.exception()) is not None:
+        elif error is not None:
             self.outer.set_exception(error)
         else:
             self.outer.set_result(self.inner.result())
@@ -225,7 +226,9 @@ class Events:
     def _job_delivered(self, job: Job) -> None:
         self._jobs -= 1
         self.finished.pop(job, None)
-        job.inner.cancel()
+        # Its thread may have started in the first run, and have made calls after its cancellation.
+        if not self.code.is_catching_up or isinstance(job.inner, OwnFuture):
+            job.inner.cancel()
 
     def remove(self, timer: Timer) -> None:
         self.timers.pop(timer, None)

@@ -89,8 +89,18 @@ class _Receipt:
     def task_raced(self, task: FunctionTask) -> None:
         """Takes the signal back, so that it cannot beat an older one that the race waits for."""
         is_unread = task in self.signals.unread.get(self.signal.call.fingerprint, ())
-        if is_unread and self.signal.sent_at is not None and self.is_result_of(task):
+        if is_unread and self.is_result_of(task):
             self.signals.take_from(task, self.signal)
+
+    def task_chosen(self, task: FunctionTask) -> None:
+        """Exchanges the signal for an older one that the code has not received either."""
+        signals, name = self.signals, self.signal.call.fingerprint
+        if task not in signals.unread.get(name, ()) or not self.is_result_of(task):
+            return
+        older = signals.take_older(self.signal, self.wait)
+        if older:
+            signals.take_from(task, self.signal)
+            task.resolve(functools.partial(self.wait.call.result, older.entry))
 
     def is_result_of(self, task: FunctionTask) -> bool:
         return task.is_bare or (self.value is not None and asyncio.Task.result(task) is self.value)
@@ -177,8 +187,12 @@ class Signals:
         signal, wait, holder = offer
         if holder:
             self.take_from(holder, signal)
-        _discard(self._buffered, signal.call.fingerprint, signal)
         self._give(signal, wait)
+        self._consume(signal)
+
+    def _consume(self, signal: _Signal) -> None:
+        """Takes a signal from the buffer. If its own wait is still open, that needs a new call."""
+        _discard(self._buffered, signal.call.fingerprint, signal)
         own, signal.wait = signal.wait, None
         if own and not own.call.entry.done():
             own.call = self._repeat(own.call)
@@ -233,6 +247,23 @@ class Signals:
         _discard(self.unread, name, task)
         call = receipt.wait.call if receipt.is_result_of(task) else None
         task.receipt, task.restart = None, functools.partial(self._restart, call)
+
+    def take_older(self, than: _Signal, wait: _Wait) -> _Signal | None:
+        """Consumes the oldest signal that is buffered or held by an abandoned task."""
+        name = than.call.fingerprint
+        holders: dict[_Signal, FunctionTask | None] = dict.fromkeys(self._buffered.get(name, ()))
+        for task, receipt in self.unread.get(name, {}).items():
+            if task.is_abandoned(self._code.main):
+                holders[receipt.signal] = task
+        older = (it for it in holders if it.position < than.position)
+        signal = min(
+            (it for it in older if it.suits(wait)), key=lambda it: it.position, default=None
+        )
+        if signal:
+            if holder := holders[signal]:
+                self.take_from(holder, signal)
+            self._consume(signal)
+        return signal
 
     def _restart(self, call: Call | None) -> asyncio.Future[Any]:
         if call is None:

@@ -25,6 +25,8 @@ class Receipt(Protocol):
 
     def task_raced(self, task: FunctionTask) -> None: ...
 
+    def task_chosen(self, task: FunctionTask) -> None: ...
+
 
 class OwnFuture(asyncio.Future[Any]):
     """A future that the function's runtime resolves."""
@@ -112,6 +114,19 @@ class FunctionTask(asyncio.Task[Any]):
             self.receipt = None
             receipt.task_read(self)
 
+    def resolve(self, result: Callable[[], Any]) -> None:
+        """Gives a task that has given up its signal another one."""
+        self._successor = OwnFuture(loop=self.get_loop())
+        try:
+            self._successor.set_result(result())
+        except Exception as error:
+            self._successor.set_exception(error)
+
+    def _choose(self) -> None:
+        """The code wants this task's result now, so it is due the oldest signal."""
+        if self.receipt:
+            self.receipt.task_chosen(self)
+
     def _current(self) -> asyncio.Future[Any]:
         # A successor can give up its signal too. Skipping it keeps the chain short.
         while isinstance(last := self._successor, FunctionTask) and last.restart:
@@ -161,9 +176,19 @@ class FunctionTask(asyncio.Task[Any]):
             and _is_asyncio()
         ):
             return super().done()
+        return self._poll(is_chosen=not _is_asyncio())
+
+    def _poll(self, *, is_chosen: bool) -> bool:
         self.was_used = True
+        if is_chosen:
+            self._choose()
         if self.restart:
-            return self._current().done()
+            latest = self._current()
+            return (
+                latest._poll(is_chosen=is_chosen)
+                if isinstance(latest, FunctionTask)
+                else latest.done()
+            )
         if is_done := super().done():
             self._read()
         return is_done
@@ -182,6 +207,7 @@ class FunctionTask(asyncio.Task[Any]):
         return super().result()
 
     def __await__(self) -> Generator[Any, None, Any]:
+        self._choose()
         if self.restart:
             return (yield from self._current().__await__())
         value = yield from super().__await__()
