@@ -1,9 +1,16 @@
 // Cleanup after a cancellation or failure, and the interruption of running steps.
 
-import { once } from "node:events";
 import { setTimeout as delay } from "node:timers/promises";
-import { expect, test, vi } from "vitest";
-import { currentAttempt, sleep, TaskCancelled, uuid, waitForSignal } from "../src/index.js";
+import { expect, onTestFinished, test, vi } from "vitest";
+import {
+  currentAttempt,
+  runStep,
+  sleep,
+  TaskCancelled,
+  uuid,
+  waitForSignal,
+} from "../src/index.js";
+import { runTask } from "../src/testing.js";
 import { FunctionRig } from "./function-rig.js";
 import { gate, until } from "./rig.js";
 
@@ -39,6 +46,7 @@ test("every branch cleans up once, across the retry of a cleanup step", async ()
           caught.push(error instanceof TaskCancelled && signal.aborted);
           throw error;
         } finally {
+          console.log(`returning the ${item}`);
           await uuid();
           await giveBack(item, { signal });
           await giveBack(`${item} key`);
@@ -52,6 +60,8 @@ test("every branch cleans up once, across the retry of a cleanup step", async ()
   await task.cancel();
   expect(await cleanupOf(task.id)).toMatchObject({ state: "succeeded" });
   expect(returned).toEqual(["bike", "bike key", "car", "car key"]);
+  const log = await rig.client.logs(task.id, CLEANUP, { attempt: 2 });
+  expect(log.trim().split("\n").sort()).toEqual(["returning the bike", "returning the car"]);
   expect(new Set(caught)).toEqual(new Set([true]));
   await expect(task.result()).rejects.toThrow(TaskCancelled);
 });
@@ -78,6 +88,28 @@ test.each(["deadline", "native timer"])("cleanup runs after a wait (%s)", async 
   expect([rent, work, giveBack].map(({ mock }) => mock.calls.length)).toEqual([1, 0, 1]);
 });
 
+test.each(["allSettled", "any"] as const)("Promise.%s passes a cancellation on", async (name) => {
+  const app = rig.app();
+  const next = vi.fn();
+  const release = app.step("release", () => {}, { cleanup: true });
+  const job = app.task("swallowing", async () => {
+    const wait = sleep("1h");
+    try {
+      await (name === "any" ? Promise.any([wait]) : Promise.allSettled([wait]));
+      next();
+    } catch (error) {
+      await Promise.allSettled([wait]);
+      if (error instanceof TaskCancelled) await release();
+    }
+    await runStep("unreached", next).catch(() => {});
+  });
+  const scenario = { cancel: "1m", fakes: { unreached: next }, check: false };
+  const { calls, cleanupErrors } = await runTask(job, {}, scenario);
+  expect(calls.map((call) => call.name)).toEqual(["release"]);
+  expect(cleanupErrors).toEqual([expect.stringContaining("unreached did not run")]);
+  expect(next).not.toHaveBeenCalled();
+});
+
 test("other calls are refused and reported, even if the code keeps trying", async () => {
   const app = rig.app();
   const body = vi.fn();
@@ -102,9 +134,7 @@ test.each(["abort", "return"])("an interruptible step stops on %s", async (how) 
     "talk",
     async (_, { signal }) => {
       started.open();
-      await once(signal, "abort");
-      stopped.open();
-      signal.throwIfAborted();
+      await delay(60_000, null, { signal }).finally(stopped.open);
     },
     { interruptible: true },
   );
@@ -116,10 +146,14 @@ test.each(["abort", "return"])("an interruptible step stops on %s", async (how) 
     stop.abort();
     return reply;
   });
+  const warn = vi.spyOn(console, "warn");
+  onTestFinished(() => warn.mockRestore());
   const task = await job.start();
-  rig.serve(app);
+  const stopWorker = rig.serve(app);
   await started.opened;
   await task.signal("stop");
   expect(await rig.result(task)).toBe(how === "abort" ? "CallCancelled" : "returned");
   await stopped.opened;
+  await stopWorker();
+  expect(warn).not.toHaveBeenCalled();
 });

@@ -2,7 +2,9 @@
 
 import { expect, test } from "vitest";
 import { sleep, waitForSignal } from "../src/index.js";
+import { after, crashAtEveryBoundary } from "../src/testing.js";
 import { FunctionRig } from "./function-rig.js";
+import { until } from "./rig.js";
 
 const rig = new FunctionRig();
 const UNCACHED = { cache: { functions: 0 } };
@@ -137,3 +139,73 @@ test("a wait that is aborted before it is read returns its signal", async () => 
   rig.serve(app, UNCACHED);
   expect(await rig.result(task)).toEqual([1, "CallCancelled"]);
 });
+
+test.each(["fresh", "hoisted"])("signals of two names arrive in order (%s wait)", async (style) => {
+  const app = rig.app();
+  const job = app.task(`ordered-${style}`, async () => {
+    const hoisted = style === "hoisted" ? waitForSignal("stop") : undefined;
+    const received: unknown[] = [];
+    while (!received.includes("stop")) {
+      received.push(await Promise.race([hoisted ?? waitForSignal("stop"), waitForSignal("msg")]));
+      if (received.length === 2) await sleep(1);
+    }
+    await sleep(1);
+    return received;
+  });
+  const msg = [1, 2, 3].map((n) => after(n, n));
+  const late = app.task(`late-${style}`, () =>
+    sleep("1h").then(() => job.body({} as never, {} as never)),
+  );
+  const scenario = { signals: { msg, stop: [after(4, "stop")] } };
+  expect((await crashAtEveryBoundary(late, {}, scenario)).output).toEqual([1, 2, 3, "stop"]);
+  const task = await job.start();
+  for (const n of [1, 2, 3]) await task.signal("msg", n);
+  // Signals within one millisecond have no order.
+  const sentAt = Date.now();
+  await until(() => Date.now() > sentAt);
+  await task.signal("stop", "stop");
+  rig.serve(app, UNCACHED);
+  expect(await rig.result(task)).toEqual([1, 2, 3, "stop"]);
+});
+
+test("a callback that sets a flag still runs after its race", async () => {
+  const job = rig.app().task("flag", async () => {
+    let isStopped = false;
+    let rounds = 0;
+    await Promise.race([
+      waitForSignal("stop").then(() => {
+        isStopped = true;
+      }),
+      sleep("1s"),
+    ]);
+    for (; !isStopped && rounds < 8; rounds++) await sleep("2s");
+    return rounds;
+  });
+  const scenario = { signals: { stop: [after("4s", null)] } };
+  expect((await crashAtEveryBoundary(job, {}, scenario)).output).toBe(2);
+});
+
+test.each(["shared", "fresh", "none"])(
+  "callbacks with %s state see each signal once",
+  async (state) => {
+    const job = rig.app().task("rounds", async () => {
+      const received: unknown[] = [];
+      for (let round = 0; round < 4; round++) {
+        const own: unknown[] = state === "shared" ? received : [];
+        const wait = waitForSignal("x");
+        const member =
+          state === "none"
+            ? wait.then((n) => [n])
+            : wait.then((n) => {
+                own.push(n);
+              });
+        const result = await Promise.race([member, sleep("1m")]);
+        if (state !== "shared") received.push(...(result ?? own));
+        await sleep("1m");
+      }
+      return received;
+    });
+    const scenario = { signals: { x: [after("90s", 1), after("200s", 2)] } };
+    expect((await crashAtEveryBoundary(job, {}, scenario)).output).toEqual([1, 2]);
+  },
+);

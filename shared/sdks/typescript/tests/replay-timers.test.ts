@@ -1,8 +1,9 @@
 // Native timers around durable calls.
 
 import { setTimeout as delay } from "node:timers/promises";
-import { expect, test, vi } from "vitest";
-import { CallCancelled, Permanent, runStep, waitForSignal } from "../src/index.js";
+import { expect, onTestFinished, test, vi } from "vitest";
+import { CallCancelled, Permanent, runStep, sleep, waitForSignal } from "../src/index.js";
+import { runTask } from "../src/testing.js";
 import { FunctionRig } from "./function-rig.js";
 import { gate } from "./rig.js";
 
@@ -176,4 +177,25 @@ test("outside a task, the patched globals behave as before", async () => {
   await expect(delay(60_000, 0, { signal: AbortSignal.timeout(1) })).rejects.toMatchObject({
     cause: { name: "TimeoutError" },
   });
+});
+
+test("a timer that loses a race does not keep the process alive", async () => {
+  let timer: NodeJS.Timeout | undefined;
+  const timeout = () =>
+    new Promise((resolve) => {
+      timer = setTimeout(resolve, 3_600_000);
+    });
+  await runTask(rig.app().task("leak", () => Promise.race([runStep("quick", () => 1), timeout()])));
+  expect(timer?.hasRef()).toBe(false);
+});
+
+test("an approval that stays open after its race against sleep() causes a warning", async () => {
+  const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
+  onTestFinished(() => warn.mockRestore());
+  const app = rig.app();
+  const pay = app.step("pay", () => 1, { approval: true });
+  await runTask(
+    app.task("slept", () => Promise.race([pay(), sleep("1h")]).then(() => sleep("1d"))),
+  );
+  expect(warn.mock.calls).toEqual([[expect.stringContaining("pay-1 has lost a race")]]);
 });

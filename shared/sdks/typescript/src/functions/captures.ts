@@ -75,7 +75,7 @@ function describe(root: unknown): string {
       if (budget <= 0) break;
       parts.push(visit(item, depth + 1));
     }
-    return `[${parts}]`;
+    return `${Array.isArray(value) ? value.length : ""}[${parts}]`;
   };
   return visit(root, 0);
 }

@@ -84,8 +84,8 @@ export class Cleanup {
   private explain(names: string[]): string {
     const state = this.terms.reason === "failed" ? "had failed" : "was cancelled";
     return (
-      `${names.join(", ")} did not run, because the task ${state}. To run a step from \`finally\` ` +
-      "or `catch`, define it with app.step(name, body, { cleanup: true })"
+      `${names.join(", ")} did not run, because the task ${state}. Only if a step releases ` +
+      "something, define it with { cleanup: true }"
     );
   }
 

@@ -200,6 +200,8 @@ export class Driver implements Runner {
     if (host.signal.aborted) return this.stop();
     if (this.isActive || execution.followRaces()) return undefined;
     if (execution.holds > 0) return this.idle();
+    const unblocking = this.unblockSignal();
+    if (unblocking) return unblocking;
     this.takeCompletions();
     if (execution.isCatchingUp && execution.timers.mayReplay) {
       const outcome = execution.timers.replay(this.mayResume);
@@ -264,6 +266,20 @@ export class Driver implements Runner {
   private flush(ending: Ending): Action {
     const isFailing = "error" in ending && !this.execution.cleanup;
     return isFailing && !this.host.signal.aborted ? this.cancel(true) : undefined;
+  }
+
+  /** Asks for the older signals that other waits may have. No other event may come in between. */
+  private unblockSignal(): Action {
+    const { blockers, calls, runtime, isBeforeCleanup, isCurrent, timers } = this.execution;
+    if (blockers.length === 0 || isBeforeCleanup) return undefined;
+    if (!isCurrent) return this.sync({});
+    const room = Math.min(BATCH_MAX, OPEN_MAX - this.open.size);
+    const waits = take(blockers, room, (call) => calls.unsent.has(call));
+    if (waits.length === 0) return undefined;
+    timers.record();
+    if (timers.outbox.length > 0) return this.recordTimers();
+    for (const call of waits) calls.unsent.delete(call);
+    return this.sync({ calls: waits.map((call) => call.message(runtime)) });
   }
 
   private takeCompletions(): void {
@@ -496,6 +512,7 @@ export class Driver implements Runner {
   private async suspend(): Promise<void> {
     const { execution } = this;
     const { actions } = execution;
+    execution.warnOfLostApprovals();
     await this.sync({ suspend: true });
     if (this.exit === "suspended") {
       execution.suspend();
@@ -525,6 +542,7 @@ export class Driver implements Runner {
     this.isBehind = false;
     const { received: from, recorded } = execution;
     const { cleanup } = this.definition.registry;
+    execution.isCurrent &&= !request.calls?.length;
     const response = await this.host.sync({
       from,
       recorded,
@@ -543,7 +561,8 @@ export class Driver implements Runner {
     this.open = new Set(response.open);
     execution.recorded = Math.max(recorded, response.length + this.open.size);
     for (const entry of response.entries ?? []) execution.receive(entry);
-    this.isBehind ||= response.length > execution.received;
+    execution.isCurrent = execution.received >= response.length;
+    this.isBehind ||= !execution.isCurrent;
     for (const claim of response.claims ?? []) this.runCall(claim);
   }
 

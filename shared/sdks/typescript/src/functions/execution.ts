@@ -55,6 +55,8 @@ export class Execution implements Scope {
   runtime = RUNTIME;
   /** The most calls that the server has reported, by which it detects lost writes. */
   recorded = 0;
+  /** Whether it has received all entries that its calls so far may have caused. */
+  isCurrent = true;
   ending: Ending | undefined;
   /** The number of calls, cancellations and timers of the code. */
   actions = 0;
@@ -66,6 +68,10 @@ export class Execution implements Scope {
   private readonly signals = new Signals({
     fetch: (name, spec, receiver) => this.add(name, spec, receiver),
     cancel: (call) => this.cancel(call),
+    lookAhead: (call) => {
+      const isKnown = call.isRecorded || (call.id !== "" && !this.calls.unsent.has(call));
+      return this.signalEntries.get(call.id) ?? (isKnown && this.isCurrent ? undefined : "unknown");
+    },
   });
   private readonly timedOut = new TimedOutCalls({
     cancel: (call) => this.cancel(call),
@@ -73,7 +79,10 @@ export class Execution implements Scope {
   });
   /** The undelivered entries by position. */
   private readonly entries = new Map<number, JournalEntry>();
+  /** Those that have a signal, by call. */
+  private readonly signalEntries = new Map<string, JournalEntry>();
   private readonly markers = new Map<string, boolean>();
+  private readonly warned = new WeakSet<Call>();
   private readonly discardListeners: (() => void)[] = [];
   /** The calls since the last `review`. */
   private fresh: { name: string; spec: CallSpec; receiver: Receiver; isDropped?: true }[] = [];
@@ -142,8 +151,13 @@ export class Execution implements Scope {
 
   /** Whether a timer that is due may fire at once. */
   get isLive(): boolean {
-    const isCurrent = this.position >= this.backlog && !this.timers.isBehind;
-    return this.state === "running" && isCurrent && this.holds === 0 && !this.isBeforeCleanup;
+    const isBehind = this.position < this.backlog || this.timers.isBehind || this.isBeforeCleanup;
+    return this.state === "running" && !isBehind && this.holds + this.blockers.length === 0;
+  }
+
+  /** The waits that the server must have answered before the next event. */
+  get blockers(): Call[] {
+    return this.signals.blockers;
   }
 
   get isInTurn(): boolean {
@@ -199,6 +213,7 @@ export class Execution implements Scope {
     const position = this.received++;
     this.entries.set(position, entry);
     if (this.isBeforeCleanup && position >= (this.cleanup?.terms.at ?? 0)) return;
+    if (entry.signal_at_ms !== undefined) this.signalEntries.set(entry.step, entry);
     if (Timers.owns(entry.step)) this.timers.receive(entry.step, entry);
     else this.calls.note(entry.step, entry, position);
   }
@@ -238,13 +253,30 @@ export class Execution implements Scope {
     this.turn(() => this.inTask(() => markAsRead(main())));
   }
 
+  /** Warns once about each approval that would run a call which the code no longer awaits. */
+  warnOfLostApprovals(): void {
+    const { approvals } = this.calls;
+    for (const call of this.runtime > 1 ? approvals : []) {
+      const { id, spec, receiver, isCancelled } = call;
+      if (isCancelled || !spec.step.approval || receiver.node?.isWanted !== false) continue;
+      if (this.warned.has(call)) continue;
+      this.warned.add(call);
+      const message =
+        `${id} has lost a race, but still runs if it is approved. To withdraw it, pass a ` +
+        "`signal` and abort it, such as { signal: AbortSignal.timeout(ms) }";
+      console.warn(`standfast: ${this.task}: ${message}`);
+      this.log(message);
+    }
+  }
+
   suspend(): void {
     if (this.state === "running") this.state = "suspended";
   }
 
   /** Runs an event of the code. `cause` identifies the branches that continue from it. */
   turn(event: () => void, cause = ""): void {
-    const isRepeated = this.position <= this.suspendedAt && this.suspendedAt > 0;
+    const isRepeated =
+      this.position <= this.suspendedAt && this.suspendedAt > (this.cleanup?.terms.at ?? 0);
     const isOvertaken = this.position <= this.backlog && this.expected.size > 0;
     this.isRepeating = isRepeated || isOvertaken || this.isBeforeCleanup;
     this.activity.beginTurn(() => {
@@ -290,8 +322,8 @@ export class Execution implements Scope {
     this.state = "discarded";
     executions.delete(this);
     this.activity.close();
-    this.timers.release(this.ending !== undefined);
-    if (this.hasPendingCalls || this.timers.hasPending || this.dropped.length > 0) retain(this);
+    this.timers.abandon(this.ending !== undefined);
+    if (this.hasPendingCalls || this.timers.isAwaited || this.dropped.length > 0) retain(this);
     for (const listener of this.discardListeners.splice(0)) runOutsideTask(listener);
   }
 
@@ -351,6 +383,7 @@ export class Execution implements Scope {
     const call = this.pending.get(entry.step);
     if (call) this.timers.moveTo(entry.step);
     this.entries.delete(this.position++);
+    this.signalEntries.delete(entry.step);
     this.calls.recorded.delete(entry.step);
     if (!call) return;
     this.deliveredBytes += sizeOf(entry.output);

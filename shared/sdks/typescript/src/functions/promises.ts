@@ -6,6 +6,7 @@
 
 import { promiseHooks } from "node:v8";
 import type { Activity } from "./activity.js";
+import { type Callback, isForEffect } from "./callbacks.js";
 import { framesBelow, isCode, isPromiseConstructor } from "./frames.js";
 
 /** The number of frames in which to look for an enclosing `new Promise`. */
@@ -42,6 +43,8 @@ export class PromiseNode {
   isAdopting: boolean;
   /** For the wrapper that `await` creates, the async function. */
   awaiter: PromiseNode | undefined;
+  /** For the result of `then`, its callback. */
+  callback: Callback | undefined;
   private watchers: (() => void)[] | undefined;
 
   constructor(
@@ -67,6 +70,16 @@ export class PromiseNode {
   /** Whether nothing awaits the promise, not even a race that it has lost. */
   get isFloating(): boolean {
     return !this.isNear(({ kind, isSettled }) => isSettled || kind === "unknown");
+  }
+
+  /** The first callback that the value would reach which has an effect rather than a result. */
+  get effect(): Callback | undefined {
+    let effect: Callback | undefined;
+    this.reaches(({ callback }) => {
+      if (callback && isForEffect(callback)) effect = callback;
+      return effect !== undefined;
+    }, true);
+    return effect;
   }
 
   /** The promises without readers that this one leads to. */
@@ -186,7 +199,9 @@ export class ObservedPromise<T = unknown> extends Promise<T> {
     if (isAdoption) return promise;
     // A race that is written by hand passes the result to the promise that it is constructing.
     const race = enclosingExecutor();
-    if (race) nodeOf(promise)?.addReader(race);
+    const node = nodeOf(promise);
+    if (race) node?.addReader(race);
+    else if (node && typeof onValue === "function") node.callback = onValue;
     return Object.setPrototypeOf(promise, ObservedPromise.prototype);
   }
 }
@@ -307,7 +322,7 @@ function onSettled(promise: Promise<unknown>): void {
   if (!node) return;
   node.isSettled = true;
   node.readers = [];
-  node.source = node.awaiter = undefined;
+  node.source = node.awaiter = node.callback = undefined;
   if (node.kind !== "manual") node.cause = cause;
   const isCallback = () => framesBelow(onSettled, 2).every((frame) => !isCode(frame));
   node.activity?.onSettled(node, promise, currentActivity?.(), isCallback);
@@ -337,7 +352,8 @@ function leaveJob(): void {
 function followCombinator(name: (typeof COMBINATORS)[number]): void {
   Promise[name] = new Proxy(Promise[name], {
     apply(combine, type, [members]) {
-      if (!currentActivity?.() || typeof members?.[Symbol.iterator] !== "function") {
+      const activity = currentActivity?.();
+      if (!activity || typeof members?.[Symbol.iterator] !== "function") {
         return Reflect.apply(combine, type, [members]);
       }
       let list: unknown[];
@@ -350,7 +366,10 @@ function followCombinator(name: (typeof COMBINATORS)[number]): void {
       const attaching: typeof combining = {};
       combining = attaching;
       try {
-        const result = Reflect.apply(combine, type, [list]);
+        let result = Reflect.apply(combine, type, [list]);
+        combining = undefined;
+        if (name === "allSettled" || name === "any")
+          result = passCancellation(name, result, activity);
         const isObserved = list.some((member) => member instanceof ObservedPromise);
         return isObserved && type === Promise
           ? Object.setPrototypeOf(result, ObservedPromise.prototype)
@@ -360,4 +379,29 @@ function followCombinator(name: (typeof COMBINATORS)[number]): void {
       }
     },
   }) as never;
+}
+
+/** These two swallow rejections, so code without any `catch` would carry on after its cancellation. */
+function passCancellation(
+  name: "allSettled" | "any",
+  result: Promise<unknown>,
+  { execution }: Activity,
+): Promise<unknown> {
+  // During a cleanup, the code may well collect its cancelled branches in this way.
+  if (execution.runtime === 1 || execution.cleanup?.hasBegun) return result;
+  const check = (reasons: unknown[]) => {
+    const { cleanup } = execution;
+    if (cleanup && reasons.includes(cleanup.error)) throw cleanup.error;
+  };
+  const onSettled = (outcomes: unknown) => {
+    check((outcomes as PromiseRejectedResult[]).map(({ reason }) => reason));
+    return outcomes;
+  };
+  const onRejected = (error: unknown) => {
+    if (error instanceof AggregateError) check(error.errors);
+    throw error;
+  };
+  return creating("derived", () =>
+    name === "any" ? result.then(undefined, onRejected) : result.then(onSettled),
+  );
 }

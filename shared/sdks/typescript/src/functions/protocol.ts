@@ -92,6 +92,8 @@ export interface JournalEntry extends Description {
   error?: Schemas["ErrorDetails"] | undefined;
   by?: string | undefined;
   note?: string | undefined;
+  /** When the server accepted the signal that a wait has received. */
+  signal_at_ms?: number | undefined;
 }
 
 /** The recorded history of a function. */

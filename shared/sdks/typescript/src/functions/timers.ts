@@ -122,6 +122,9 @@ export class Timers {
   private lists = 0;
   private firing: Pick<Timer, "ms" | "ticks"> | undefined;
   private isReleased = false;
+  private isAbandoned = false;
+  /** The intervals and long timers that it has not taken over. */
+  private readonly ordinary: Timeout[] = [];
   /** Whether a timer without a call may be due. */
   private hasHeld = false;
   /** The timer that this class is clearing itself. */
@@ -187,7 +190,11 @@ export class Timers {
     const setters = files.slice(files.findIndex((file) => TIMER_MODULES.test(file)));
     const file = setters.find((it) => it !== "" && !TIMER_MODULES.test(it)) ?? "";
     if (file.startsWith("node:")) return "node";
-    if (this.isReleased || timeout._repeat) return "code";
+    if (this.isReleased || timeout._repeat) {
+      if (this.isAbandoned) timeout.unref();
+      else if (timeout._repeat || timeout._idleTimeout > ALONE_MS) this.ordinary.push(timeout);
+      return "code";
+    }
     const ms = Math.ceil(timeout._idleTimeout);
     const ticks = this.firing?.ms === ms && ms <= ALONE_MS ? this.firing.ticks + 1 : 0;
     const callback = timeout._onTimeout;
@@ -311,16 +318,24 @@ export class Timers {
     this.record();
   }
 
-  /** Returns the timers to Node. Later ones are not recorded. `isOver` if no replay sets them again. */
-  release(isOver = false): void {
-    const limit = this.host.clock() + RELEASE_MS_MAX;
+  /** Returns the timers to Node. Later ones are not recorded. */
+  release(): void {
     this.isReleased = true;
     for (const known of [this.durable, this.unlinked, this.scripts, this.cleared]) known.clear();
     this.needsRecord = false;
     this.outbox.length = 0;
+    for (const timer of this.pending) if (timer.isDue) setImmediate(() => this.onDue(timer));
+  }
+
+  /** Keeps discarded code from holding the process open. `isOver` if no replay sets its timers again. */
+  abandon(isOver: boolean): void {
+    const limit = this.host.clock() + RELEASE_MS_MAX;
+    this.release();
+    this.isAbandoned = true;
+    for (const timeout of this.ordinary.splice(0)) timeout.unref();
     for (const timer of this.pending) {
       if (timer.call && !isOver && timer.dueAt > limit) this.stop(timer);
-      else if (timer.isDue) setImmediate(() => this.onDue(timer));
+      else timer.timeout.unref();
     }
   }
 

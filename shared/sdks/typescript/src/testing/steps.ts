@@ -56,8 +56,8 @@ export abstract class Step {
     this.clearTimers();
   }
 
-  succeed(output?: unknown): void {
-    this.settle({ status: "succeeded", output: copy(output, this.id) });
+  succeed(output?: unknown, fields: Partial<Settlement> = {}): void {
+    this.settle({ ...fields, status: "succeeded", output: copy(output, this.id) });
   }
 
   protected settle(settlement: Settlement): void {

@@ -101,7 +101,8 @@ export class World {
       for (const key of Object.keys(this.scenario[table] ?? {})) {
         if (names.has(key) || (table === "approvals" && isCallId(key))) continue;
         const message = `\`${table}\` has "${key}", but no step with that name was defined or called`;
-        throw new TypeError(message, options);
+        // The run may have been cancelled before it reached a closure with that name.
+        if (this.scenario.cancel === undefined) throw new TypeError(message, options);
       }
     }
   }
@@ -151,7 +152,10 @@ export class World {
     for (const wait of this.waits.get(name) ?? []) {
       const next = this.unused("signals", name);
       if (next.length === 0 || (next[0] instanceof After && !this.isSent(next[0]))) return;
-      if (!wait.isOver) wait.succeed(undelayed(this.take("signals", name)[0]));
+      if (wait.isOver) continue;
+      const [signal] = this.take("signals", name);
+      const sentAt = signal instanceof After ? this.startedAt + signal.ms : this.clock.now;
+      wait.succeed(undelayed(signal), { signal_at_ms: sentAt });
     }
   }
 }

@@ -125,6 +125,8 @@ class WorkerHost implements FunctionHost {
   async sync(request: SyncRequest): Promise<SyncResponse> {
     // Suspending ends the attempt, whose log then takes no more lines.
     if (request.suspend) await this.attempt.flushLog();
+    // Once a call is stored, replay will not repeat the lines before it.
+    else if (request.calls?.length) void this.attempt.flushLog();
     this.requestedAt = performance.now();
     if (request.suspend) this.onSuspending(true);
     for (let retries = 0; ; retries++) {

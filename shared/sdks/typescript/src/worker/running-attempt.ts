@@ -81,6 +81,8 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   private rejection = "";
   private reports = 0;
   private needsReport = true;
+  /** Whether the attempt was stopped on purpose, so that its failure is no news. */
+  private isCancelled = false;
   private completed: Completion | undefined;
   private wakeAt = Infinity;
   private wakeTimer: NodeJS.Timeout | undefined;
@@ -123,6 +125,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
 
   /** Passes an event to the state machine and starts the resulting actions. */
   handle(input: Input): void {
+    this.isCancelled ||= input.type === "cancel_notice";
     for (const action of this.machine.handle(performance.now(), input)) this.perform(action);
     const at = this.machine.nextWake();
     // Waking early is harmless, and cheaper than replacing the timer after every event.
@@ -174,7 +177,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
 
   private endHandler(outcome: Outcome, awaitsEffects: boolean): void {
     this.outcome = outcome;
-    if (outcome.status === "failed" && outcome.class !== "cancelled") {
+    if (outcome.status === "failed" && outcome.class !== "cancelled" && !this.isCancelled) {
       const text = outcome.error?.stack ?? outcome.message;
       console.warn(`${this.label}: attempt ${this.claim.attempt} failed: ${text}`);
     }
@@ -455,6 +458,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
       this.host.http.warn(error);
       return;
     }
+    if (answer === "fenced" && this.isCancelled && !this.claim.effect) return;
     const hint =
       answer === "fenced" && !this.signal.aborted && !this.holdsClaim
         ? " The claim expired. If a handler blocks the event loop, move that work to a worker thread."
