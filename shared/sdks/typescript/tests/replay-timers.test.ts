@@ -199,3 +199,25 @@ test("an approval that stays open after its race against sleep() causes a warnin
   );
   expect(warn.mock.calls).toEqual([[expect.stringContaining("pay-1 has lost a race")]]);
 });
+
+test("a new short timeout does not fire because another entry is waiting", async () => {
+  const app = rig.app();
+  const job = app.task("backlog", async () => {
+    const other = waitForSignal("second");
+    await waitForSignal("first");
+    const timeout = AbortSignal.timeout(100);
+    await other;
+    const isAborted = timeout.aborted;
+    await waitForSignal("go");
+    return isAborted;
+  });
+  const task = await job.start();
+  for (const names of [["first", "second"], ["go"]]) {
+    const stop = rig.serve(app);
+    await rig.suspended(task.id, `signal.${names.at(-1)}-1`);
+    await stop();
+    for (const name of names) await task.signal(name);
+  }
+  rig.serve(app);
+  expect(await rig.result(task)).toBe(false);
+});

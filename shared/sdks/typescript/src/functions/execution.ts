@@ -81,6 +81,8 @@ export class Execution implements Scope {
   private readonly entries = new Map<number, JournalEntry>();
   /** Those that have a signal, by call. */
   private readonly signalEntries = new Map<string, JournalEntry>();
+  /** The calls whose undelivered entries say that the code has cancelled them. */
+  private readonly cancellations = new Set<string>();
   private readonly markers = new Map<string, boolean>();
   private readonly warned = new WeakSet<Call>();
   private readonly discardListeners: (() => void)[] = [];
@@ -143,6 +145,12 @@ export class Execution implements Scope {
     const end = this.cleanup?.hasBegun === false ? this.cleanup.terms.at : this.backlog;
     if (this.position < end || this.timers.isBehind) return true;
     return this.position === end && this.expected.size > 0;
+  }
+
+  /** Whether the journal shows that an earlier attempt got beyond this point. */
+  get wasPassed(): boolean {
+    if (this.expected.size > 0 || (!this.cleanup && this.position < this.suspendedAt)) return true;
+    return [...this.cancellations].some((id) => this.pending.get(id)?.isCancelled === false);
   }
 
   get isBeforeCleanup(): boolean {
@@ -215,7 +223,10 @@ export class Execution implements Scope {
     if (this.isBeforeCleanup && position >= (this.cleanup?.terms.at ?? 0)) return;
     if (entry.signal_at_ms !== undefined) this.signalEntries.set(entry.step, entry);
     if (Timers.owns(entry.step)) this.timers.receive(entry.step, entry);
-    else this.calls.note(entry.step, entry, position);
+    else {
+      this.calls.note(entry.step, entry, position);
+      if (entry.status === "cancelled") this.cancellations.add(entry.step);
+    }
   }
 
   /** Notes that the server has an open call. */
@@ -384,6 +395,7 @@ export class Execution implements Scope {
     if (call) this.timers.moveTo(entry.step);
     this.entries.delete(this.position++);
     this.signalEntries.delete(entry.step);
+    this.cancellations.delete(entry.step);
     this.calls.recorded.delete(entry.step);
     if (!call) return;
     this.deliveredBytes += sizeOf(entry.output);

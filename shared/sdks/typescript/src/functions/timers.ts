@@ -4,7 +4,8 @@
 // A timer is known by the entry after which it was set, its *anchor*. It is recorded in one of
 // three ways:
 //
-// - A short timer that fires before the next entry is not recorded. Replay assumes that it did.
+// - A short timer that fires before the next entry is not recorded. Replay assumes that it did,
+//   wherever an earlier attempt has been.
 // - Other timers that fire in the process are listed in a value, which is sent with the next calls.
 // - A timer that is pending at a suspension becomes a `timer` call, and fires with its entry.
 //
@@ -47,6 +48,8 @@ export interface TimerHost {
   readonly position: number;
   /** Whether a timer that is due may fire at once. */
   readonly isLive: boolean;
+  /** Whether the journal shows that an earlier attempt got beyond this point. */
+  readonly wasPassed: boolean;
   readonly isInTurn: boolean;
   readonly hasPendingCalls: boolean;
   clock(): number;
@@ -172,7 +175,8 @@ export class Timers {
 
   /** Whether `replay` may have a timer to fire. */
   get mayReplay(): boolean {
-    return !this.isReleased && (this.isBehind || (!this.isScripted && !!this.assumed()));
+    if (this.isReleased || this.isScripted) return this.isBehind;
+    return this.assumed() !== undefined && (this.scripts.size > 0 || this.host.wasPassed);
   }
 
   /** Whether the code awaits a pending timer. */
@@ -249,7 +253,7 @@ export class Timers {
   moveTo(entry: string): void {
     // Replay would assume that a short timer had fired first.
     if (this.isReleased) return;
-    this.needsRecord ||= this.host.isLive && !this.isScripted && this.assumed() !== undefined;
+    this.needsRecord ||= !this.isScripted && this.assumed() !== undefined;
     this.record();
     this.scripts.delete(this.anchor.entry);
     this.anchor = new Anchor(this.step, entry);

@@ -43,7 +43,7 @@ export async function replay<Output>(
       if (missing) throw new ReplayMismatch(missing, "missing");
       const status = suspend ? "ended" : "running";
       const { length } = entries;
-      const page = { ...journal, runtime, length, entries: entries.slice(from) };
+      const page = { ...journal, runtime, length, delivered: length, entries: entries.slice(from) };
       return { ...page, status, run: 1, is_root: true };
     },
   };
