@@ -319,3 +319,17 @@ fn a_rewind_preview_names_the_cleanup_that_has_run_since_its_target() {
         assert_eq!(plan.cleaned_up, expected, "{target}");
     }
 }
+
+#[test]
+fn a_cleanup_outlasts_repeated_crashes() {
+    let mut function = waiting(&["release"]);
+    function.cancel();
+    for _ in 0..10 {
+        let Attempt { step, attempt, .. } = function.world.attempt_of(CLEANUP);
+        let expire = Command::ExpireClaim { step, attempt, proven: true };
+        assert_eq!(function.world.run(0, expire), Ok(true));
+        function.world.pass(20);
+        assert!(function.world.fire(Some(CLEANUP), TimerKind::Retry).is_ok());
+        assert_eq!(function.world.claim(0, CLEANUP, "w2"), Ok(true));
+    }
+}

@@ -8,6 +8,7 @@ use super::{NewCall, invalid};
 use crate::digest::RecordsDigest;
 use crate::error::DecideError;
 use crate::ids::StepId;
+use crate::plan::read::ATTEMPTS_MAX;
 use crate::plan::{LiteralInput, Retry, StepPlan, Timeouts};
 use crate::rules::approvals::ask;
 use crate::rules::{Decision, DecisionContext};
@@ -23,6 +24,8 @@ const ALLOWANCE: Span = Span::from_secs(10 * 60);
 /// How long a cleanup step that may call nothing waits for a worker. It can only report refused
 /// calls, which is not worth delaying a cancellation for.
 const REPORT_WAIT: Span = Span::from_secs(2);
+/// The longest delay before a cleanup step is retried, which must leave time for its calls.
+const BACKOFF_MAX: Span = Span::from_secs(10);
 /// The maximum number of cleanup steps that one commit adds. Each copies its function's input.
 const STEPS_MAX: usize = 25;
 
@@ -70,7 +73,11 @@ pub(crate) fn add_steps(view: &View) -> Result<Decision, DecideError> {
 fn define(view: &View, step: &StepId) -> Result<Definition, DecideError> {
     let (function, state) = (view.definition(step)?, view.step(step)?);
     let (queue, retry) = match view.function(step)?.has_cleanup_steps() {
-        true => (None, Retry::default()),
+        // Only the allowance limits how many workers it may lose.
+        true => (
+            None,
+            Retry { max_attempts: ATTEMPTS_MAX, max_backoff: BACKOFF_MAX, ..Retry::default() },
+        ),
         false => (Some(REPORT_WAIT), Retry { max_attempts: 1, ..Retry::default() }),
     };
     let plan = StepPlan {
