@@ -1,8 +1,8 @@
 // Each signal reaches the code once and in order, however its wait is raced.
 
-import { expect, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 import { sleep, waitForSignal } from "../src/index.js";
-import { after, crashAtEveryBoundary } from "../src/testing.js";
+import { after, crashAtEveryBoundary, runTask } from "../src/testing.js";
 import { FunctionRig } from "./function-rig.js";
 import { until } from "./rig.js";
 
@@ -209,3 +209,123 @@ test.each(["shared", "fresh", "none"])(
     expect((await crashAtEveryBoundary(job, {}, scenario)).output).toEqual([1, 2]);
   },
 );
+
+test.each([undefined, true, "stop"])(
+  "a helper that sets a flag and returns %s still runs after its race",
+  async (result) => {
+    const app = rig.app();
+    const notify = app.step("notify", () => {});
+    const job = app.task("helper-flag", async () => {
+      let isStopped = false;
+      let rounds = 0;
+      const stop = (async () => {
+        await waitForSignal("stop");
+        await notify();
+        isStopped = true;
+        return result;
+      })();
+      await Promise.race([stop, sleep("1s")]);
+      for (; !isStopped && rounds < 8; rounds++) await sleep("2s");
+      return rounds;
+    });
+    const scenario = { signals: { stop: [after("4s", null)] } };
+    expect((await crashAtEveryBoundary(job, {}, scenario)).output).toBe(2);
+  },
+);
+
+/** The signals arrive between the races of `rounds`. */
+const BETWEEN = { signals: { x: [after("90s", 1), after("100s", 2), after("450s", 3)] } };
+
+async function rounds<T>(next: (round: number) => Promise<T>): Promise<T[]> {
+  const received: T[] = [];
+  for (let round = 0; round < 7; round++) {
+    const result = await Promise.race([next(round), sleep("1m")]);
+    if (result !== undefined) received.push(result as T);
+    await sleep("1m");
+  }
+  return received;
+}
+
+const HELPERS: Record<string, [() => Promise<unknown>, unknown[]]> = {
+  payload: [receiveIndirectly, [1, 2, 3]],
+  boolean: [async () => (await receive()) > 1, [false, true, true]],
+  label: [() => (async () => void (await receive()))().then(() => "x"), ["x", "x", "x"]],
+  pair: [async () => [await receive(), await receive()], [[1, 2]]],
+};
+
+test.each(Object.entries(HELPERS))(
+  "an abandoned helper (%s) passes its signal on",
+  async (_, [helper, expected]) => {
+    const job = rig.app().task("abandoned", () => rounds(helper));
+    expect((await crashAtEveryBoundary(job, {}, BETWEEN)).output).toEqual(expected);
+  },
+);
+
+test("a helper that returns nothing consumes its signal, with a warning if it is called again", async () => {
+  const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
+  onTestFinished(() => warn.mockRestore());
+  const job = rig.app().task("collect", async () => {
+    const received: number[] = [];
+    await rounds(async () => void received.push(await receive()));
+    return received;
+  });
+  expect((await runTask(job, {}, BETWEEN)).output).toEqual([1, 2, 3]);
+  expect(warn).toHaveBeenCalledWith(expect.stringContaining("returned nothing"));
+});
+
+test("a helper that is raced again keeps its signal", async () => {
+  const job = rig.app().task("kept", async () => {
+    const first = receive();
+    await Promise.race([first, sleep("1m")]);
+    await sleep("35s");
+    return [await Promise.race([first, sleep("1m")]), await receive()];
+  });
+  expect((await crashAtEveryBoundary(job, {}, BETWEEN)).output).toEqual([1, 2]);
+});
+
+test("the calls of an abandoned helper run once for each signal", async () => {
+  const app = rig.app();
+  const acknowledged: number[] = [];
+  const acknowledge = app.step("acknowledge", ({ n }: { n: number }) => acknowledged.push(n));
+  const next = async () => {
+    const n = await receive();
+    await null;
+    const count = await acknowledge({ n });
+    await waitForSignal("confirm");
+    return [n, count];
+  };
+  const job = app.task("acknowledged", async () => {
+    await Promise.race([next(), sleep(1)]);
+    await waitForSignal("resume");
+    return [await Promise.race([next(), sleep("1h")]), await next()];
+  });
+  const task = await job.start();
+  rig.serve(app, UNCACHED);
+  await rig.suspended(task.id, "signal.resume-1");
+  for (const n of [1, 2]) await task.signal("x", n);
+  await rig.suspended(task.id, "signal.confirm-1");
+  await task.signal("resume");
+  await rig.suspended(task.id, "sleep-2");
+  for (const _ of [1, 2]) await task.signal("confirm");
+  expect(await rig.result(task)).toEqual([
+    [1, 1],
+    [2, 2],
+  ]);
+  expect(acknowledged).toEqual([1, 2]);
+});
+
+test("a signal that would be handled twice fails the task", async () => {
+  const app = rig.app();
+  const store = app.step("store", (input: { n: number; round: number }) => input);
+  const changed = app.task("changed", () =>
+    rounds(async (round) => await store({ n: await receive(), round })),
+  );
+  await expect(runTask(changed, {}, BETWEEN)).rejects.toThrow("already called store");
+  const reread = app.task("reread", async () => {
+    const first = receive();
+    await Promise.race([first, sleep("1m")]);
+    await sleep("35s");
+    return [await receive(), await first];
+  });
+  await expect(runTask(reread, {}, BETWEEN)).rejects.toThrow("a later wait had received it too");
+});

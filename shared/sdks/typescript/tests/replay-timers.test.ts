@@ -2,7 +2,7 @@
 
 import { setTimeout as delay } from "node:timers/promises";
 import { expect, onTestFinished, test, vi } from "vitest";
-import { CallCancelled, Permanent, runStep, sleep, waitForSignal } from "../src/index.js";
+import { CallCancelled, call, Permanent, runStep, sleep, waitForSignal } from "../src/index.js";
 import { runTask } from "../src/testing.js";
 import { FunctionRig } from "./function-rig.js";
 import { gate } from "./rig.js";
@@ -65,6 +65,69 @@ test("a race against a timer withdraws an approval, until the call is awaited ag
   await rig.answer(task.id, "pay-2", "approve");
   expect(await rig.result(task)).toEqual(["late", 1, "paid"]);
   expect(body).toHaveBeenCalledTimes(1);
+});
+
+test.each(["irreversible", "idempotent"] as const)(
+  "a race against a timer withdraws an approval that the lease requires (%s)",
+  async (effect) => {
+    const app = rig.app();
+    const body = vi.fn(() => "paid");
+    const pay = app.step(`pay-${effect}`, body, { effect });
+    const job = app.task(`leased-${effect}`, async () => {
+      const payment = pay();
+      const first = await Promise.race([payment, delay(400, "late")]);
+      await waitForSignal("go");
+      return [first, await payment.catch((error) => error.message)];
+    });
+    const task = await job.start({}, { lease: { approve: [effect] } });
+    rig.serve(app, UNCACHED);
+    await rig.suspended(task.id, "signal.go-1");
+    expect((await rig.client.journal(task.id)).open).toEqual(["signal.go-1"]);
+    await task.signal("go");
+    const isRepeated = effect === "irreversible";
+    if (isRepeated) await rig.answer(task.id, `${pay.name}-2`, "approve");
+    const outcome = isRepeated ? "paid" : expect.stringContaining("could repeat its effect");
+    expect(await rig.result(task)).toEqual(["late", outcome]);
+    expect(body).toHaveBeenCalledTimes(isRepeated ? 1 : 0);
+  },
+);
+
+test.each([
+  ["idempotent", 1000],
+  ["irreversible", 0],
+] as const)(
+  "a failed %s call is not withdrawn by a timer (cache: %i)",
+  async (effect, functions) => {
+    const app = rig.app();
+    const body = () => Promise.reject(new Error("no response"));
+    const retry = { max_attempts: 2, backoff: "1m" };
+    const send = app.step(`send-${effect}`, body, { effect, retry });
+    const job = app.task(`started-${effect}`, async () => {
+      const sending = send();
+      await Promise.race([sending, delay(400)]);
+      await waitForSignal("go");
+      return sending;
+    });
+    const task = await job.start();
+    rig.serve(app, { cache: { functions } });
+    await rig.suspended(task.id, "signal.go-1");
+    expect((await rig.client.journal(task.id)).open).toEqual([`${send.name}-1`, "signal.go-1"]);
+  },
+);
+
+test("a call of an unknown handler that loses a race against a timer causes a warning", async () => {
+  const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
+  onTestFinished(() => warn.mockRestore());
+  const app = rig.app();
+  const pay = app.step("pay", () => 1, { approval: true });
+  const job = app.task("foreign", async () => {
+    await Promise.race([call(pay.name), delay(400)]);
+    await waitForSignal("go");
+  });
+  const task = await job.start();
+  rig.serve(app);
+  await rig.suspended(task.id, "signal.go-1");
+  expect(warn).toHaveBeenCalledWith(expect.stringContaining("even after a late approval"));
 });
 
 test("a timeout that fails the function withdraws the approval", async () => {

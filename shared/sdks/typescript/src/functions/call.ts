@@ -33,6 +33,8 @@ export interface CallSpec {
   body?: Handler;
   /** The function of `runStep`, whose captured values tell it from its siblings. */
   closure?: (...args: never) => unknown;
+  /** Whether the handler is defined elsewhere, so that only the server knows all its options. */
+  isForeign?: boolean;
   /** Whether only the root function of a task may make this call. */
   needsRoot?: true;
   /** Whether cancelling the call also ends its running attempt. */
@@ -67,6 +69,8 @@ export class Call {
   /** Whether the call was found on the server, rather than created by this execution. */
   isRecorded = false;
   isCancelled = false;
+  /** Whether this execution has run an attempt of it. */
+  hasStarted = false;
   /** The caller's `AsyncLocalStorage` values, for a step that runs in this process. */
   readonly context: { runInAsyncScope<T>(run: () => T): T } | undefined;
   onAbort: (() => void) | undefined;
@@ -99,6 +103,19 @@ export class Call {
   /** Whether the call does no work, so that nothing is lost if it is dropped. */
   get isWait(): boolean {
     return this.spec.kind === "value" || ["timer", "signal"].includes(this.spec.step.uses ?? "");
+  }
+
+  /** Whether it may wait for an approval. A lease, which workers cannot see, can require one. */
+  get mayNeedApproval(): boolean {
+    const { step, isForeign, isCleanup } = this.spec;
+    if (step.approval) return true;
+    if (isCleanup) return false;
+    return this.effect ? this.effect !== "none" : Boolean(isForeign);
+  }
+
+  /** The class of its effect, if the call declares one. */
+  get effect(): string | undefined {
+    return (this.spec.step.effect as { class?: string } | undefined)?.class;
   }
 
   get bytes(): number {

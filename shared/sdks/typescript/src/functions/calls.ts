@@ -34,7 +34,7 @@ export class Calls {
   readonly inline = new Set<Call>();
   /** The pending calls whose cancellation has not been sent. */
   readonly cancelled = new Set<Call>();
-  /** The calls that ask for an approval. */
+  /** The calls that may ask for an approval. */
   readonly approvals = new Set<Call>();
   readonly recorded = new RecordedCalls();
 
@@ -85,7 +85,7 @@ export class Calls {
     const call = new Call(name, stem, spec, receiver, this.trace(), position, this.bases);
     const next = this.ids.peek(stem);
     if (spec.closure && this.host.runtime > 1) this.traceClosure(call, next);
-    if (spec.step.approval) this.approvals.add(call);
+    if (call.mayNeedApproval) this.approvals.add(call);
     call.isCancelled = spec.signal?.aborted ?? false;
     const id = this.match(call, next);
     if (id === undefined) this.unmatched.add(call);

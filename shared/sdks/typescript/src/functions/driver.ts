@@ -572,6 +572,7 @@ export class Driver implements Runner {
     if (!call || this.running.has(call.id)) return;
     const { id, fingerprint, spec, isRecorded } = call;
     claim.input ??= spec.args && decode(spec.args.json);
+    call.hasStarted = true;
     this.running.add(id);
     this.refusedSuspensions = 0;
     const run = () => this.host.runCall(claim, this.handlerOf(call));

@@ -15,7 +15,13 @@ import { checkDoubtfulHandovers, refuseMixedContext, retain } from "./contention
 import { executions, runInTask, runOutsideTask } from "./context.js";
 import type { TaskDefinition } from "./definitions.js";
 import { CallIds } from "./identity.js";
-import { markAsRead, observeCallers, type PromiseNode, startBranch } from "./promises.js";
+import {
+  currentOrigin,
+  markAsRead,
+  observeCallers,
+  type PromiseNode,
+  startBranch,
+} from "./promises.js";
 import { type Description, type JournalEntry, RUNTIME, type SyncResponse } from "./protocol.js";
 import { Result } from "./result.js";
 import { sizeOf } from "./sharing.js";
@@ -72,10 +78,13 @@ export class Execution implements Scope {
       const isKnown = call.isRecorded || (call.id !== "" && !this.calls.unsent.has(call));
       return this.signalEntries.get(call.id) ?? (isKnown && this.isCurrent ? undefined : "unknown");
     },
+    fail: (error) => this.fail(error),
+    warn: (message) => this.warn(message),
   });
   private readonly timedOut = new TimedOutCalls({
     cancel: (call) => this.cancel(call),
     repeat: (call, receiver) => this.repeat(call, call.spec, receiver),
+    warn: (message) => this.warn(message),
   });
   /** The undelivered entries by position. */
   private readonly entries = new Map<number, JournalEntry>();
@@ -272,11 +281,10 @@ export class Execution implements Scope {
       if (isCancelled || !spec.step.approval || receiver.node?.isWanted !== false) continue;
       if (this.warned.has(call)) continue;
       this.warned.add(call);
-      const message =
+      this.warn(
         `${id} has lost a race, but still runs if it is approved. To withdraw it, pass a ` +
-        "`signal` and abort it, such as { signal: AbortSignal.timeout(ms) }";
-      console.warn(`standfast: ${this.task}: ${message}`);
-      this.log(message);
+          "`signal` and abort it, such as { signal: AbortSignal.timeout(ms) }",
+      );
     }
   }
 
@@ -351,7 +359,11 @@ export class Execution implements Scope {
     const name = prefix + spec.name;
     if (this.runtime > 1) observeCallers();
     if (this.runtime > 1 && spec.step.uses === "signal") this.signals.wait(name, spec, result);
-    else this.add(name, spec, result);
+    else {
+      const earlier = currentOrigin()?.onCall(spec, result.promise);
+      if (earlier) result.resolve(earlier);
+      else this.add(name, spec, result);
+    }
     return result.promise;
   }
 
@@ -501,6 +513,11 @@ export class Execution implements Scope {
     // The function may resume on another worker, and the timer may be a shared library's.
     const release = () => this.runner === runner && this.discard();
     runOutsideTask(() => setTimeout(release, RESUME_MS).unref());
+  }
+
+  private warn(message: string): void {
+    console.warn(`standfast: ${this.task}: ${message}`);
+    this.log(message);
   }
 
   private newResult(read: CallSpec["read"]): Result {

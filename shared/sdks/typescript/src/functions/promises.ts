@@ -8,6 +8,7 @@ import { promiseHooks } from "node:v8";
 import type { Activity } from "./activity.js";
 import { type Callback, isForEffect } from "./callbacks.js";
 import { framesBelow, isCode, isPromiseConstructor } from "./frames.js";
+import type { Origin } from "./loans.js";
 
 /** The number of frames in which to look for an enclosing `new Promise`. */
 const EXECUTOR_FRAMES_MAX = 12;
@@ -45,6 +46,14 @@ export class PromiseNode {
   awaiter: PromiseNode | undefined;
   /** For the result of `then`, its callback. */
   callback: Callback | undefined;
+  /** For the promise of an async function that has not ended: itself, and the function's frame. */
+  promise: Promise<unknown> | undefined;
+  frame: NodeJS.CallSite | undefined;
+  /** Inherited by the promises that its job creates. */
+  origin: Origin | undefined = currentOrigin();
+  beforeSettling: (() => void) | undefined;
+  /** Called for each reader that it gains once it has settled. */
+  onLateRead: ((reader: PromiseNode) => void) | undefined;
   private watchers: (() => void)[] | undefined;
 
   constructor(
@@ -80,6 +89,19 @@ export class PromiseNode {
       return effect !== undefined;
     }, true);
     return effect;
+  }
+
+  /** Identifies the code of an async function that has not ended. */
+  get site(): string | undefined {
+    const { frame } = this;
+    return frame && `${frame.getFileName()}:${frame.getPosition()}`;
+  }
+
+  /** Returns this promise and the nearest unsettled ones that it leads to, in order of distance. */
+  branch(): PromiseNode[] {
+    const nodes: PromiseNode[] = [];
+    this.reaches((node) => nodes.push(node) >= VISITS_MAX, true);
+    return nodes;
   }
 
   /** The promises without readers that this one leads to. */
@@ -125,7 +147,10 @@ export class PromiseNode {
 
   addReader(reader: PromiseNode): void {
     this.wasRead = true;
-    if (this.isSettled) return;
+    if (this.isSettled) {
+      this.onLateRead?.(reader);
+      return;
+    }
     this.readers.push(reader);
     for (const watcher of this.watchers?.splice(0) ?? []) watcher();
   }
@@ -238,6 +263,10 @@ export function enclosingExecutor(): PromiseNode | undefined {
   return frames.some(isPromiseConstructor) ? lastManual : undefined;
 }
 
+export function currentOrigin(): Origin | undefined {
+  return running?.origin;
+}
+
 /** Identifies the branch of the code that is running. */
 export function currentBranch(activity: Activity): { cause: string; rank: string } {
   return { cause, rank: nextRank(activity) };
@@ -304,8 +333,13 @@ function classify(
   [top, ...callers]: NodeJS.CallSite[],
 ): PromiseNode {
   if (!top || !isPromiseConstructor(top)) {
-    if (top && isCode(top)) entered.push(promise);
-    return new PromiseNode(activity, "async");
+    const node = new PromiseNode(activity, "async");
+    if (top && isCode(top)) {
+      entered.push(promise);
+      node.promise = promise;
+      node.frame = top;
+    }
+    return node;
   }
   lastManual = new PromiseNode(activity, "manual");
   const files = callers.map((frame) => frame.getFileName()).join();
@@ -320,9 +354,10 @@ function classify(
 function onSettled(promise: Promise<unknown>): void {
   const node = nodeOf(promise);
   if (!node) return;
+  node.beforeSettling?.();
   node.isSettled = true;
   node.readers = [];
-  node.source = node.awaiter = node.callback = undefined;
+  node.source = node.awaiter = node.callback = node.promise = node.frame = undefined;
   if (node.kind !== "manual") node.cause = cause;
   const isCallback = () => framesBelow(onSettled, 2).every((frame) => !isCode(frame));
   node.activity?.onSettled(node, promise, currentActivity?.(), isCallback);

@@ -8,6 +8,8 @@
 
 import type { Call, CallSpec, Receiver } from "./call.js";
 import { type Callback, Changes, isSameCode } from "./callbacks.js";
+import { helpersOf, Loan } from "./loans.js";
+import type { PromiseNode } from "./promises.js";
 import type { JournalEntry } from "./protocol.js";
 import type { Result } from "./result.js";
 
@@ -17,6 +19,8 @@ export interface SignalHost {
   cancel(call: Call): void;
   /** Returns the undelivered entry of a call, or "unknown" if the server may have one to report. */
   lookAhead(call: Call): JournalEntry | "unknown" | undefined;
+  fail(error: Error): void;
+  warn(message: string): void;
 }
 
 interface Wait {
@@ -25,7 +29,7 @@ interface Wait {
   readonly result: Result;
   readonly number: number;
   readonly key: string;
-  /** Whether a later wait with the same callback has taken its place. */
+  /** Whether a later wait with the same callback or helper has taken its place. */
   isReplaced?: true;
   /** Set while a call is open for it. */
   fetch?: { call?: Call | undefined } | undefined;
@@ -39,11 +43,20 @@ interface Channel {
   unread: Signal[];
   /** A signal that went to the callback of a lost race, whose variables may be out of use. */
   spent?: { signal: Signal; changes: Changes } | undefined;
+  /** The loans that have signals of this channel, and may still return them. */
+  loans: Set<Loan<Signal>>;
+  /** The last loan whose helper has consumed a signal by returning nothing. */
+  acted?: Loan<Signal> | undefined;
 }
 
 interface Signal {
   entry: JournalEntry;
   senders: string[];
+  key: string;
+  /** Its place in the order of arrival. */
+  number: number;
+  /** The loan that has returned it. */
+  loan?: Loan<Signal>;
 }
 
 /** A signal, and the wait that can take it. */
@@ -52,6 +65,8 @@ interface Offer {
   wait: Wait;
   /** The callback for which a wait that has lost its race still takes it. */
   effect?: Callback | undefined;
+  /** Otherwise, the helper for which it does. */
+  helper?: PromiseNode | undefined;
 }
 
 export class Signals {
@@ -63,13 +78,20 @@ export class Signals {
   private readonly changed = new Set<string>();
   /** The waits that have a call. */
   private readonly fetching = new Set<Wait>();
+  private readonly loans = new WeakMap<PromiseNode, Loan<Signal>>();
+  private readonly warned = new Set<string>();
   private waits = 0;
+  private arrivals = 0;
 
   constructor(private readonly host: SignalHost) {}
 
   /** The IDs of the calls whose signals the code has not received. */
   get unread(): string[] {
-    return [...this.channels.values()].flatMap(({ unread }) => unread.map((it) => it.entry.step));
+    const signals = [...this.channels.values()].flatMap(({ unread, loans }) => [
+      ...[...loans].flatMap((loan) => (loan.state === "unread" ? loan.signals : [])),
+      ...unread,
+    ]);
+    return [...new Set(signals)].map(({ entry }) => entry.step);
   }
 
   wait(name: string, spec: CallSpec, result: Result): void {
@@ -104,7 +126,7 @@ export class Signals {
   }
 
   private channel(key: string): Channel {
-    const channel = this.channels.get(key) ?? { waits: [], unread: [] };
+    const channel = this.channels.get(key) ?? { waits: [], unread: [], loans: new Set() };
     this.channels.set(key, channel);
     return channel;
   }
@@ -124,7 +146,8 @@ export class Signals {
       if (isCurrent) this.endFetch(wait);
       this.changed.add(key);
       if (entry.status === "succeeded") {
-        this.channel(key).unread.push({ entry, senders: sendersOf(wait) });
+        const signal = { entry, senders: sendersOf(wait), key, number: this.arrivals++ };
+        this.channel(key).unread.push(signal);
         if (spec.signal?.aborted) result.settle({ step: entry.step, status: "cancelled" });
       } else if (isCurrent) result.settle(entry);
     };
@@ -144,12 +167,19 @@ export class Signals {
       if (spent.changes.areLostTo(effectOf(live[0]))) unread.unshift(spent.signal);
       channel.spent = undefined;
     }
+    const ready = this.reviewLoans(channel, live);
     channel.waits = channel.waits.filter((wait) => {
       const { node } = wait.result;
       if (node.isRead && node.isWanted) return true;
       const effect = effectOf(wait);
-      if (live.some((it) => isSameCode(effect, effect && effectOf(it)))) wait.isReplaced = true;
-      else if (effect) return true;
+      const helper = helperOf(wait);
+      const replaces = (it: Wait) =>
+        effect
+          ? isSameCode(effect, effectOf(it))
+          : helpersOf(it.result.node).some(({ site }) => site === helper?.site);
+      if (helper && this.loans.has(helper)) return true;
+      if ((effect || helper) && live.some(replaces)) wait.isReplaced = true;
+      else if (effect || helper) return true;
       // Open calls are limited. A wait with a timeout keeps its call, and with it its deadline.
       if (node.isRead && live.length > 0 && !fieldsOf(wait).expires) this.detach(wait);
       node.whenRead(() => this.enter(key, wait));
@@ -157,15 +187,72 @@ export class Signals {
     });
     for (const signal of unread) {
       const accepts = (wait: Wait) => allows(sendersOf(wait), signal.senders);
-      const wait = live.find(accepts);
+      const wait = ready.find(accepts);
       if (wait) return { signal, wait };
       const listener = channel.waits.findLast((it) => accepts(it) && effectOf(it));
       if (listener) return { signal, wait: listener, effect: effectOf(listener) };
+      const borrower = channel.waits.findLast((it) => accepts(it) && !isLive(it) && helperOf(it));
+      if (borrower && !signal.loan) return { signal, wait: borrower, helper: helperOf(borrower) };
     }
     const callless = channel.waits.find(({ fetch }) => !fetch);
     if (callless) return () => this.fetch(key, callless);
-    if (channel.waits.length + unread.length === 0 && !channel.spent) this.channels.delete(key);
+    const size = channel.waits.length + unread.length + channel.loans.size;
+    if (size === 0 && !channel.spent && !channel.acted) this.channels.delete(key);
     return undefined;
+  }
+
+  /** Takes back the signals that live waits can use. Returns the waits that may receive one now. */
+  private reviewLoans(channel: Channel, live: Wait[]): Wait[] {
+    let ready = live;
+    for (const loan of channel.loans) {
+      const isSuccessor = ({ result }: Wait) => loan.successorOf(result.node) !== undefined;
+      const takes = (wait: Wait) =>
+        (loan.state === "unread" || isSuccessor(wait)) &&
+        loan.signals.some((it) => it.key === wait.key && allows(sendersOf(wait), it.senders));
+      if (loan.state === "running") {
+        // The helper may yet return its signal, which a newer one must not overtake.
+        const isOwn = ({ result }: Wait) => result.node.origin === loan;
+        ready = ready.filter((wait) => isOwn(wait) || !isSuccessor(wait));
+      } else if (loan.state !== "unread" && loan.state !== "answered") {
+        if (loan.state === "acted") channel.acted = loan;
+        channel.loans.delete(loan);
+      } else if (ready.some(takes)) this.takeBack(loan);
+    }
+    const repeated = live.find(({ result }) => channel.acted?.successorOf(result.node));
+    if (repeated && !this.warned.has(repeated.name)) {
+      this.warned.add(repeated.name);
+      this.host.warn(
+        `${repeated.name} went to an async function that had lost its race and returned nothing, ` +
+          "so the next call of that function does not receive it. If it should, return the payload",
+      );
+    }
+    if (live.length > 0) channel.acted = undefined;
+    return ready;
+  }
+
+  private takeBack(loan: Loan<Signal>): void {
+    loan.state = "returned";
+    for (const signal of loan.signals) {
+      const { unread, loans } = this.channel(signal.key);
+      signal.loan = loan;
+      unread.splice(unread.findLastIndex(({ number }) => number < signal.number) + 1, 0, signal);
+      loans.delete(loan);
+      this.changed.add(signal.key);
+    }
+  }
+
+  private lend(signal: Signal, { name, result }: Wait, helper: PromiseNode): void {
+    const loan: Loan<Signal> =
+      this.loans.get(helper) ??
+      new Loan(name, result.node, helper, {
+        onChange: () => {
+          for (const { key } of loan.signals) this.changed.add(key);
+        },
+        fail: (error) => this.host.fail(error),
+      });
+    this.loans.set(helper, loan);
+    this.channel(signal.key).loans.add(loan);
+    loan.add(signal, result.node);
   }
 
   /** Whether another wait has an older signal on its way, or may have. */
@@ -185,10 +272,12 @@ export class Signals {
     return isLater;
   }
 
-  private deliver({ signal, wait, effect }: Offer): void {
+  private deliver({ signal, wait, effect, helper }: Offer): void {
     const channel = this.channel(wait.key);
     channel.unread.splice(channel.unread.indexOf(signal), 1);
     if (effect) channel.spent = { signal, changes: new Changes(effect) };
+    else if (helper) this.lend(signal, wait, helper);
+    else signal.loan?.passTo(wait.result.node);
     this.detach(wait);
     wait.result.settle(signal.entry);
   }
@@ -212,6 +301,12 @@ function isLive({ result, spec }: Wait): boolean {
 /** Returns the callback for which a wait that has lost its race still takes a signal. */
 function effectOf(wait: Wait): Callback | undefined {
   return wait.isReplaced || wait.spec.signal?.aborted ? undefined : wait.result.node.effect;
+}
+
+/** Returns the outermost async function that a wait which has lost its race would continue. */
+function helperOf(wait: Wait): PromiseNode | undefined {
+  if (wait.isReplaced || wait.spec.signal?.aborted) return undefined;
+  return helpersOf(wait.result.node).at(-1);
 }
 
 function timeOf({ signal }: Offer): number {

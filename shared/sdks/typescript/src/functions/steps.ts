@@ -52,12 +52,12 @@ export function call<T = unknown>(
     if (isCleanup) checkCleanup(options);
     const step = { uses: name, ...stepFields(options) };
     // Another handler may be in another language, and expects nothing but its own fields.
-    const args =
-      STEP_FIELDS in callee
-        ? encodeInput(name, input, runtime)
-        : new Snapshot(input, `${name}.input`);
+    const isForeign = !(STEP_FIELDS in callee);
+    const args = isForeign
+      ? new Snapshot(input, `${name}.input`)
+      : encodeInput(name, input, runtime);
     const control = { isCleanup, isInterruptible: options.interruptible, signal };
-    return { name, target: name, args, step, isHandler: true, ...control };
+    return { name, target: name, args, step, isHandler: true, isForeign, ...control };
   });
 }
 
