@@ -67,6 +67,18 @@ test("a race against a timer withdraws an approval, until the call is awaited ag
   expect(body).toHaveBeenCalledTimes(1);
 });
 
+test("a withdrawn idempotent call is not made again under a new key", async () => {
+  const app = rig.app();
+  const send = app.step("send-approved", () => 1, { approval: true, effect: "idempotent" });
+  const job = app.task("rekeyed", async () => {
+    const sending = send();
+    await Promise.race([sending, delay(400)]);
+    await sleep("1s");
+    return sending.catch((error) => error.message);
+  });
+  expect((await runTask(job, {})).output).toContain("could repeat its effect");
+});
+
 test.each(["irreversible", "idempotent"] as const)(
   "a race against a timer withdraws an approval that the lease requires (%s)",
   async (effect) => {

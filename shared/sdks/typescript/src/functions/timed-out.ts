@@ -50,7 +50,7 @@ export class TimedOutCalls {
   }
 
   private revive(call: Call, receiver: Receiver): void {
-    if (call.spec.step.approval || call.effect !== "idempotent") this.host.repeat(call, receiver);
+    if (call.effect !== "idempotent") this.host.repeat(call, receiver);
     else {
       const message =
         `${call.id} was withdrawn when it lost a race against a timer, and making it again could ` +
