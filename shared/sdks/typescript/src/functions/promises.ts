@@ -48,7 +48,7 @@ export class PromiseNode {
   callback: Callback | undefined;
   /** For the promise of an async function that has not ended: itself, and the function's frame. */
   promise: Promise<unknown> | undefined;
-  frame: NodeJS.CallSite | undefined;
+  frame: { getFileName(): string | null | undefined; getPosition(): number } | undefined;
   /** Inherited by the promises that its job creates. */
   origin: Origin | undefined = currentOrigin();
   beforeSettling: (() => void) | undefined;
