@@ -90,6 +90,22 @@ class Identity(ReplayTest):
         self.assertEqual(blocked.reason, "replay_mismatch")
         self.assertIn("another order", logs.output[0])
 
+    def test_closures_that_capture_only_mutable_values_are_not_swapped_either(self) -> None:
+        @self.app.task
+        async def job(first: str, later: str) -> Any:
+            rows = [[name] for name in (first if sf.current_attempt().number == 1 else later)]
+            found = [await sf.run_step("join", partial("".join, row)) for row in rows]
+            await sf.wait_for_signal("go")
+            return found
+
+        self.serve(cache_size=0)
+        self.assertEqual(self.finish(self.replayed(job, "ab", "xy")), ["a", "b"])
+        self.assertEqual(self.blocked(self.replayed(job, "a", "ba")).reason, "replay_mismatch")
+        with self.assertLogs("standfast", "WARNING") as logs:
+            blocked = self.blocked(self.replayed(job, "ab", "ba"))
+        self.assertEqual(blocked.reason, "replay_mismatch")
+        self.assertIn("another order", logs.output[0])
+
     def test_a_changed_open_call_is_not_sent_as_a_second_one(self) -> None:
         @self.app.task
         async def job() -> Any:

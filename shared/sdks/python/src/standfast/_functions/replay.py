@@ -61,7 +61,7 @@ class Replay:
         self._by_id: dict[str, Call] = {}
         self._by_position: dict[str, Call] = {}
         self._by_token: defaultdict[tuple[str, ...], dict[Call, None]] = defaultdict(dict)
-        #: The records that went to a closure with other constants, by the recorded ones.
+        #: The records that went to a closure with other captured values, by the recorded ones.
         self._displaced: dict[tuple[str, ...], str] = {}
 
     def load(self, entries: Iterable[Json], open: Mapping[str, Json], delivered: int) -> None:
@@ -154,10 +154,12 @@ class Replay:
     def match(self, record: Record, call: Call) -> None:
         self.remove(call)
         self.records.pop(record.id, None)
-        recorded = record.hint.captures.constants if record.hint and record.fingerprint else ()
-        if recorded and recorded != call.captures.constants:
-            self.check_swap(call)
-            self._displaced[(record.stem, *recorded)] = record.id
+        if not record.hint or not record.fingerprint:
+            return
+        for recorded, own in zip(record.hint.captures, call.captures, strict=True):
+            if recorded and recorded != own:
+                self._check_swap(call, own)
+                self._displaced[(record.stem, *recorded)] = record.id
 
     def check_swap(self, call: Call) -> None:
         """Notices a closure whose result has gone to an earlier one.
@@ -166,9 +168,11 @@ class Replay:
         Only when the recorded values turn up again is it clear that the order has changed.
         """
         if self._displaced:
-            self.swapped = self.swapped or self._displaced.get(
-                (call.stem, *call.captures.constants)
-            )
+            for tokens in call.captures:
+                self._check_swap(call, tokens)
+
+    def _check_swap(self, call: Call, tokens: tuple[str, ...]) -> None:
+        self.swapped = self.swapped or self._displaced.get((call.stem, *tokens))
 
 
 def _keys(stem: str, fingerprint: str, tokens: tuple[str, ...]) -> Iterable[tuple[str, ...]]:
