@@ -98,7 +98,7 @@ export class Calls {
     return call;
   }
 
-  /** Gives a recorded call's ID to the call that resembles it most. Returns false if none does. */
+  /** Assigns a recorded call's ID to the most similar call. Returns false if none does. */
   adopt(id: string, mayGrow: boolean): boolean {
     const choice = { mayGrow, isOrdered: this.host.activity.isOrdered };
     // A closure that captures changing state can resemble a later call by coincidence.
@@ -116,7 +116,7 @@ export class Calls {
     return true;
   }
 
-  /** Gives the unmatched calls IDs in order of arrival. Returns false if there are none. */
+  /** Assigns IDs to the unmatched calls in order of arrival. Returns false if there are none. */
   numberUnmatched(onlyCancelled: boolean): boolean {
     const calls = [...this.unmatched].filter((call) => call.isCancelled || !onlyCancelled);
     const reserved = onlyCancelled ? this.recorded.ids : undefined;

@@ -369,7 +369,7 @@ function enterJob(promise: Promise<unknown>): void {
   const { source, activity } = running;
   isAdoption = running.isAdopting;
   running.isAdopting = true;
-  // Whoever settles a manual promise, such as the last holder of a permit, is another branch.
+  // A manual promise is settled by another branch, such as the last holder of a permit.
   const isOwn = source && source.activity === activity && source.kind !== "manual";
   cause = isOwn && source.cause !== "" && !isAdoption ? source.cause : running.cause;
   activity?.removeWait(running);

@@ -1,4 +1,4 @@
-// Gives `AbortSignal.timeout` a timer that the runtime can follow. Outside a task, nothing changes.
+// Backs `AbortSignal.timeout` with a timer that the runtime can track. Outside a task, nothing changes.
 
 import { setTimeout } from "node:timers";
 import { activeTask } from "./context.js";

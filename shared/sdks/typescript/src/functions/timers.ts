@@ -419,7 +419,7 @@ export class Timers {
     this.unlink(id);
   }
 
-  /** Gives the pending timers the calls that earlier attempts made for them. */
+  /** Links the pending timers to the calls that earlier attempts made for them. */
   private linkRecorded(): void {
     for (const name of this.unlinked.size > 0 ? this.anchors.keys() : []) {
       for (const [id, key] of this.unlinked.get(name) ?? []) {

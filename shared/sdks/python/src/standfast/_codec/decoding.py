@@ -405,7 +405,7 @@ def _is_discriminated(shape: Shape) -> bool:
 
 
 def _specialized(cls: type, declared: Shape) -> Any:
-    """Gives a class the arguments and constraints of the annotation that it is an instance of."""
+    """Applies the arguments and constraints of the matching annotation to a class."""
     found: Any = cls
     if declared.arguments and (cls is declared.cls or not is_record(cls)):
         is_variadic = cls is tuple and declared.cls is not tuple

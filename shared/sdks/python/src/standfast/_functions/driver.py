@@ -245,7 +245,7 @@ class Driver:
         return None
 
     async def _pass_signal(self, offers: list[Offer]) -> bool:
-        """Gives the oldest signal to the code. False if an older one has yet to be delivered."""
+        """Delivers the oldest signal. Returns false if an older one is still pending."""
         code = self.code
         competing = code.signals.competing_calls(offers)
         # The server settles a new wait at once if it has buffered a signal for it.

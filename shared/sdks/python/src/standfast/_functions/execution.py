@@ -265,7 +265,7 @@ class Execution(Scheduler):
             self.notify()
 
     def match(self, record: Record, call: Call) -> None:
-        """Gives a call the ID of its record."""
+        """Assigns the ID of its record to a call."""
         self.replay.match(record, call)
         if call.id not in self.replay.ids:
             self._spare_ids.setdefault(call.stem, deque()).append(call.id)

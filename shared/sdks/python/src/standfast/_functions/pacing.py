@@ -125,7 +125,7 @@ class Pacing:
             await code.idle()
 
     async def wait_for_code(self, *, is_stuck: bool = False) -> bool:
-        """Gives a replay time to get past waits that are not recorded. False if it has none.
+        """Waits for a replay to pass unrecorded waits. Returns false if it has none.
 
         `is_stuck` means that the alternative is a mismatch, so unrecorded events may happen too.
         """

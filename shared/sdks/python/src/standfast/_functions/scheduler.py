@@ -101,7 +101,7 @@ class Scheduler(ABC):
             await self.changed.wait()
 
     def expect_activity(self) -> None:
-        """Gives code that polls its turns again, so that it can react to a result."""
+        """Resets the turn limit, so that code that polls can react to a result."""
         self._turns = 0
 
     def pause(self) -> None:

@@ -115,7 +115,7 @@ class FunctionTask(asyncio.Task[Any]):
             receipt.task_read(self)
 
     def resolve(self, result: Callable[[], Any]) -> None:
-        """Gives a task that has given up its signal another one."""
+        """Supplies another signal to a task whose own was passed on."""
         self._successor = OwnFuture(loop=self.get_loop())
         try:
             self._successor.set_result(result())
