@@ -2,7 +2,13 @@
 
 export { App, type MethodDecorator } from "./app.js";
 export { Client, type ClientOptions, type LogOptions } from "./client/client.js";
-export type { SignalOptions, StartedTask, StartingTask, TaskHandle } from "./client/handle.js";
+export type {
+  CancelOptions,
+  SignalOptions,
+  StartedTask,
+  StartingTask,
+  TaskHandle,
+} from "./client/handle.js";
 export type { StreamEvent, StreamOptions } from "./client/stream.js";
 export type { ResultOptions } from "./client/waiting.js";
 export type { Decoded, Exact } from "./codec.js";

@@ -81,11 +81,21 @@ export interface StartOptions extends RootFlow, StepFlow {
   workspace?: boolean;
   goal?: string;
   labels?: Record<string, string>;
+  /** Changes only the terms and limits that it names. The others come from the definition. */
   lease?: LeaseTerms;
   /** A duration or a `Date` fails the task when it passes. */
   deadline?: string | Date | { in?: string; at?: string | Date; then?: "pause" | "fail" | "stop" };
   retention?: string;
+  /** Who answers for the task, such as `user:ana`. The default is the caller who starts it. */
+  owner?: string;
+  /** Who may also pause, cancel and repair it. */
+  operators?: string | string[];
   approvers?: string | string[];
+  viewers?: string | string[];
+  /** A CEL condition such as `steps.main.output.ok`. While it is false, the task cannot complete. */
+  completeWhen?: string;
+  /** The artifacts without which the task cannot complete, as `STEP/NAME`. */
+  artifacts?: string | string[];
   /** Accepts a handler that no worker has announced yet. The task waits for such a worker. */
   waitForHandlers?: boolean;
 }
@@ -113,7 +123,12 @@ export const PLAN_OPTIONS = [
   "lease",
   "deadline",
   "retention",
+  "owner",
+  "operators",
   "approvers",
+  "viewers",
+  "completeWhen",
+  "artifacts",
   ...ROOT_FLOW,
 ];
 const OPTIONS = ["key", "waitForHandlers", ...STEP_OPTIONS, ...PLAN_OPTIONS];
@@ -140,7 +155,7 @@ export function callPlan(
   for (const [option, value] of Object.entries(options)) {
     if (value === undefined || value === null) continue;
     if (STEP_OPTIONS.includes(option)) step[option] = expand(option, value);
-    if (PLAN_OPTIONS.includes(option)) plan[option] = expand(option, value);
+    if (PLAN_OPTIONS.includes(option)) plan[fieldOf(option)] = expand(option, value);
   }
   // Steps that the handler adds inherit it from the task.
   if (step.priority !== undefined) plan.priority = step.priority;
@@ -157,13 +172,38 @@ export function expandStep(step: Step): Step {
   return expanded;
 }
 
+/** Returns the name of an option's plan field. */
+export function fieldOf(option: string): string {
+  return option === "completeWhen" ? "complete_when" : option;
+}
+
+/**
+ * Overrides a definition's options. `undefined` overrides nothing, and its lease keeps the terms and
+ * limits that are not named.
+ */
+export function mergeOptions<A extends object, B extends object>(defined: A, given: B): A & B {
+  const merged = override(defined, given);
+  const [old, lease] = [defined, given].map((it) => (it as { lease?: LeaseTerms }).lease);
+  if (!old || typeof lease !== "object" || !lease) return merged;
+  const limits = old.limits && { limits: override(old.limits, lease.limits ?? {}) };
+  return { ...merged, lease: { ...override(old, lease), ...limits } };
+}
+
+function override<A extends object, B extends object>(defined: A, given: B): A & B {
+  const named = Object.entries(given).filter(([, value]) => value !== undefined && value !== null);
+  return { ...defined, ...(Object.fromEntries(named) as B) };
+}
+
 /** Converts the short form of one option. */
 export function expand(option: string, value: unknown): unknown {
   if (value === undefined || (typeof value === "object" && !(value instanceof Date))) return value;
   switch (option) {
     case "approval":
       return value === true ? {} : value;
+    case "operators":
     case "approvers":
+    case "viewers":
+    case "artifacts":
       return [value];
     case "retry":
       return { max_attempts: value };

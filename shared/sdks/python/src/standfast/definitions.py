@@ -23,7 +23,7 @@ from typing import (
 
 from typing_extensions import Self, Unpack
 
-from ._client.plans import ROOT_OPTIONS, function_fields
+from ._client.plans import ROOT_OPTIONS, function_fields, merge_fields
 from ._direct import refuse_lost_call, refuse_on_unknown_thread, warn_once
 from ._functions.binding import NO_INSTANCE, DefinedStep
 from ._functions.calls import Call
@@ -255,7 +255,7 @@ class Task(_Definition[P, R]):
         """
         task = copy.copy(self)
         fields = function_fields(options)
-        task._fields, task._key = self._fields | fields, key or self._key
+        task._fields, task._key = merge_fields(self._fields, fields), key or self._key
         task._root_options |= {name for name in ROOT_OPTIONS if fields.get(name)}
         return task
 
@@ -302,6 +302,9 @@ class Task(_Definition[P, R]):
             f"task `{self.name}` was called directly, so it is not durable and its options do "
             f"not apply; use `{self.name}.start(…)`"
         )
+
+    def _as_plan(self) -> Json:
+        return {"function": self.name, **self._fields}
 
     def _handle(self, kind: type[Any], task: Any) -> Any:
         return kind(self._app.client._operations, task, self._handler.output_type)

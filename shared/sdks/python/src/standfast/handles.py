@@ -12,7 +12,17 @@ from ._client.operations import Operations
 from ._client.plans import task_id
 from ._client.results import output_of, seconds
 from ._transport.loops import block_on
-from .types import Signaled, StreamEvent, TaskChange, TaskResult
+from .errors import UsageError
+from .types import (
+    Effect,
+    HandedOver,
+    Signaled,
+    StepChange,
+    StopPlan,
+    StreamEvent,
+    TaskChange,
+    TaskResult,
+)
 
 R = TypeVar("R", covariant=True)
 
@@ -32,6 +42,31 @@ class _Handle:
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.id}>"
+
+    async def _effects(self) -> list[Effect]:
+        return [effect async for effect in self._operations.effects(await self._chain.latest())]
+
+    async def _preview_cancel(self, mode: str) -> StopPlan:
+        return await self._operations.stop_plan(await self._chain.latest(), mode=mode)
+
+    async def _cancel(
+        self, reason: str | None, mode: str | None, preview: StopPlan | None
+    ) -> TaskChange:
+        digest = None
+        if preview is not None:
+            if mode not in (None, preview["mode"]):
+                raise UsageError(f"the preview is for the mode {preview['mode']!r}, not {mode!r}")
+            if not (digest := preview.get("digest")):
+                raise UsageError("the task changed during the preview; preview it again")
+            mode = preview["mode"]
+        stop = self._operations.stop
+        return await self._chain.send(stop, mode=mode or "halt", reason=reason, digest=digest)
+
+    async def _take(self, step: str, reason: str | None) -> StepChange:
+        return await self._operations.take(await self._chain.latest(), step, reason=reason)
+
+    async def _escalate(self, step: str, to: str, reason: str | None) -> StepChange:
+        return await self._operations.escalate(await self._chain.latest(), step, to, reason=reason)
 
 
 class TaskHandle(_Handle, Generic[R]):
@@ -58,9 +93,35 @@ class TaskHandle(_Handle, Generic[R]):
         """
         return iterate(self._chain.stream(after))
 
-    def cancel(self, reason: str | None = None, *, mode: str = "halt") -> TaskChange:
-        """Cancels the task. `mode` is `halt`, `drain` or `undo`. Idempotent."""
-        return block_on(self._chain.send(self._operations.stop, mode=mode, reason=reason))
+    def effects(self) -> list[Effect]:
+        """Lists the task's side effects, with their requests and receipts."""
+        return block_on(self._effects())
+
+    def preview_cancel(self, *, mode: str = "halt") -> StopPlan:
+        """Returns what a cancellation would stop, undo and leave in place."""
+        return block_on(self._preview_cancel(mode))
+
+    def cancel(
+        self, reason: str | None = None, *, mode: str | None = None, preview: StopPlan | None = None
+    ) -> TaskChange:
+        """Cancels the task. `mode` is `halt` (the default), `drain` or `undo`. Idempotent.
+
+        With a `preview`, cancels in its mode, or raises `ApiError` (`plan_moved`) and cancels
+        nothing if the task has changed since.
+        """
+        return block_on(self._cancel(reason, mode, preview))
+
+    def hand_over(self, to: str, reason: str | None = None) -> HandedOver:
+        """Makes a principal such as `user:ben` the task's owner. Idempotent."""
+        return block_on(self._chain.send(self._operations.hand_over, to=to, reason=reason))
+
+    def take(self, step: str, reason: str | None = None) -> StepChange:
+        """Takes a call over from the workers. It is held until you answer with its result."""
+        return block_on(self._take(step, reason))
+
+    def escalate(self, step: str, to: str, reason: str | None = None) -> StepChange:
+        """Adds an approver, such as `group:finance`, to a call's open request. Idempotent."""
+        return block_on(self._escalate(step, to, reason))
 
     def signal(
         self, name: str, payload: Any = None, *, key: str | None = None, id: str | None = None
@@ -95,9 +156,31 @@ class AsyncTaskHandle(_Handle, Generic[R]):
         """Yields the chunks that the task's steps emit. See `TaskHandle.stream`."""
         return self._chain.stream(after)
 
-    async def cancel(self, reason: str | None = None, *, mode: str = "halt") -> TaskChange:
-        """Cancels the task. `mode` is `halt`, `drain` or `undo`. Idempotent."""
-        return await self._chain.send(self._operations.stop, mode=mode, reason=reason)
+    async def effects(self) -> list[Effect]:
+        """Lists the task's side effects, with their requests and receipts."""
+        return await self._effects()
+
+    async def preview_cancel(self, *, mode: str = "halt") -> StopPlan:
+        """Returns what a cancellation would stop, undo and leave in place."""
+        return await self._preview_cancel(mode)
+
+    async def cancel(
+        self, reason: str | None = None, *, mode: str | None = None, preview: StopPlan | None = None
+    ) -> TaskChange:
+        """Cancels the task. See `TaskHandle.cancel`."""
+        return await self._cancel(reason, mode, preview)
+
+    async def hand_over(self, to: str, reason: str | None = None) -> HandedOver:
+        """Makes a principal such as `user:ben` the task's owner. Idempotent."""
+        return await self._chain.send(self._operations.hand_over, to=to, reason=reason)
+
+    async def take(self, step: str, reason: str | None = None) -> StepChange:
+        """Takes a call over from the workers. It is held until you answer with its result."""
+        return await self._take(step, reason)
+
+    async def escalate(self, step: str, to: str, reason: str | None = None) -> StepChange:
+        """Adds an approver, such as `group:finance`, to a call's open request. Idempotent."""
+        return await self._escalate(step, to, reason)
 
     async def signal(
         self, name: str, payload: Any = None, *, key: str | None = None, id: str | None = None

@@ -6,6 +6,7 @@ import { ApiError } from "../errors.js";
 import type { ScheduleDefinition, TriggerDefinition } from "../flow.js";
 import {
   functionPlan,
+  hasTaskOptions,
   type Result,
   type TaskDefinition,
   type TaskStartOptions,
@@ -89,9 +90,12 @@ export class Client {
     ...rest: CallArguments<T, StartOptions>
   ): StartingTask<ResultOf<T>> {
     const [input, options] = rest;
-    return this.starting(() =>
-      this.submissions.submit(callPlan(handler, input, options), options?.key),
-    );
+    // A one-step plan would lose the options of a task's definition.
+    const plan = () =>
+      hasTaskOptions(handler)
+        ? functionPlan(handler, input, { waitForHandlers: false, ...options })
+        : callPlan(handler, input, options);
+    return this.starting(() => this.submissions.submit(plan(), options?.key));
   }
 
   /**
@@ -203,6 +207,16 @@ export class Client {
   /** Returns a step, including its `output`. */
   step(task: string, step: string): Promise<Schemas["StepView"]> {
     return this.read(["tasks", task, "steps", step]);
+  }
+
+  /** Yields a task's side effects, with their requests and receipts. */
+  async *effects(task: string): AsyncGenerator<Schemas["EffectView"]> {
+    let query: Filter | undefined = {};
+    while (query) {
+      const page: Schemas["EffectPage"] = await this.read(["tasks", task, "effects"], query);
+      yield* page.effects;
+      query = page.next_cursor ? { cursor: page.next_cursor } : undefined;
+    }
   }
 
   /** Returns the recorded calls of a function, for `replay` in `standfast/testing`. */
@@ -467,9 +481,39 @@ export class Client {
     });
   }
 
-  /** Stops a task. Idempotent. */
+  /** Previews a `stop`, and returns the `digest` that confirms it. */
+  stopPlan(task: string, mode: Schemas["StopMode"] = "halt"): Promise<Schemas["StopPlan"]> {
+    return this.read(["tasks", task, "stop-plan"], { mode });
+  }
+
+  /**
+   * Stops a task. Idempotent. With the `digest` from `stopPlan`, throws `ApiError` (`plan_moved`) and
+   * stops nothing if the preview is outdated.
+   */
   stop(task: string, request: Schemas["StopRequest"] = {}): Promise<Schemas["Stopped"]> {
     return this.send({ method: "POST", path: ["tasks", task, "stop"], body: request });
+  }
+
+  /** Makes a principal such as `user:ben` the task's owner. Idempotent. */
+  handOver(task: string, to: string, reason?: string): Promise<Schemas["HandedOver"]> {
+    return this.send({ method: "POST", path: ["tasks", task, "hand-over"], body: { to, reason } });
+  }
+
+  /** Takes a step over from the workers. It is held until you `answer` with its result. */
+  take(task: string, step: string, reason?: string): Promise<Schemas["StepChangeResponse"]> {
+    const path = ["tasks", task, "steps", step, "take"];
+    return this.send({ method: "POST", path, body: { reason } });
+  }
+
+  /** Adds an approver, such as `group:finance`, to a step's open request. Idempotent. */
+  escalate(
+    task: string,
+    step: string,
+    to: string,
+    reason?: string,
+  ): Promise<Schemas["StepChangeResponse"]> {
+    const path = ["tasks", task, "steps", step, "escalate"];
+    return this.send({ method: "POST", path, body: { to, reason } });
   }
 
   /** Pauses a task. Running attempts finish, and no new ones start. */

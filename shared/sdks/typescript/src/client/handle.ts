@@ -17,6 +17,24 @@ export interface SignalOptions {
   id?: string;
 }
 
+export type CancelOptions = Schemas["StopRequest"] & {
+  /**
+   * The result of `previewCancel`. Cancels in its mode, or throws `ApiError` (`plan_moved`) and
+   * cancels nothing if the task has changed since.
+   */
+  preview?: Schemas["StopPlan"];
+};
+
+function stopRequest({ preview, ...request }: CancelOptions): Schemas["StopRequest"] {
+  if (!preview) return request;
+  const { mode, digest } = preview;
+  if ((request.mode ?? mode) !== mode) {
+    throw new TypeError(`the preview is for the mode "${mode}", not "${request.mode}"`);
+  }
+  if (!digest) throw new Error("the task changed during the preview; preview it again");
+  return { ...request, mode, digest };
+}
+
 /** A task whose result has type `T`. Its methods follow `continueAsNew` to the latest task. */
 export class TaskHandle<T = unknown, Id extends string | Promise<string> = string> {
   // Truly private, so that logging or encoding a handle does not reveal the client's token.
@@ -76,10 +94,45 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
     return this.#onLatest((task) => this.#client.get(task));
   }
 
-  /** Cancels the task, optionally with a reason or a stop mode. Idempotent. */
-  async cancel(request: string | Schemas["StopRequest"] = {}): Promise<Schemas["Stopped"]> {
-    const body = typeof request === "string" ? { reason: request } : request;
+  /** Lists the task's side effects, with their requests and receipts. */
+  async effects(): Promise<Schemas["EffectView"][]> {
+    const effects: Schemas["EffectView"][] = [];
+    for await (const effect of this.#client.effects(await this.#latest())) effects.push(effect);
+    return effects;
+  }
+
+  /** Returns what a cancellation would stop, undo and leave in place. */
+  async previewCancel(mode?: Schemas["StopMode"]): Promise<Schemas["StopPlan"]> {
+    return this.#client.stopPlan(await this.#latest(), mode);
+  }
+
+  /**
+   * Cancels the task, optionally with a reason or a stop mode. Idempotent.
+   *
+   * @example await handle.cancel({ preview: await handle.previewCancel("undo") })
+   */
+  async cancel(request: string | CancelOptions = {}): Promise<Schemas["Stopped"]> {
+    const body = typeof request === "string" ? { reason: request } : stopRequest(request);
     return this.#onLatest((task) => this.#client.stop(task, body));
+  }
+
+  /** Makes a principal such as `user:ben` the task's owner. Idempotent. */
+  async handOver(to: string, reason?: string): Promise<Schemas["HandedOver"]> {
+    return this.#onLatest((task) => this.#client.handOver(task, to, reason));
+  }
+
+  /** Takes a call over from the workers. It is held until you answer with its result. */
+  async take(step: string, reason?: string): Promise<Schemas["StepChangeResponse"]> {
+    return this.#client.take(await this.#latest(), step, reason);
+  }
+
+  /** Adds an approver, such as `group:finance`, to a call's open request. Idempotent. */
+  async escalate(
+    step: string,
+    to: string,
+    reason?: string,
+  ): Promise<Schemas["StepChangeResponse"]> {
+    return this.#client.escalate(await this.#latest(), step, to, reason);
   }
 
   /** Sends a signal to the task. */
@@ -102,6 +155,10 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
   /** Resumes a paused task. */
   async resume(reason?: string): Promise<Schemas["Paused"]> {
     return this.#onLatest((task) => this.#client.resume(task, reason));
+  }
+
+  async #latest(): Promise<string> {
+    return (await this.status()).id;
   }
 
   /** Sends a request, and repeats it for the continuation if the task turns out to have ended. */

@@ -2,6 +2,7 @@
 
 import { ChildFailed, Permanent } from "../errors.js";
 import { ROOT_FLOW } from "../flow.js";
+import { mergeOptions } from "../plan.js";
 import { unpack } from "../values/unpack.js";
 import { type CallSpec, outputOf } from "./call.js";
 import { requireTask, type TaskScope } from "./context.js";
@@ -77,7 +78,7 @@ function spec(
   join: "all" | "none",
 ): CallSpec {
   const args = taskInput(name, input, runtime);
-  const fields = taskFields({ ...defaults, ...options });
+  const fields = taskFields(mergeOptions(defaults, options));
   for (const option of ROOT_FLOW) {
     if (fields[option] && option in options) {
       throw new Permanent(

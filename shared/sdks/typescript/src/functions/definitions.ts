@@ -9,6 +9,8 @@ import {
   checkOptions,
   expand,
   type FunctionPlan,
+  fieldOf,
+  mergeOptions,
   PLAN_OPTIONS,
   STEP_FIELDS,
   type StartOptions,
@@ -54,7 +56,7 @@ export interface TaskDefinitionOptions<Output = never> extends TaskOptions {
 /** The options of a task that another task starts. */
 export type ChildOptions = Omit<TaskOptions, keyof RootFlow>;
 
-/** Each option replaces the one in the task's definition. */
+/** Each option replaces the one in the task's definition, except that leases are merged. */
 export type TaskStartOptions = TaskOptions & Pick<StartOptions, "key" | "waitForHandlers">;
 
 /** The options of a step. Without `queue`, it runs in the process of its task when possible. */
@@ -285,6 +287,12 @@ export function checkOneInput(name: string, options: unknown = {}): void {
   );
 }
 
+/** Whether a handler is an `app.task` that has options. */
+export function hasTaskOptions(handler: unknown): handler is TaskDefinition {
+  const { body, options = {} } = (handler ?? {}) as Partial<TaskDefinition>;
+  return body !== undefined && Object.keys(options).length > 0;
+}
+
 /** Returns the plan that starts a function. */
 export function functionPlan(
   task: string | TaskDefinition,
@@ -292,7 +300,7 @@ export function functionPlan(
   options: TaskStartOptions,
 ): FunctionPlan {
   if (typeof task !== "string") {
-    const all = { waitForHandlers: true, ...task.options, ...options };
+    const all = mergeOptions({ waitForHandlers: true, ...task.options }, options);
     return functionPlan(task.name, taskInput(task.name, input), all);
   }
   checkOptions(options, ["key", "waitForHandlers", ...TASK_OPTIONS]);
@@ -321,6 +329,6 @@ function objectInput(name: string, snapshot: Snapshot): Snapshot {
 
 function expandAll(options: object): Record<string, unknown> {
   const fields: Record<string, unknown> = {};
-  for (const [name, value] of Object.entries(options)) fields[name] = expand(name, value);
+  for (const [name, value] of Object.entries(options)) fields[fieldOf(name)] = expand(name, value);
   return fields;
 }

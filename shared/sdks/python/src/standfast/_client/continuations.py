@@ -39,6 +39,9 @@ class Chain:
             pass
         return result
 
+    async def latest(self) -> str:
+        return (await self.status())["task"]
+
     async def result(self, timeout: float | None) -> TaskResult:
         started, left = time.monotonic(), timeout
         try:

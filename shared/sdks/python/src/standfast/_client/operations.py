@@ -187,6 +187,10 @@ class Operations:
         """Yields a task's steps in plan order."""
         return self._items("steps", "tasks", task, "steps")
 
+    def effects(self, task: str) -> AsyncIterator[types.Effect]:
+        """Yields a task's side effects, with their requests and receipts."""
+        return self._items("effects", "tasks", task, "effects")
+
     async def journal(self, task: str, step: str = "main") -> types.Journal:
         """Returns a function's whole journal, for example for `standfast.testing.replay`."""
         entries: builtins.list[Json] = []
@@ -447,12 +451,37 @@ class Operations:
         recipient = ("tasks", task) if task else ()
         return await self._send(types.Signaled, _post(*recipient, "signals", name=name, **fields))
 
+    async def stop_plan(self, task: str, *, mode: str = "halt") -> types.StopPlan:
+        """Previews a `stop` and returns the digest that confirms it."""
+        return await self._send(types.StopPlan, _get("tasks", task, "stop-plan", mode=mode))
+
     async def stop(
-        self, task: str, *, mode: str = "halt", reason: str | None = None
+        self, task: str, *, mode: str = "halt", reason: str | None = None, digest: str | None = None
     ) -> types.TaskChange:
-        """Cancels a task. `mode` is `halt`, `drain` or `undo`. Idempotent."""
-        call = _post("tasks", task, "stop", mode=mode, reason=reason)
+        """Cancels a task. `mode` is `halt`, `drain` or `undo`. Idempotent.
+
+        With the `digest` from `stop_plan`, raises `ApiError` (`plan_moved`) and cancels nothing if
+        the preview is outdated.
+        """
+        call = _post("tasks", task, "stop", mode=mode, reason=reason, digest=digest)
         return await self._send(types.TaskChange, call)
+
+    async def hand_over(self, task: str, to: str, *, reason: str | None = None) -> types.HandedOver:
+        """Makes a principal such as `user:ben` the task's owner. Idempotent."""
+        call = _post("tasks", task, "hand-over", to=to, reason=reason)
+        return await self._send(types.HandedOver, call)
+
+    async def take(self, task: str, step: str, *, reason: str | None = None) -> types.StepChange:
+        """Takes a step over from the workers. It is held until you `answer` with its result."""
+        call = _post("tasks", task, "steps", step, "take", reason=reason)
+        return await self._send(types.StepChange, call)
+
+    async def escalate(
+        self, task: str, step: str, to: str, *, reason: str | None = None
+    ) -> types.StepChange:
+        """Adds an approver, such as `group:finance`, to a step's open request. Idempotent."""
+        call = _post("tasks", task, "steps", step, "escalate", to=to, reason=reason)
+        return await self._send(types.StepChange, call)
 
     async def pause(self, task: str, *, reason: str | None = None) -> types.TaskChange:
         """Pauses a task: running attempts finish, and no new ones start."""

@@ -54,6 +54,7 @@ class HandlerCall:
         self, handler: str | Callable[..., Any], result_type: Any, options: Mapping[str, Any]
     ) -> None:
         self._step: Json = {"id": "main", **step_target(handler)}
+        self._function = _function_definition(handler)
         self._plan: Json = {"kind": self._step["uses"]}
         target = None if isinstance(handler, str) else Handler.of(handler)
         self._input_type = target.input_type if target else Any
@@ -73,6 +74,9 @@ class HandlerCall:
 
     def plan(self, value: Any) -> Json:
         args = pack(value, self._input_type, "input")
+        if self._function:
+            given = {k: v for k, v in (self._plan | self._step).items() if k not in ("id", "uses")}
+            return {**merge_fields(self._function, given), "input": args}
         return {**self._plan, "steps": [{**self._step, "args": args}]}
 
 
@@ -85,6 +89,27 @@ def function_fields(options: Mapping[str, Any]) -> Json:
     """Converts `TaskOptions` to the fields of a function's plan."""
     check_options(options, TaskOptions)
     return {k: encode(_expand(k, v), k) for k, v in options.items() if v is not None}
+
+
+def merge_fields(defined: Json, given: Json) -> Json:
+    """Overrides a definition's fields. Its lease keeps the terms and limits that are not named."""
+    fields = defined | given
+    if isinstance(old := defined.get("lease"), dict) and isinstance(
+        new := given.get("lease"), dict
+    ):
+        fields["lease"] = old | new
+        if isinstance(old.get("limits"), dict) and isinstance(new.get("limits"), dict):
+            fields["lease"]["limits"] = old["limits"] | new["limits"]
+    return fields
+
+
+def _function_definition(handler: str | Callable[..., Any]) -> Json | None:
+    """Returns the plan of an `@app.task` whose options a one-step plan would lose."""
+    if isinstance(handler, str):
+        return None
+    definition = inspect.unwrap(handler, stop=lambda layer: hasattr(type(layer), "_as_plan"))
+    plan: Json = definition._as_plan() if hasattr(type(definition), "_as_plan") else {}
+    return plan if plan.keys() - {"function", "queue"} else None
 
 
 def function_plan(name: str, input: Any, options: Mapping[str, Any]) -> Json:
@@ -156,7 +181,7 @@ def _expand(name: str, value: Any) -> Any:
     match name, value:
         case "approval", True:
             return {}
-        case "approvers", str():
+        case "approvers" | "operators" | "viewers" | "artifacts", str():
             return [value]
         case "retry", _:
             return {"max_attempts": value}

@@ -375,11 +375,22 @@ class Execution(Scheduler):
             returned.error = UsageError(
                 f"call {id} was never awaited; in an async task, await every durable call"
             )
+        if not returned.error and not self.cleanup:
+            self._warn_of_unread_signals()
         if not returned.error:
             for call in self.pending_calls():
                 if call.is_interruptible:
                     self.cancel(call)
         self.is_frozen = True
+
+    def _warn_of_unread_signals(self) -> None:
+        if unread := self.signals.unreceived():
+            log.warning(
+                "task %s: %s returned without receiving the signal of %s; no wait was left for it",
+                self.attempt.claim["task"],
+                self.definition.name,
+                ", ".join(unread),
+            )
 
     def unwind_branches(self) -> None:
         """Cancels the branches that are left after the return, and runs their cleanup steps."""

@@ -124,6 +124,16 @@ class Signals:
     def moment(self) -> object:
         return self._code.seen, self._code.events_seen, self._handed
 
+    def unreceived(self) -> list[str]:
+        """Returns the calls whose signals the code has not received, oldest first."""
+        signals = [signal for named in self._buffered.values() for signal in named]
+        for receipts in self.unread.values():
+            signals += (
+                it.signal for task, it in receipts.items() if task.is_abandoned(self._code.main)
+            )
+        signals.sort(key=lambda it: (it.sent_at or 0, it.position))
+        return [signal.entry["step"] for signal in signals]
+
     async def receive(self, call: Call, task: FunctionTask) -> Any:
         """Waits for the result of a call that has been made."""
         wait = _Wait(next(self._numbers), call, task)

@@ -103,7 +103,27 @@ class _TaskFlow(_StepFlow, total=False):
     start: Duration | datetime | DelayedStart
 
 
-class StartOptions(_TaskFlow, total=False):
+class _PlanOptions(_TaskFlow, total=False):
+    goal: str
+    labels: Mapping[str, str]
+    #: Changes only the terms and limits that it names. The others come from the definition.
+    lease: Mapping[str, Any]
+    #: With a duration or a time, the task fails when the deadline passes.
+    deadline: Duration | datetime | Mapping[str, Any]
+    retention: Duration
+    #: Who answers for the task, such as `user:ana`. The default is the caller who starts it.
+    owner: str
+    #: Who may also pause, cancel and repair it.
+    operators: str | Sequence[str]
+    approvers: str | Sequence[str]
+    viewers: str | Sequence[str]
+    #: A CEL condition such as `steps.main.output.ok`. While it is false, the task cannot complete.
+    complete_when: str
+    #: The artifacts without which the task cannot complete, as `STEP/NAME`.
+    artifacts: str | Sequence[str]
+
+
+class StartOptions(_PlanOptions, total=False):
     """Options of `start`. A mapping has the same form as the plan field of that name."""
 
     queue: str
@@ -118,18 +138,11 @@ class StartOptions(_TaskFlow, total=False):
     cost: Mapping[str, Any]
     #: Gives the handler the task's directory as `attempt.workspace`.
     workspace: bool
-    goal: str
-    labels: Mapping[str, str]
-    lease: Mapping[str, Any]
-    #: With a duration or a time, the task fails when the deadline passes.
-    deadline: Duration | datetime | Mapping[str, Any]
-    retention: Duration
-    approvers: str | Sequence[str]
     #: Accept the task even if no worker has announced the handler yet.
     wait_for_handlers: bool
 
 
-class TaskOptions(_TaskFlow, total=False):
+class TaskOptions(_PlanOptions, total=False):
     """Options of a durable function. A mapping has the same form as the plan field of that name."""
 
     queue: str
@@ -140,13 +153,6 @@ class TaskOptions(_TaskFlow, total=False):
     approval: bool | Mapping[str, Any]
     #: By default, a function that fails blocks its task until an operator decides.
     on_failure: Literal["fail", "pause"]
-    goal: str
-    labels: Mapping[str, str]
-    lease: Mapping[str, Any]
-    #: With a duration or a time, the task fails when the deadline passes.
-    deadline: Duration | datetime | Mapping[str, Any]
-    retention: Duration
-    approvers: str | Sequence[str]
     #: Accept handlers that no worker has announced yet. The default for `Task.start` is true.
     wait_for_handlers: bool
 

@@ -179,9 +179,85 @@ class Task(TypedDict):
     limits: NotRequired[list[Limit]]
     deadline: NotRequired[str]
     checkpoint: NotRequired[str]
+    #: What comes next, according to the last named checkpoint.
+    next_action: NotRequired[str]
     pause: NotRequired[Json]
     stop: NotRequired[Json]
     failure: NotRequired[Failure]
+
+
+Effect = TypedDict(
+    "Effect",
+    {
+        "step": str,
+        "name": str,
+        "class": str,
+        "generation": int,
+        "key": str,
+        "standing": Literal["in_flight", "uncertain", "landed", "not_landed"],
+        "since": str,
+        "worker": str,
+        "attempt": int,
+        "request_sha256": str,
+        "request": NotRequired[Json],
+        "receipt": NotRequired[Json],
+        "target": NotRequired[str],
+        "says": NotRequired[str],
+        "how": NotRequired[str],
+        "undone_at": NotRequired[str],
+        "sent_by": NotRequired[str],
+        "answers": NotRequired[list[dict[str, str]]],
+    },
+)
+"""A side effect. `request` and `receipt` have a `value`, or a `blob` if they are large."""
+
+
+class StopItem(TypedDict):
+    """Something that a cancellation affects, with its state (`now`) and its outcome (`fate`)."""
+
+    kind: str
+    id: str
+    now: str
+    fate: str
+    step: NotRequired[str]
+    says: NotRequired[str]
+    target: NotRequired[str]
+    #: The handler that undoes the effect, and its position in the undo order.
+    undo: NotRequired[str]
+    position: NotRequired[int]
+
+
+class StopPlan(TypedDict):
+    """The preview of a cancellation."""
+
+    id: str
+    mode: str
+    state: TaskState
+    at: str
+    #: Confirms the preview. Absent if the task changed too fast to be read consistently.
+    digest: NotRequired[str]
+    #: The number of items of each kind. `items` has up to 200 of each.
+    counts: dict[str, int]
+    items: list[StopItem]
+    text: list[str]
+
+
+class HandedOver(TypedDict):
+    """A task and its owner after a hand-over."""
+
+    id: str
+    owner: str
+    state: TaskState
+
+
+class StepChange(TypedDict):
+    """The state after a step was taken over or escalated."""
+
+    task: str
+    step: str
+    changed: bool
+    state: TaskState
+    step_state: StepState
 
 
 class Artifact(TypedDict):
