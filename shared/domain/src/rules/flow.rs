@@ -4,11 +4,12 @@
 //! that turn, so a permit that they revoke can never be used, however late its claim arrives.
 
 use super::attempts::end_attempt;
-use super::steps::release;
-use super::{Decision, DecisionContext, step_keys, stop};
+use super::stop;
 use crate::error::{CommandRejection, DecideError};
 use crate::flow::{LimitId, Permit, PermitRequest, Ticket};
 use crate::ids::{Principal, StepId, TaskId};
+use crate::rules::decision::{Decision, DecisionContext, step_keys};
+use crate::rules::steps::transitions;
 use crate::state::event::{Change, Throttling};
 use crate::state::outcome::FailureClass;
 use crate::state::record::{Definition, Key, StepState, StepStatus, StopMode};
@@ -106,7 +107,7 @@ pub(super) fn decide(
 fn is_current(view: &View, ticket: &Ticket) -> Result<bool, DecideError> {
     view.require(step_keys(&ticket.step))?;
     let state = view.step(&ticket.step)?;
-    Ok(release::may_progress(&view.header()?.phase, view.definition(&ticket.step)?)
+    Ok(transitions::may_progress(&view.header()?.phase, view.definition(&ticket.step)?)
         && matches!(state.status, StepStatus::Ready { .. })
         && (state.attempt, state.turn()) == (ticket.attempt, ticket.turn)
         && view.claim(&ticket.step)?.is_none())

@@ -1,10 +1,19 @@
 //! Commands, and the rules that turn them into changes.
 //!
+//! The files form layers, and import only downwards:
+//!
+//! 1. `decision`, and the transitions in `steps::transitions` and `attempts::running`.
+//! 2. The features' own rules, such as `leases`, `approvals` and `effects::holds`.
+//! 3. `admission`: the ordered checks that releases, claims and intents pass.
+//! 4. The commands, which this file dispatches.
+//!
 //! A decision never modifies the view, and does not depend on which other records are loaded.
 
+mod admission;
 mod approvals;
 pub(crate) mod attempts;
 mod children;
+mod decision;
 mod effects;
 pub mod flow;
 pub mod fork;
@@ -24,6 +33,7 @@ use std::sync::Arc;
 
 use self::attempts::claim::ClaimParams;
 use self::attempts::take;
+use self::decision::step_keys;
 use self::tasks::verify;
 use crate::amounts::Amounts;
 use crate::error::DecideError;
@@ -33,11 +43,9 @@ use crate::state::ceiling::Ceiling;
 use crate::state::event::Change;
 use crate::state::hold::Answer;
 use crate::state::outcome::Outcome;
-use crate::state::record::{
-    ClaimRequestId, Key, NotAppliedReason, Payload, Record, ResultQueue, StopMode,
-};
+use crate::state::record::{ClaimRequestId, Key, NotAppliedReason, Payload, ResultQueue, StopMode};
 use crate::state::view::{Attempt, View};
-use crate::time::{Span, Time};
+use crate::time::Span;
 
 pub use approvals::ask::ApprovalDecision;
 pub use approvals::ask::DIGEST_CHARS_MIN;
@@ -50,17 +58,20 @@ pub use children::ChildrenCommand;
 pub use children::EndedChild;
 pub use children::join_output;
 pub use children::tree::TreeCommand;
-pub use effects::undo::{UNDO_ALLOWANCE, awaited_children};
+pub use decision::{Decision, DecisionContext};
+pub use effects::undo::awaited_children;
 pub use effects::{EffectReporter, Intent};
 pub use leases::{LeaseAction, LeaseRequest, child_lease};
 pub use rewind::failed_steps::FailureFilter;
 pub use rewind::rewound_tasks::TasksSelection;
-pub use rewind::{EffectSelector, RewindRequest, RewindTarget, UndoSelection};
+pub use rewind::target::RewindTarget;
+pub use rewind::{EffectSelector, RewindRequest, UndoSelection};
 pub use steps::added_steps::AddedStepInfo;
 pub use steps::forecast::{Forecast, forecast};
-pub use steps::release::{Resolution, to_resolve};
+pub use steps::release::to_resolve;
 pub use steps::signal::{Signal, awaited};
 pub use steps::timer::TimerKind;
+pub use steps::transitions::{Resolution, UNDO_ALLOWANCE};
 pub use tasks::amend::AmendRequest;
 pub use tasks::submit::{Submission, is_written_at_creation, prewrite_record};
 
@@ -265,44 +276,6 @@ impl Command {
     }
 }
 
-/// The inputs to a decision besides the view and the command.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DecisionContext {
-    /// The store's time.
-    pub now: Time,
-    pub actor: Principal,
-    /// The approximate number of records that fit in one commit.
-    pub changes_max: usize,
-}
-
-/// The result of deciding a command.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Decision {
-    /// The changes to apply, in order.
-    pub changes: Vec<Change>,
-    /// Records to store with the changes, because no event contains them.
-    pub payloads: Vec<(Key, Record)>,
-}
-
-impl Decision {
-    /// The decision for a command that has no effect, or has already been applied.
-    fn unchanged() -> Self {
-        Self::default()
-    }
-}
-
-impl From<Change> for Decision {
-    fn from(change: Change) -> Self {
-        Self { changes: vec![change], payloads: Vec::new() }
-    }
-}
-
-impl From<Vec<Change>> for Decision {
-    fn from(changes: Vec<Change>) -> Self {
-        Self { changes, payloads: Vec::new() }
-    }
-}
-
 /// Returns the claims that a command's commit must guard, since claims change without the header.
 ///
 /// `StopAsPlanned` and `AdvanceEnding` guard only the claims that they list. No other claim can be
@@ -394,10 +367,6 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
     keys
 }
 
-fn step_keys(step: &StepId) -> [Key; 3] {
-    [Key::Definition(step.clone()), Key::Step(step.clone()), Key::Claim(step.clone())]
-}
-
 /// Decides a command. The same view, command and context always produce the same result.
 pub fn decide(
     view: &View,
@@ -436,7 +405,7 @@ fn decide_command(
         }
         Command::Flow(command) => flow::decide(view, command, given),
         Command::RenewClaim { at, details, alive, cost } => {
-            attempts::claim::renew(view, at, details.clone(), *alive, cost.clone(), given)
+            attempts::running::renew(view, at, details.clone(), *alive, cost.clone(), given)
         }
         Command::Rewind(wanted) => rewind::decide(view, wanted, given),
         Command::ContinueRewind => rewind::rewind_parts::continue_rewind(view, given),
@@ -494,9 +463,4 @@ fn index_entries_cleared(view: &View) -> Result<Decision, DecideError> {
         true => Change::IndexEntriesCleared.into(),
         false => Decision::unchanged(),
     })
-}
-
-/// Returns the digest by which events refer to a payload.
-pub(crate) fn digest(value: &impl serde::Serialize) -> String {
-    crate::canonical::digest_of(value)
 }

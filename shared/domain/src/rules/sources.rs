@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::attempts::claim;
-use super::{Decision, DecisionContext, leases, rewind};
+use super::{leases, rewind};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, TaskId};
+use crate::rules::attempts::running;
+use crate::rules::decision::{Decision, DecisionContext};
 use crate::state::event::{Change, SourceChange};
 use crate::state::hold::{Answer, Hold, HoldReason, StaleSource};
 use crate::state::record::{Definition, Key, Phase, Record, SourceUse, Sources, StepGroup};
@@ -60,7 +61,7 @@ pub(super) fn declare(
         return Err(CommandRejection::StepNotSteerable { step, why }.into());
     }
     let (name, version, since) =
-        (name.clone(), version.clone(), claim::held_claim(view, at)?.started_at);
+        (name.clone(), version.clone(), running::held_claim(view, at)?.started_at);
     Ok(Change::SourcesChanged(SourceChange::Read { step, name, version, since }).into())
 }
 

@@ -14,23 +14,30 @@ mod request;
 use serde_json::{Value, json};
 
 pub use self::request::approval_request_content;
+use self::request::description;
 pub(crate) use self::request::{ResolvedApprovalRequest, check_at_claim, renew, request};
 use self::request::{address, request_changes, with_all_guards};
+use super::audience::{is_approver, matches_actor};
 use super::standing;
 use crate::canonical::approval_digest;
 use crate::error::{CommandRejection, DecideError};
-use crate::ids::{Principal, StepId};
+use crate::ids::StepId;
 use crate::plan::{ApprovalRequestPlan, OnExpiry, Uses};
+use crate::rules::approvals::audience;
 use crate::rules::attempts::{end_attempt, take};
+use crate::rules::decision::{Decision, DecisionContext, digest};
+use crate::rules::effects::holds;
 use crate::rules::permissions::Groups;
-use crate::rules::steps::release;
-use crate::rules::steps::release::ReadyReason;
-use crate::rules::{Decision, DecisionContext, digest, effects, stop};
+use crate::rules::steps::transitions;
+use crate::rules::steps::transitions::ReadyReason;
+pub(crate) use crate::rules::steps::transitions::succeeded;
+use crate::rules::steps::transitions::{current_input, require_open};
+use crate::rules::stop;
 use crate::state::event::{AddedApprover, Change, InputChange};
 use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::{FailureClass, Payload, truncate};
 use crate::state::record::{
-    ApprovalRequestState, Definition, Key, Phase, Record, SkipReason, StepState, StepStatus,
+    ApprovalRequestState, Definition, Key, Record, SkipReason, StepState, StepStatus,
 };
 use crate::state::view::View;
 
@@ -75,51 +82,6 @@ impl Verdict {
             Self::Reject => Answer::Reject,
             Self::Respond(_) => Answer::Respond,
         }
-    }
-}
-
-/// Returns the step's approvers, which default to the task's. Signals have no such default, because
-/// they come from programs.
-pub(crate) fn step_approvers(
-    view: &View,
-    plan: &ApprovalRequestPlan,
-) -> Result<Vec<Principal>, DecideError> {
-    view.require([Key::Meta])?;
-    Ok(match plan.by.is_empty() && !plan.is_signal {
-        true => view.meta()?.approvers.clone(),
-        false => plan.by.clone(),
-    })
-}
-
-fn hold(
-    view: &View,
-    plan: &ApprovalRequestPlan,
-    reason: HoldReason,
-    by: Vec<Principal>,
-    given: &DecisionContext,
-) -> Result<Hold, DecideError> {
-    let message = waits_for(reason, &by);
-    let gate = view.gate()?;
-    Ok(Hold {
-        due: plan.expires.map(|span| given.now.after(span)),
-        remind_at: plan.remind.map(|span| given.now.after(span)),
-        then: plan.expires.map(|_| plan.on_expiry.clone()),
-        paused_ms: plan.expires.map(|_| gate.total_paused_ms(given.now)),
-        asked: by,
-        ..Hold::new(reason, message, given.now)
-    })
-}
-
-/// Formats a hold's message: what it waits for, and from whom.
-pub(crate) fn waits_for(reason: HoldReason, by: &[Principal]) -> String {
-    let what = match reason {
-        HoldReason::Input => "waits for input",
-        _ => "waits for approval",
-    };
-    let names: Vec<String> = by.iter().map(ToString::to_string).collect();
-    match names.is_empty() {
-        true => what.to_owned(),
-        false => format!("{what} by {}", names.join(" or ")),
     }
 }
 
@@ -260,19 +222,6 @@ fn modify(
     Ok(decision)
 }
 
-/// Rejects a manual change to a step whose task is ending or has ended.
-pub(crate) fn require_open(view: &View, definition: &Definition) -> Result<(), DecideError> {
-    let header = view.header()?;
-    if matches!(header.phase, Phase::Ended { .. }) {
-        return Err(CommandRejection::TaskEnded(header.state).into());
-    }
-    if release::may_progress(&header.phase, definition) {
-        return Ok(());
-    }
-    let (step, why) = (definition.plan.id.clone(), "the task is ending");
-    Err(CommandRejection::StepNotSteerable { step, why: why.to_owned() }.into())
-}
-
 /// Rejects an actor who is not an approver.
 fn require_approver(
     hold: &Hold,
@@ -311,28 +260,6 @@ fn require_other_than_owner(
     }
 }
 
-/// Returns true if the actor may resolve the hold.
-pub(crate) fn is_approver(
-    hold: &Hold,
-    groups: &Groups,
-    may_answer: bool,
-    given: &DecisionContext,
-) -> bool {
-    match hold.asked.is_empty() {
-        true => may_answer,
-        false => hold.asked.iter().any(|named| matches_actor(named, groups, given)),
-    }
-}
-
-/// Returns true if `named` is the actor or one of the actor's groups.
-pub(crate) fn matches_actor(named: &Principal, groups: &Groups, given: &DecisionContext) -> bool {
-    *named == given.actor
-        || match groups {
-            Groups::All => named.is_group(),
-            Groups::Named(groups) => groups.contains(named),
-        }
-}
-
 /// Rejects an approval whose digest is missing or does not match the current request.
 fn require_digest(
     request: &ApprovalRequestState,
@@ -352,34 +279,6 @@ fn require_digest(
         None => format!("review the request and pass its digest, {}", request.digest),
     };
     Err(CommandRejection::AnswerNotApplicable { answer, why }.into())
-}
-
-/// Returns the input with which the step would run.
-pub(crate) fn current_input(
-    view: &View,
-    definition: &Definition,
-    state: &StepState,
-) -> Result<Value, DecideError> {
-    let Some(key) = state.input_key(&definition.plan.id) else {
-        return Ok(definition.plan.with.clone());
-    };
-    Ok(match view.get(&key)? {
-        Some(Record::Value(input)) => input.clone(),
-        _ => definition.plan.with.clone(),
-    })
-}
-
-fn description(
-    view: &View,
-    definition: &Definition,
-    state: &StepState,
-) -> Result<Value, DecideError> {
-    let own =
-        definition.plan.approval_request().map(|request| request.card.clone()).unwrap_or_default();
-    Ok(match view.get(&Key::Description(definition.plan.id.clone(), state.round))? {
-        Some(Record::Value(description)) => description.clone(),
-        _ => own,
-    })
 }
 
 /// Continues a request that has reached its quorum. The step runs, or succeeds if it is an approval
@@ -407,24 +306,11 @@ fn approved(
         return Ok(succeeded(definition, state, Payload::Inline(output)));
     }
     let mut changes =
-        vec![release::ready(view, definition, state, given.now, ReadyReason::Restarted)?];
-    if let Some(hold) = effects::changed_at_release(view, definition, state, input, given.now)? {
+        vec![transitions::ready(view, definition, state, given.now, ReadyReason::Restarted)?];
+    if let Some(hold) = holds::changed_at_release(view, definition, state, input, given.now)? {
         changes.push(Change::StepHeld { step: definition.plan.id.clone(), hold });
     }
     Ok(changes.into())
-}
-
-/// Completes a step with an output that was supplied instead of produced by an attempt.
-pub(crate) fn succeeded(definition: &Definition, state: &StepState, output: Payload) -> Decision {
-    let (step, round) = (definition.plan.id.clone(), state.round);
-    let answered = Change::StepAnswered {
-        step: step.clone(),
-        round,
-        output_sha256: digest(&output),
-        checkpoint: definition.plan.checkpoint.clone(),
-    };
-    let payloads = vec![(Key::Output(step, round), Record::Payload(output))];
-    Decision { changes: vec![answered], payloads }
 }
 
 /// Applies `on_expiry` to a request that has expired.
@@ -444,7 +330,7 @@ pub(crate) fn expired(
         Some(OnExpiry::Escalate(to)) => {
             let next = ApprovalRequestPlan { on_expiry: OnExpiry::Fail, ..plan };
             let by = vec![to.clone()];
-            let hold = self::hold(view, &next, hold.reason, by, given)?;
+            let hold = audience::hold(view, &next, hold.reason, by, given)?;
             view.require([Key::Owner, Key::Meta])?;
             let added =
                 AddedApprover { step: step.clone(), to: to.clone(), quorum: 1, reason: None };
@@ -466,12 +352,4 @@ pub(crate) fn reminded(definition: &Definition, hold: &Hold, given: &DecisionCon
     let remind_at = every.map(|span| given.now.after(span));
     let hold = Hold { remind_at, reminders: hold.reminders + 1, ..hold.clone() };
     Change::StepHeld { step: definition.plan.id.clone(), hold }
-}
-
-/// Returns true if a step needs approval before it can run again.
-pub(crate) fn is_unapproved(definition: &Definition, state: &StepState) -> bool {
-    state
-        .ask
-        .as_ref()
-        .map_or(definition.plan.approval_request().is_some(), |request| !request.is_approved())
 }

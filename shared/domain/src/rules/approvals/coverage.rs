@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::guards::{distinct, imposed_by, is_guard};
-use super::{StepReads, with_added_guards};
+use super::reads::{StepReads, with_added_guards};
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::{EffectClass, Uses};

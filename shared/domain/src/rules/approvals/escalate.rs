@@ -2,11 +2,13 @@
 //!
 //! The quorum and existing votes are unchanged. Only a current approver can add another.
 
-use super::ask;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{Principal, StepId};
+use crate::rules::approvals::audience;
+use crate::rules::decision::{Decision, DecisionContext};
 use crate::rules::permissions::Groups;
-use crate::rules::{Decision, DecisionContext, stop};
+use crate::rules::steps::transitions;
+use crate::rules::stop;
 use crate::state::event::{AddedApprover, Change};
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::outcome::truncate;
@@ -41,7 +43,7 @@ pub(crate) fn decide(
         let (step, why) = (step.clone(), why.to_owned());
         Err(CommandRejection::StepNotSteerable { step, why }.into())
     };
-    ask::require_open(view, definition)?;
+    transitions::require_open(view, definition)?;
     let (StepStatus::Held { hold }, Some(pending)) = (&state.status, &state.ask) else {
         return refuse("it has no pending request");
     };
@@ -52,12 +54,12 @@ pub(crate) fn decide(
     if current.contains(&wanted.to) {
         return Ok(Decision::unchanged());
     }
-    if !wanted.is_admin && !ask::is_approver(hold, &wanted.groups, wanted.may_answer, given) {
+    if !wanted.is_admin && !audience::is_approver(hold, &wanted.groups, wanted.may_answer, given) {
         let why = "only an approver of this step can add another".to_owned();
         return Err(CommandRejection::NotApprover(why).into());
     }
     let approvers: Vec<Principal> = current.into_iter().chain([wanted.to.clone()]).collect();
-    let message = ask::waits_for(hold.reason, &approvers);
+    let message = audience::waits_for(hold.reason, &approvers);
     let escalated = Change::Escalated(AddedApprover {
         step: step.clone(),
         to: wanted.to.clone(),

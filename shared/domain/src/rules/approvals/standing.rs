@@ -2,12 +2,13 @@
 //!
 //! They are stored in the gate, so no claim can slip past a revocation.
 
-use super::{approvers, ask};
+use super::approvers;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::HandlerName;
 use crate::plan::Uses;
+use crate::rules::approvals::audience;
+use crate::rules::decision::{Decision, DecisionContext};
 use crate::rules::permissions::Groups;
-use crate::rules::{Decision, DecisionContext};
 use crate::state::event::{Change, StandingChange};
 use crate::state::hold::Answer;
 use crate::state::record::{
@@ -37,7 +38,7 @@ fn subject(
             "the task does not permit a standing approval for `{tool}`; add it to `lease.standing`"
         )));
     }
-    Ok(Ok((tool.clone(), approvers(plan, &ask::step_approvers(view, plan)?))))
+    Ok(Ok((tool.clone(), approvers(plan, &audience::step_approvers(view, plan)?))))
 }
 
 /// Extends the actor's vote for a step to all later calls of its tool.
@@ -53,7 +54,7 @@ pub(super) fn grant(
         |why| CommandRejection::AnswerNotApplicable { answer: Answer::Approve, why }.into();
     let (tool, approvers) = subject(view, definition, state, request)?.map_err(refuse)?;
     let (named, standing) = (&approvers.by, view.gate()?.standing);
-    if !named.is_empty() && !named.iter().any(|it| ask::matches_actor(it, groups, given)) {
+    if !named.is_empty() && !named.iter().any(|it| audience::matches_actor(it, groups, given)) {
         return Err(refuse("an escalation covers only this request".to_owned()));
     }
     if votes_for(&standing, &tool, &approvers).any(|vote| vote.by == given.actor) {

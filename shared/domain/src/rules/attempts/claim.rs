@@ -3,19 +3,18 @@
 
 use std::collections::BTreeSet;
 
-use crate::amounts::Amounts;
-use crate::error::{CommandRejection, DecideError};
+use crate::error::DecideError;
 use crate::ids::{HandlerName, StepId, WorkerId};
-use crate::plan::{EffectClass, Uses};
-use crate::rules::approvals::ask;
-use crate::rules::steps::release;
-use crate::rules::{Decision, DecisionContext, flow, functions, leases, sources, step_keys};
-use crate::state::event::{Change, ClaimRenewal};
+use crate::plan::Uses;
+use crate::rules::admission;
+use crate::rules::admission::Stage;
+use crate::rules::decision::{Decision, DecisionContext, step_keys};
+use crate::rules::flow;
+use crate::state::event::Change;
 use crate::state::record::{
-    CallKind, Claim, ClaimRequestId, Definition, Gate, Key, OVERRUN, Phase, StepGroup, StepState,
-    StepStatus,
+    CallKind, Claim, ClaimRequestId, Definition, Key, StepState, StepStatus,
 };
-use crate::state::view::{Attempt, View};
+use crate::state::view::View;
 use crate::time::{SPAN_MAX, Span};
 
 pub(crate) struct ClaimParams<'a> {
@@ -50,40 +49,28 @@ pub(crate) fn claim(
     if claimed.is_some_and(|claim| request.is_answered_by(claim, given)) {
         return Ok(Decision::unchanged());
     }
-    let refuse = |why| Err(CommandRejection::NotClaimable { step: step.clone(), why }.into());
     let (header, definition) = (view.header()?, view.definition(step)?);
     let (gate, state) = (view.gate()?, view.step(step)?);
-    if let Some(why) = forbidden_by_task(view, definition, &gate)? {
-        return refuse(why);
-    }
-    let StepStatus::Ready { .. } = state.status else {
-        return refuse("is not ready");
-    };
-    if let Some(why) = ineligibility_reason(request, definition, &state, given) {
-        return refuse(why);
-    }
-    if let Some(why) = reserved_for_function(view, request, definition, given)? {
-        return refuse(why);
-    }
-    if claimed.is_some() {
-        // This applies to the same worker too: a duplicate message would start the attempt twice.
-        return refuse("is claimed by a worker");
-    }
     let give_up_at = state.total_deadline(&gate, given.now);
-    if give_up_at.is_some_and(|at| at <= given.now) {
-        return refuse("has exceeded its total timeout");
-    }
-    if flow::is_expired(view, given)? {
-        return refuse("belongs to a task that has expired");
-    }
-    if let Some(instead) = hold_instead_of_start(view, definition, &state, given)? {
-        return Ok(instead);
-    }
-    let permit = match leases::permit_start(view, definition, &state, given)? {
+    let ineligible = if !matches!(state.status, StepStatus::Ready { .. }) {
+        Some("is not ready")
+    } else if let Some(why) = ineligibility_reason(request, definition, &state, given) {
+        Some(why)
+    } else if let Some(why) = reserved_for_function(view, request, definition, given)? {
+        Some(why)
+    } else if claimed.is_some() {
+        // This applies to the same worker too: a duplicate message would start the attempt twice.
+        Some("is claimed by a worker")
+    } else if give_up_at.is_some_and(|at| at <= given.now) {
+        Some("has exceeded its total timeout")
+    } else {
+        flow::is_expired(view, given)?.then_some("belongs to a task that has expired")
+    };
+    let stage = Stage::Claim { ineligible, permit: request.permit };
+    let permit = match admission::admit(view, definition, &state, stage, given)? {
         Ok(permit) => permit,
         Err(instead) => return Ok(instead),
     };
-    flow::require_permit(view, definition, &state, request.permit)?;
     let (longest, heartbeat) = time_limits(definition);
     let ends_at =
         permit.ends_at.into_iter().chain(give_up_at).fold(given.now.after(longest), Ord::min);
@@ -115,21 +102,6 @@ pub(crate) fn claim(
     Ok(vec![started, claimed].into())
 }
 
-/// Returns the hold that replaces a start whose approval or data is no longer valid.
-fn hold_instead_of_start(
-    view: &View,
-    definition: &Definition,
-    state: &StepState,
-    given: &DecisionContext,
-) -> Result<Option<Decision>, DecideError> {
-    let request = ask::check_at_claim(view, definition, state, given)?;
-    if request.is_some() || definition.plan.effect_class() == EffectClass::None {
-        return Ok(request);
-    }
-    let hold = sources::hold_if_stale(view, definition, given.now)?;
-    Ok(hold.map(|hold| Change::TaskHeld { hold }.into()))
-}
-
 /// Returns the attempt timeout and the heartbeat timeout. A function's timeout counts from its last
 /// progress.
 fn time_limits(definition: &Definition) -> (Span, Option<Span>) {
@@ -150,12 +122,12 @@ fn reserved_for_function(
     let Some(function) = definition.called_by() else { return Ok(None) };
     let why = if definition.is_call(CallKind::Inline) {
         "is an inline call, which only its function can run"
-    } else if functions::may_have_timed_out(view, definition, given)? {
+    } else if may_have_timed_out(view, definition, given)? {
         "may have timed out, which its function has yet to decide"
     } else {
         return Ok(None);
     };
-    let own = functions::claim_request(function, view.step(function)?.attempt);
+    let own = claim_request(function, view.step(function)?.attempt);
     Ok((request.request != Some(&own)).then_some(why))
 }
 
@@ -178,74 +150,28 @@ fn ineligibility_reason(
     is_own.then_some("was approved by this worker's own principal")
 }
 
-/// Returns why the task or one of its ancestors prevents a step from starting, if one does.
-pub(crate) fn forbidden_by_task(
-    view: &View,
-    definition: &Definition,
-    gate: &Gate,
-) -> Result<Option<&'static str>, DecideError> {
-    let phase = &view.header()?.phase;
-    let is_closed = gate.closed && definition.step_group() == StepGroup::Main;
-    if let Phase::Ended { .. } = phase {
-        return Ok(Some("belongs to a task that has ended"));
-    }
-    if !release::may_progress(phase, definition) || is_closed {
-        return Ok(Some("belongs to a task that is ending"));
-    }
-    if !gate.holds.is_empty() {
-        return Ok(Some("belongs to a task that is held"));
-    }
-    forbidden_above(view, definition)
+pub(crate) fn claim_request(function: &StepId, attempt: u32) -> ClaimRequestId {
+    ClaimRequestId { id: format!("{function}/{attempt}"), indexed: false }
 }
 
-/// Returns why an ancestor prevents a step from starting, if one does. Undo and `finally` steps
-/// start regardless of their ancestors.
-fn forbidden_above(
-    view: &View,
-    definition: &Definition,
-) -> Result<Option<&'static str>, DecideError> {
-    if definition.step_group() != StepGroup::Main {
-        return Ok(None);
-    }
-    let gates = view.ancestor_gates()?;
-    if gates.iter().any(|(_, gate)| gate.closed) {
-        return Ok(Some("belongs to a task whose parent is ending"));
-    }
-    let is_held = gates.iter().any(|(_, gate)| !gate.holds.is_empty());
-    Ok(is_held.then_some("belongs to a task whose parent is held"))
-}
+/// How long a function gets to replay its journal and cancel the calls that have timed out.
+const REPLAY_TIME: Span = Span::from_secs(15);
 
-/// Returns the attempt's claim, or rejects the attempt if it has been fenced.
-pub(crate) fn held_claim<'v>(view: &'v View, at: &Attempt) -> Result<&'v Claim, DecideError> {
-    view.require([Key::Gate, Key::Claim(at.step.clone())])?;
-    let fenced = || CommandRejection::Fenced { step: at.step.clone(), attempt: at.attempt };
-    let claim = view.claim(&at.step)?.ok_or_else(fenced)?;
-    let held = claim.worker == at.worker
-        && claim.attempt == at.attempt
-        && claim.epoch == at.epoch
-        && view.gate()?.epoch == at.epoch;
-    if held { Ok(claim) } else { Err(fenced().into()) }
-}
-
-pub(crate) fn renew(
+/// Returns true for an approved call whose function has yet to react to a timer, which may be this
+/// call's timeout. Otherwise an approval that came too late would run after a worker outage.
+fn may_have_timed_out(
     view: &View,
-    at: &Attempt,
-    details: Option<String>,
-    alive: bool,
-    cost: Option<Amounts>,
+    step: &Definition,
     given: &DecisionContext,
-) -> Result<Decision, DecideError> {
-    let claim = held_claim(view, at)?;
-    let alive_at = if alive { given.now } else { claim.last_alive_at() };
-    let most = Claim { last_alive_at: Some(alive_at), ..claim.clone() }.renewal_limit();
-    // A worker that keeps running after the lease has expired is fenced within `OVERRUN`.
-    let most =
-        view.gate()?.lease_expired_since().map_or(most, |since| most.min(since.after(OVERRUN)));
-    // Schedulers detect a renewal by a changed expiry, so advance it even if the clock has not
-    // moved or another process's clock is ahead.
-    let later = claim.expires_at.after(Span(1));
-    let expires_at = given.now.after(claim.length).max(later).min(most);
-    let (step, last_alive_at) = (at.step.clone(), alive_at);
-    let renewal = ClaimRenewal { step, expires_at, details, last_alive_at, cost };
-    Ok(Change::ClaimRenewed(renewal).into())
+) -> Result<bool, DecideError> {
+    let (Some(call), Some(function), Some(_)) = (&step.call, &step.added_by, &step.plan.approval)
+    else {
+        return Ok(false);
+    };
+    let has_fired = view.function(function)?.fired_timer.is_some_and(|at| at >= call.seen);
+    if !has_fired || view.step(function)?.is_settled() {
+        return Ok(false);
+    }
+    // A function that keeps running does not report which entries it has received.
+    Ok(view.claim(function)?.is_none_or(|it| given.now < it.started_at.after(REPLAY_TIME)))
 }

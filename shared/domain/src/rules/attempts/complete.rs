@@ -4,9 +4,12 @@ use super::end_attempt;
 use crate::amounts::Amounts;
 use crate::error::{CommandRejection, DecideError};
 use crate::plan::faults::added_steps_message;
+use crate::rules::attempts::running;
+use crate::rules::decision::{Decision, DecisionContext, digest};
+use crate::rules::effects::assessment;
 use crate::rules::steps::added_steps::{AddedStepInfo, add_steps};
 use crate::rules::tasks::results;
-use crate::rules::{Decision, DecisionContext, digest, effects, leases, sources, workspace};
+use crate::rules::{leases, sources, workspace};
 use crate::state::event::{ArtifactSummary, Change, LateResult};
 use crate::state::outcome::{
     EffectResult, Failure, FailureClass, MESSAGE_BYTES_MAX, Outcome, Success, truncate,
@@ -38,7 +41,7 @@ pub(crate) fn decide(
         }
         Err(halt) => return Err(halt),
     }
-    let claim = view.claim(&at.step)?.ok_or_else(|| end_attempt::fenced(at))?;
+    let claim = view.claim(&at.step)?.ok_or_else(|| running::fenced(at))?;
     let success = match outcome {
         Outcome::Succeeded(success) => success,
         Outcome::Failed(failure) => {
@@ -50,7 +53,7 @@ pub(crate) fn decide(
         let failure = Failure { effect, ..Failure::new(FailureClass::Cancelled, LATE_FOR_LEASE) };
         return end_attempt::after_failure(view, &at.step, claim, &failure, cost, given);
     }
-    if end_attempt::are_attempts_cancelled(view, &at.step)? {
+    if running::are_attempts_cancelled(view, &at.step)? {
         let effect = EffectResult::Confirmed(success.output.clone());
         let failure = Failure { effect, ..Failure::new(FailureClass::Cancelled, LATE) };
         return end_attempt::after_failure(view, &at.step, claim, &failure, cost, given);
@@ -148,7 +151,7 @@ fn succeed(
 ) -> Result<Result<Decision, String>, DecideError> {
     let definition = view.definition(&at.step)?;
     let round = view.step(&at.step)?.round;
-    let claim = view.claim(&at.step)?.ok_or_else(|| end_attempt::fenced(at))?;
+    let claim = view.claim(&at.step)?.ok_or_else(|| running::fenced(at))?;
     let mut decision = Decision::default();
     if !success.added_steps.is_empty() {
         match add_steps(view, definition, &success.added_steps, added)? {
@@ -157,7 +160,7 @@ fn succeed(
         }
     }
     let output_sha256 = digest(&success.output);
-    match effects::confirmed_with(view, at, &output_sha256)? {
+    match assessment::confirmed_with(view, at, &output_sha256)? {
         Ok(confirmed) => decision.changes.extend(confirmed),
         Err(fault) => return Ok(Err(fault)),
     }

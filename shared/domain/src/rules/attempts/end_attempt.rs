@@ -1,21 +1,25 @@
 //! Handles attempts that failed, expired or were handed back.
 
+use super::running::{assumed_cost, attempt_failed, is_closing, mark_taken};
 use crate::amounts::Amounts;
-use crate::error::{CommandRejection, DecideError};
+use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::{OnFailure, Uses};
 use crate::queries::results::step_failure_reason;
 use crate::retry;
-use crate::rules::effects::EffectAssessment;
+use crate::rules::decision::{Decision, DecisionContext};
+use crate::rules::effects::assessment;
+use crate::rules::effects::assessment::EffectAssessment;
+use crate::rules::effects::holds;
 use crate::rules::effects::undo;
+use crate::rules::leases;
 use crate::rules::rewind::redo;
-use crate::rules::steps::release;
-use crate::rules::steps::release::ReadyReason;
-use crate::rules::{Decision, DecisionContext, children, effects, functions, leases};
+use crate::rules::steps::transitions;
+use crate::rules::steps::transitions::ReadyReason;
 use crate::state::event::Change;
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::outcome::{Failure, FailureClass, MESSAGE_BYTES_MAX, truncate};
-use crate::state::record::{Claim, Definition, Gate, Key, Phase, StepGroup, StepState};
+use crate::state::record::{Claim, Definition, Gate, Key, StepGroup, StepState};
 use crate::state::view::{Attempt, View};
 use crate::time::{Span, Time};
 
@@ -58,7 +62,7 @@ pub(crate) fn end_without_charge(
         (Some(hold), _) => Change::StepHeld { step, hold },
         (None, Some(due)) => Change::RetryScheduled { step, due },
         (None, None) => {
-            release::ready(view, definition, &next, given.now, ReadyReason::NextAttempt)?
+            transitions::ready(view, definition, &next, given.now, ReadyReason::NextAttempt)?
         }
     });
     Ok(Decision { changes, payloads })
@@ -73,24 +77,9 @@ pub(crate) fn end_uncharged(
     cost: &Amounts,
     given: &DecisionContext,
 ) -> Result<EffectAssessment, DecideError> {
-    let mut after = effects::assess_effects(view, step, claim, failure, given)?;
+    let mut after = assessment::assess_effects(view, step, claim, failure, given)?;
     after.changes.push(attempt_failed(step, claim, failure, cost, false));
     Ok(after)
-}
-
-/// Marks the attempts that these changes end as taken from their workers, which may still report
-/// their cost.
-pub(crate) fn mark_taken(
-    view: &View,
-    mut changes: Vec<Change>,
-) -> Result<Vec<Change>, DecideError> {
-    for change in &mut changes {
-        if let Change::AttemptFailed { step, taken, claimed_by, .. } = change {
-            *taken = true;
-            *claimed_by = view.claim(step)?.map(|claim| claim.principal.clone());
-        }
-    }
-    Ok(changes)
 }
 
 /// Expires the claim of an unresponsive worker.
@@ -116,16 +105,6 @@ pub(crate) fn expire(
     Ok(Decision { changes: mark_taken(view, changes)?, payloads })
 }
 
-/// Returns the cost of an attempt that was taken from its worker: the last reported cost, or else
-/// the estimate. A late report replaces it.
-pub(crate) fn assumed_cost(definition: &Definition, claim: &Claim) -> Amounts {
-    let estimate = definition.plan.estimate.iter();
-    claim
-        .cost
-        .clone()
-        .unwrap_or_else(|| estimate.map(|(meter, amount)| (meter.clone(), *amount)).collect())
-}
-
 /// Returns the failure for an expired claim: the worker stopped responding, or ignored a timeout.
 fn expiry(claim: &Claim) -> Failure {
     if !claim.is_renewal_capped() {
@@ -149,51 +128,6 @@ fn silence(claim: &Claim) -> Failure {
     Failure::new(FailureClass::Lost, message)
 }
 
-/// Returns true once a step's attempts must end. From then on, only their side effects are
-/// recorded. A `drain` lets attempts finish, and undo, cleanup and `finally` steps always finish.
-pub(crate) fn are_attempts_cancelled(view: &View, step: &StepId) -> Result<bool, DecideError> {
-    let definition = view.definition(step)?;
-    Ok(is_closing(&view.header()?.phase) && definition.is_cancelled_by(&view.gate()?))
-}
-
-/// Returns true once an ancestor has cancelled the attempts of all its descendants.
-pub(crate) fn are_attempts_cancelled_above(view: &View) -> Result<bool, DecideError> {
-    Ok(view.ancestor_gates()?.iter().any(|(_, gate)| gate.cancels_attempts()))
-}
-
-/// Returns true once no planned step may start.
-pub(crate) fn is_closing(phase: &Phase) -> bool {
-    match phase {
-        Phase::Closing { .. } | Phase::Ended { .. } => true,
-        Phase::Main | Phase::Undoing { .. } | Phase::Finally { .. } => false,
-    }
-}
-
-pub(crate) fn attempt_failed(
-    step: &StepId,
-    claim: &Claim,
-    failure: &Failure,
-    cost: &Amounts,
-    charged: bool,
-) -> Change {
-    let (cost_usd_micros, meters) = cost.split_usd();
-    Change::AttemptFailed {
-        step: step.clone(),
-        attempt: claim.attempt,
-        worker: claim.worker.clone(),
-        started_at: claim.started_at,
-        class: failure.class,
-        message: truncate(&failure.message, MESSAGE_BYTES_MAX),
-        error: failure.error.as_ref().and_then(|error| error.normalized()),
-        cost_usd_micros,
-        meters,
-        charged,
-        details: claim.details.clone(),
-        taken: false,
-        claimed_by: None,
-    }
-}
-
 /// Decides what follows a failed attempt: a retry, a hold or the failure policy. Nothing follows if
 /// the task is ending.
 pub(crate) fn after_failure(
@@ -212,7 +146,7 @@ pub(crate) fn after_failure(
     }
     let ending = is_closing(&header.phase);
     let mut failed = attempt_failed(step, claim, failure, cost, !ending);
-    let aftermath = effects::assess_effects(view, step, claim, failure, given)?;
+    let aftermath = assessment::assess_effects(view, step, claim, failure, given)?;
     let (mut changes, mut payloads) = (aftermath.changes, aftermath.payloads);
     if ending {
         if let Change::AttemptFailed { class, .. } = &mut failed {
@@ -231,11 +165,13 @@ pub(crate) fn after_failure(
         StepState { attempt: state.attempt + 1, charged: state.charged + 1, ..state.into_owned() };
     let counted = shift_for_pauses(&after, &view.gate()?, given.now);
     if let Some(at) = retry::next_attempt_at(view.task(), definition, &counted, failure, given.now)
-        && !functions::is_abandoned(view, definition)?
+        && !transitions::is_abandoned(view, definition)?
     {
         let at = aftermath.not_before.map_or(at, |not_before| at.max(not_before));
         changes.push(match at <= given.now {
-            true => release::ready(view, definition, &after, given.now, ReadyReason::NextAttempt)?,
+            true => {
+                transitions::ready(view, definition, &after, given.now, ReadyReason::NextAttempt)?
+            }
             false => Change::RetryScheduled { step, due: at },
         });
         return Ok(Decision { changes, payloads });
@@ -271,7 +207,7 @@ pub(crate) fn fail_timed_out(
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let step = &definition.plan.id;
-    if let Some(hold) = effects::uncertain_hold(view, step, state, given.now)? {
+    if let Some(hold) = holds::uncertain_hold(view, step, state, given.now)? {
         return Ok(Change::StepHeld { step: step.clone(), hold }.into());
     }
     fail_permanently(view, definition, state, FailureClass::Timeout, message, given)
@@ -346,9 +282,9 @@ fn apply_failure_policy(
     let held = Change::StepHeld { step: step.clone(), hold };
     let usual = match definition.plan.on_failure {
         Some(_) => None,
-        None if functions::is_abandoned(view, definition)? => Some(OnFailure::Continue),
-        None => functions::raised(definition, failure.class)
-            .or(children::usual_failure_policy(view.header()?)),
+        None if transitions::is_abandoned(view, definition)? => Some(OnFailure::Continue),
+        None => transitions::raised(definition, failure.class)
+            .or(transitions::usual_failure_policy(view.header()?)),
     };
     match definition.plan.on_failure.as_ref().or(usual.as_ref()) {
         Some(OnFailure::Continue) => Ok(failed.into()),
@@ -367,9 +303,4 @@ fn apply_failure_policy(
         }
         Some(OnFailure::Redo { .. }) | None => Ok(held.into()),
     }
-}
-
-/// Returns the rejection for a worker that no longer holds the attempt.
-pub(crate) fn fenced(at: &Attempt) -> DecideError {
-    CommandRejection::Fenced { step: at.step.clone(), attempt: at.attempt }.into()
 }

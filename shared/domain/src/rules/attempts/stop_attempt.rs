@@ -7,7 +7,9 @@
 use super::end_attempt;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
-use crate::rules::{Decision, DecisionContext, effects};
+use crate::rules::attempts::running;
+use crate::rules::decision::{Decision, DecisionContext};
+use crate::rules::effects::assessment;
 use crate::state::outcome::{Failure, FailureClass, MESSAGE_BYTES_MAX, truncate};
 use crate::state::record::{Key, Phase};
 use crate::state::view::View;
@@ -39,9 +41,9 @@ pub(crate) fn decide(
     };
     let why = reason.map_or_else(String::new, |reason| format!(": {reason}"));
     let message = truncate(&format!("stopped by {}{why}", given.actor), MESSAGE_BYTES_MAX);
-    let sends_until = effects::send_deadline(view, definition, &state, claim)?;
+    let sends_until = assessment::send_deadline(view, definition, &state, claim)?;
     let sends_until = sends_until.filter(|until| *until > given.now);
-    if end_attempt::is_closing(&header.phase)
+    if running::is_closing(&header.phase)
         && let Some(until) = sends_until
     {
         let until = until.rfc3339();
@@ -52,8 +54,8 @@ pub(crate) fn decide(
     }
     let retry_after = sends_until.map(|until| until.since(given.now));
     let failure = Failure { retry_after, ..Failure::new(FailureClass::Cancelled, message) };
-    let cost = end_attempt::assumed_cost(definition, claim);
+    let cost = running::assumed_cost(definition, claim);
     let ended = end_attempt::end_without_charge(view, step, claim, &failure, &cost, given)?;
-    let changes = end_attempt::mark_taken(view, ended.changes)?;
+    let changes = running::mark_taken(view, ended.changes)?;
     Ok(Decision { changes, payloads: ended.payloads })
 }

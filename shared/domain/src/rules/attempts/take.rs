@@ -11,9 +11,10 @@ use super::end_attempt;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::plan::Uses;
-use crate::rules::approvals::ask;
-use crate::rules::steps::answer;
-use crate::rules::{Decision, DecisionContext, children, stop};
+use crate::rules::attempts::running;
+use crate::rules::decision::{Decision, DecisionContext};
+use crate::rules::steps::transitions;
+use crate::rules::{children, stop};
 use crate::state::event::Change;
 use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::{Failure, FailureClass, MESSAGE_BYTES_MAX, Payload, truncate};
@@ -32,7 +33,7 @@ pub(crate) fn decide(
     view.require([Key::Header, Key::Gate, Key::Claim(step.clone())])?;
     view.require([Key::Step(step.clone()), Key::Definition(step.clone())])?;
     let (definition, state) = (view.definition(step)?, view.step(step)?);
-    ask::require_open(view, definition)?;
+    transitions::require_open(view, definition)?;
     let refuse = |why: &str| {
         let (step, why) = (step.clone(), why.to_owned());
         Err(CommandRejection::StepNotSteerable { step, why }.into())
@@ -62,9 +63,9 @@ pub(crate) fn decide(
     hold.asked = vec![given.actor.clone()];
     if let Some(claim) = view.claim(step)? {
         let failure = Failure::new(FailureClass::Cancelled, message);
-        let cost = end_attempt::assumed_cost(definition, claim);
+        let cost = running::assumed_cost(definition, claim);
         let ended = end_attempt::end_uncharged(view, step, claim, &failure, &cost, given)?;
-        changes = end_attempt::mark_taken(view, ended.changes)?;
+        changes = running::mark_taken(view, ended.changes)?;
         payloads = ended.payloads;
         hold = ended.hold.unwrap_or(hold);
     }
@@ -109,8 +110,8 @@ pub(crate) fn settle(
     let reason = hold.reason;
     let mut changes = vec![Change::HoldAnswered { step: Some(step.clone()), reason, answer, note }];
     changes.extend(children::leave(view, step, children::LeaveReason::Skipped)?);
-    let done = ask::succeeded(definition, state, Payload::Inline(output.clone()));
+    let done = transitions::succeeded(definition, state, Payload::Inline(output.clone()));
     changes.extend(done.changes);
-    changes.extend(answer::unpause(view, step)?);
+    changes.extend(transitions::unpause(view, step)?);
     Ok(Decision { changes, payloads: done.payloads })
 }

@@ -1,7 +1,8 @@
 //! Detaches a child task from its parent. Idempotent.
 
 use crate::error::{CommandRejection, DecideError};
-use crate::rules::{Decision, leases};
+use crate::rules::decision::Decision;
+use crate::rules::leases;
 use crate::state::event::{Change, TreeChange};
 use crate::state::record::{Key, Phase};
 use crate::state::view::View;

@@ -18,13 +18,12 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::attempts::end_attempt;
-use super::{Decision, DecisionContext, digest, leases};
+use super::leases;
 use crate::amounts::Amounts;
 use crate::error::DecideError;
 use crate::ids::StepId;
-use crate::plan::{
-    CHILDREN_MAX, ChildrenPlan, Join, OnChildFailure, OnFailure, OnStop, TREE_DEPTH_MAX, Uses,
-};
+use crate::plan::{CHILDREN_MAX, ChildrenPlan, Join, OnChildFailure, OnStop, TREE_DEPTH_MAX, Uses};
+use crate::rules::decision::{Decision, DecisionContext, digest};
 use crate::state::event::{Change, ChildCount, EndedChildren};
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::outcome::{ErrorDetails, Failure, FailureClass, MESSAGE_BYTES_MAX, truncate};
@@ -537,9 +536,4 @@ pub(super) fn leave(
         (_, _) => OnStop::Stop,
     };
     Ok(Some(Change::ChildrenLeft { step: step.clone(), stopped: true, on_stop }))
-}
-
-/// Returns the default `on_failure`. A child task fails, so that its parent is notified.
-pub(super) fn usual_failure_policy(header: &crate::state::record::Header) -> Option<OnFailure> {
-    header.is_child.then_some(OnFailure::Fail)
 }

@@ -5,8 +5,9 @@
 
 use crate::error::DecideError;
 use crate::ids::{Principal, StepId, TaskId};
+use crate::rules::decision::{Decision, DecisionContext};
 use crate::rules::effects::undo;
-use crate::rules::{Decision, DecisionContext, leases};
+use crate::rules::leases;
 use crate::state::event::{Change, HandOver, TreeChange};
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::lease::Shortfall;

@@ -1,10 +1,10 @@
 //! Determines the state of a step's side effects when an attempt ends.
 
-use super::uncertain;
+use super::holds::uncertain;
 use crate::error::DecideError;
 use crate::ids::StepId;
-use crate::rules::attempts::end_attempt;
-use crate::rules::{DecisionContext, digest};
+use crate::rules::attempts::running;
+use crate::rules::decision::{DecisionContext, digest};
 use crate::state::event::{Change, IntentRecord};
 use crate::state::hold::Hold;
 use crate::state::outcome::{EffectResult, Failure};
@@ -214,7 +214,7 @@ pub(crate) fn confirmed_with(
         (EffectClass::None, _) => return Ok(Ok(None)),
         (_, Some(effect)) if effect.is_confirmed() => return Ok(Ok(None)), // its receipt was kept
         (EffectClass::Idempotent, _) => {
-            let claim = view.claim(&at.step)?.ok_or_else(|| end_attempt::fenced(at))?;
+            let claim = view.claim(&at.step)?.ok_or_else(|| running::fenced(at))?;
             Some(claimed(view, definition, &state, claim)?)
         }
         (EffectClass::Checkable | EffectClass::Irreversible, Some(effect)) if effect.is_open() => {

@@ -11,31 +11,28 @@
 //!
 //! Receipts are accepted in every phase, because fencing an attempt cannot reverse its effects.
 
-mod assessment;
+pub(crate) mod assessment;
+pub(crate) mod holds;
 pub(crate) mod superseded;
 pub(crate) mod undo;
 
-pub(super) use assessment::{EffectAssessment, assess_effects, confirmed_with, send_deadline};
-
-use serde_json::Value;
-
-use super::approvals::ask;
-use super::attempts::end_attempt;
-use super::steps::release;
-use super::steps::release::ReadyReason;
-use super::{Decision, DecisionContext, approvals, digest, leases, sources};
-use crate::amounts::Amounts;
+use self::holds::{changed_hold, uncertain};
+use super::steps::transitions::ReadyReason;
 use crate::error::{CommandRejection, DecideError};
-use crate::ids::{StepId, WorkerId, check_name};
+use crate::ids::{StepId, WorkerId};
+use crate::rules::admission;
+use crate::rules::admission::{Sending, Stage};
+use crate::rules::attempts::running;
+use crate::rules::decision::{Decision, DecisionContext, digest};
+use crate::rules::steps::transitions;
 use crate::state::event::{Change, IntentRecord};
-use crate::state::hold::{HeldEffect, Hold, HoldReason};
-use crate::state::outcome::{Failure, FailureClass};
+use crate::state::hold::HoldReason;
 use crate::state::record::{
     Definition, EFFECTS_MAX, Effect, EffectClass, EffectStatus, Effects, Key, MAIN_EFFECT,
-    NotAppliedReason, Payload, Phase, Record, StepGroup, StepState,
+    NotAppliedReason, Payload, Phase, Record, StepState,
 };
 use crate::state::view::{Attempt, View};
-use crate::time::{Span, Time};
+use crate::time::Span;
 use assessment::input_digest;
 
 /// A side effect that an attempt is about to send.
@@ -79,81 +76,19 @@ pub(super) fn intend(
     view.require([Key::Effects(at.step.clone())])?;
     let (_, state) = view.attempt(at)?;
     let definition = view.definition(&at.step)?;
-    let is_of_plan = definition.step_group() == StepGroup::Main && !definition.is_cleanup_call();
-    if let Some(ended) = end_before_sending(view, at, is_of_plan, given)? {
-        return Ok(ended);
-    }
-    let refuse = |why: String| Err(rejected(at, intent, why));
-    if let Err(fault) = check_name(&intent.name) {
-        return refuse(fault.to_string());
-    }
-    let planned = definition.plan.effect_class();
-    if intent.name == MAIN_EFFECT && intent.class < planned {
-        // The plan's class determines how an uncertain outcome is handled, so a worker may not
-        // weaken it.
-        let class = intent.class;
-        return refuse(format!("the plan declares it as {planned}, but the worker as {class}"));
-    }
-    if definition.approve.contains(&intent.class) && definition.plan.approval.is_none() {
-        let class = intent.class;
-        return refuse(format!("{class} effects require the step to be approved"));
-    }
-    let allowed = &definition.effects_allowed;
-    if allowed.as_ref().is_some_and(|allowed| !allowed.contains(&intent.class)) {
-        let class = intent.class;
-        return refuse(format!("the submitter's ceiling does not allow {class} effects"));
-    }
-    let leases = leases::leases_of_step(view, definition)?;
-    if let Some(what) = leases.iter().find_map(|it| it.1.terms.effect_violation(intent.class)) {
-        return refuse(format!("it is {what}"));
-    }
     let sha256 = match &intent.request {
         Some(_) => intent.request_sha256.clone(),
-        None => input_digest(view, view.definition(&at.step)?, &state)?,
+        None => input_digest(view, definition, &state)?,
     };
-    if let Some(hold) =
-        superseded::hold_repeat(view, definition, &state, &intent.name, &sha256, given.now)?
-    {
-        let held = Change::StepHeld { step: at.step.clone(), hold };
-        return end_uncharged(view, at, "its effect may repeat an earlier one", vec![held]);
+    let recorded = record_intent(view, at, intent, sha256.clone(), given);
+    let first = recorded.as_ref().ok().and_then(|decision| decision.changes.first());
+    let is_new = matches!(first, Some(Change::EffectIntended { .. }));
+    let (name, class) = (intent.name.as_str(), intent.class);
+    let stage = Stage::Intent(Sending { at, name, class, request_sha256: &sha256, is_new });
+    match admission::admit(view, definition, &state, stage, given)? {
+        Ok(_) => recorded,
+        Err(instead) => Ok(instead),
     }
-    if let Some(renewal) = approvals::renewal_at_intent(view, definition, &state)? {
-        let request = ask::renew(view, definition, &state, renewal, given)?;
-        return end_uncharged(view, at, "its effect needs a new approval", request);
-    }
-    let decision = record_intent(view, at, intent, sha256, given)?;
-    match decision.changes.first() {
-        Some(Change::EffectIntended { .. }) => {
-            Ok(end_if_stale(view, at, given)?.unwrap_or(decision))
-        }
-        _ => Ok(decision),
-    }
-}
-
-/// Ends an attempt and holds its task if the task has used outdated data.
-fn end_if_stale(
-    view: &View,
-    at: &Attempt,
-    given: &DecisionContext,
-) -> Result<Option<Decision>, DecideError> {
-    let Some(hold) = sources::hold_if_stale(view, view.definition(&at.step)?, given.now)? else {
-        return Ok(None);
-    };
-    let claim = view.claim(&at.step)?.ok_or_else(|| end_attempt::fenced(at))?;
-    let failure = Failure::new(FailureClass::Cancelled, "the task has used outdated data");
-    let mut decision = end_attempt::end_without_charge(
-        view,
-        &at.step,
-        claim,
-        &failure,
-        &Amounts::default(),
-        given,
-    )?;
-    let is_held = view.gate()?.holds.iter().any(|other| other.reason == hold.reason);
-    if view.header()?.phase == Phase::Main && !is_held {
-        decision.changes.push(Change::TaskHeld { hold });
-    }
-    Ok(Some(decision))
 }
 
 /// Decides a permitted intent by the step's effect ledger.
@@ -209,31 +144,6 @@ fn rejected(at: &Attempt, intent: &Intent, why: String) -> DecideError {
         .into()
 }
 
-/// Ends an attempt that may send no more effects, because its task or an ancestor is ending or its
-/// lease has expired.
-fn end_before_sending(
-    view: &View,
-    at: &Attempt,
-    is_of_plan: bool,
-    given: &DecisionContext,
-) -> Result<Option<Decision>, DecideError> {
-    if end_attempt::are_attempts_cancelled(view, &at.step)? {
-        let why = "the task is ending, so no more side effects can be sent";
-        return end_uncharged(view, at, why, Vec::new()).map(Some);
-    }
-    let why = if is_of_plan && end_attempt::are_attempts_cancelled_above(view)? {
-        "an ancestor task is ending, so no more side effects can be sent"
-    } else if leases::has_expired(view, view.definition(&at.step)?, given.now)? {
-        "the task's lease has ended, so no more side effects can be sent"
-    } else {
-        return Ok(None);
-    };
-    let claim = view.claim(&at.step)?.ok_or_else(|| end_attempt::fenced(at))?;
-    let (failure, none) = (Failure::new(FailureClass::Cancelled, why), Amounts::default());
-    let ended = end_attempt::end_without_charge(view, &at.step, claim, &failure, &none, given)?;
-    Ok(Some(ended)) // the task's state decides whether the step runs again
-}
-
 /// Decides an intent that an earlier attempt may already have sent, according to its class. If the
 /// earlier request was different, only an operator can determine whether it happened.
 fn resolve_repeat(
@@ -247,12 +157,12 @@ fn resolve_repeat(
     if effect.class == EffectClass::Irreversible || effect.request_sha256 != sha256 {
         let hold = uncertain(view, &at.step, &intent.name, effect, given.now);
         let held = Change::StepHeld { step: at.step.clone(), hold };
-        return end_uncharged(view, at, "its effect is uncertain", vec![held]);
+        return running::end_at_intent(view, at, "its effect is uncertain", vec![held]);
     }
     if given.now < effect.settled_by {
         let later = Change::RetryScheduled { step: at.step.clone(), due: effect.settled_by };
         let why = "an earlier request may still be in flight";
-        return end_uncharged(view, at, why, vec![later]);
+        return running::end_at_intent(view, at, why, vec![later]);
     }
     match effect.class {
         EffectClass::Checkable => Ok(Decision::unchanged()), // the attempt checks first
@@ -269,7 +179,7 @@ fn intended(
     generation: u32,
     sha256: String,
 ) -> Result<Decision, DecideError> {
-    let claim = view.claim(&at.step)?.ok_or_else(|| end_attempt::fenced(at))?;
+    let claim = view.claim(&at.step)?.ok_or_else(|| running::fenced(at))?;
     let fact = IntentRecord {
         class: intent.class,
         request_sha256: sha256,
@@ -296,21 +206,6 @@ fn intended(
     Ok(Decision { changes: vec![change], payloads: payloads.collect() })
 }
 
-/// Ends the attempt immediately without charging it, and appends `follows`.
-fn end_uncharged(
-    view: &View,
-    at: &Attempt,
-    why: &str,
-    follows: Vec<Change>,
-) -> Result<Decision, DecideError> {
-    let claim = view.claim(&at.step)?.ok_or_else(|| end_attempt::fenced(at))?;
-    let failure = Failure::new(FailureClass::Cancelled, why);
-    let mut changes =
-        vec![end_attempt::attempt_failed(&at.step, claim, &failure, &Amounts::default(), false)];
-    changes.extend(follows);
-    Ok(changes.into())
-}
-
 fn changed(
     view: &View,
     at: &Attempt,
@@ -321,86 +216,12 @@ fn changed(
 ) -> Result<Decision, DecideError> {
     let hold = changed_hold(view, &at.step, &intent.name, effect, sha256, given.now);
     let held = Change::StepHeld { step: at.step.clone(), hold };
-    end_uncharged(view, at, "its effect already happened with a different request", vec![held])
-}
-
-fn changed_hold(
-    view: &View,
-    step: &StepId,
-    name: &str,
-    effect: &Effect,
-    sha256: String,
-    now: Time,
-) -> Hold {
-    let message = format!(
-        "effect `{name}` was already sent with a different request and will not be resent \
-         automatically"
-    );
-    let key = effect.key(view.task(), step, name);
-    let effect = HeldEffect { name: name.to_owned(), key, request_sha256: Some(sha256) };
-    Hold { effect: Some(effect), ..Hold::new(HoldReason::EffectChanged, message, now) }
-}
-
-/// Returns a hold if a step that is about to rerun would send a different request from one that has
-/// happened, or may have.
-pub(super) fn changed_at_release(
-    view: &View,
-    definition: &Definition,
-    state: &StepState,
-    sent: &Value,
-    now: Time,
-) -> Result<Option<Hold>, DecideError> {
-    let step = &definition.plan.id;
-    let has_history = state.effects > 0 || view.header()?.has_superseded;
-    if !has_history || definition.plan.effect_class() == EffectClass::None {
-        return Ok(None);
-    }
-    let effects = view.effects(step)?;
-    let sha256 = digest(sent);
-    let repeat = superseded::hold_repeat(view, definition, state, MAIN_EFFECT, &sha256, now)?;
-    if repeat.is_some() {
-        return Ok(repeat);
-    }
-    let Some(effect) = effects.get(MAIN_EFFECT).filter(|one| one.request_sha256 != sha256) else {
-        return Ok(None);
-    };
-    Ok(match &effect.status {
-        EffectStatus::Confirmed { .. } => {
-            Some(changed_hold(view, step, MAIN_EFFECT, effect, sha256, now))
-        }
-        EffectStatus::InFlight | EffectStatus::Uncertain { .. } => {
-            Some(uncertain(view, step, MAIN_EFFECT, effect, now))
-        }
-        EffectStatus::NotApplied { .. } => None,
-    })
-}
-
-/// Returns the hold for a step that would end with an unresolved effect.
-pub(super) fn uncertain_hold(
-    view: &View,
-    step: &StepId,
-    state: &StepState,
-    now: Time,
-) -> Result<Option<Hold>, DecideError> {
-    if state.effects_unresolved == 0 {
-        return Ok(None);
-    }
-    let effects = view.effects(step)?;
-    let unresolved = effects.iter().find(|(_, effect)| effect.is_unresolved());
-    Ok(unresolved.map(|(name, effect)| uncertain(view, step, name, effect, now)))
-}
-
-fn uncertain(view: &View, step: &StepId, name: &str, effect: &Effect, now: Time) -> Hold {
-    let key = effect.key(view.task(), step, name);
-    let what = effect.says.clone().unwrap_or_else(|| format!("effect `{name}`"));
-    let message = format!(
-        "{what}: recorded at {} by worker {}, but no response was stored. It may have happened \
-         and will not be resent automatically. Check the target system for key {key}",
-        effect.intended_at.rfc3339(),
-        effect.worker,
-    );
-    let held = HeldEffect { name: name.to_owned(), key, request_sha256: None };
-    Hold { effect: Some(held), ..Hold::new(HoldReason::UncertainEffect, message, now) }
+    running::end_at_intent(
+        view,
+        at,
+        "its effect already happened with a different request",
+        vec![held],
+    )
 }
 
 /// Records a receipt. Idempotent, and accepted in every phase.
@@ -497,7 +318,7 @@ pub(super) fn released(
 ) -> Result<Vec<Change>, DecideError> {
     let mut changes = Vec::new();
     let (definition, state) = (view.definition(step)?, view.step(step)?);
-    let wanted = release::may_progress(&view.header()?.phase, definition);
+    let wanted = transitions::may_progress(&view.header()?.phase, definition);
     let rest = other_unresolved(view, step, name)?;
     if let crate::state::record::StepStatus::Held { hold } = &state.status
         && hold.reason == HoldReason::UncertainEffect
@@ -514,7 +335,7 @@ pub(super) fn released(
             {
                 Some(hold) => hold?,
                 None => {
-                    release::ready(view, definition, &state, given.now, ReadyReason::Restarted)?
+                    transitions::ready(view, definition, &state, given.now, ReadyReason::Restarted)?
                 }
             },
         });
@@ -541,7 +362,7 @@ fn release_after_confirmation(
             return Ok(Change::StepHeld { step: step.clone(), hold });
         }
     }
-    release::ready(view, definition, state, given.now, ReadyReason::Restarted)
+    transitions::ready(view, definition, state, given.now, ReadyReason::Restarted)
 }
 
 /// Returns the step's other unresolved effects.

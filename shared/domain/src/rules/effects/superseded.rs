@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use crate::error::DecideError;
 use crate::ids::StepId;
-use crate::rules::steps::added_steps::AddedStep;
-use crate::rules::{Decision, digest};
+use crate::rules::decision::{Decision, digest};
+use crate::rules::steps::step_tree::AddedStep;
 use crate::state::event::{Change, EffectsSuperseded, Remainder, RepeatDecided};
 use crate::state::hold::{Answer, HeldEffect, Hold, HoldReason};
 use crate::state::record::{Definition, Key, MAIN_EFFECT, Payload, Record, StepGroup, StepState};

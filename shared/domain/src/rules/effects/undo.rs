@@ -13,9 +13,10 @@ use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, TaskId};
 use crate::plan::{LiteralInput, StepPlan, UndoPlan, Uses};
 use crate::queries::rewind_plan::RewoundEffect;
-use crate::rules::rewind::rewound_steps::StepsToRun;
+use crate::rules::decision::{Decision, DecisionContext};
+use crate::rules::rewind::target::StepsToRun;
+use crate::rules::steps::transitions::UNDO_ALLOWANCE;
 use crate::rules::tasks::submit::definition_records;
-use crate::rules::{Decision, DecisionContext};
 use crate::state::event::Change;
 use crate::state::hold::{HeldEffect, Hold, HoldReason};
 use crate::state::record::{
@@ -23,11 +24,7 @@ use crate::state::record::{
     TaskOutcome, UndoOf, effect_key,
 };
 use crate::state::view::View;
-use crate::time::{Span, Time};
-
-/// The total time allowed for the undos of a cancellation, regardless of the task's deadline. It
-/// restarts when an operator answers an undo's hold.
-pub const UNDO_ALLOWANCE: Span = Span::from_secs(10 * 60);
+use crate::time::Time;
 
 /// The maximum number of effects that one rewind undoes. Each one adds a step.
 const REWIND_UNDOS_MAX: usize = 100;

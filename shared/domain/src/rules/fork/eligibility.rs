@@ -4,14 +4,6 @@ use super::Inheritance;
 use crate::error::CommandRejection;
 use crate::plan::{Fault, Plan, StepPlan, Uses};
 use crate::state::ceiling::Ceiling;
-use crate::state::record::Meta;
-
-/// Rejects a fork of a child task, which would escape its parent's lease and approvals.
-pub fn require_root(source: &Meta) -> Result<(), CommandRejection> {
-    let Some(link) = &source.parent else { return Ok(()) };
-    let why = format!("this is a child task of {}; fork that task", link.parent());
-    Err(CommandRejection::ForkRefused(why))
-}
 
 impl Inheritance {
     /// Rejects a fork with a new input or plan that keeps a planned approval step. Its condition

@@ -6,9 +6,9 @@
 use crate::digest::RecordsDigest;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
+use crate::rules::decision::{Decision, digest};
 use crate::rules::effects::superseded;
 use crate::rules::tasks::submit::definition_records;
-use crate::rules::{Decision, digest};
 use crate::state::event::{Change, Forking, Inheriting, SettledState};
 use crate::state::record::{
     Definition, InheritedDefinition, InheritedJournal, InheritedResult, InheritedStep, Key, Record,

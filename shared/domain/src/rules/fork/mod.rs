@@ -12,7 +12,6 @@ pub mod predecessors;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::eligibility::require_root;
 use crate::canonical::digest_of;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, TaskId};
@@ -20,7 +19,7 @@ use crate::plan::{EffectClass, OnFailure, Plan, StepPlan};
 use crate::state::outcome::{Artifact, ArtifactSummary, Payload};
 use crate::state::record::{
     Definition, Dependent, Effects, ForkOrigin, GivenInput, InheritedDefinition, InheritedResult,
-    InheritedStep, Key, Record, SkipReason, StepState, StepStatus, WorkspaceHead,
+    InheritedStep, Key, Meta, Record, SkipReason, StepState, StepStatus, WorkspaceHead,
 };
 use crate::state::superseded::Superseded;
 use crate::state::view::View;
@@ -400,4 +399,11 @@ fn counts(definition: &Definition, state: &StepState) -> bool {
 
 fn has_failed(status: &StepStatus) -> bool {
     matches!(status, StepStatus::Failed { .. })
+}
+
+/// Rejects a fork of a child task, which would escape its parent's lease and approvals.
+pub fn require_root(source: &Meta) -> Result<(), CommandRejection> {
+    let Some(link) = &source.parent else { return Ok(()) };
+    let why = format!("this is a child task of {}; fork that task", link.parent());
+    Err(CommandRejection::ForkRefused(why))
 }

@@ -4,8 +4,9 @@ use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::{EffectClass, Join};
 use crate::rules::attempts::end_attempt;
+use crate::rules::attempts::running;
 use crate::rules::children::{self, LeaveReason};
-use crate::rules::{Decision, DecisionContext, step_keys};
+use crate::rules::decision::{Decision, DecisionContext, step_keys};
 use crate::state::event::Change;
 use crate::state::hold::HoldReason;
 use crate::state::outcome::{Failure, FailureClass};
@@ -76,9 +77,9 @@ fn cancel(
     for call in cancellable.into_iter().take(WAITS_MAX) {
         if let Some(claim) = view.claim(call)? {
             let failure = Failure::new(FailureClass::Cancelled, "interrupted by its function");
-            let cost = end_attempt::assumed_cost(view.definition(call)?, claim);
+            let cost = running::assumed_cost(view.definition(call)?, claim);
             let ended = end_attempt::end_uncharged(view, call, claim, &failure, &cost, given)?;
-            changes.extend(end_attempt::mark_taken(view, ended.changes)?);
+            changes.extend(running::mark_taken(view, ended.changes)?);
         }
         changes.extend(children::leave(view, call, LeaveReason::Skipped)?);
         changes.push(Change::StepSkipped { step: call.clone(), reason: SkipReason::Cancelled });

@@ -4,14 +4,15 @@
 //! journal continues the function's. Its SDK replays that journal and then cancels the code. The
 //! function itself never runs again, so a cancellation holds even if the code swallows it.
 
-use super::{NewCall, invalid};
+use super::NewCall;
+use super::sdk::invalid;
 use crate::digest::RecordsDigest;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::read::ATTEMPTS_MAX;
 use crate::plan::{LiteralInput, Retry, StepPlan, Timeouts};
-use crate::rules::approvals::ask;
-use crate::rules::{Decision, DecisionContext};
+use crate::rules::decision::{Decision, DecisionContext};
+use crate::rules::steps::transitions;
 use crate::state::event::Change;
 use crate::state::record::{
     CallKind, Definition, EffectStatus, Key, Phase, Record, StepVersion, TaskOutcome,
@@ -83,7 +84,7 @@ fn define(view: &View, step: &StepId) -> Result<Definition, DecideError> {
     let plan = StepPlan {
         id: step.cleanup_step(state.round),
         condition: None,
-        with: ask::current_input(view, function, &state)?,
+        with: transitions::current_input(view, function, &state)?,
         literal: LiteralInput::All,
         timeout: Timeouts { queue, total: Some(ALLOWANCE), ..function.plan.timeout },
         retry,

@@ -2,12 +2,14 @@
 
 use serde_json::Value;
 
-use super::{NewCall, invalid};
+use super::NewCall;
+use super::sdk::invalid;
 use crate::amounts::Amounts;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::rules::attempts::end_attempt;
-use crate::rules::{Decision, DecisionContext};
+use crate::rules::attempts::running;
+use crate::rules::decision::{Decision, DecisionContext};
 use crate::state::event::{Change, JournalChange};
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::outcome::{Failure, FailureClass, truncate};
@@ -82,7 +84,7 @@ fn hold(
     );
     let failure = Failure::new(FailureClass::Cancelled, &message);
     Ok(Decision::from(vec![
-        end_attempt::attempt_failed(&step, claim, &failure, &Amounts::default(), false),
+        running::attempt_failed(&step, claim, &failure, &Amounts::default(), false),
         Change::JournalChanged(JournalChange::Mismatch { step: step.clone(), call: call.clone() }),
         Change::StepHeld { step, hold: Hold::new(HoldReason::ReplayMismatch, message, given.now) },
     ]))

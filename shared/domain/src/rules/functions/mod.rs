@@ -10,53 +10,33 @@
 mod calls;
 pub(super) mod cancel;
 pub(super) mod cleanup;
+mod local_claims;
 mod mismatch;
+mod sdk;
 
 use std::sync::Arc;
 
 pub use self::calls::{CALLS_MAX, NewCall};
 pub use self::cleanup::Cleanup;
+pub use self::sdk::SdkSupport;
+use self::sdk::invalid;
 use super::attempts::{claim, end_attempt};
-use super::steps::release;
-use super::{Command, Decision, DecisionContext, flow};
 use crate::amounts::Amounts;
-use crate::error::{CommandRejection, DecideError};
-use crate::ids::{HandlerName, StepId};
-use crate::plan::OnFailure;
+use crate::error::DecideError;
+use crate::ids::StepId;
+use crate::rules::admission;
+use crate::rules::attempts::running;
+use crate::rules::decision::{Decision, DecisionContext};
+use crate::rules::steps::transitions;
 use crate::state::ceiling::Ceiling;
 use crate::state::event::{Change, JournalChange, Suspension};
 use crate::state::outcome::{Failure, FailureClass};
-use crate::state::record::{CallKind, Claim, ClaimRequestId, Definition, Runtime, StepStatus};
+use crate::state::record::{Claim, ClaimRequestId, StepStatus};
 use crate::state::view::{Attempt, View};
 use crate::time::Span;
 
 /// The shortest and longest delay before a function is offered again after an SDK was too old.
 const OUTDATED_SDK_DELAY: (Span, Span) = (Span::from_secs(1), Span::from_secs(10 * 60));
-/// How long a function gets to replay its journal and cancel the calls that have timed out.
-const REPLAY_TIME: Span = Span::from_secs(15);
-
-/// What the SDK that runs a function supports.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SdkSupport {
-    /// The latest version of the replay rules.
-    pub runtime: Runtime,
-    /// The app's cleanup steps. `None` if the SDK cannot run a cleanup.
-    pub cleanup: Option<Vec<HandlerName>>,
-}
-
-impl SdkSupport {
-    /// Returns the version that applies to a function: its journal's, or the SDK's for a new one.
-    pub fn runtime_of(&self, view: &View, step: &StepId) -> Result<Runtime, DecideError> {
-        let function = view.function(step)?;
-        let is_new = function.length == 0 && function.open.is_empty() && !step.is_cleanup();
-        Ok(if is_new { self.runtime } else { function.runtime })
-    }
-
-    fn can_run(&self, view: &View, step: &StepId) -> Result<bool, DecideError> {
-        Ok(self.runtime_of(view, step)? <= self.runtime
-            && (self.cleanup.is_some() || !step.is_cleanup()))
-    }
-}
 
 /// A request from a running function.
 #[derive(Clone, Debug, PartialEq)]
@@ -97,7 +77,7 @@ pub enum FunctionAction {
 impl FunctionRequest {
     /// Identifies the claims of this attempt, so that a retried request returns them again.
     pub fn claim_request(&self) -> ClaimRequestId {
-        claim_request(&self.at.step, self.at.attempt)
+        claim::claim_request(&self.at.step, self.at.attempt)
     }
 
     /// Returns true if the code knows calls or results that a failover has lost, so it must replay.
@@ -109,36 +89,6 @@ impl FunctionRequest {
         let stored = function.length as usize + function.open.len();
         Ok(!is_poll && (self.received > function.length || self.recorded as usize > stored))
     }
-
-    /// Returns the command that claims a call for the function's worker, if it may run there.
-    pub(crate) fn claim(&self, view: &View, step: &StepId) -> Result<Option<Command>, DecideError> {
-        let (held, call) = (claim::held_claim(view, &self.at)?, view.definition(step)?);
-        let is_local = call.called_by() == Some(&self.at.step)
-            && call.plan.queue == view.definition(&self.at.step)?.plan.queue
-            && (!self.is_queue_paused || call.is_call(CallKind::Inline))
-            && matches!(view.step(step)?.status, StepStatus::Ready { .. })
-            && (self.ceiling.is_unlimited() || self.ceiling.tool_violation(&call.plan).is_none());
-        Ok(is_local.then(|| Command::ClaimStep {
-            step: step.clone(),
-            attempt: None,
-            worker: self.at.worker.clone(),
-            length: held.length,
-            handlers: None,
-            request: Some(self.claim_request()),
-            permit: None,
-        }))
-    }
-
-    /// Returns true if a call would be claimed for the function's worker, once it has a permit.
-    pub fn awaits_permit(&self, view: &View, step: &StepId) -> bool {
-        self.start.contains(step)
-            && flow::needs_permit(view, step)
-            && self.claim(view, step).is_ok_and(|claim| claim.is_some())
-    }
-}
-
-pub(super) fn claim_request(function: &StepId, attempt: u32) -> ClaimRequestId {
-    ClaimRequestId { id: format!("{function}/{attempt}"), indexed: false }
 }
 
 pub(super) fn decide(
@@ -151,11 +101,11 @@ pub(super) fn decide(
         return wake(view, at);
     }
     let (header, _) = view.attempt(at)?;
-    let (function, claim) = (view.definition(&at.step)?, claim::held_claim(view, at)?);
+    let (function, claim) = (view.definition(&at.step)?, running::held_claim(view, at)?);
     if !function.plan.function {
         return Err(invalid(format!("step `{}` needs `function: true` to make calls", at.step)));
     }
-    if !release::may_progress(&header.phase, function) {
+    if !transitions::may_progress(&header.phase, function) {
         return end_attempt::hand_back(view, at, "the task is ending", given);
     }
     if !request.sdk.can_run(view, &at.step)? {
@@ -182,30 +132,11 @@ fn wake(view: &View, at: &Attempt) -> Result<Decision, DecideError> {
     let is_own = state.last.as_ref().is_some_and(|last| {
         (last.attempt, last.epoch, &last.worker) == (at.attempt, at.epoch, &at.worker)
     });
-    let may_run = release::may_progress(&view.header()?.phase, view.definition(&at.step)?);
+    let may_run = transitions::may_progress(&view.header()?.phase, view.definition(&at.step)?);
     match is_own && may_run && state.is_suspended() {
         true => Ok(Change::JournalChanged(JournalChange::Woken { step: at.step.clone() }).into()),
-        false => Err(end_attempt::fenced(at)),
+        false => Err(running::fenced(at)),
     }
-}
-
-/// Returns true for an approved call whose function has yet to react to a timer, which may be this
-/// call's timeout. Otherwise an approval that came too late would run after a worker outage.
-pub(super) fn may_have_timed_out(
-    view: &View,
-    step: &Definition,
-    given: &DecisionContext,
-) -> Result<bool, DecideError> {
-    let (Some(call), Some(function), Some(_)) = (&step.call, &step.added_by, &step.plan.approval)
-    else {
-        return Ok(false);
-    };
-    let has_fired = view.function(function)?.fired_timer.is_some_and(|at| at >= call.seen);
-    if !has_fired || view.step(function)?.is_settled() {
-        return Ok(false);
-    }
-    // A function that keeps running does not report which entries it has received.
-    Ok(view.claim(function)?.is_none_or(|it| given.now < it.started_at.after(REPLAY_TIME)))
 }
 
 /// Hands a function back from an SDK that would replay it under the wrong rules. The delay grows
@@ -236,14 +167,14 @@ fn suspend(
     if received != function.length || function.open.is_empty() {
         return Ok(Decision::unchanged());
     }
-    view.require(function.inline.iter().flat_map(super::step_keys))?;
+    view.require(function.inline.iter().flat_map(crate::rules::decision::step_keys))?;
     for call in &function.inline {
         if matches!(view.step(call)?.status, StepStatus::Ready { .. })
             && view.claim(call)?.is_none()
         {
             // While the task is held, the function waits in its queue instead.
             let (definition, state) = (view.definition(call)?, view.step(call)?);
-            return match claim::forbidden_by_task(view, definition, &view.gate()?)? {
+            return match admission::forbidden_by_task(view, definition, &view.gate()?)? {
                 Some(_) => end_attempt::hand_back(view, at, "the task is held", given),
                 // No other claim of this call would report that an ancestor's budget is used up.
                 None => super::leases::permit_start(view, definition, &state, given)
@@ -254,19 +185,4 @@ fn suspend(
     let Attempt { step, attempt, worker, .. } = at.clone();
     let started_at = claim.started_at;
     Ok(Change::FunctionSuspended(Suspension { step, attempt, worker, started_at }).into())
-}
-
-/// Returns true for a call whose function has already ended. It is not retried.
-pub(super) fn is_abandoned(view: &View, step: &Definition) -> Result<bool, DecideError> {
-    step.called_by().map_or(Ok(false), |function| Ok(view.step(function)?.is_settled()))
-}
-
-/// Returns the default policy for a failure that is raised in the calling code.
-pub(super) fn raised(step: &Definition, class: FailureClass) -> Option<OnFailure> {
-    let is_final = matches!(class, FailureClass::Permanent | FailureClass::Rejected);
-    (step.call.is_some() && is_final).then_some(OnFailure::Continue)
-}
-
-fn invalid(message: String) -> DecideError {
-    CommandRejection::InvalidCall(message).into()
 }

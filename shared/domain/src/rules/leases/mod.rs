@@ -6,13 +6,14 @@ pub(crate) mod restricted;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::attempts::claim;
+use super::stop;
 use super::stop::pause;
-use super::{Decision, DecisionContext, stop};
 use crate::amounts::{ATTEMPTS, Amounts, ONE, SECONDS};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{Meter, StepId, TaskId};
 use crate::plan::{ChildrenPlan, Join};
+use crate::rules::attempts::running;
+use crate::rules::decision::{Decision, DecisionContext};
 use crate::state::ceiling::Ceiling;
 use crate::state::event::{Change, LeaseChange};
 use crate::state::hold::{Answer, HeldLimit, Hold, HoldReason};
@@ -214,7 +215,7 @@ pub(super) fn reserve(
     cost: &Amounts,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    let (claim, nothing) = (claim::held_claim(view, at)?, Amounts::default());
+    let (claim, nothing) = (running::held_claim(view, at)?, Amounts::default());
     for (budget, lease) in leases_of_step(view, view.definition(&at.step)?)? {
         let reserved = match budget == view.task() {
             true => &claim.reserved,
@@ -231,7 +232,7 @@ pub(super) fn reserve(
         let (budget, task, step) = (budget.clone(), view.task().clone(), at.step.clone());
         return exhausted(view, &Shortfall { budget, task, step, excess, is_running: true }, given);
     }
-    claim::renew(view, at, None, true, Some(cost.clone()), given)
+    running::renew(view, at, None, true, Some(cost.clone()), given)
 }
 
 /// Releases the budget hold that a step caused, once the step has succeeded without that budget.

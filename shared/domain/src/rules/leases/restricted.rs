@@ -5,7 +5,7 @@
 
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
-use crate::rules::Decision;
+use crate::rules::decision::Decision;
 use crate::state::ceiling::Ceiling;
 use crate::state::event::Change;
 use crate::state::hold::Answer;

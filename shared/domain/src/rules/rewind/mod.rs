@@ -13,6 +13,7 @@ pub(crate) mod rewind_parts;
 pub(crate) mod rewind_scope;
 pub(crate) mod rewound_steps;
 pub(crate) mod rewound_tasks;
+pub(crate) mod target;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,45 +23,24 @@ use self::failed_steps::{FailureFilter, require_failure};
 use self::rewind_scope::RewindScope;
 use self::rewound_steps::{check_step, first_steps};
 use self::rewound_tasks::TasksSelection;
+use self::target::RewindTarget;
 use super::effects::superseded;
 use super::effects::undo::{self, UndoProgress};
 use super::steps::step_tree::StepTree;
-use super::{Decision, DecisionContext, digest, stop};
+use super::stop;
 use crate::canonical::digest_hex;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::queries::rewind_plan::{RewindPlan, RewoundEffect};
+use crate::rules::decision::{Decision, DecisionContext, digest};
 use crate::state::event::{Change, CorrectedValue, Rewinding, StepsRewound};
 use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::{FailureClass, truncate};
-use crate::state::record::{Key, Payload, Phase, Record, RoundFailure, TaskOutcome};
+use crate::state::record::{Key, Phase, Record, RoundFailure, TaskOutcome};
 use crate::state::view::View;
 
 /// The minimum length of the digest prefix that confirms a rewind.
 const DIGEST_CHARS_MIN: usize = 8;
-
-/// The steps at which a rewind starts.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub enum RewindTarget {
-    /// All failed steps.
-    #[default]
-    Failed,
-    Step(StepId),
-    /// Those of these steps that have run.
-    Steps(BTreeSet<StepId>),
-    /// The dependents of this step, whose output is replaced.
-    Output(StepId, Payload),
-    /// The steps that read these input fields, which get new values. The batch finds those steps
-    /// and adds them to the set.
-    Input(Value, BTreeSet<StepId>),
-}
-
-impl RewindTarget {
-    /// Returns the step whose output is replaced, if any.
-    fn corrected_step(&self) -> Option<&StepId> {
-        if let Self::Output(step, _) = self { Some(step) } else { None }
-    }
-}
 
 /// Selects one of a step's effects by name, or all of them.
 pub type EffectSelector = (StepId, Option<String>);
@@ -145,7 +125,7 @@ pub(super) fn retry_calls(
     reason: Option<&str>,
     given: &DecisionContext,
 ) -> Result<Option<Decision>, DecideError> {
-    let causes = journals::causes(view, function)?;
+    let causes = failed_steps::causes(view, function)?;
     if causes.is_empty() {
         return Ok(None);
     }

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use super::rewound_steps::count_waits;
 use crate::error::DecideError;
 use crate::ids::StepId;
-use crate::rules::Decision;
-use crate::rules::attempts::end_attempt;
+use crate::rules::attempts::running;
+use crate::rules::decision::Decision;
 use crate::rules::effects::superseded;
 use crate::rules::steps::step_tree::StepTree;
 use crate::state::event::Change;
@@ -168,9 +168,9 @@ pub(crate) fn interrupt_attempts<'s>(
     let mut changes = Vec::new();
     for step in ready {
         if let Some(claim) = view.claim(step)? {
-            let cost = end_attempt::assumed_cost(view.definition(step)?, claim);
-            changes.push(end_attempt::attempt_failed(step, claim, &failure, &cost, false));
+            let cost = running::assumed_cost(view.definition(step)?, claim);
+            changes.push(running::attempt_failed(step, claim, &failure, &cost, false));
         }
     }
-    end_attempt::mark_taken(view, changes)
+    running::mark_taken(view, changes)
 }

@@ -6,7 +6,7 @@
 use super::{redo, rewound_tasks};
 use crate::error::DecideError;
 use crate::queries::rewind_plan::{RewoundTasks, TasksChoice};
-use crate::rules::{Decision, DecisionContext};
+use crate::rules::decision::{Decision, DecisionContext};
 use crate::state::event::{Change, StepsRewound};
 use crate::state::record::{AddedStepsReset, Key, Record, RoundFailure};
 use crate::state::view::View;
@@ -63,7 +63,7 @@ pub(crate) fn part(
         awaits: all.awaits[next(all.awaits.len())].to_vec(),
     };
     let affected = steps.iter().map(|(step, _)| step).chain(&added.withdrawn);
-    view.require(affected.clone().flat_map(crate::rules::step_keys))?;
+    view.require(affected.clone().flat_map(crate::rules::decision::step_keys))?;
     let mut tasks = Vec::new();
     for step in affected.clone() {
         if let (Some(choice), Some(children)) = (round.tasks.get(step), &view.step(step)?.children)

@@ -8,9 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::RewindTarget;
 use super::journals::{self, JournalCuts};
-use super::rewound_steps::{StepsToRun, count_waits, notifies};
+use super::rewound_steps::{count_waits, notifies};
+use super::target::{RewindTarget, StepsToRun};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::rules::effects::undo;

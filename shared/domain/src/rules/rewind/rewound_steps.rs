@@ -1,29 +1,18 @@
 //! Selects the first steps of a rewind, and counts what steps in a new round wait for.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use super::RewindTarget;
 use super::failed_steps::has_failed;
+use super::target::{RewindTarget, StepsToRun};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::plan::OnFailure;
+use crate::rules::decision::DecisionContext;
+use crate::rules::effects::assessment;
 use crate::rules::effects::undo;
 use crate::rules::steps::step_tree::StepTree;
-use crate::rules::{DecisionContext, effects};
 use crate::state::record::{Definition, Key, StepGroup, StepState, StepStatus};
 use crate::state::view::View;
-
-/// What a rerun step waits for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct StepWaits {
-    /// The number of needs and undos that must notify it.
-    pub waits: u32,
-    /// True if one of its needs runs again.
-    pub follows: bool,
-}
-
-/// Steps that run again.
-pub(crate) type StepsToRun = BTreeMap<StepId, StepWaits>;
 
 /// Returns the steps at which the new round starts. If the task has ended, they include the steps
 /// that failed it and those that it left unfinished.
@@ -118,7 +107,7 @@ fn add_unfinished(
     reopens: bool,
     first: &mut BTreeSet<StepId>,
 ) -> Result<(), DecideError> {
-    let mut causes = super::journals::FailureCauses::default();
+    let mut causes = super::failed_steps::FailureCauses::default();
     for definition in view.definitions()? {
         let state = view.step(&definition.plan.id)?;
         let is_tolerated = definition.plan.on_failure == Some(OnFailure::Continue);
@@ -191,7 +180,7 @@ pub(crate) fn check_step(
         return refuse("its side effect is uncertain; resolve that first");
     }
     if let Some(claim) = view.claim(step)?
-        && let Some(until) = effects::send_deadline(view, definition, &state, claim)?
+        && let Some(until) = assessment::send_deadline(view, definition, &state, claim)?
         && until > given.now
     {
         return refuse(&format!("its attempt may send its effect until {}", until.rfc3339()));

@@ -6,13 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::repeated_steps;
+pub(crate) use super::step_tree::AddedStep;
+use super::step_tree::fault;
 use crate::digest::RecordsDigest;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::{Fault, OnFailure, StepPlan, Uses, graph};
+use crate::rules::approvals::guards;
+use crate::rules::decision::Decision;
 use crate::rules::effects::superseded;
 use crate::rules::tasks::submit;
-use crate::rules::{Decision, approvals};
 use crate::state::event::Change;
 use crate::state::record::{Definition, Dependent, Key, Record, StepVersion};
 use crate::state::view::View;
@@ -29,21 +32,6 @@ pub struct AddedStepInfo {
     pub templated: bool,
     /// Steps that its `if` names.
     pub named_in_if: BTreeSet<StepId>,
-}
-
-/// One step of an outcome.
-pub(crate) struct AddedStep {
-    /// Its index in `then`.
-    pub index: usize,
-    pub version: StepVersion,
-    /// How many of its needs belong to the same outcome.
-    pub waits: u32,
-}
-
-impl AddedStep {
-    pub fn id(&self) -> &StepId {
-        &self.version.definition.plan.id
-    }
 }
 
 pub(crate) fn add_steps(
@@ -129,10 +117,6 @@ fn validate(view: &View, by: &Definition, then: &[StepPlan]) -> Result<Vec<Fault
     Ok(errors)
 }
 
-pub(crate) fn fault(pointer: impl Into<String>, message: impl Into<String>) -> Fault {
-    Fault { pointer: pointer.into(), message: message.into() }
-}
-
 fn define(
     view: &View,
     by: &Definition,
@@ -143,7 +127,7 @@ fn define(
     let waits = |step: &StepPlan| {
         step.needs.iter().filter(|need| indexes.contains_key(need)).count() as u32
     };
-    let mut guards = approvals::guards_of(then, &by.guards, |need| view.definition(need).ok());
+    let mut guards = guards::guards_of(then, &by.guards, |need| view.definition(need).ok());
     let (dependents, state) = (graph::dependents(then), view.step(&by.plan.id)?);
     let is_tail = by.dependents.is_empty() && !state.dependents_notified;
     let steps = then.iter().enumerate().map(|(index, step)| {

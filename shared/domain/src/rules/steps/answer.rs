@@ -1,15 +1,15 @@
 //! Applies an operator's answer to a hold.
 
-use super::release;
-use super::release::ReadyReason;
+use super::transitions::ReadyReason;
+use super::transitions::released;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::rules::approvals::ask;
+use crate::rules::decision::{Decision, DecisionContext, digest};
 use crate::rules::effects::{superseded, undo};
+use crate::rules::steps::transitions;
 use crate::rules::tasks::verify;
-use crate::rules::{
-    Decision, DecisionContext, approvals, children, digest, effects, leases, rewind, sources, stop,
-};
+use crate::rules::{approvals, children, effects, leases, rewind, sources, stop};
 use crate::state::event::{Change, EffectsSuperseded, JournalChange};
 use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::truncate;
@@ -84,12 +84,12 @@ fn apply(
                 return Ok(rewind);
             }
             changes.extend(retry(view, step, given)?);
-            changes.extend(unpause(view, step)?);
+            changes.extend(transitions::unpause(view, step)?);
         }
         (Some(step), Answer::Skip) => {
             changes.extend(children::leave(view, step, children::LeaveReason::Skipped)?);
             changes.push(skipped(step, hold.reason));
-            changes.extend(unpause(view, step)?);
+            changes.extend(transitions::unpause(view, step)?);
         }
         (Some(step), Answer::Keep | Answer::SendAlso) => {
             return resolve_changed_request(view, step, &hold, answer, changes, given);
@@ -256,7 +256,13 @@ fn resolve_changed_request(
     {
         changes.extend(ask::renew(view, definition, &state, renewal, given)?);
     } else {
-        changes.push(release::ready(view, definition, &state, given.now, ReadyReason::Restarted)?);
+        changes.push(transitions::ready(
+            view,
+            definition,
+            &state,
+            given.now,
+            ReadyReason::Restarted,
+        )?);
     }
     Ok(Decision { changes, ..decision })
 }
@@ -293,10 +299,10 @@ fn open_hold(view: &View, step: Option<&StepId>, answer: Answer) -> Result<Hold,
 /// Runs a step again. If it was never ready or is not approved, its release is repeated too.
 fn retry(view: &View, step: &StepId, given: &DecisionContext) -> Result<Vec<Change>, DecideError> {
     let (definition, state) = (view.definition(step)?, view.step(step)?);
-    if state.first_ready_at.is_none() || ask::is_unapproved(definition, &state) {
+    if state.first_ready_at.is_none() || transitions::is_unapproved(definition, &state) {
         return Ok(vec![Change::StepReopened { step: step.clone() }]);
     }
-    Ok(vec![release::ready(view, definition, &state, given.now, ReadyReason::Restarted)?])
+    Ok(vec![transitions::ready(view, definition, &state, given.now, ReadyReason::Restarted)?])
 }
 
 /// Restarts the undo allowance when an operator resolves something that blocked the undos.
@@ -311,7 +317,7 @@ fn restart_undo_allowance(
 /// Returns true for a step that can no longer progress, because its task is ending.
 fn is_abandoned(view: &View, step: &StepId) -> Result<bool, DecideError> {
     view.require([Key::Definition(step.clone()), Key::Step(step.clone())])?;
-    Ok(!release::may_progress(&view.header()?.phase, view.definition(step)?))
+    Ok(!transitions::may_progress(&view.header()?.phase, view.definition(step)?))
 }
 
 /// Handles an answer for a planned step of an ending task. Only `stop` is accepted.
@@ -323,15 +329,4 @@ fn ending(view: &View, answer: Answer) -> Result<Decision, DecideError> {
             Err(CommandRejection::AnswerNotApplicable { answer, why }.into())
         }
     }
-}
-
-/// Ends the pause that a step's failure caused, once that step is answered. Pauses with other
-/// causes, such as the deadline or another step, remain.
-pub(crate) fn unpause(view: &View, step: &StepId) -> Result<Option<Change>, DecideError> {
-    let holds = view.gate()?.holds;
-    Ok(holds.into_iter().find(|hold| hold.by.as_ref() == Some(step)).map(released))
-}
-
-fn released(hold: Hold) -> Change {
-    Change::TaskReleased { reason: hold.reason, by: hold.by }
 }

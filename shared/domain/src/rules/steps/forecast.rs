@@ -2,9 +2,9 @@
 
 use crate::ids::StepId;
 use crate::plan::{OnFailure, Uses};
-use crate::rules::approvals::ask::is_unapproved;
-use crate::rules::children::usual_failure_policy;
-use crate::rules::functions;
+use crate::rules::steps::transitions;
+use crate::rules::steps::transitions::is_unapproved;
+use crate::rules::steps::transitions::usual_failure_policy;
 use crate::state::hold::Answer;
 use crate::state::outcome::FailureClass;
 use crate::state::record::{Definition, Header, StepState};
@@ -36,7 +36,7 @@ pub fn forecast(
     answer: Answer,
 ) -> Option<Forecast> {
     let default =
-        functions::raised(definition, FailureClass::Rejected).or(usual_failure_policy(header));
+        transitions::raised(definition, FailureClass::Rejected).or(usual_failure_policy(header));
     let is_approval = matches!(definition.plan.uses, Uses::Approval(_));
     let is_wait = matches!(definition.plan.uses, Uses::Input(_) | Uses::Signal(_));
     let without_step = if is_approval { Forecast::Branches } else { Forecast::Continues };

@@ -8,3 +8,4 @@ pub(crate) mod repeated_steps;
 pub(crate) mod signal;
 pub(crate) mod step_tree;
 pub(crate) mod timer;
+pub(crate) mod transitions;

@@ -6,12 +6,12 @@
 //! Repeated steps get a round of their own, so that their earlier inputs and outputs are kept. They
 //! see the failure that opened the round of the adding step.
 
-use super::added_steps::{AddedStep, fault};
+use super::step_tree::{AddedStep, fault};
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::Fault;
+use crate::rules::decision::{Decision, digest};
 use crate::rules::rewind::redo;
-use crate::rules::{Decision, digest};
 use crate::state::event::{Change, StepsRevised};
 use crate::state::record::{Definition, Key, Record, Revision, RoundFailure, StepVersion};
 use crate::state::view::View;

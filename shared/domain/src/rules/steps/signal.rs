@@ -5,9 +5,11 @@ use serde_json::Value;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::Principal;
 use crate::plan::ApprovalRequestPlan;
-use crate::rules::approvals::ask::{self, is_approver, matches_actor};
+use crate::rules::approvals::audience;
+use crate::rules::approvals::audience::{is_approver, matches_actor};
+use crate::rules::decision::{Decision, DecisionContext, digest};
 use crate::rules::permissions::Groups;
-use crate::rules::{Decision, DecisionContext, digest};
+use crate::rules::steps::transitions;
 use crate::state::event::{Change, ReceivedSignal, TakenSignal};
 use crate::state::hold::{Hold, SignalName};
 use crate::state::outcome::Payload;
@@ -53,14 +55,14 @@ pub(crate) fn take_kept(
 ) -> Result<Option<Decision>, DecideError> {
     view.require([Key::Signals, Key::Meta])?;
     let (wanted, signals) = (awaited(with), view.signals()?);
-    let senders = ask::step_approvers(view, plan)?;
+    let senders = audience::step_approvers(view, plan)?;
     let fits = |kept: &&KeptSignal| kept.signal == wanted && kept.is_from(&senders);
     let Some(kept) = signals.kept.iter().find(fits) else { return Ok(None) };
     let output = match view.get(&Key::Signal(kept.number))? {
         Some(Record::Payload(payload)) => payload.clone(),
         _ => Payload::Inline(Value::Null),
     };
-    let mut decision = ask::succeeded(definition, state, output);
+    let mut decision = transitions::succeeded(definition, state, output);
     let taken =
         Change::SignalTaken(TakenSignal { step: definition.plan.id.clone(), number: kept.number });
     decision.changes.insert(0, taken);
@@ -108,7 +110,7 @@ pub(crate) fn receive(
             continue;
         }
         let output = Payload::Inline(sent.payload.clone());
-        let mut decision = ask::succeeded(definition, &state, output);
+        let mut decision = transitions::succeeded(definition, &state, output);
         decision.changes.insert(0, received(None, Some(step.clone())));
         return Ok(decision);
     }

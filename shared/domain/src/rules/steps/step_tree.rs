@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::error::DecideError;
 use crate::ids::StepId;
+use crate::plan::Fault;
 use crate::state::record::Definition;
+use crate::state::record::StepVersion;
 use crate::state::view::View;
 
 /// The added steps that are not withdrawn. Their edges are stored only in their own definitions.
@@ -52,4 +54,23 @@ impl<'v> StepTree<'v> {
         }
         found
     }
+}
+
+/// One step of an outcome.
+pub(crate) struct AddedStep {
+    /// Its index in `then`.
+    pub index: usize,
+    pub version: StepVersion,
+    /// How many of its needs belong to the same outcome.
+    pub waits: u32,
+}
+
+impl AddedStep {
+    pub fn id(&self) -> &StepId {
+        &self.version.definition.plan.id
+    }
+}
+
+pub(crate) fn fault(pointer: impl Into<String>, message: impl Into<String>) -> Fault {
+    Fault { pointer: pointer.into(), message: message.into() }
 }

@@ -1,14 +1,15 @@
 //! Fires due timers. Premature and obsolete timers have no effect.
 
-use super::release;
-use super::release::ReadyReason;
+use super::transitions::ReadyReason;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::DeadlineAction;
 use crate::rules::approvals::ask;
 use crate::rules::attempts::end_attempt;
 use crate::rules::children::tree;
-use crate::rules::{Decision, DecisionContext, flow, leases, stop};
+use crate::rules::decision::{Decision, DecisionContext};
+use crate::rules::steps::transitions;
+use crate::rules::{flow, leases, stop};
 use crate::state::event::Change;
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::record::{Gate, Key, Phase, SkipReason, StepState, StepStatus, StopMode};
@@ -104,7 +105,7 @@ fn fire_step(
 ) -> Result<Decision, DecideError> {
     view.require([Key::Header, Key::Gate, Key::Definition(step.clone()), Key::Step(step.clone())])?;
     let (definition, state, gate) = (view.definition(step)?, view.step(step)?, view.gate()?);
-    if !release::may_progress(&view.header()?.phase, definition) {
+    if !transitions::may_progress(&view.header()?.phase, definition) {
         return Ok(Decision::unchanged());
     }
     if is_suspended(&state, &gate) && !matches!(kind, TimerKind::Retry | TimerKind::Remind) {
@@ -112,7 +113,7 @@ fn fire_step(
     }
     match (kind, &state.status) {
         (TimerKind::Retry, StepStatus::Retrying { at }) if *at <= given.now => {
-            Ok(release::ready(view, definition, &state, given.now, ReadyReason::NextAttempt)?
+            Ok(transitions::ready(view, definition, &state, given.now, ReadyReason::NextAttempt)?
                 .into())
         }
         (TimerKind::Hold, StepStatus::Held { hold })
@@ -188,7 +189,7 @@ fn queue_timed_out(
 ) -> Result<Decision, DecideError> {
     view.require([Key::Header, Key::Gate, Key::Definition(step.clone()), Key::Step(step.clone())])?;
     let (definition, state) = (view.definition(step)?, view.step(step)?);
-    let wanted = release::may_progress(&view.header()?.phase, definition);
+    let wanted = transitions::may_progress(&view.header()?.phase, definition);
     let over = matches!(state.status, StepStatus::Ready { .. })
         && state.start_by.is_some_and(|at| at <= given.now);
     let Some(most) = definition.plan.timeout.queue.filter(|_| wanted && over) else {

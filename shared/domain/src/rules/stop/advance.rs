@@ -4,9 +4,9 @@
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::queries::stop_plan::CLAIMS_COVERED_MAX;
+use crate::rules::decision::{Decision, DecisionContext};
 use crate::rules::effects::undo;
 use crate::rules::tasks::verify;
-use crate::rules::{Decision, DecisionContext};
 use crate::state::event::Change;
 use crate::state::record::{Key, Phase, TaskOutcome};
 use crate::state::view::View;

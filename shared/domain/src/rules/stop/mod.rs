@@ -7,9 +7,9 @@
 pub(crate) mod advance;
 pub(crate) mod pause;
 
-use super::Decision;
 use crate::error::{CommandRejection, DecideError};
 use crate::queries::stop_plan::{self, StopPlanBasis};
+use crate::rules::decision::Decision;
 use crate::state::event::Change;
 use crate::state::outcome::truncate;
 use crate::state::record::{Key, Phase, StopMode, TaskOutcome};

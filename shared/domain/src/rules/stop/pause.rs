@@ -4,7 +4,8 @@
 //! relative waits are suspended.
 
 use crate::error::{CommandRejection, DecideError};
-use crate::rules::{Decision, DecisionContext, stop};
+use crate::rules::decision::{Decision, DecisionContext};
+use crate::rules::stop;
 use crate::state::event::Change;
 use crate::state::evolve::header_follow_up;
 use crate::state::hold::{Answer, Hold, HoldReason};

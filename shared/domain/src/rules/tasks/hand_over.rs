@@ -2,7 +2,8 @@
 
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::Principal;
-use crate::rules::{Decision, stop};
+use crate::rules::decision::Decision;
+use crate::rules::stop;
 use crate::state::event::{Change, HandOver};
 use crate::state::outcome::truncate;
 use crate::state::record::{Key, Phase};

@@ -3,7 +3,7 @@
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::queries::results::{may_have_result, result_queues};
-use crate::rules::{Decision, digest};
+use crate::rules::decision::{Decision, digest};
 use crate::state::event::{Change, SetResult};
 use crate::state::record::{Key, Payload, Record, ResultQueue};
 use crate::state::view::View;

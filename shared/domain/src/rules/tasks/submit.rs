@@ -8,8 +8,9 @@ use crate::digest::RecordsDigest;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{Principal, StepId};
 use crate::plan::{OnFailure, Plan, StepPlan, graph};
+use crate::rules::approvals::guards;
+use crate::rules::decision::{Decision, DecisionContext, digest};
 use crate::rules::fork::Inheritance;
-use crate::rules::{Decision, DecisionContext, approvals, digest};
 use crate::state::ceiling::Ceiling;
 use crate::state::event::{Change, EffectsSuperseded};
 use crate::state::record::{
@@ -224,7 +225,7 @@ fn senders(plan: &Plan) -> Vec<Principal> {
 fn definitions(submission: &Submission) -> Vec<(Key, Record)> {
     let plan = &submission.plan;
     let outer = submission.parent.as_ref().map_or(&[][..], |parent| &parent.guards);
-    let mut guards = approvals::guards_of(&plan.steps, outer, |_| None);
+    let mut guards = guards::guards_of(&plan.steps, outer, |_| None);
     // A step does not get the receipts of another handler that had the same ID.
     let effects = inherited_work(submission).into_iter().flat_map(|work| &work.effects);
     let senders: BTreeMap<&StepId, &str> = effects.map(|it| (&it.step, &*it.handler)).collect();

@@ -4,8 +4,9 @@ use serde_json::Value;
 
 use super::results;
 use crate::error::DecideError;
+use crate::rules::decision::{Decision, DecisionContext};
+use crate::rules::flow;
 use crate::rules::functions::cleanup;
-use crate::rules::{Decision, DecisionContext, flow};
 use crate::state::event::Change;
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::record::{Key, Payload, Phase, TaskOutcome};

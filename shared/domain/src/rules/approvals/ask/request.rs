@@ -2,15 +2,18 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{current_input, description, hold, is_unapproved, step_approvers};
 use crate::canonical::approval_digest;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::Principal;
 use crate::plan::{ApprovalRequestPlan, EFFECT_LABELS_FIELD, EffectClass, Uses};
+use crate::rules::approvals::audience::{hold, step_approvers};
 use crate::rules::approvals::standing;
-use crate::rules::steps::release::{self, ReadyReason};
+use crate::rules::decision::{Decision, DecisionContext, digest};
+use crate::rules::effects::holds;
 use crate::rules::steps::signal;
-use crate::rules::{Decision, DecisionContext, approvals, digest, effects, workspace};
+use crate::rules::steps::transitions;
+use crate::rules::steps::transitions::{ReadyReason, current_input, is_unapproved};
+use crate::rules::{approvals, workspace};
 use crate::state::event::{Change, StandingChange};
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::record::{
@@ -124,8 +127,8 @@ pub(crate) fn request(
     if let Some(approved) = standing::approve(view, definition, state, &request)? {
         let used = StandingChange::Used { step: step.clone(), ask: Box::new(approved) };
         let reason = ReadyReason::Resolved(with.as_ref().map(digest));
-        let ready = release::ready(view, definition, state, given.now, reason)?;
-        let hold = effects::changed_at_release(view, definition, state, input, given.now)?;
+        let ready = transitions::ready(view, definition, state, given.now, reason)?;
+        let hold = holds::changed_at_release(view, definition, state, input, given.now)?;
         let mut changes = vec![Change::StandingApproval(used), ready];
         changes.extend(hold.map(|hold| Change::StepHeld { step: step.clone(), hold }));
         return Ok(Decision { changes, payloads });
@@ -288,4 +291,17 @@ pub(crate) fn check_at_claim(
     ));
     let (request, hold) = address(view, definition, request, 0, given)?;
     Ok(Some(request_changes(definition, state, request, hold, None).into()))
+}
+
+pub(super) fn description(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+) -> Result<Value, DecideError> {
+    let own =
+        definition.plan.approval_request().map(|request| request.card.clone()).unwrap_or_default();
+    Ok(match view.get(&Key::Description(definition.plan.id.clone(), state.round))? {
+        Some(Record::Value(description)) => description.clone(),
+        _ => own,
+    })
 }

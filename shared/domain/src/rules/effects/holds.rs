@@ -1,0 +1,97 @@
+//! The holds that keep a step from repeating an effect.
+
+use serde_json::Value;
+
+use super::superseded;
+use crate::error::DecideError;
+use crate::ids::StepId;
+use crate::rules::decision::digest;
+use crate::state::hold::{HeldEffect, Hold, HoldReason};
+use crate::state::record::{Definition, Effect, EffectClass, EffectStatus, MAIN_EFFECT, StepState};
+use crate::state::view::View;
+use crate::time::Time;
+
+pub(crate) fn changed_hold(
+    view: &View,
+    step: &StepId,
+    name: &str,
+    effect: &Effect,
+    sha256: String,
+    now: Time,
+) -> Hold {
+    let message = format!(
+        "effect `{name}` was already sent with a different request and will not be resent \
+         automatically"
+    );
+    let key = effect.key(view.task(), step, name);
+    let effect = HeldEffect { name: name.to_owned(), key, request_sha256: Some(sha256) };
+    Hold { effect: Some(effect), ..Hold::new(HoldReason::EffectChanged, message, now) }
+}
+
+/// Returns a hold if a step that is about to rerun would send a different request from one that has
+/// happened, or may have.
+pub(crate) fn changed_at_release(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+    sent: &Value,
+    now: Time,
+) -> Result<Option<Hold>, DecideError> {
+    let step = &definition.plan.id;
+    let has_history = state.effects > 0 || view.header()?.has_superseded;
+    if !has_history || definition.plan.effect_class() == EffectClass::None {
+        return Ok(None);
+    }
+    let effects = view.effects(step)?;
+    let sha256 = digest(sent);
+    let repeat = superseded::hold_repeat(view, definition, state, MAIN_EFFECT, &sha256, now)?;
+    if repeat.is_some() {
+        return Ok(repeat);
+    }
+    let Some(effect) = effects.get(MAIN_EFFECT).filter(|one| one.request_sha256 != sha256) else {
+        return Ok(None);
+    };
+    Ok(match &effect.status {
+        EffectStatus::Confirmed { .. } => {
+            Some(changed_hold(view, step, MAIN_EFFECT, effect, sha256, now))
+        }
+        EffectStatus::InFlight | EffectStatus::Uncertain { .. } => {
+            Some(uncertain(view, step, MAIN_EFFECT, effect, now))
+        }
+        EffectStatus::NotApplied { .. } => None,
+    })
+}
+
+/// Returns the hold for a step that would end with an unresolved effect.
+pub(crate) fn uncertain_hold(
+    view: &View,
+    step: &StepId,
+    state: &StepState,
+    now: Time,
+) -> Result<Option<Hold>, DecideError> {
+    if state.effects_unresolved == 0 {
+        return Ok(None);
+    }
+    let effects = view.effects(step)?;
+    let unresolved = effects.iter().find(|(_, effect)| effect.is_unresolved());
+    Ok(unresolved.map(|(name, effect)| uncertain(view, step, name, effect, now)))
+}
+
+pub(crate) fn uncertain(
+    view: &View,
+    step: &StepId,
+    name: &str,
+    effect: &Effect,
+    now: Time,
+) -> Hold {
+    let key = effect.key(view.task(), step, name);
+    let what = effect.says.clone().unwrap_or_else(|| format!("effect `{name}`"));
+    let message = format!(
+        "{what}: recorded at {} by worker {}, but no response was stored. It may have happened \
+         and will not be resent automatically. Check the target system for key {key}",
+        effect.intended_at.rfc3339(),
+        effect.worker,
+    );
+    let held = HeldEffect { name: name.to_owned(), key, request_sha256: None };
+    Hold { effect: Some(held), ..Hold::new(HoldReason::UncertainEffect, message, now) }
+}

@@ -1,0 +1,37 @@
+//! Claims a function's calls for the worker that runs the function.
+
+use super::FunctionRequest;
+use crate::error::DecideError;
+use crate::ids::StepId;
+use crate::rules::attempts::running;
+use crate::rules::{Command, flow};
+use crate::state::record::{CallKind, StepStatus};
+use crate::state::view::View;
+
+impl FunctionRequest {
+    /// Returns the command that claims a call for the function's worker, if it may run there.
+    pub(crate) fn claim(&self, view: &View, step: &StepId) -> Result<Option<Command>, DecideError> {
+        let (held, call) = (running::held_claim(view, &self.at)?, view.definition(step)?);
+        let is_local = call.called_by() == Some(&self.at.step)
+            && call.plan.queue == view.definition(&self.at.step)?.plan.queue
+            && (!self.is_queue_paused || call.is_call(CallKind::Inline))
+            && matches!(view.step(step)?.status, StepStatus::Ready { .. })
+            && (self.ceiling.is_unlimited() || self.ceiling.tool_violation(&call.plan).is_none());
+        Ok(is_local.then(|| Command::ClaimStep {
+            step: step.clone(),
+            attempt: None,
+            worker: self.at.worker.clone(),
+            length: held.length,
+            handlers: None,
+            request: Some(self.claim_request()),
+            permit: None,
+        }))
+    }
+
+    /// Returns true if a call would be claimed for the function's worker, once it has a permit.
+    pub fn awaits_permit(&self, view: &View, step: &StepId) -> bool {
+        self.start.contains(step)
+            && flow::needs_permit(view, step)
+            && self.claim(view, step).is_ok_and(|claim| claim.is_some())
+    }
+}
