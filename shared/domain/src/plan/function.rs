@@ -21,7 +21,7 @@ const GUARDS: [&str; 7] =
 /// The options that only a task without a parent can have.
 const ROOT_OPTIONS: [&str; 4] = ["fairness", "start", "singleton", "debounce"];
 /// The plan fields for which a worker may announce defaults.
-const PLAN_OPTIONS: [&str; 10] = [
+const PLAN_OPTIONS: [&str; 13] = [
     "priority",
     "kind",
     "goal",
@@ -32,6 +32,9 @@ const PLAN_OPTIONS: [&str; 10] = [
     "approvers",
     "operators",
     "viewers",
+    "owner",
+    "complete_when",
+    "artifacts",
 ];
 
 /// The option with the JSON Schema of a function's input.

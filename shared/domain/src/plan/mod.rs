@@ -237,6 +237,33 @@ pub struct StepPlan {
 }
 
 impl StepPlan {
+    /// Creates a step without input, with the default of every option.
+    pub fn new(id: StepId, uses: Uses, queue: Queue) -> Self {
+        Self {
+            id,
+            uses,
+            queue,
+            needs: Vec::new(),
+            condition: None,
+            with: Value::Null,
+            literal: LiteralInput::None,
+            timeout: Timeouts::default(),
+            retry: Retry::default(),
+            artifact: None,
+            checkpoint: None,
+            on_failure: None,
+            effect: None,
+            undo: None,
+            approval: None,
+            estimate: BTreeMap::new(),
+            function: false,
+            limits: Vec::new(),
+            priority: None,
+            workspace: false,
+            encoding: None,
+        }
+    }
+
     /// Returns the part of the input that may contain templates and references to secrets.
     pub fn templates(&self) -> Cow<'_, Value> {
         self.literal.templates(&self.with)

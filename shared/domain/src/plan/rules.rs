@@ -254,6 +254,7 @@ pub(super) fn check_artifacts(
     for read in steps.iter().filter(|read| read.named) {
         by_id.entry(read.step.id.as_str()).or_insert(read);
     }
+    let has_function = steps.iter().any(|read| read.step.function);
     let mut seen = BTreeSet::new();
     for (place, entry) in artifacts {
         let Some((id, name)) = entry.split_once('/') else {
@@ -261,6 +262,7 @@ pub(super) fn check_artifacts(
         };
         let message = match by_id.get(id) {
             _ if !seen.insert(entry) => format!("duplicate artifact {}", quoted(entry)),
+            None if has_function => continue, // it may name a call
             None => {
                 let suggestion = faults.suggest(id, by_id.keys().copied());
                 format!("unknown step {} in `steps`{suggestion}", quoted(id))

@@ -290,8 +290,11 @@ impl PlanChecker<'_> {
     fn complete_when(&self, plan: &Plan, place: String, faults: &mut Vec<Fault>) {
         let Some(text) = &plan.complete_when else { return };
         let all: BTreeSet<&str> = plan.steps.iter().map(|step| step.id.as_str()).collect();
-        let known =
-            |step: &str| all.contains(step).then_some(()).ok_or("is not a step of the plan");
+        // The calls of a function do not exist yet.
+        let has_function = plan.steps.iter().any(|step| step.function);
+        let known = |step: &str| {
+            (has_function || all.contains(step)).then_some(()).ok_or("is not a step of the plan")
+        };
         match Expression::parse(text) {
             Ok(expression) => self.references(expression.references(), &place, known, faults),
             Err(fault) => faults.push(fault_at(place, fault.message)),

@@ -315,7 +315,14 @@ fn completion_fault(view: &View) -> Result<Option<String>, DecideError> {
         Err(fault) => return Ok(Some(format!("`complete_when`: {}", fault.message))),
     };
     let round = view.header()?.round;
-    let context = match context(view, expression.references(), round, None)? {
+    // It may name a call that the function did not make.
+    let mut references = expression.references().clone();
+    let named = Vec::from_iter(references.steps.iter().filter_map(|it| StepId::new(it).ok()));
+    view.require_steps(&named)?;
+    for missing in named.iter().filter(|step| view.definition(step).is_err()) {
+        references.steps.remove(missing.as_str());
+    }
+    let context = match context(view, &references, round, None)? {
         Ok(context) => context,
         Err(message) => return Ok(Some(format!("`complete_when`: {message}"))),
     };

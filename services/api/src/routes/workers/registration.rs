@@ -117,6 +117,14 @@ impl Registration {
     }
 
     pub fn require_within_ceiling(&self, caller: &Caller) -> Result<(), ApiError> {
+        for (name, options) in &self.functions {
+            let owner =
+                options.get("owner").and_then(|it| Principal::from_input(it.as_str()?).ok());
+            if let Some(owner) = owner.filter(|owner| !caller.identity.can_hand_over_to(owner)) {
+                let detail = format!("your ceiling does not allow `{owner}` as owner of `{name}`");
+                return Err(ApiError::new(ProblemKind::Forbidden, detail));
+            }
+        }
         let queues = placed("/queues", &self.queues);
         caller.require_within_ceiling(&queues, &placed("/handlers", &self.handlers))
     }
