@@ -1,6 +1,6 @@
 //! The modules of a crate have no import cycles. Move shared code into a module that both can use.
 //!
-//! A folder counts as one module, unless it only groups modules by role.
+//! A folder counts as one module, unless it only groups modules by role or is in [`LAYERED`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ const CYCLES_ALLOWED: &[(&str, &str)] =
 /// Nested modules that are checked separately from their parent. `*` matches every child.
 /// The other files in `dispatch` implement one type, so they form one module.
 const NESTED_MODULES: &[(&str, &[&str])] = &[
-    ("shared/domain", &["state/*", "commit/*", "queries/*", "rules/fork", "rules/permissions"]),
+    ("shared/domain", &["state/*", "commit/*", "queries/*"]),
     (
         "shared/engine",
         &[
@@ -28,8 +28,8 @@ const NESTED_MODULES: &[(&str, &[&str])] = &[
     ("services/api", &["middleware/*", "routes/*", "routes/*/*", "routes/tasks/*/*"]),
 ];
 
-/// Files that count as part of another module: `inherit` is a rule, built on the fork analysis.
-const REASSIGNED: &[(&[&str], &str)] = &[(&["rules", "fork", "inherit"], "rules")];
+/// Folders in which every file is a module of its own, including each `mod.rs`.
+const LAYERED: &[(&str, &str)] = &[("shared/domain", "rules")];
 
 /// Maps an importing and an imported module to the location of one such import.
 type Imports = BTreeMap<(String, String), String>;
@@ -53,7 +53,8 @@ fn violations(sources: &[SourceFile], allowed: &[(&str, &str)]) -> Vec<String> {
     }
     let mut violations = Vec::new();
     for (root, modules) in crates {
-        let imports = imports(&modules, entry(NESTED_MODULES, root).unwrap_or_default());
+        let nested = entry(NESTED_MODULES, root).unwrap_or_default();
+        let imports = imports(&modules, nested, entry(LAYERED, root));
         let cyclic = imports.iter().filter(|((from, to), _)| reaches(&imports, to, from));
         let cyclic: Vec<String> = cyclic.map(|(_, location)| location.clone()).collect();
         if entry(allowed, root).is_none() {
@@ -66,18 +67,24 @@ fn violations(sources: &[SourceFile], allowed: &[(&str, &str)]) -> Vec<String> {
 }
 
 /// Finds the imports between the modules of one crate, outside tests.
-fn imports(modules: &Modules, nested: &[&str]) -> Imports {
+fn imports(modules: &Modules, nested: &[&str], layered: Option<&str>) -> Imports {
     let mut found = Imports::new();
     for (module, file) in modules {
-        let Some(from) = owner(module, modules, nested) else { continue };
-        let starts = ["crate::", "super::", "self::"].map(|word| source::words(&file.code, word));
-        for at in starts.into_iter().flatten().filter(|at| !file.code[..*at].ends_with("::")) {
+        let Some(from) = owner(module, modules, nested, layered) else { continue };
+        let mut prefixes = ["crate::", "super::", "self::"].map(str::to_owned).to_vec();
+        if module.first().copied() == layered {
+            let children = modules.keys().filter_map(|it| it.split_last());
+            let children = children.filter(|(_, parent)| parent == module);
+            prefixes.extend(children.map(|(child, _)| format!("{child}::")));
+        }
+        let starts = prefixes.iter().flat_map(|prefix| source::words(&file.code, prefix));
+        for at in starts.filter(|at| !file.code[..*at].ends_with("::")) {
             let line = source::line_of(&file.code, at);
             if file.in_test[line - 1] {
                 continue;
             }
             let paths = resolve(&mut &file.code[at..], module.clone());
-            let targets = paths.iter().filter_map(|path| owner(path, modules, nested));
+            let targets = paths.iter().filter_map(|path| owner(path, modules, nested, layered));
             // Aliases in `deprecated` are re-exported at their old paths: an intended cycle.
             for to in targets.filter(|to| *to != from && to != "deprecated") {
                 let location = format!("{}:{line}: {from} imports {to}", file.path);
@@ -89,9 +96,15 @@ fn imports(modules: &Modules, nested: &[&str]) -> Imports {
 }
 
 /// Returns the innermost separately checked module that contains a path.
-fn owner(path: &[&str], modules: &Modules, nested: &[&str]) -> Option<String> {
-    if let Some((_, module)) = REASSIGNED.iter().find(|(file, _)| path.starts_with(file)) {
-        return Some((*module).to_owned());
+fn owner(
+    path: &[&str],
+    modules: &Modules,
+    nested: &[&str],
+    layered: Option<&str>,
+) -> Option<String> {
+    if layered.is_some() && path.first().copied() == layered {
+        let mut prefixes = (1..=path.len()).rev().map(|length| &path[..length]);
+        return prefixes.find(|prefix| modules.contains_key(*prefix)).map(|file| file.join("::"));
     }
     let matching = nested.iter().chain(&["*"]).filter_map(|pattern| {
         let prefix = path.get(..pattern.split('/').count())?;
@@ -176,4 +189,21 @@ fn the_children_of_a_role_folder_are_separate_modules() {
     assert_eq!(violations(&sources, &[]), [""; 0]);
     sources.push(file("shared/engine/src/runtime/c/inner.rs", "use super::super::a::A;"));
     assert_eq!(violations(&sources, &[]).len(), 3);
+}
+
+#[test]
+fn the_files_of_a_layered_folder_are_separate_modules() {
+    let mut sources = vec![
+        file("shared/domain/src/rules/a/mod.rs", "mod b;\nmod c;\nfn f() { b::f() }"),
+        file("shared/domain/src/rules/a/b.rs", "use super::c::C;"),
+        file("shared/domain/src/rules/a/c.rs", ""),
+    ];
+    assert_eq!(violations(&sources, &[]), [""; 0]);
+    sources[2] = file("shared/domain/src/rules/a/c.rs", "use super::A;");
+    let cycle = [
+        "shared/domain/src/rules/a/mod.rs:3: rules::a imports rules::a::b",
+        "shared/domain/src/rules/a/b.rs:1: rules::a::b imports rules::a::c",
+        "shared/domain/src/rules/a/c.rs:1: rules::a::c imports rules::a",
+    ];
+    assert_eq!(violations(&sources, &[]), cycle);
 }

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::{SdkSupport, cleanup, invalid, mismatch};
+use super::sdk::{SdkSupport, invalid};
+use super::{cleanup, mismatch};
 use crate::error::DecideError;
 use crate::plan::read::STEPS_MAX;
 use crate::plan::{EffectClass, OnFailure, StepPlan, Uses};
-use crate::rules::approvals::ask;
-use crate::rules::steps::added_steps::{self, AddedStep};
-use crate::rules::{Decision, DecisionContext};
+use crate::rules::decision::{Decision, DecisionContext};
+use crate::rules::steps::step_tree::AddedStep;
+use crate::rules::steps::{added_steps, transitions};
 use crate::state::event::Change;
 use crate::state::outcome::FailureClass;
 use crate::state::record::{
@@ -63,7 +64,7 @@ pub(super) fn add(
         } else if view.definition(id)?.called_by() != Some(&function.plan.id) {
             return Err(invalid(format!("the plan already has a step `{id}`; rename one of them")));
         } else if view.expected_fingerprint(id)?.is_some_and(|it| it != call.call.fingerprint) {
-            return mismatch::changed(view, function, claim, call, given);
+            return mismatch::changed(view, function, claim, &call.plan, &call.delta, given);
         }
     }
     check_limits(view, function, &new)?;
@@ -80,7 +81,7 @@ pub(super) fn add(
         .map_err(|mut errors| invalid(errors.remove(0).message))?;
     if let Some(target) = function.plan.id.cleanup_target() {
         for call in new.iter().filter(|it| it.call.kind != CallKind::Value) {
-            let refusal = cleanup::refusal(view, &target, call)?;
+            let refusal = cleanup::refusal(view, &target, &call.plan)?;
             decision.changes.extend(refusal.map(|message| Change::StepFailed {
                 step: call.plan.id.clone(),
                 class: FailureClass::Permanent,
@@ -95,7 +96,7 @@ pub(super) fn add(
         let round = if view.step(&plan.id).is_ok() { view.header()?.round + 1 } else { 1 };
         let state = StepState { round, ..StepState::pending(0) };
         let output = Payload::Inline(plan.with.clone());
-        let recorded = ask::succeeded(&Definition::new(plan.clone()), &state, output);
+        let recorded = transitions::succeeded(&Definition::new(plan.clone()), &state, output);
         decision.changes.extend(recorded.changes);
         decision.payloads.extend(recorded.payloads);
     }

@@ -4,7 +4,6 @@
 //! journal continues the function's. Its SDK replays that journal and then cancels the code. The
 //! function itself never runs again, so a cancellation holds even if the code swallows it.
 
-use super::NewCall;
 use super::sdk::invalid;
 use crate::digest::RecordsDigest;
 use crate::error::DecideError;
@@ -128,19 +127,18 @@ pub(super) fn restrict(
 pub(super) fn refusal(
     view: &View,
     function: &StepId,
-    new: &NewCall,
+    new: &StepPlan,
 ) -> Result<Option<String>, DecideError> {
-    if new.plan.approval.is_some() {
+    if new.approval.is_some() {
         return Ok(Some("it needs approval, and the task is ending".to_owned()));
     }
-    if let Some(need) = view.leases()?.iter().find_map(|it| it.1.terms.violation(&new.plan)) {
+    if let Some(need) = view.leases()?.iter().find_map(|it| it.1.terms.violation(new)) {
         return Ok(Some(format!("it needs {need}")));
     }
     let open = &view.function(function)?.open;
     view.require_steps(open)?;
     for earlier in open {
-        if view.definition(earlier)?.plan.uses != new.plan.uses || view.step(earlier)?.effects == 0
-        {
+        if view.definition(earlier)?.plan.uses != new.uses || view.step(earlier)?.effects == 0 {
             continue;
         }
         let effects = view.effects(earlier)?;

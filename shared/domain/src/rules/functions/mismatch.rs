@@ -2,18 +2,18 @@
 
 use serde_json::Value;
 
-use super::NewCall;
 use super::sdk::invalid;
 use crate::amounts::Amounts;
 use crate::error::DecideError;
 use crate::ids::StepId;
+use crate::plan::StepPlan;
 use crate::rules::attempts::end_attempt;
 use crate::rules::attempts::running;
 use crate::rules::decision::{Decision, DecisionContext};
 use crate::state::event::{Change, JournalChange};
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::outcome::{Failure, FailureClass, truncate};
-use crate::state::record::{Claim, Definition};
+use crate::state::record::{Claim, Definition, Delta};
 use crate::state::view::View;
 
 /// The number of bytes of a differing value, or of its path, that the hold shows.
@@ -26,11 +26,12 @@ pub(super) fn changed(
     view: &View,
     function: &Definition,
     claim: &Claim,
-    new: &NewCall,
+    plan: &StepPlan,
+    delta: &Option<Delta>,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    let (id, recorded) = (&new.plan.id, view.definition(&new.plan.id)?);
-    let input = new.delta.clone().map_or(Ok(new.plan.with.clone()), |delta| view.expand(delta))?;
+    let (id, recorded) = (&plan.id, view.definition(&plan.id)?);
+    let input = delta.clone().map_or(Ok(plan.with.clone()), |delta| view.expand(delta))?;
     let found = difference("args", Some(&*view.defined_input(recorded)?), Some(&input));
     let found = found.unwrap_or_else(|| "its target or prompt differs".to_owned());
     hold(view, function, claim, id, &format!("changed on replay: {found}"), given)

@@ -6,8 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::repeated_steps;
-pub(crate) use super::step_tree::AddedStep;
-use super::step_tree::fault;
+use super::step_tree::{AddedStep, fault};
 use crate::digest::RecordsDigest;
 use crate::error::DecideError;
 use crate::ids::StepId;
