@@ -95,6 +95,8 @@ pub enum CommandRejection {
     SignalRefused(String),
     #[error("rewind the task: {0}")]
     RewindRefused(String),
+    #[error("undo the task: {0}")]
+    UndoRefused(String),
     #[error("fork the task: {0}")]
     ForkRefused(String),
     /// The rewind required a failed step, and none matches.

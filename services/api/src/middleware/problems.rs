@@ -228,6 +228,7 @@ impl From<CommandRejection> for ApiError {
             | CommandRejection::SignalRefused(_)
             | CommandRejection::LeaseRefused(_)
             | CommandRejection::RewindRefused(_)
+            | CommandRejection::UndoRefused(_)
             | CommandRejection::ForkRefused(_)
             | CommandRejection::NothingFailed
             | CommandRejection::OwnerChanged(_)

@@ -14,6 +14,7 @@ mod checkpoints;
 mod connections;
 mod counted;
 mod effects;
+mod ended_undos;
 mod explain;
 mod flow_control;
 mod forks;

@@ -34,6 +34,7 @@ pub(super) fn refusal_problem(refusal: &CommandRejection) -> IntakeError {
         CommandRejection::SignalRefused(_)
         | CommandRejection::LeaseRefused(_)
         | CommandRejection::RewindRefused(_)
+        | CommandRejection::UndoRefused(_)
         | CommandRejection::ForkRefused(_)
         | CommandRejection::InvalidCall(_)
         | CommandRejection::NothingFailed => ProblemKind::NotApplicable,

@@ -84,10 +84,30 @@ pub fn plans(
 }
 
 fn of(walk: &AffectedSteps<'_>, task: &TaskId, mode: StopMode) -> StopPlan {
-    let items = walk.items(AsOf::Now, mode);
+    let mut items = walk.items(AsOf::Now, mode);
+    if let Phase::Ended { .. } = walk.header.phase {
+        // An earlier cancellation may already have undone or left some of the effects.
+        items.retain_mut(|item| {
+            let outcome = walk.settled(item.clone()).outcome;
+            if outcome == ItemOutcome::LeftByAnswer {
+                item.action = PlannedAction::Stays;
+            }
+            outcome != ItemOutcome::Undone
+        });
+    }
     let covers_claims = basis::covers_claims(walk);
     let digest = digest::digest(task, mode, &items, covers_claims);
     StopPlan { mode, items, digest, covers_claims, forks: Vec::new() }
+}
+
+/// Returns true for a task that has ended and has something left to undo, or whose child tasks may.
+pub fn can_undo_ended(view: &View) -> Result<bool, DecideError> {
+    let header = view.header()?;
+    if !matches!(header.phase, Phase::Ended { .. }) {
+        return Ok(false);
+    }
+    let has_children = header.children > 0 && header.children_undone_after.is_none();
+    Ok(has_children || header.undo_open > 0 || view.next_to_undo()?.is_some())
 }
 
 fn affected_steps(view: &View) -> Result<AffectedSteps<'_>, DecideError> {
@@ -95,9 +115,13 @@ fn affected_steps(view: &View) -> Result<AffectedSteps<'_>, DecideError> {
 }
 
 /// Loads the affected steps. Rejects a task whose outcome is decided or that was already cancelled,
-/// except that a stronger mode can replace a weaker one while attempts are running.
+/// except that a stronger mode can replace a weaker one while attempts are running, and that a task
+/// that has ended can be undone.
 fn stoppable(view: &View, mode: Option<StopMode>) -> Result<AffectedSteps<'_>, DecideError> {
     view.require([Key::Header, Key::Gate])?;
+    if mode == Some(StopMode::Undo) && can_undo_ended(view)? {
+        return affected_steps(view);
+    }
     let known = view.gate()?.stop.map(|stop| stop.mode);
     if known.is_some_and(|known| mode.is_none_or(|mode| mode <= known)) {
         return Err(CommandRejection::AlreadyStopped.into());

@@ -430,9 +430,9 @@ fn decide_command(
         }
         Command::DecideApproval(decision) => approvals::ask::decide(view, decision, given),
         Command::Signal(sent) => steps::signal::receive(view, sent, given),
-        Command::Stop { reason, mode } => stop::decide(view, reason.clone(), *mode),
+        Command::Stop { reason, mode } => stop::requested(view, reason.clone(), *mode, given),
         Command::StopAsPlanned { reason, mode, basis } => {
-            stop::as_planned(view, reason.clone(), *mode, basis)
+            stop::as_planned(view, reason.clone(), *mode, basis, given)
         }
         Command::StopAttempt { step, attempt, reason } => {
             attempts::stop_attempt::decide(view, step, *attempt, reason.as_deref(), given)

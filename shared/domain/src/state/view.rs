@@ -11,6 +11,9 @@ mod slots;
 mod sources;
 mod steps;
 mod superseded;
+mod undo;
+
+pub(crate) use self::undo::finishes_before_undo;
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -272,7 +275,8 @@ impl View {
     pub fn must_end(&self, step: &StepId) -> Result<bool, DecideError> {
         self.require([Key::Gate, Key::Definition(step.clone())])?;
         let is_over = self.claim(step)?.is_some_and(|claim| claim.is_over_limit);
-        Ok(is_over || self.definition(step)?.is_cancelled_by(&self.gate()?))
+        let is_cancelled = self.definition(step)?.is_cancelled_by(&self.gate()?);
+        Ok(is_over || (is_cancelled && !self.is_awaited_for_undo(step)?))
     }
 
     /// Returns the task's lease, if it has one.

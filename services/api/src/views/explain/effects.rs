@@ -2,6 +2,7 @@
 
 use standfast_domain::plan::Uses;
 use standfast_domain::state::outcome::FailureClass;
+use standfast_domain::state::record::HANDLER_EFFECT;
 use standfast_domain::state::record::{
     EffectClass, EffectStatus, MAIN_EFFECT, Payload, Phase, StepStatus,
 };
@@ -13,8 +14,6 @@ use super::super::effect::{EffectDetails, effect_status, http_line};
 use super::{ExplainContext, ExplainedEffects};
 use crate::views::text::{bytes, clock, line, names, plain};
 
-/// The name under which the SDKs record a handler call that is itself a side effect.
-const HANDLER_EFFECT: &str = "main.handler";
 /// Artifacts, and effects, that are named one by one.
 const NAMED_MAX: usize = 8;
 /// Characters of a request, a receipt or an author's words within a line.

@@ -4,7 +4,7 @@ use standfast_domain::plan::OnStop;
 use standfast_domain::queries::stop_plan::{
     self as domain, ItemOutcome, ItemState, PlanItem, PlannedAction, SettledItem, StopSubject,
 };
-use standfast_domain::state::record::StopMode;
+use standfast_domain::state::record::{EffectClass, HANDLER_EFFECT, MAIN_EFFECT, StopMode};
 use standfast_domain::time::Time;
 use standfast_engine::commands::children::DescendantSummary;
 use standfast_engine::commands::stopping::StopPlanSnapshot;
@@ -115,7 +115,7 @@ pub(super) fn plan(base: &TaskRecords, now: Time, planned: &StopPlanSnapshot) ->
         vec![format!("cancellation preview for {} · {} · digest {digest}", base.task, plan.mode)];
     for (name, wanted) in SECTIONS {
         let found: Vec<&PlanItem> = plan.items.iter().filter(|item| wanted(item)).collect();
-        section(name, &found, |item| planned_line(base, item, now), &mut lines);
+        section(name, &found, |item| planned_line(base, item, plan.mode, now), &mut lines);
     }
     let unresolved =
         plan.items.iter().filter(|item| item.action == PlannedAction::NeedsAnswer).count();
@@ -178,7 +178,7 @@ fn named(name: &str, text: &str) -> String {
     format!("{name:NAME_WIDTH$}{text}")
 }
 
-fn planned_line(base: &TaskRecords, item: &PlanItem, now: Time) -> String {
+fn planned_line(base: &TaskRecords, item: &PlanItem, mode: StopMode, now: Time) -> String {
     let what = item_text(item, now);
     let outcome = match item.action {
         PlannedAction::Stays if let (Some(sender), Some(_)) = (&item.sent_by, &item.undo) => {
@@ -191,13 +191,19 @@ fn planned_line(base: &TaskRecords, item: &PlanItem, now: Time) -> String {
             "remains (`--mode undo` would undo it)".to_owned()
         }
         PlannedAction::Stays => "remains; the plan defines no `undo`".to_owned(),
+        PlannedAction::MayBeConfirmed if mode == StopMode::Undo && item.own_undo().is_some() => {
+            "the request is allowed to finish, and is then undone".to_owned()
+        }
+        PlannedAction::MayBeConfirmed if mode != StopMode::Drain && is_whole_handler(item) => {
+            "its handler is interrupted, so the outcome may remain uncertain".to_owned()
+        }
         PlannedAction::MayBeConfirmed => {
             "the request is allowed to finish, and its outcome is recorded".to_owned()
         }
         PlannedAction::Undone { position: 1 } => "will be undone first".to_owned(),
         PlannedAction::Undone { position } => format!("will be undone in position {position}"),
         PlannedAction::NeedsAnswer => "an operator must resolve it".to_owned(),
-        PlannedAction::StaysUncertain => "remains uncertain; no action needed".to_owned(),
+        PlannedAction::StaysUncertain => stays_uncertain(item),
         PlannedAction::AskedToEnd => "will be interrupted".to_owned(),
         PlannedAction::MayFinish => "may finish".to_owned(),
         PlannedAction::WillNotHappen => "will not run".to_owned(),
@@ -205,6 +211,20 @@ fn planned_line(base: &TaskRecords, item: &PlanItem, now: Time) -> String {
         PlannedAction::Runs => "runs at the end".to_owned(),
     };
     format!("{what}: {outcome}")
+}
+
+/// Returns true for an effect that is not one request, but everything that a handler does.
+fn is_whole_handler(item: &PlanItem) -> bool {
+    matches!(&item.subject, StopSubject::Effect { name, .. } if name == HANDLER_EFFECT
+        || (name == MAIN_EFFECT && item.class == Some(EffectClass::Idempotent)))
+}
+
+fn stays_uncertain(item: &PlanItem) -> String {
+    match item.own_undo() {
+        Some(_) => "remains uncertain; to undo it, answer `happened` and cancel with `--mode undo`",
+        None => "remains uncertain; no action needed",
+    }
+    .to_owned()
 }
 
 /// Describes an item.
@@ -445,7 +465,7 @@ fn settled_line(settled: &SettledItem, now: Time) -> String {
         ItemOutcome::LeftByAnswer => format!("left in place by an operator{at}"),
         ItemOutcome::InFlight => "its attempt is still running".to_owned(),
         ItemOutcome::NeedsAnswer => "uncertain; an operator must resolve it".to_owned(),
-        ItemOutcome::StaysUncertain => "remains uncertain; no action needed".to_owned(),
+        ItemOutcome::StaysUncertain => stays_uncertain(&settled.item),
         ItemOutcome::Running => "still running".to_owned(),
         ItemOutcome::Cancelled => format!("cancelled{at}"),
         ItemOutcome::Succeeded => format!("succeeded{at}"),

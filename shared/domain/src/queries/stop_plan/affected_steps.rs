@@ -8,9 +8,9 @@ use crate::ids::{HandlerName, StepId, TaskId, WorkerId};
 use crate::plan::{EffectLabels, OnStop};
 use crate::state::record::{
     Claim, Definition, Effect, EffectClass, EffectStatus, Effects, Gate, Header, Key, LastAttempt,
-    MAIN_EFFECT, Record, StepGroup, StepState, StepStatus, StopMode,
+    MAIN_EFFECT, Phase, Record, StepGroup, StepState, StepStatus, StopMode,
 };
-use crate::state::view::View;
+use crate::state::view::{View, finishes_before_undo};
 use crate::time::Time;
 
 /// The point in time at which items are listed.
@@ -150,6 +150,11 @@ impl AffectedSteps<'_> {
         items.extend(self.holds(moment));
         items.extend(self.deadline(moment));
         items.extend(self.steps.iter().filter_map(|seen| seen.finally_item(self.header)));
+        let has_ended = moment == AsOf::Now && matches!(self.header.phase, Phase::Ended { .. });
+        if has_ended || self.gate.reopened_for_undo {
+            // Undoing a task that has ended changes nothing but its effects.
+            items.retain(|item| matches!(item.subject, StopSubject::Effect { .. }));
+        }
         number_undos(&mut items);
         items
     }
@@ -298,6 +303,7 @@ impl StepRecords<'_> {
             let action = match mode {
                 _ if self.definition.is_cleanup_call() => PlannedAction::MayFinish,
                 StopMode::Drain => PlannedAction::MayFinish,
+                StopMode::Undo if finishes_before_undo(self.definition) => PlannedAction::MayFinish,
                 StopMode::Halt | StopMode::Undo => PlannedAction::AskedToEnd,
             };
             let (since, worker) = (Some(since), Some(worker.clone()));

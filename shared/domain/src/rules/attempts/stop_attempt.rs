@@ -2,7 +2,8 @@
 //!
 //! The attempt does not count towards the retry limit, and its in-flight effects become uncertain.
 //! The next attempt waits while the old worker may still send under its claim. An ending task must
-//! wait for that too, so its attempts cannot be stopped during that window.
+//! wait for that too, so its attempts cannot be stopped during that window, unless nothing else
+//! can interrupt them.
 
 use super::end_attempt;
 use crate::error::{CommandRejection, DecideError};
@@ -44,6 +45,7 @@ pub(crate) fn decide(
     let sends_until = assessment::send_deadline(view, definition, &state, claim)?;
     let sends_until = sends_until.filter(|until| *until > given.now);
     if running::is_closing(&header.phase)
+        && !view.is_awaited_for_undo(step)?
         && let Some(until) = sends_until
     {
         let until = until.rfc3339();

@@ -15,13 +15,13 @@ use crate::plan::{LiteralInput, StepPlan, UndoPlan, Uses};
 use crate::queries::rewind_plan::RewoundEffect;
 use crate::rules::decision::{Decision, DecisionContext};
 use crate::rules::rewind::target::StepsToRun;
-use crate::rules::steps::transitions::UNDO_ALLOWANCE;
+use crate::rules::steps::transitions::{ReadyReason, UNDO_ALLOWANCE, ready};
 use crate::rules::tasks::submit::definition_records;
 use crate::state::event::Change;
 use crate::state::hold::{HeldEffect, Hold, HoldReason};
 use crate::state::record::{
-    Confirmation, Definition, Dependent, Effect, EffectStatus, Fork, Key, Phase, Record, StopMode,
-    TaskOutcome, UndoOf, effect_key,
+    Confirmation, Definition, Dependent, Effect, EffectStatus, Fork, Key, Phase, Record,
+    StepStatus, StopMode, TaskOutcome, UndoOf, effect_key,
 };
 use crate::state::view::View;
 use crate::time::Time;
@@ -37,15 +37,19 @@ pub(crate) fn next_undo(
 ) -> Result<Option<Decision>, DecideError> {
     view.require([Key::Header, Key::Gate])?;
     let (header, gate) = (view.header()?, view.gate()?);
-    let is_undo_requested = gate.stop.is_some_and(|stop| stop.mode == StopMode::Undo);
+    let is_undo_requested = gate.stop.as_ref().is_some_and(|stop| stop.mode == StopMode::Undo);
     if !is_undo_requested || ending != TaskOutcome::Cancelled || header.undo_top == 0 {
         return Ok(None);
     }
     if header.undo_open > 0 {
         // A rewind has already started an undo, so the cancellation continues it.
-        return Ok(Some(start_allowance(given.now).into()));
+        let mut changes = vec![start_allowance(given.now)];
+        if gate.reopened_for_undo {
+            changes.extend(restart_open_undos(view, given)?);
+        }
+        return Ok(Some(changes.into()));
     }
-    let Some(number) = next_confirmation(view, header.undo_top)? else { return Ok(None) };
+    let Some(number) = view.next_to_undo()? else { return Ok(None) };
     let confirmation = view.confirmation(number)?;
     let of = view.definition_at(&confirmation.step, confirmation.revised)?;
     let Some(undo) = &of.plan.undo else { return Ok(None) }; // every confirmation has an undo
@@ -70,6 +74,24 @@ pub(crate) fn next_undo(
     Ok(Some(Decision { changes, payloads }))
 }
 
+/// Queues the undo steps again that were open when the task ended, which dropped their entries.
+fn restart_open_undos(view: &View, given: &DecisionContext) -> Result<Vec<Change>, DecideError> {
+    let mut changes = Vec::new();
+    for definition in view.definitions()?.into_iter().filter(|it| it.undo_of.is_some()) {
+        let (step, state) = (definition.plan.id.clone(), view.step(&definition.plan.id)?);
+        match state.status {
+            StepStatus::Ready { .. } | StepStatus::Retrying { .. } => {
+                changes.push(ready(view, definition, &state, given.now, ReadyReason::Restarted)?);
+            }
+            StepStatus::Pending if state.remaining == 0 => {
+                changes.push(Change::StepReopened { step });
+            }
+            _ => {}
+        }
+    }
+    Ok(changes)
+}
+
 /// Returns a time if the stop must first undo the child tasks of all steps that settled after it.
 /// That is when the task's own next effect was confirmed, so the tree is undone in reverse order.
 pub fn awaited_children(view: &View) -> Result<Option<Time>, DecideError> {
@@ -85,23 +107,11 @@ pub fn awaited_children(view: &View) -> Result<Option<Time>, DecideError> {
     {
         return Ok(None);
     }
-    let next = match next_confirmation(view, header.undo_top)? {
+    let next = match view.next_to_undo()? {
         Some(number) => view.confirmation(number)?.at,
         None => Time(0),
     };
     Ok(header.children_undone_after.is_none_or(|done| done > next).then_some(next))
-}
-
-/// Finds the latest confirmation, at or below `number`, that has no undo step yet.
-fn next_confirmation(view: &View, mut number: u32) -> Result<Option<u32>, DecideError> {
-    while number > 0 {
-        let confirmation = view.confirmation(number)?;
-        if view.get(&Key::Step(confirmation.step.undo_run(number)))?.is_none() {
-            return Ok(Some(number));
-        }
-        number = confirmation.previous;
-    }
-    Ok(None)
 }
 
 /// The state of a confirmed effect's undo.

@@ -15,6 +15,8 @@ use crate::time::Time;
 pub const EFFECTS_MAX: usize = 64;
 /// The name of the one effect that a step declares in its plan.
 pub const MAIN_EFFECT: &str = "main";
+/// The name under which an SDK records a whole handler as the effect that its step declares.
+pub const HANDLER_EFFECT: &str = "main.handler";
 
 /// The status of a side effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
