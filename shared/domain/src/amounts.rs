@@ -44,7 +44,8 @@ pub fn misspelled_meter(name: &str) -> Option<String> {
         .then(|| format!("unknown meter `{name}`; write `{suggestion}`"))
 }
 
-/// Amounts by meter, in millionths. A missing meter is zero.
+/// Amounts by meter, in millionths. A missing meter is zero. Only a worker's report lists zeros,
+/// because a meter that it omits is charged its estimate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Amounts(BTreeMap<Meter, u64>);
@@ -69,11 +70,23 @@ impl Amounts {
         }
     }
 
+    /// Records a reported amount, even if it is zero.
+    pub fn report(&mut self, meter: Meter, amount: u64) {
+        self.0.insert(meter, amount);
+    }
+
+    /// Returns these amounts, and those of `assumed` for the meters that they omit.
+    pub fn or(&self, assumed: &Self) -> Self {
+        let mut all = assumed.0.clone();
+        all.extend(self.0.clone());
+        all.into_iter().collect()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Iterates over the non-zero amounts.
+    /// Iterates over the amounts.
     pub fn iter(&self) -> impl Iterator<Item = (&str, u64)> {
         self.0.iter().map(|(meter, amount)| (meter.as_str(), *amount))
     }

@@ -10,6 +10,7 @@ mod bounds;
 mod bulk_rewinds;
 mod bulk_stops;
 mod ceilings;
+mod charges;
 mod checkpoints;
 mod connections;
 mod counted;

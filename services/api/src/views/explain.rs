@@ -1,5 +1,6 @@
 //! Renders a task's explanation as structured fields and lines of text.
 
+mod budget;
 mod children;
 mod effects;
 mod flow;
@@ -332,6 +333,7 @@ fn task_status(facts: &ExplainContext<'_>, view: &TaskView) -> TaskOverview {
         show_dollars(view.cost_usd_micros.max(limit_of_usd.map_or(0, |limit| limit.spent_micros)))
     )];
     text.extend(lease_text(facts, view));
+    text.extend(budget::unmetered_lines(facts));
     text.extend(view.checkpoint.as_ref().map(|name| format!("last checkpoint: {name}")));
     text.extend(view.stop.as_ref().map(|stop| {
         let why = stop.reason.as_ref().map_or_else(String::new, |why| format!(": {why}"));

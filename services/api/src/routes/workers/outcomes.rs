@@ -20,19 +20,19 @@ use crate::routes::workers::effects;
 
 /// Reads amounts by name.
 pub(crate) fn amounts(given: &BTreeMap<String, Value>, at: &str) -> Result<Amounts, ApiError> {
-    let mut amounts = Vec::new();
+    let mut amounts = Amounts::default();
     for (name, value) in given {
         let refuse = |message: String| Err(bad_parameter(&format!("{at}/{name}"), message));
         match (Meter::new(name), parse_amount(value)) {
             (Ok(_), _) if is_counted(name) => {
                 return refuse("is counted automatically; remove it".to_owned());
             }
-            (Ok(meter), Some(amount)) => amounts.push((meter, amount)),
+            (Ok(meter), Some(amount)) => amounts.report(meter, amount),
             (Ok(_), None) => return refuse(format!("expected an amount, found {value}")),
             (Err(fault), _) => return refuse(fault.to_string()),
         }
     }
-    Ok(amounts.into_iter().collect())
+    Ok(amounts)
 }
 
 /// Converts a completion, whose artifacts must have been uploaded. `result` is ignored with a
@@ -46,8 +46,11 @@ pub(crate) async fn report(
 ) -> Result<OutcomeReport, ApiError> {
     let Completion { outcome, cost, error, result, .. } = completion;
     let cost = amounts(&cost, "/cost")?;
-    // Older workers report only `cost_usd_micros`.
-    let cost = |usd_micros| cost.with_usd(cost.get(USD).max(usd_micros));
+    // Older workers report only `cost_usd_micros`, which is also 0 if nothing was reported.
+    let cost = |usd_micros| match usd_micros > cost.get(USD) {
+        true => cost.with_usd(usd_micros),
+        false => cost.clone(),
+    };
     Ok(match outcome {
         Outcome::Succeeded { output, artifacts, cost_usd_micros, checkpoint, then } => {
             extract::check_depth(&output, "/outcome/output")?;

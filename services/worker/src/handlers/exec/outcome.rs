@@ -203,16 +203,15 @@ fn read_cost(value: &Value) -> Result<Amounts, String> {
         if is_counted(name) {
             return Err(format!("`cost/{name}` is counted automatically; remove it"));
         }
-        if let Err(fault) = Meter::new(name) {
-            return Err(format!("invalid meter name in `cost`: {fault}"));
-        }
+        let meter =
+            Meter::new(name).map_err(|fault| format!("invalid meter name in `cost`: {fault}"))?;
         let amount = parse_amount(value).ok_or_else(|| {
             let found = display_value(value);
             format!(
                 "`cost/{name}` must be an amount of zero or more, such as \"0.12\", found {found}"
             )
         })?;
-        cost.set(name, amount);
+        cost.report(meter, amount);
     }
     Ok(cost)
 }

@@ -111,7 +111,7 @@ pub(super) fn report(
     HandlerFailure { retry_after, send_outcome, cost, ..failure }.into()
 }
 
-/// Extracts the request's cost from the response body. A missing amount counts as zero.
+/// Extracts the request's cost from the response body. A missing amount is not reported.
 fn cost(input: &HttpRequestInput, answer: &HttpResponse) -> Amounts {
     if input.cost.is_empty() {
         return Amounts::default();
@@ -122,7 +122,9 @@ fn cost(input: &HttpRequestInput, answer: &HttpResponse) -> Amounts {
         let amount = parse_amount(body.pointer(pointer)?)?;
         Some((meter.clone(), amount))
     });
-    found.collect()
+    let mut cost = Amounts::default();
+    found.for_each(|(meter, amount)| cost.report(meter, amount));
+    cost
 }
 
 /// Classifies an unexpected status: the server either refused the request (RFC 9110, section 15) or

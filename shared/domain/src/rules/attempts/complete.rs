@@ -1,5 +1,6 @@
 //! Records an attempt's outcome.
 
+use super::charge::charge;
 use super::end_attempt;
 use crate::amounts::Amounts;
 use crate::error::{CommandRejection, DecideError};
@@ -42,6 +43,7 @@ pub(crate) fn decide(
         Err(halt) => return Err(halt),
     }
     let claim = view.claim(&at.step)?.ok_or_else(|| running::fenced(at))?;
+    let cost = &charge(view, &at.step, claim, outcome, cost)?;
     let success = match outcome {
         Outcome::Succeeded(success) => success,
         Outcome::Failed(failure) => {
@@ -130,7 +132,8 @@ fn reject_late_result(
         Outcome::Succeeded(_) => None,
         Outcome::Failed(failure) => Some(failure.class),
     };
-    let (cost_usd_micros, meters) = cost.split_usd();
+    let assumed = state.last.as_ref().map(|last| last.counted.clone()).unwrap_or_default();
+    let (cost_usd_micros, meters) = cost.or(&assumed).split_usd();
     let refused = Change::LateResultRefused(LateResult {
         step: at.step.clone(),
         attempt: at.attempt,

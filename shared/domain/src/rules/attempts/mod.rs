@@ -1,5 +1,6 @@
 //! Claiming, renewing and ending attempts.
 
+mod charge;
 pub(crate) mod claim;
 pub(crate) mod complete;
 pub(crate) mod end_attempt;

@@ -90,14 +90,13 @@ pub(crate) fn mark_taken(
     Ok(changes)
 }
 
-/// Returns the cost of an attempt that was taken from its worker: the last reported cost, or else
-/// the estimate. A late report replaces it.
+/// Returns the cost of an attempt whose worker has not reported it: for each meter, the most that
+/// it has reported or reserved while it ran, or else the estimate. A late report replaces it.
 pub(crate) fn assumed_cost(definition: &Definition, claim: &Claim) -> Amounts {
-    let estimate = definition.plan.estimate.iter();
-    claim
-        .cost
-        .clone()
-        .unwrap_or_else(|| estimate.map(|(meter, amount)| (meter.clone(), *amount)).collect())
+    // The calls of a function are charged in its place.
+    let estimate = definition.plan.estimate.iter().filter(|_| !definition.plan.function);
+    let estimate = estimate.map(|(meter, amount)| (meter.clone(), *amount)).collect();
+    claim.cost.clone().unwrap_or_default().or(&estimate)
 }
 
 /// Returns true once a step's attempts must end. From then on, only their side effects are
