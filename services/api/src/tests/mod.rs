@@ -13,6 +13,7 @@ mod ceilings;
 mod charges;
 mod checkpoints;
 mod connections;
+mod corrections;
 mod counted;
 mod effects;
 mod ended_undos;

@@ -51,6 +51,7 @@ pub use approvals::ask::ApprovalDecision;
 pub use approvals::ask::DIGEST_CHARS_MIN;
 pub use approvals::ask::Verdict;
 pub use approvals::ask::approval_request_content;
+pub use approvals::corrections::require_corrector;
 pub use approvals::escalate::Escalation;
 pub use approvals::forecast::steps_to_approve;
 pub use approvals::{StepReads, child_guards, has_replaced_approved_output, is_guard};

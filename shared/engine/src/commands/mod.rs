@@ -4,6 +4,7 @@ pub mod answers;
 pub mod automation;
 pub mod bulk;
 pub mod children;
+mod corrections;
 pub mod fork;
 pub mod limits;
 pub mod overrides;

@@ -11,6 +11,7 @@ use standfast_domain::rules::permissions::Identity;
 use standfast_domain::rules::{Command, RewindRequest, RewindTarget};
 use standfast_domain::state::record::{Key, Payload};
 
+use crate::commands::corrections::authorize_correction;
 use crate::commands::overrides::{output_size_fault, reject_faults, replace_fields};
 use crate::commands::task_control::{TaskChange, change_task};
 use crate::queries::approvals;
@@ -54,6 +55,7 @@ pub async fn rewind_task(
         RequestedTarget::Input(fields) => corrected_input(engine, base, fields).await?,
         RequestedTarget::Output(step, value) => {
             reject_faults("/output/value", Vec::from_iter(output_size_fault(&value)))?;
+            authorize_correction(engine, caller, base, &step).await?;
             RewindTarget::Output(step, Payload::Inline(value))
         }
     };

@@ -11,7 +11,7 @@ use standfast_domain::queries::stop_plan::Settlement;
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::state::outcome::Artifact;
 use standfast_domain::state::record::{
-    Definition, EffectClass, Fork, Key, LIST_CHUNK, Record, StopMode,
+    Definition, EffectClass, Fork, Key, LIST_CHUNK, Record, RoundFailure, StopMode,
 };
 
 use crate::commands::children::DescendantSummary;
@@ -38,6 +38,9 @@ const STAGED_AMONG_MAX: usize = 200;
 
 /// The maximum number of pending approval or input requests that are read in full.
 const APPROVAL_REQUESTS_MAX: usize = 8;
+
+/// The latest rounds that are checked for corrections.
+const ROUNDS_MAX: u32 = 200;
 
 /// Levels of dependents that are read beyond the active steps.
 const LOOKAHEAD_MAX: usize = 8;
@@ -66,6 +69,8 @@ pub struct Explanation {
     pub staged: Vec<StepId>,
     /// How many unfinished steps were checked for `staged`.
     pub staged_among: usize,
+    /// The latest rounds that were opened by correcting a step's output.
+    pub corrections: Vec<RoundFailure>,
     /// The tasks forked from this one.
     pub forks: Vec<Fork>,
     /// The preview or outcome of a stop.
@@ -139,6 +144,7 @@ pub async fn explain_task(
             Some(Record::Forks(forks)) => forks,
             _ => Vec::new(),
         },
+        corrections: corrections(engine, base).await?,
         stop: stop_status(engine, &summary).await?,
         descendants: descendant_totals(engine, base).await?,
         result: final_result(engine, base).await?,
@@ -150,6 +156,23 @@ pub async fn explain_task(
         approval_requests,
         summary,
     })
+}
+
+async fn corrections(
+    engine: &Engine,
+    base: &TaskRecords,
+) -> Result<Vec<RoundFailure>, EngineError> {
+    let last = base.header.round;
+    if last == 1 {
+        return Ok(Vec::new());
+    }
+    let keys = (last.saturating_sub(ROUNDS_MAX).max(1) + 1..=last).map(Key::Failure).collect();
+    let rounds = read_task_records(engine, &base.task, keys).await?.into_values();
+    let corrections = rounds.filter_map(|record| match record {
+        Record::Failure(round) if round.corrects_output => Some(round),
+        _ => None,
+    });
+    Ok(corrections.collect())
 }
 
 /// Runs the check that side effects and decisions wait for.

@@ -5,6 +5,7 @@
 
 pub(crate) mod ask;
 pub(crate) mod audience;
+pub(crate) mod corrections;
 mod coverage;
 pub(crate) mod escalate;
 pub(crate) mod forecast;

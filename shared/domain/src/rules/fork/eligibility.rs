@@ -6,11 +6,15 @@ use crate::plan::{Fault, Plan, StepPlan, Uses};
 use crate::state::ceiling::Ceiling;
 
 impl Inheritance {
-    /// Rejects a fork with a new input or plan that keeps a planned approval step. Its condition
-    /// and its request were evaluated for other values.
+    /// Rejects a fork with a new input or plan that keeps a planned approval step, or the
+    /// answer of a named person. Its condition and its request were evaluated for other values.
     pub fn require_no_kept_approval(&self, plan: &Plan) -> Result<(), CommandRejection> {
+        let is_decision = |step: &StepPlan| match &step.uses {
+            Uses::Input(request) => !request.by.is_empty() || !plan.approvers.is_empty(),
+            uses => matches!(uses, Uses::Approval(_)),
+        };
         let kept = plan.steps.iter().find(|step| {
-            matches!(step.uses, Uses::Approval(_))
+            is_decision(step)
                 && self.steps.get(&step.id).is_some_and(|inherited| inherited.result.is_some())
         });
         let Some(StepPlan { id, .. }) = kept else { return Ok(()) };
