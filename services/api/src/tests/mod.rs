@@ -51,6 +51,7 @@ mod task_results;
 mod trees;
 mod undone_effects;
 mod waits;
+mod ways_out;
 mod work;
 mod workspaces;
 

@@ -4,7 +4,7 @@ use standfast_domain::ids::StepId;
 use standfast_domain::plan::faults::added_step_faults;
 use standfast_domain::rules::permissions::{Permission, TaskPrincipals};
 use standfast_domain::state::hold::{Answer, Hold, HoldClass as Class, HoldReason};
-use standfast_domain::state::record::{ChildrenState, MAIN_EFFECT};
+use standfast_domain::state::record::{ChildrenState, MAIN_EFFECT, Phase};
 use standfast_domain::time::Time;
 use standfast_engine::queries::records::TaskRecords;
 use standfast_engine::queries::summary::BlockedChildren;
@@ -33,7 +33,7 @@ pub(crate) fn view(base: &TaskRecords, now: Time, step: Option<&StepId>, hold: &
     };
     let facts = hold.reason.facts();
     let first = facts.answers.first().filter(|_| facts.suggests_first);
-    let suggested = first.map(ToString::to_string);
+    let suggested = first.filter(|it| is_possible(base, hold, **it)).map(ToString::to_string);
     let still = base.gate.is_hold_clock_paused(hold);
     let ends_at = base.gate.hold_ends_at(hold, now);
     let deadline = ends_at.filter(|_| !still).map(Time::rfc3339);
@@ -142,7 +142,17 @@ pub(crate) fn answers(base: &TaskRecords, step: Option<&StepId>, hold: &Hold) ->
         effect: hold.effect_of(*answer).replace("{}", name),
         ..answer_view(base, about, hold.reason, *answer)
     };
-    hold.answers().iter().map(view).collect()
+    hold.answers().iter().filter(|it| is_possible(base, hold, **it)).map(view).collect()
+}
+
+/// Returns false for an answer that the hold accepts in general, but not in this task's state.
+fn is_possible(base: &TaskRecords, hold: &Hold, answer: Answer) -> bool {
+    match (hold.reason, answer) {
+        (HoldReason::Verification, Answer::Skip) => base.header.effects_unresolved == 0,
+        (HoldReason::StaleData, Answer::Retry) => hold.stale.iter().all(|it| it.task.is_none()),
+        (_, Answer::Stop) => matches!(base.header.phase, Phase::Main | Phase::Closing { .. }),
+        _ => true,
+    }
 }
 
 /// Returns the principals that a hold addresses.

@@ -7,9 +7,8 @@ use standfast_domain::state::record::{
     ChildrenState, Claim, LastFailure, Phase, StepGroup, StepState as StoredStep, StepStatus,
 };
 use standfast_domain::time::{Span, Time};
-use standfast_engine::dispatch::registry::WaitReason;
 use standfast_engine::queries::records::TaskRecords;
-use standfast_engine::queries::step_status::{StepSnapshot, last_attempt, open_hold};
+use standfast_engine::queries::step_status::{StepSnapshot, StepWait, last_attempt, open_hold};
 use standfast_engine::queries::steps::StepDetails;
 use standfast_protocol::artifacts::ArtifactView;
 use standfast_protocol::children::ChildCounts;
@@ -191,7 +190,7 @@ pub(crate) fn snapshot_state(step: &StepSnapshot) -> StepState {
     state(&step.header.phase, step.group, &step.state, step.is_claimed)
 }
 
-pub(crate) fn waiting_for(reason: WaitReason) -> Option<WaitingFor> {
+pub(crate) fn waiting_for(reason: StepWait) -> Option<WaitingFor> {
     WaitingFor::parse(reason.as_str())
 }
 
@@ -215,6 +214,7 @@ pub(crate) mod tests {
     use standfast_domain::ids::{Principal, Queue, WorkerId};
     use standfast_domain::state::hold::{Hold, HoldReason};
     use standfast_domain::state::record::TaskOutcome;
+    use standfast_engine::dispatch::registry::WaitReason;
 
     use super::*;
 

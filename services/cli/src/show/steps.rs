@@ -155,6 +155,9 @@ fn summary_text(step: &StepView, look: &OutputStyle) -> String {
     let summary = step.summary.as_deref().map(text::plain);
     match step.state {
         StepState::Pending => summary.unwrap_or_default(),
+        StepState::Ready if let Some(limit) = &step.throttled_by => {
+            format!("waiting: limit `{}` was reached", text::plain(limit))
+        }
         StepState::Ready => match step.waiting_for {
             Some(reason) => {
                 format!("waiting: {}", text::plain(&reason.message(&step.queue, &step.uses)))

@@ -146,7 +146,15 @@ pub struct ErrorDetails {
     pub data: Option<Value>,
 }
 
+/// The `cause` with which a worker reports that it has given up on a handler that is still running.
+const STILL_RUNNING: &str = "StillRunning: the handler has not returned";
+
 impl ErrorDetails {
+    /// Returns true if the handler was still running when its attempt ended.
+    pub fn is_still_running(&self) -> bool {
+        self.cause.as_deref() == Some(STILL_RUNNING)
+    }
+
     /// Returns the details as they are stored: printable and within their limits. Returns `None`
     /// if they are empty.
     pub fn normalized(&self) -> Option<Box<Self>> {

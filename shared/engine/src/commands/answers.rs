@@ -2,6 +2,7 @@
 
 use async_recursion::async_recursion as boxed;
 use serde_json::Value;
+use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{HandlerName, StepId, TaskId};
 use standfast_domain::json::{DEPTH_MAX, check_value};
 use standfast_domain::plan::Uses;
@@ -18,10 +19,11 @@ use crate::commands::step_control::change_step;
 use crate::commands::submission::HandlerCatalog;
 use crate::commands::task_control::change_task;
 use crate::dispatch::claims::view_error;
+use crate::dispatch::registry::{WorkerInfo, WorkerRegistry};
 use crate::queries::access::may_see;
 use crate::queries::children::find_blocked_children;
 use crate::queries::records::{TaskRecords, read_definition, read_task_records};
-use crate::queries::step_status::{StepSnapshot, open_hold};
+use crate::queries::step_status::{StepSnapshot, online_workers, open_hold};
 use crate::queries::summary::{ChildApprovalRequest, summarize_task};
 use crate::{Engine, RequestError};
 
@@ -60,6 +62,7 @@ pub struct AnsweredHold {
 pub async fn answer_hold(
     engine: &Engine,
     handlers: &dyn HandlerCatalog,
+    registry: Option<&WorkerRegistry>,
     caller: &Identity,
     base: TaskRecords,
     step: Option<StepId>,
@@ -79,6 +82,10 @@ pub async fn answer_hold(
     {
         let checked = handlers.check_receipt(handler.as_str(), receipt);
         checked.map_err(|expected| RequestError::invalid("/receipt", expected))?;
+    }
+    if let (Answer::NotHappened, Some(step)) = (request.answer, &step) {
+        require_stopped_sender(engine, registry, &base.task, step, request.effect.as_deref())
+            .await?;
     }
     let command = match &step {
         Some(step) if is_approver_answer(request.answer) => {
@@ -103,6 +110,38 @@ pub async fn answer_hold(
         state: done.step.header.state,
         step: Some((step, done.step)),
     })
+}
+
+/// Rejects `not_happened` while an online worker is running the handler that may send the effect.
+async fn require_stopped_sender(
+    engine: &Engine,
+    registry: Option<&WorkerRegistry>,
+    task: &TaskId,
+    step: &StepId,
+    name: Option<&str>,
+) -> Result<(), RequestError> {
+    let (claim, effects) = (Key::Claim(step.clone()), Key::Effects(step.clone()));
+    let mut found = read_task_records(engine, task, vec![claim.clone(), effects.clone()]).await?;
+    let refuse = |why| {
+        let refusal = CommandRejection::AnswerNotApplicable { answer: Answer::NotHappened, why };
+        Err(refusal.into())
+    };
+    if found.contains_key(&claim) {
+        // It could end, and leave its handler running, before the answer is decided.
+        return refuse(format!(
+            "an attempt of step `{step}` is running and may still determine the outcome"
+        ));
+    }
+    let Some(Record::Effects(mut effects)) = found.remove(&effects) else { return Ok(()) };
+    effects.retain(|own, it| it.is_running && it.is_open() && name.is_none_or(|name| name == own));
+    let workers = online_workers(registry.filter(|_| !effects.is_empty())).await?;
+    match workers.iter().find(|worker| effects.values().any(|it| it.worker == worker.worker)) {
+        Some(WorkerInfo { worker, .. }) => refuse(format!(
+            "worker {worker} is still running the handler, which may yet send the request; wait \
+             for it to return, or stop that worker"
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Revokes the standing approvals of a tool, and returns the task's remaining ones.

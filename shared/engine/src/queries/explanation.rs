@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
 use standfast_domain::error::CommandRejection;
-use standfast_domain::ids::StepId;
+use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::results::ResultStatus;
 use standfast_domain::queries::stop_plan::Settlement;
 use standfast_domain::rules::permissions::Identity;
@@ -18,6 +18,7 @@ use crate::commands::children::DescendantSummary;
 use crate::commands::stopping::StopPlanSnapshot;
 use crate::dispatch::registry::{WorkerInfo, WorkerRegistry};
 use crate::ports::StoreError;
+use crate::queries::access::may_see;
 use crate::queries::approval_requests::{
     PendingApprovalRequest, descendant_approval_request, own_approval_request,
 };
@@ -25,7 +26,7 @@ use crate::queries::approvals::{Reapprovals, reapprovals};
 use crate::queries::artifacts::list_artifacts;
 use crate::queries::children::{descendant_totals, find_blocked_children};
 use crate::queries::effects::{RecordedEffect, pending_and_confirmed};
-use crate::queries::records::{TaskRecords, read_record, read_task_records};
+use crate::queries::records::{TaskRecords, find_meta, read_record, read_task_records};
 use crate::queries::step_status::online_workers;
 use crate::queries::summary::{TaskSummary, summarize_task};
 use crate::{Engine, EngineError, LimitStatus, QueueSettings, RequestError};
@@ -41,6 +42,9 @@ const APPROVAL_REQUESTS_MAX: usize = 8;
 
 /// The latest rounds that are checked for corrections.
 const ROUNDS_MAX: u32 = 200;
+
+/// The holders of each limit that are checked for visibility.
+const HOLDERS_MAX: usize = 20;
 
 /// Levels of dependents that are read beyond the active steps.
 const LOOKAHEAD_MAX: usize = 8;
@@ -91,6 +95,8 @@ pub struct Explanation {
 pub struct FlowStatus {
     /// The limits that its steps are waiting for.
     pub limits: Vec<LimitStatus>,
+    /// Tasks that hold slots of those limits, and that the caller may see.
+    pub visible_holders: BTreeSet<TaskId>,
     /// The settings of all queues.
     pub queues: Arc<QueueSettings>,
 }
@@ -130,9 +136,11 @@ pub async fn explain_task(
     }
     let limits = summary.active_steps.iter().filter_map(|live| live.state.throttled_by());
     let limits = Vec::from_iter(BTreeSet::from_iter(limits.cloned()));
+    let limits = engine.read_limits(&limits).await?;
     Ok(Explanation {
         flow: FlowStatus {
-            limits: engine.read_limits(&limits).await?,
+            visible_holders: visible_holders(engine, caller, &limits).await?,
+            limits,
             queues: engine.queue_settings().await,
         },
         reapprovals: reapprovals(engine, &summary, &definitions).await?,
@@ -156,6 +164,21 @@ pub async fn explain_task(
         approval_requests,
         summary,
     })
+}
+
+async fn visible_holders(
+    engine: &Engine,
+    caller: &Identity,
+    limits: &[LimitStatus],
+) -> Result<BTreeSet<TaskId>, EngineError> {
+    let holders = limits.iter().flat_map(|it| it.limit.holders.iter().take(HOLDERS_MAX));
+    let mut visible = BTreeSet::new();
+    for task in BTreeSet::from_iter(holders.map(|holder| &holder.ticket.task)) {
+        if find_meta(engine, task).await?.is_some_and(|meta| may_see(caller, &meta)) {
+            visible.insert(task.clone());
+        }
+    }
+    Ok(visible)
 }
 
 async fn corrections(

@@ -1,14 +1,15 @@
 //! Derives a step's status from its records.
 
 use async_recursion::async_recursion as boxed;
+use standfast_domain::flow::LimitKind;
 use standfast_domain::plan::Uses;
 use standfast_domain::state::hold::Hold;
 use standfast_domain::state::record::{
     CallKind, Definition, Header, Phase, StepGroup, StepState, StepStatus,
 };
 
-use crate::EngineError;
 use crate::dispatch::registry::{WaitReason, WorkerInfo, WorkerRegistry, wait_reason};
+use crate::{EngineError, QueueSettings};
 
 /// The records that determine a step's reported state.
 #[derive(Clone, Debug)]
@@ -32,22 +33,48 @@ pub(crate) fn is_active(state: &StepState) -> bool {
     }
 }
 
-/// Returns why no online worker can start a ready step, if none can.
+/// Why a ready step has not started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StepWait {
+    QueuePaused,
+    Limit(LimitKind),
+    Workers(WaitReason),
+}
+
+impl StepWait {
+    /// Returns the name used in the API.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::QueuePaused => "queue_paused",
+            Self::Limit(kind) => kind.as_str(),
+            Self::Workers(reason) => reason.as_str(),
+        }
+    }
+}
+
+/// Returns why a ready step cannot start, if it cannot.
 pub fn step_wait_reason(
     definition: &Definition,
     state: &StepState,
     workers: &[WorkerInfo],
-) -> Option<WaitReason> {
+    queues: &QueueSettings,
+) -> Option<StepWait> {
     let (StepStatus::Ready { queue, .. }, Uses::Handler(handler)) =
         (&state.status, &definition.plan.uses)
     else {
         return None;
     };
-    if definition.is_call(CallKind::Inline) || state.throttled_by().is_some() {
-        return None; // it waits for its function or a limit, not for a worker
+    if let Some(limit) = state.throttled_by() {
+        return Some(StepWait::Limit(limit.kind));
+    }
+    if definition.is_call(CallKind::Inline) {
+        return None; // it waits for its function, not for a worker
+    }
+    if queues.of(queue).paused {
+        return Some(StepWait::QueuePaused);
     }
     let workers = workers.iter().filter(|worker| !worker.has_approved(state));
-    wait_reason(workers, queue, handler)
+    wait_reason(workers, queue, handler).map(StepWait::Workers)
 }
 
 /// Returns a step's hold, unless the task has moved past the step.

@@ -13,11 +13,11 @@ use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
 
 use crate::blobs::BlobStore;
-use crate::dispatch::registry::{WaitReason, WorkerInfo, WorkerRegistry};
+use crate::dispatch::registry::{WorkerInfo, WorkerRegistry};
 use crate::queries::records::{
     RecordMap, TaskRecords, payload_value, read_needs, read_record, read_task_records,
 };
-use crate::queries::step_status::{online_workers, step_wait_reason};
+use crate::queries::step_status::{StepWait, online_workers, step_wait_reason};
 use crate::{Engine, RequestError};
 
 /// Chunks of step IDs read at a time. Dynamically added steps produce small chunks.
@@ -64,7 +64,7 @@ pub struct StepDetails<'a> {
     pub needs: Vec<StepId>,
     pub artifacts: Vec<Artifact>,
     /// Why no worker can start it.
-    pub waiting_for: Option<WaitReason>,
+    pub waiting_for: Option<StepWait>,
 }
 
 /// A step with its input and output.
@@ -227,7 +227,9 @@ async fn take_details<'a>(
         Some(Record::Names(names)) => names,
         _ => Vec::new(),
     };
-    let waiting_for = step_wait_reason(&definition, &state, workers);
+    let queues = engine.queue_settings().await;
+    let waiting_for =
+        step_wait_reason(&definition, &state, workers, &queues).filter(|_| claim.is_none());
     Ok(Some(StepDetails {
         records: base,
         now,

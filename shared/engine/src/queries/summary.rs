@@ -11,10 +11,10 @@ use standfast_domain::state::record::{
 };
 use standfast_domain::time::Time;
 
-use crate::dispatch::registry::{WaitReason, WorkerRegistry};
+use crate::dispatch::registry::WorkerRegistry;
 use crate::ports::BATCH_MAX;
 use crate::queries::records::{RecordMap, TaskRecords, read_records};
-use crate::queries::step_status::{is_active, online_workers, step_wait_reason};
+use crate::queries::step_status::{StepWait, is_active, online_workers, step_wait_reason};
 use crate::{Engine, EngineError, RequestError};
 
 /// A task with its active steps.
@@ -32,7 +32,7 @@ pub struct TaskSummary {
     /// Attempts still running in the descendants of a paused task.
     pub descendant_attempts: u64,
     /// Why the next ready step cannot start, if that was read.
-    pub waiting_for: Option<WaitReason>,
+    pub waiting_for: Option<StepWait>,
     /// The number of step IDs scanned so far.
     pub names_read: u64,
     /// The task's lease.
@@ -284,7 +284,7 @@ pub(crate) async fn find_wait_reasons(
     if waiting.is_empty() {
         return Ok(());
     }
-    let workers = online_workers(registry).await?;
+    let (workers, queues) = (online_workers(registry).await?, engine.queue_settings().await);
     let wants: Vec<(TaskId, Vec<Key>)> = waiting
         .iter()
         .map(|(_, _, task, step)| (task.clone(), vec![Key::Definition(step.clone())]))
@@ -292,7 +292,7 @@ pub(crate) async fn find_wait_reasons(
     let found = read_records(engine, &wants).await?;
     for ((at, state, _, _), records) in waiting.into_iter().zip(found) {
         if let Some(Record::Definition(definition)) = records.into_values().next() {
-            summaries[at].waiting_for = step_wait_reason(&definition, &state, &workers);
+            summaries[at].waiting_for = step_wait_reason(&definition, &state, &workers, &queues);
         }
     }
     Ok(())

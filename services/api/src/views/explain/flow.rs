@@ -13,16 +13,19 @@ const HOLDERS_NAMED_MAX: usize = 5;
 
 pub(super) fn limit_view(facts: &ExplainContext<'_>, id: &LimitId) -> Option<LimitView> {
     let status = facts.flow.limits.iter().find(|status| status.id == *id)?;
-    Some(limit::view(status, facts.now()))
+    let mut view = limit::view(status, facts.now());
+    let visible = &facts.flow.visible_holders;
+    view.holders
+        .retain(|holder| visible.iter().any(|task| holder.starts_with(&format!("{task}/"))));
+    Some(view)
 }
 
 /// Describes the limit that a step is waiting for, and how to change it.
 pub(super) fn limit_lines(facts: &ExplainContext<'_>, step: &str, id: &LimitId) -> Vec<String> {
     let mut lines = vec![plain(&format!("`{step}` is waiting for {id}"))];
-    let Some(status) = facts.flow.limits.iter().find(|status| status.id == *id) else {
-        return lines;
-    };
-    let (now, view) = (facts.now(), limit::view(status, facts.now()));
+    let status = facts.flow.limits.iter().find(|status| status.id == *id);
+    let Some((status, view)) = status.zip(limit_view(facts, id)) else { return lines };
+    let now = facts.now();
     let source = if view.overridden { ", set by an operator" } else { "" };
     lines[0] += &format!(" ({}{source}); {} in line", view.allows, count(view.waiting, "step"));
     if !view.holders.is_empty() {
@@ -30,6 +33,8 @@ pub(super) fn limit_lines(facts: &ExplainContext<'_>, step: &str, id: &LimitId) 
         let more = view.used.saturating_sub(named.len() as u64);
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         lines.push(format!("held by {}{more}", named.join(", ")));
+    } else if !status.limit.holders.is_empty() {
+        lines.push(format!("held by {} of other tasks", count(view.used, "step")));
     }
     if id.kind == LimitKind::Rate {
         lines.push(format!("{} used within the last period", view.used));

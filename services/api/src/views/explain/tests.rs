@@ -63,6 +63,7 @@ fn lines(status: StepStatus, edit: impl FnOnce(&mut TaskSummary)) -> String {
 /// An effect of 100 s ago, in flight unless it is edited.
 fn effect(step: &str, edit: impl FnOnce(&mut Effect)) -> EffectDetails {
     let mut effect = Effect {
+        is_running: false,
         class: EffectClass::Irreversible,
         generation: 1,
         status: EffectStatus::InFlight,

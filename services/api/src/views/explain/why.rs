@@ -132,8 +132,9 @@ fn not_starting(facts: &ExplainContext<'_>, live: &ActiveStep, since: Time) -> W
         step: live.step.to_string(),
         queue: definition.map_or_else(String::new, |found| found.plan.queue.to_string()),
         since: since.rfc3339(),
-        waiting_for: definition
-            .and_then(|found| waiting_for(step_wait_reason(found, &live.state, facts.workers)?)),
+        waiting_for: definition.and_then(|found| {
+            waiting_for(step_wait_reason(found, &live.state, facts.workers, &facts.flow.queues)?)
+        }),
         limit: live.state.throttled_by().and_then(|id| flow::limit_view(facts, id)),
         retry_at: match &live.state.status {
             StepStatus::Retrying { at } => Some(at.rfc3339()),
@@ -330,7 +331,21 @@ fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Vec<String> {
         let mark = if hold.suggested.as_ref() == Some(&answer.answer) { ">" } else { " " };
         lines.push(format!("{mark} {:width$}  ({})", answer.command, answer.effect));
     }
+    lines.extend(rewind_advice(facts, hold));
     lines
+}
+
+/// Names the way out for a function that may fail on a recorded result, which a retry replays.
+fn rewind_advice(facts: &ExplainContext<'_>, hold: &HoldView) -> Option<String> {
+    let step = hold.step.as_deref().filter(|_| hold.reason == HoldReason::Failures.as_str())?;
+    let live = facts.summary.active_steps.iter().find(|live| live.step.as_str() == step)?;
+    let task = &facts.summary.records.task;
+    (live.state.function.as_ref()?.length > 0).then(|| {
+        format!(
+            "if the result of a finished call causes the error, run that call again: standfast \
+             rewind {task}/CALL (`standfast status {task}` lists the calls)"
+        )
+    })
 }
 
 /// Returns the command that sends the signal a step is waiting for.

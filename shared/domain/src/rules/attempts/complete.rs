@@ -15,7 +15,7 @@ use crate::state::event::{ArtifactSummary, Change, LateResult};
 use crate::state::outcome::{
     EffectResult, Failure, FailureClass, MESSAGE_BYTES_MAX, Outcome, Success, truncate,
 };
-use crate::state::record::{Key, LastAttempt, Record, StepGroup, StepStatus};
+use crate::state::record::{Effect, Key, LastAttempt, Record, StepGroup, StepStatus};
 use crate::state::view::{Attempt, View};
 
 /// The failure message for a success that arrived after the task began to stop.
@@ -110,7 +110,8 @@ fn is_already_recorded(view: &View, at: &Attempt, outcome: &Outcome) -> Result<b
 /// but the cost is counted.
 ///
 /// The report must come from the principal that made the claim. An attempt that its own worker
-/// ended has already reported its cost.
+/// ended has already reported its cost, but reports again when a handler that it left
+/// running has returned.
 fn reject_late_result(
     view: &View,
     at: &Attempt,
@@ -124,10 +125,20 @@ fn reject_late_result(
             && last.worker == at.worker
             && last.taken_from.as_ref() == Some(&given.actor)
     };
+    let was_left_running = |effect: &Effect| {
+        effect.is_running
+            && (effect.attempt, &effect.worker) == (at.attempt, &at.worker)
+            && effect.principal.as_ref() == Some(&given.actor)
+    };
     let state = view.step(&at.step)?;
-    if !state.last.as_ref().is_some_and(|last| own(last) && !last.late) {
+    let none = Amounts::default();
+    let cost = if state.last.as_ref().is_some_and(|last| own(last) && !last.late) {
+        cost
+    } else if state.effects > 0 && view.effects(&at.step)?.values().any(was_left_running) {
+        &none
+    } else {
         return Ok(None);
-    }
+    };
     let class = match outcome {
         Outcome::Succeeded(_) => None,
         Outcome::Failed(failure) => Some(failure.class),

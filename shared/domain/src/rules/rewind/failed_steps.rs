@@ -2,12 +2,12 @@
 
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
-use crate::plan::OnFailure;
+use crate::plan::{EffectClass, OnFailure};
 use crate::state::hold::HoldReason;
 use crate::state::outcome::ErrorDetails;
 use crate::state::outcome::FailureClass;
 use crate::state::record::Definition;
-use crate::state::record::{StepGroup, StepState, StepStatus};
+use crate::state::record::{SkipReason, StepGroup, StepState, StepStatus};
 use crate::state::view::View;
 use crate::time::Time;
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,15 +99,20 @@ impl FailureCauses {
 /// the last failed call counts in any case. After any other exception, rejections remain in force.
 pub(super) fn causes(view: &View, function: &StepId) -> Result<BTreeSet<StepId>, DecideError> {
     let state = view.step(function)?;
-    let is_uncaught =
-        match state.failure.as_ref().filter(|_| state.function.is_some() && has_failed(&state)) {
-            Some(failure) if failure.error.as_deref().is_some_and(is_not_accepted) => {
-                return Ok(BTreeSet::new());
-            }
-            Some(failure) if failure.class == FailureClass::Permanent => true,
-            Some(failure) if failure.class == FailureClass::Retryable => false,
-            _ => return Ok(BTreeSet::new()),
-        };
+    let failure = state.failure.as_ref().filter(|_| state.function.is_some() && has_failed(&state));
+    if let Some(error) = failure.and_then(|failure| failure.error.as_deref())
+        && let Some(call) = unusable_result(view, function, error)?
+    {
+        return Ok(BTreeSet::from([call]));
+    }
+    let is_uncaught = match failure {
+        Some(failure) if failure.error.as_deref().is_some_and(is_not_accepted) => {
+            return Ok(BTreeSet::new());
+        }
+        Some(failure) if failure.class == FailureClass::Permanent => true,
+        Some(failure) if failure.class == FailureClass::Retryable => false,
+        _ => return Ok(BTreeSet::new()),
+    };
     let calls = view.definitions()?.into_iter().filter(|it| it.called_by() == Some(function));
     let (mut seen, mut failed) = (0, BTreeMap::new());
     for call in calls {
@@ -125,6 +130,41 @@ pub(super) fn causes(view: &View, function: &StepId) -> Result<BTreeSet<StepId>,
     let last = failed.keys().next_back().filter(|_| is_uncaught);
     let first = last.map_or(seen, |last| seen.min(*last));
     Ok(failed.split_off(&first).into_values().collect())
+}
+
+/// The errors that agent frameworks raise for a model's reply that does not fit its schema.
+const MALFORMED_REPLY: [&str; 4] = [
+    "ModelBehaviorError",
+    "UnexpectedModelBehavior",
+    "NoObjectGeneratedError",
+    "AI_NoObjectGeneratedError",
+];
+
+/// Returns the call that did not fail, but whose outcome raises this error on every replay: the
+/// last one that an operator skipped, or the last one before a malformed reply was noticed.
+fn unusable_result(
+    view: &View,
+    function: &StepId,
+    error: &ErrorDetails,
+) -> Result<Option<StepId>, DecideError> {
+    let cause = error.cause.as_deref().and_then(|cause| cause.split(':').next());
+    let is = |name: &str| error.type_name.as_deref() == Some(name) || cause == Some(name);
+    let is_skip = is("Skipped");
+    if !is_skip && !MALFORMED_REPLY.into_iter().any(is) {
+        return Ok(None);
+    }
+    let journal = view.journal(function, 0..u32::MAX)?;
+    view.require_steps(journal.iter().copied())?;
+    for call in journal.into_iter().rev() {
+        let (definition, state) = (view.definition(call)?, view.step(call)?);
+        if is_skip && state.status.skip_reason() == Some(SkipReason::Answer) {
+            return Ok(Some(call.clone()));
+        }
+        if !is_skip && state.attempts > 0 {
+            return Ok((definition.plan.effect_class() == EffectClass::None).then(|| call.clone()));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns true for the error of a function that has used up its acceptance rounds. The rejected

@@ -117,6 +117,7 @@ fn add_unfinished(
         let cut_off = reopens && !state.is_settled();
         if (failed || cut_off) && definition.step_group() == StepGroup::Main {
             first.insert(definition.plan.id.clone());
+            first.extend(super::failed_steps::causes(view, &definition.plan.id)?);
         }
     }
     Ok(())

@@ -163,6 +163,9 @@ pub(super) fn attempt_failed(view: &mut View, event: &Event) -> Result<(), Decid
     let ran = FinishedAttempt { worker, started_at, attempt: *attempt, taken_from, result };
     attempt_ended(view, step, ran, event.at, &meters.with_usd(*cost_usd_micros))?;
     effects::mark_uncertain(view, step, *attempt, event.at)?;
+    if error.as_ref().is_some_and(|error| error.is_still_running()) {
+        effects::mark_running(view, step, *attempt, true)?;
+    }
     let failure = LastFailure {
         class: *class,
         message: message.clone(),
@@ -180,10 +183,12 @@ pub(super) fn attempt_failed(view: &mut View, event: &Event) -> Result<(), Decid
 }
 
 pub(super) fn late_result_refused(view: &mut View, event: &Event) -> Result<(), DecideError> {
-    let Change::LateResultRefused(LateResult { step, cost_usd_micros, meters, .. }) = &event.change
+    let Change::LateResultRefused(LateResult { step, attempt, cost_usd_micros, meters, .. }) =
+        &event.change
     else {
         return Ok(());
     };
+    effects::mark_running(view, step, *attempt, false)?;
     let last = view.step(step)?.last.clone();
     let (cost, counted) =
         (meters.with_usd(*cost_usd_micros), last.map(|last| last.counted).unwrap_or_default());

@@ -203,6 +203,7 @@ pub(crate) fn intended(
         send_before,
         settled_by,
         repeated: false,
+        is_running: false,
         target: intent.target.clone(),
         says: intent.says.clone(),
         after_stop: false,
@@ -262,6 +263,23 @@ pub(super) fn mark_uncertain(
         };
         for effect in effects.values_mut().filter(in_flight) {
             effect.status = EffectStatus::Uncertain { since };
+        }
+    })
+}
+
+/// Records whether the handler of an ended attempt is still running, and so may yet send.
+pub(super) fn mark_running(
+    view: &mut View,
+    step: &StepId,
+    attempt: u32,
+    is_running: bool,
+) -> Result<(), DecideError> {
+    if view.step(step)?.effects == 0 {
+        return Ok(());
+    }
+    update(view, step, |effects| {
+        for effect in effects.values_mut().filter(|effect| effect.attempt == attempt) {
+            effect.is_running = is_running && effect.is_open();
         }
     })
 }

@@ -81,6 +81,10 @@ pub struct Effect {
     /// happened even if this attempt did not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub repeated: bool,
+    /// True from when its attempt ended with the handler still running, until the worker reports
+    /// that the handler has returned.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_running: bool,
     /// The author's label for what the effect acts on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
