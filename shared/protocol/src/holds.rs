@@ -33,6 +33,10 @@ pub struct HoldView {
     /// pointers are relative to the attempt's outcome.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub errors: Vec<Fault>,
+    /// Identifies the hold. An answer that includes it is refused once another hold has replaced
+    /// this one. Absent for an approval, which is identified by the digest of its request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest: Option<String>,
     /// When the hold was opened.
     pub since: String,
     /// When the hold expires, if it has a deadline.

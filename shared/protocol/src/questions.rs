@@ -86,7 +86,7 @@ pub struct Asked {
     /// Context for the approver. `says`, `scope`, `evidence`, `uncertain` and `consequences` come
     /// from the plan, if set. `modified_by` identifies who edited the input. `artifacts` has the
     /// digests of the step's input files. `reason` explains why an upstream approval does not cover
-    /// the step.
+    /// the step. `request` distinguishes the request from earlier ones with the same content.
     pub card: Value,
 }
 
@@ -163,8 +163,8 @@ pub struct AnswerBody {
     /// The reason to record in the task's history. At most 1 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
-    /// For `approve` and `modify`: the reviewed request's digest, or at least its first 8
-    /// characters.
+    /// The digest of the reviewed request or hold, or at least its first 8 characters. The answer
+    /// is refused if another one is open by now. Required for `approve` and `modify`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
     /// For `modify`: the complete new input. For `respond`: the step's output.

@@ -6,6 +6,7 @@ mod approvals;
 mod args;
 mod attempts;
 mod automation;
+mod binding;
 mod bounds;
 mod bulk_rewinds;
 mod bulk_stops;

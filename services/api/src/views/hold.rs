@@ -2,6 +2,7 @@
 
 use standfast_domain::ids::StepId;
 use standfast_domain::plan::faults::added_step_faults;
+use standfast_domain::rules::hold_digest;
 use standfast_domain::rules::permissions::{Permission, TaskPrincipals};
 use standfast_domain::state::hold::{Answer, Hold, HoldClass as Class, HoldReason};
 use standfast_domain::state::record::{ChildrenState, MAIN_EFFECT, Phase};
@@ -56,6 +57,7 @@ pub(crate) fn view(base: &TaskRecords, now: Time, step: Option<&StepId>, hold: &
         class,
         message,
         errors: fault_views(&added_step_faults(&hold.message)),
+        digest: hold_digest(&base.task, step, hold),
         since: hold.since.rfc3339(),
         then: deadline.as_ref().map(|_| {
             let then = hold.then.as_ref().map_or("go_on", |then| then.as_str());

@@ -118,7 +118,7 @@ fn ask(lines: &[String], question: &Question) -> Result<Option<AnswerBody>, CliE
 }
 
 fn answer(word: &str, question: &Question, input: Option<Value>) -> AnswerBody {
-    let digest = matches!(word, "approve" | "modify").then(|| question.digest.clone());
+    let digest = Some(question.digest.clone());
     AnswerBody { answer: word.to_owned(), digest, input, ..AnswerBody::default() }
 }
 

@@ -90,6 +90,7 @@ pub fn hold(step: &str, reason: &str) -> HoldView {
         effect: effect.to_owned(),
     };
     HoldView {
+        digest: None,
         step: Some(step.to_owned()),
         reason: reason.to_owned(),
         class: HoldClass::Blocked,

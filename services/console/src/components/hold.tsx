@@ -206,7 +206,8 @@ function Answer({ task, hold, question, answer, onAnswered, onCancel }: AnswerPr
       const body: Schemas["AnswerRequest"] = { answer: answer.answer };
       if (note !== "") body.note = note;
       if (always) body.always = true;
-      if (question) body.digest = question.digest;
+      const digest = question?.digest ?? hold.digest;
+      if (digest) body.digest = digest;
       if (hold.effect && OUTCOMES.has(answer.answer)) body.effect = hold.effect.name;
       if (data && text.trim() !== "") body[data.name] = parseJson(text);
       await send(task, hold.step, body);

@@ -48,7 +48,6 @@ use crate::state::view::{Attempt, View};
 use crate::time::Span;
 
 pub use approvals::ask::ApprovalDecision;
-pub use approvals::ask::DIGEST_CHARS_MIN;
 pub use approvals::ask::Verdict;
 pub use approvals::ask::approval_request_content;
 pub use approvals::corrections::require_corrector;
@@ -68,6 +67,7 @@ pub use rewind::rewound_tasks::TasksSelection;
 pub use rewind::target::RewindTarget;
 pub use rewind::{EffectSelector, RewindRequest, UndoSelection};
 pub use steps::added_steps::AddedStepInfo;
+pub use steps::binding::{DIGEST_CHARS_MIN, hold_digest};
 pub use steps::forecast::{Forecast, forecast};
 pub use steps::release::to_resolve;
 pub use steps::signal::{Signal, awaited};

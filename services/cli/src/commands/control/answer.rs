@@ -41,8 +41,8 @@ pub struct AnswerArgs {
     /// Reason to record in the task's history
     #[arg(long)]
     note: Option<String>,
-    /// For approve and modify: the digest (checksum) shown with the request that you reviewed.
-    /// Skips confirmation, and fails if the request has changed
+    /// The digest (checksum) of the request or hold that you reviewed. Skips confirmation, and
+    /// fails if another one is open by now
     #[arg(long)]
     digest: Option<String>,
     /// For approve and modify: skip confirmation

@@ -96,7 +96,7 @@ pub async fn approve(args: ApproveArgs) -> Result<Exit, CliError> {
 
 /// Shows a request and rejects it.
 pub async fn reject(args: RejectArgs) -> Result<Exit, CliError> {
-    decide(args.decision, "reject", false, |_| Ok(None)).await
+    decide(args.decision, "reject", false, |question| Ok(Some(question.digest.clone()))).await
 }
 
 async fn decide(

@@ -149,6 +149,7 @@ async fn answer_holds(
                     | HoldReason::UndoFailed
                     | HoldReason::ReplayMismatch,
                 ) => {
+                    let body = AnswerBody { digest: hold.digest.clone(), ..body.clone() };
                     client.respond(&task.id, Some(step), &body).await.map_err(|error| {
                         let done = retried.iter().map(|step| format!("already retrying {step}"));
                         CliError::from(error).with_fault_lines(done)

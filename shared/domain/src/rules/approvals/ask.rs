@@ -28,6 +28,7 @@ use crate::rules::attempts::{end_attempt, take};
 use crate::rules::decision::{Decision, DecisionContext, digest};
 use crate::rules::effects::holds;
 use crate::rules::permissions::Groups;
+use crate::rules::steps::binding::{self, DIGEST_CHARS_MIN};
 use crate::rules::steps::transitions;
 use crate::rules::steps::transitions::ReadyReason;
 use crate::rules::steps::transitions::{current_input, require_open, succeeded};
@@ -39,9 +40,6 @@ use crate::state::record::{
     ApprovalRequestState, Definition, Key, Record, SkipReason, StepState, StepStatus,
 };
 use crate::state::view::View;
-
-/// The minimum length of the digest prefix that a decision must include.
-pub const DIGEST_CHARS_MIN: usize = 8;
 
 /// An approver's decision, or the response to an input request.
 #[derive(Clone, Debug, PartialEq)]
@@ -102,6 +100,9 @@ pub(crate) fn decide(
         }
         _ => return refuse(format!("step `{step}` is not held")),
     };
+    if matches!(answer, Answer::Reject | Answer::Respond) {
+        binding::require_named(view, Some(step), Some(hold), answer, decision.digest.as_deref())?;
+    }
     if let (Verdict::Respond(output), true) =
         (&decision.verdict, take::accepts_manual_output(hold.reason))
     {

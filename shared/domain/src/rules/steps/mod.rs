@@ -2,6 +2,7 @@
 
 pub(crate) mod added_steps;
 pub(crate) mod answer;
+pub(crate) mod binding;
 pub(crate) mod forecast;
 pub(crate) mod release;
 pub(crate) mod repeated_steps;

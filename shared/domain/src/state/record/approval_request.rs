@@ -14,6 +14,9 @@ use crate::time::Time;
 pub struct ApprovalRequestState {
     /// Digest of exactly what would run and how it was described. Each vote is for this digest.
     pub digest: String,
+    /// Distinguishes the request from earlier ones with the same content. The digest covers it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
     /// How many must approve.
     pub quorum: u32,
     /// True if the task's owner is excluded from deciding.

@@ -64,6 +64,9 @@ pub fn approval_request_content(
     if let Some(renewal) = &request.renewal {
         shown.insert("reason".to_owned(), json!(renewal.reason));
     }
+    if let Some(id) = &request.id {
+        shown.insert("request".to_owned(), json!(id));
+    }
     content["card"] = Value::Object(shown);
     content
 }
@@ -107,6 +110,7 @@ pub(crate) fn request(
         input_round: header.input_round,
     };
     let mut request = ApprovalRequestState {
+        id: request_id(view, definition, state)?,
         modified_inputs: state.last_modified_input(),
         asked_at: is_guard.then_some(asked_at),
         renewal,
@@ -143,6 +147,23 @@ pub(crate) fn request(
     }
     let changes = request_changes(definition, state, request, hold, with.as_ref().map(digest));
     Ok(Decision { changes, payloads })
+}
+
+/// Identifies a new request, so that an answer to an earlier one with the same content does not
+/// match its digest. The first request of a task needs no ID, unless the task is a child, whose
+/// requests are also answered at its parent.
+fn request_id(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+) -> Result<Option<String>, DecideError> {
+    const CHARS: usize = 12;
+    let (header, previous) = (view.header()?, state.ask.as_ref().map(|it| &it.digest));
+    if previous.is_none() && header.round == 1 && header.people_ms == 0 && !header.is_child {
+        return Ok(None);
+    }
+    let id = digest(&(view.task(), &definition.plan.id, header.round, previous));
+    Ok(Some(id[..CHARS].to_owned()))
 }
 
 /// Requests approval for a step that was already released.
@@ -277,6 +298,7 @@ pub(crate) fn check_at_claim(
         return Ok(None);
     }
     let mut request = ApprovalRequestState {
+        id: request_id(view, definition, state)?,
         artifacts: approvals::artifacts(view, definition)?,
         ..request.clone()
     };
