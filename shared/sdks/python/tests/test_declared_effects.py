@@ -3,12 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import threading
 from decimal import Decimal
 from typing import Any
 
-from harness import PATIENCE_SECONDS, ServerTest
-from standfast import AsyncAttempt, Attempt, NotSent, RateLimited, TaskCancelled, TaskHandle
+from harness import PATIENCE_SECONDS, ServerTest, until
+from standfast import (
+    ApiError,
+    AsyncAttempt,
+    Attempt,
+    NotSent,
+    RateLimited,
+    TaskCancelled,
+    TaskHandle,
+)
 
 
 class DeclaredEffects(ServerTest):
@@ -98,3 +107,61 @@ class DeclaredEffects(ServerTest):
             self.assertTrue(started.acquire(timeout=PATIENCE_SECONDS))
             handle.cancel()
             self.assertRaises(TaskCancelled, handle.result, PATIENCE_SECONDS)
+
+    def not_happened(self, handle: TaskHandle[Any]) -> str:
+        """Answers `not_happened`, and returns why it was refused."""
+        try:
+            self.client.answer(handle.id, "not_happened", "main")
+        except ApiError as error:
+            return str(error)
+        return ""
+
+    def test_an_effect_is_resolved_at_once_after_its_handler_has_raised(self) -> None:
+        def flaky(_: Any, attempt: Attempt) -> int:
+            if attempt.number == 1:
+                raise ConnectionError("the bank hung up")
+            return attempt.number
+
+        self.work(flaky)
+        handle = self.start(flaky)
+        self.blocked(handle)
+        self.assertEqual(self.not_happened(handle), "")
+        self.assertEqual(handle.result(PATIENCE_SECONDS), 2)
+
+    def test_an_effect_cannot_be_denied_while_its_thread_runs(self) -> None:
+        may_return = threading.Event()
+        self.addCleanup(may_return.set)
+
+        def slow(outcome: str) -> str:
+            may_return.wait()
+            if outcome == "raises":
+                raise ConnectionError("the bank hung up")
+            return outcome
+
+        async def threaded(outcome: str) -> str:
+            return await asyncio.to_thread(slow, outcome)
+
+        self.work(slow, threaded)
+        paid, *unknown = handles = [
+            self.client.start(name, outcome, effect="irreversible", timeout="1s")
+            for name, outcome in (("slow", "paid"), ("slow", "raises"), ("threaded", "paid"))
+        ]
+        for handle in handles:
+            self.assertEqual(self.blocked(handle).reason, "uncertain_effect")
+            self.assertIn("is still running the handler", self.not_happened(handle))
+        may_return.set()
+        until("the late receipt", lambda: self.client.step(paid.id, "main")["attempt"] == 2)
+        self.assertEqual(paid.result(PATIENCE_SECONDS), "paid")
+        for handle in unknown:
+            is_accepted = functools.partial(lambda it: not self.not_happened(it), handle)
+            until("the late end", is_accepted)
+
+    def test_only_an_unreported_cost_is_charged_at_its_estimate(self) -> None:
+        def think(report: dict[str, Any], attempt: Attempt) -> None:
+            attempt.cost(**report)
+
+        self.work(think)
+        for report, micros in (({"tokens": 5}, 400_000), ({"usd": 0}, 0), ({"usd": 0.1}, 100_000)):
+            handle = self.client.start("think", report, cost={"usd": 0.4})
+            handle.result(PATIENCE_SECONDS)
+            self.assertEqual(self.client.step(handle.id, "main")["cost_usd_micros"], micros)

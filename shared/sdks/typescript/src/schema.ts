@@ -2752,6 +2752,11 @@ export interface components {
             class: components["schemas"]["HoldClass"];
             /** @description When the hold expires, if it has a deadline. */
             deadline?: string | null;
+            /**
+             * @description Identifies the hold. An answer that includes it is refused once another hold has replaced
+             *     this one. Absent for an approval, which is identified by the digest of its request.
+             */
+            digest?: string | null;
             effect?: components["schemas"]["HeldEffectView"] | null;
             /** @description The principals, such as `user:ana`, or events that can resolve the hold. Never empty. */
             ends_by: string[];

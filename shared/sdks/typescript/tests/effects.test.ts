@@ -3,7 +3,7 @@
 import { once } from "node:events";
 import { expect, test, vi } from "vitest";
 import { NotSent, RateLimited, TaskCancelled, type TaskHandle } from "../src/index.js";
-import { gate, Rig } from "./rig.js";
+import { gate, Rig, until } from "./rig.js";
 
 const rig = new Rig();
 const DECLARED = { effect: "irreversible", retry: { backoff: "0s", max_attempts: 5 } } as const;
@@ -103,5 +103,45 @@ test("an effect that is not awaited fails the step, and is not left uncertain", 
       reason: "permanent",
       message: expect.stringContaining("effect pay was not awaited"),
     });
+  }
+});
+
+/** Answers `not_happened`, and returns why it was refused. */
+function notHappened({ id }: TaskHandle): Promise<string> {
+  const answered = rig.client.answer({ task: id, step: "main" }, "not_happened");
+  return answered.then(() => "", String);
+}
+
+test("an effect cannot be denied while its handler runs", async () => {
+  const mayReturn = gate();
+  await rig.work({
+    slow: async (outcome) => {
+      await mayReturn.opened;
+      if (outcome === "throws") throw new Error("the bank hung up");
+      return outcome;
+    },
+  });
+  const options = { effect: "irreversible", timeout: "1s" } as const;
+  const paid = await rig.client.start("slow", "paid", options);
+  const unknown = await rig.client.start("slow", "throws", options);
+  for (const task of [paid, unknown]) {
+    await expect(task.result()).rejects.toMatchObject({ reason: "uncertain_effect" });
+    expect(await notHappened(task)).toContain("is still running the handler");
+  }
+  mayReturn.open();
+  await until(async () => (await rig.client.step(paid.id, "main")).attempt === 2);
+  expect(await paid.result()).toBe("paid");
+  await until(async () => (await notHappened(unknown)) === "");
+});
+
+test("only an unreported cost is charged at its estimate", async () => {
+  await rig.work({ think: (cost, attempt) => attempt.addCost(cost as Record<string, number>) });
+  for (const [report, micros] of [
+    [{ tokens: 5 }, 400_000],
+    [{ usd: 0 }, 0],
+  ] as const) {
+    const task = await rig.client.start("think", report, { cost: { estimate: { usd: 0.4 } } });
+    await task.result();
+    expect((await rig.client.step(task.id, "main")).cost_usd_micros).toBe(micros);
   }
 });

@@ -46,6 +46,9 @@ CONTROL_SECONDS = 25
 SOCKET_BYTES_MAX = 4 << 20
 """A larger completion goes over HTTP, so it does not delay other attempts' heartbeats."""
 
+STILL_RUNNING = "StillRunning: the handler has not returned"
+"""With this `cause`, the server refuses `not_happened` until the worker reports again."""
+
 _SETTINGS = [Settings(retry_jitter_permille=jitter) for jitter in range(0, 250, 10)]
 _random = random.Random()  # Leaves the sequence of a handler that seeds `random` alone.
 
@@ -93,6 +96,11 @@ class RunningAttempt(AttemptState):
         #: Why the server rejected the handler's outcome.
         self._rejection = ""
         self._progress: str | None = None
+        self._has_effects = needs_intent(claim)
+        #: True if the server was told that the handler is still running.
+        self._is_left_running = False
+        #: The handler's own outcome, even if it came too late to be the attempt's.
+        self._own_completion: Json = {}
 
     def __str__(self) -> str:
         return f"{self._handler.name} ({self.claim['task']}/{self.claim['step']})"
@@ -199,6 +207,12 @@ class RunningAttempt(AttemptState):
         self.mailbox.post(self._returned, completion, returned.error)
 
     def _returned(self, completion: Json, error: BaseException | None) -> None:
+        if error and self._declared and (jobs := [it for it in self.jobs.copy() if not it.done()]):
+            # Cancelling `asyncio.to_thread` does not stop its thread, which may yet send.
+            again = functools.partial(self.mailbox.post, self._returned, completion, error)
+            jobs[0].add_done_callback(lambda _: again())
+            return
+        self._own_completion = completion
         is_abandoned = self._machine.is_over or self._completion
         if self._files and error is None and not is_abandoned:
             # Saving counts as part of the handler, so a cancellation grants it the same time.
@@ -228,6 +242,7 @@ class RunningAttempt(AttemptState):
         self._completion = self._completion or completion
         if self._machine.is_over:
             self._release_slot()
+            self._report_late_end()
         self.handle({"type": "handler_ended", "result": completion["outcome"]})
 
     def _cancel_when_idle(self) -> None:
@@ -267,7 +282,25 @@ class RunningAttempt(AttemptState):
         if self._files and not self._invocation:
             self._files.discard()
         self._release_slot()
+        self._report_late_end()
         self._on_end()
+
+    def _report_late_end(self) -> None:
+        if self._is_left_running and not self._invocation:
+            self._is_left_running = False
+            self._tasks.spawn(self._send_late_end())
+
+    async def _send_late_end(self) -> None:
+        """Reports that an abandoned handler has returned, with its receipt if it succeeded."""
+        requests = [(self._path("complete"), {"outcome": failed("cancelled", "it returned late")})]
+        if receipt := self._declared and self._declared.late_receipt(self._own_completion):
+            requests.insert(0, (self._path("effects", HANDLER_EFFECT, "receipt"), receipt))
+        for url, body in requests:
+            try:
+                await self._link.session.send(Call.post(url, {**self._holder, **body}))
+            except StandfastError as error:
+                if not is_fenced(error):
+                    log.warning("could not report the late end of %s: %s", str(self), error)
 
     def _completion_body(self, failure: Json | None) -> Json:
         """Returns the handler's own outcome, or the failure that replaces it."""
@@ -284,8 +317,11 @@ class RunningAttempt(AttemptState):
             body.pop("result", None)
         if self._rejection or self._link.is_legacy:
             body.pop("error", None)
-        cost = self.costs.total()
-        body["outcome"]["cost_usd_micros"] = round(cost.pop("usd", 0) * 1_000_000)
+        elif self._invocation and self._has_effects:
+            body["error"], self._is_left_running = {"cause": STILL_RUNNING}, True
+        cost = self.costs.reported()
+        usd = cost.pop("usd") if cost.get("usd") else 0  # Only `cost` can tell 0 from no report.
+        body["outcome"]["cost_usd_micros"] = round(usd * 1_000_000)
         return {**body, "cost": cost} if cost else body
 
     def _report(self, kind: str, body: Json) -> None:
@@ -454,6 +490,7 @@ class RunningAttempt(AttemptState):
             raise StandfastError(
                 f"effect {name} is in progress; parallel effects need distinct names"
             )
+        self._has_effects = True
         exchange = self._effects[name] = EffectExchange(name, intent, perform, self._post)
         self.handle({"type": "effect_requested", "effect": name, "intent": True, **LIMITS})
         return await exchange.result

@@ -113,10 +113,13 @@ class _BaseAttempt:
             )
         self._state.mailbox.post(self._state.emit, chunk)
 
-    def cost(self, *, usd: Amount = 0, usd_micros: int = 0, **usage: Amount) -> None:
+    def cost(
+        self, *, usd: Amount | None = None, usd_micros: int | None = None, **usage: Amount
+    ) -> None:
         """Records spending: dollars, millionths of a dollar, or other meters such as `tokens`.
 
-        Costs count even if the attempt fails. An attempt that exceeds a limit is cancelled.
+        Costs count even if the attempt fails. An attempt that exceeds a limit is cancelled. A meter
+        that is never reported costs the step's estimate, so report 0 if nothing was spent.
         """
         self._state.costs.add(amounts(usd, usd_micros, usage))
 

@@ -1,7 +1,7 @@
 // One request to a model, made by an attempt.
 
 import type { Attempt } from "../worker/attempt.js";
-import { type Budget, OUTPUT_TOKENS } from "./budget.js";
+import { type Budget, FREE, OUTPUT_TOKENS } from "./budget.js";
 import { modelFailure, wasAnswered } from "./failures.js";
 import type { Generated, Model, Part, Request } from "./provider-types.js";
 import { StreamRecorder } from "./stream-recorder.js";
@@ -18,6 +18,7 @@ export const generate: Send = async (model, budget, attempt) => {
     generated = await model.doGenerate(request);
   } catch (error) {
     if (request.abortSignal?.aborted || wasAnswered(error)) budget.charge(attempt, undefined);
+    else attempt.addCost(FREE); // a refused request must not cost its estimate
     throw modelFailure(error);
   }
   // The request's body repeats the conversation, and the response's headers may hold cookies.
@@ -41,7 +42,7 @@ export const stream: Send = async (model, budget, attempt) => {
   } finally {
     if (hasStarted || request.abortSignal?.aborted) {
       budget.charge(attempt, recorder.usage, recorder.outputBytes);
-    }
+    } else attempt.addCost(FREE);
   }
   warnIfCut({ parts: recorder.parts }, request, attempt);
   return { parts: recorder.parts };

@@ -30,6 +30,12 @@ export class Costs {
     return Object.fromEntries(rounded.filter(([, sum]) => sum !== 0));
   }
 
+  /** Like `total`, with the meters that were reported as zero. Others cost their estimate. */
+  reported(): Cost {
+    const zeros = [...this.micros.keys()].map((name) => [name, 0]);
+    return { ...Object.fromEntries(zeros), ...this.total() };
+  }
+
   private with(more: Cost, unit = MILLION): Map<string, number> {
     const total = new Map(this.micros);
     for (const [name, given] of Object.entries(more)) {

@@ -21,6 +21,7 @@ export class DeclaredEffect {
   /** Set while the handler runs under the intent. */
   private sending: { resolve(receipt: unknown): void; reject(error: Error): void } | undefined;
   private hasStarted = false;
+  private isWithdrawn = false;
 
   /** Starts the handler once the intent is stored, or else gives the attempt its outcome. */
   constructor(
@@ -47,6 +48,7 @@ export class DeclaredEffect {
 
   /** Withdraws the intent, because the handler records its own effects. */
   async withdraw(): Promise<void> {
+    this.isWithdrawn = true;
     this.sending?.reject(new NotSent());
     this.sending = undefined;
     await Promise.allSettled([this.exchange.result]);
@@ -70,6 +72,12 @@ export class DeclaredEffect {
     await Promise.allSettled([this.exchange.result]);
     const needsCheck = !notSent && this.declared.class === "checkable";
     return needsCheck ? { ...outcome, class: "permanent" } : outcome;
+  }
+
+  /** Returns the request that confirms the effect, if an abandoned handler has succeeded. */
+  lateReceipt(outcome: Outcome | undefined): { receipt: unknown } | undefined {
+    if (this.isWithdrawn || outcome?.status !== "succeeded") return undefined;
+    return { receipt: new Snapshot(receiptOf(outcome.output, this.attempt.additions), "receipt") };
   }
 
   private send(key: string): Promise<unknown> {

@@ -18,7 +18,8 @@ const abandoned = new FinalizationRegistry<() => void>((stopped) => stopped());
 export interface CallListener {
   /** Called at most once. */
   onOutcome(outcome: Outcome, isStray: boolean): void;
-  onStopped(): void;
+  /** `outcome` is what the handler itself ended with, even if that came too late. */
+  onStopped(outcome?: Outcome): void;
 }
 
 export class HandlerCall implements Scope {
@@ -83,7 +84,7 @@ export class HandlerCall implements Scope {
     this.hasOutcome = true;
     this.listener = this.promise = undefined;
     if (outcome && !hasOutcome) listener?.onOutcome(outcome, false);
-    listener?.onStopped();
+    listener?.onStopped(outcome);
   }
 
   /** Created on demand: it is expensive, and most attempts never use it. */

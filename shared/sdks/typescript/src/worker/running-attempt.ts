@@ -36,6 +36,10 @@ import { runInScope } from "./process-guard.js";
 const HEARTBEAT_MS = 10_000;
 /** Without a socket, an attempt polls for cancellation after this long. Short ones never do. */
 const POLL_AFTER_MS = 250;
+/** With this `cause`, the API refuses `not_happened` until the worker reports again. */
+const STILL_RUNNING = "StillRunning: the handler has not returned";
+/** How long the end of an abandoned handler is offered to an API that is unavailable. */
+const LATE_REPORT_MS = 10 * 60_000;
 
 /** A request that can travel over the worker's socket. */
 export interface AttemptRequest {
@@ -83,6 +87,10 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   private needsReport = true;
   /** Whether the attempt was stopped on purpose, so that its failure is no news. */
   private isCancelled = false;
+  private hasEffects = false;
+  /** Whether the API was told that the handler is still running. */
+  private isLeftRunning = false;
+  private lateOutcome: Outcome | undefined;
   private completed: Completion | undefined;
   private wakeAt = Infinity;
   private wakeTimer: NodeJS.Timeout | undefined;
@@ -193,9 +201,35 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     this.needsReport = false;
   }
 
-  onStopped(): void {
+  onStopped(outcome?: Outcome): void {
+    this.lateOutcome = outcome;
     this.workspace?.discard();
-    if (this.machine.isOver) this.host.release(this);
+    if (!this.machine.isOver) return;
+    this.host.release(this);
+    void this.reportLateEnd();
+  }
+
+  /** Reports that an abandoned handler has returned, with its receipt if it succeeded. */
+  private async reportLateEnd(): Promise<void> {
+    if (!this.isLeftRunning) return;
+    this.isLeftRunning = false;
+    const send = async (route: string[], fields: object | undefined) => {
+      if (!fields) return;
+      const body = { ...this.holder, ...fields };
+      try {
+        await this.host.http.send(
+          { method: "POST", path: this.path(...route), body },
+          LATE_REPORT_MS,
+        );
+      } catch (error) {
+        if (!isFenced(error)) console.warn(`${this.label}: its late end was not stored: ${error}`);
+      }
+    };
+    await send(
+      ["effects", HANDLER_EFFECT, "receipt"],
+      this.declared?.lateReceipt(this.lateOutcome),
+    );
+    await send(["complete"], { outcome: failed("cancelled", "it returned late") });
   }
 
   log(line: string): void {
@@ -229,6 +263,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     }
     const exchange = new EffectExchange(this, effect);
     this.effects.set(name, exchange);
+    this.hasEffects = true;
     const request = () =>
       this.handle({ type: "effect_requested", effect: name, ...exchange.terms });
     if (this.declared) void this.declared.withdraw().then(request);
@@ -391,6 +426,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
       this.startHandler(effect?.key);
       return;
     }
+    this.hasEffects = true;
     this.declared = new DeclaredEffect(this, effect);
     const { exchange } = this.declared;
     this.effects.set(HANDLER_EFFECT, exchange);
@@ -406,6 +442,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     if (!this.call.isRunning) {
       this.workspace?.discard();
       this.host.release(this);
+      void this.reportLateEnd();
     }
     this.host.onEnded(this);
     this.onEnded?.(this.completed);
@@ -468,13 +505,14 @@ export class RunningAttempt implements AttemptBackend, CallListener {
 
   private completion(ending: Outcome): object {
     const { costs, checkpoint, steps, result } = this.additions;
-    const { usd = 0, ...usage } = costs.total();
-    const cost = unlessEmpty(usage);
-    const cost_usd_micros = Math.round(usd * 1_000_000);
+    const { usd, ...usage } = costs.reported();
+    // Only `cost` can tell 0 from no report.
+    const cost = unlessEmpty(usd === 0 ? { usd, ...usage } : usage);
+    const cost_usd_micros = Math.round((usd ?? 0) * 1_000_000);
     const { worker, attempt, epoch } = this.holder;
     if (ending.status === "failed") {
       const outcome = { ...ending, error: undefined, notSent: undefined, cost_usd_micros };
-      const error = this.host.isOldServer ? undefined : ending.error;
+      const error = this.host.isOldServer ? undefined : this.errorOf(ending);
       return { worker, attempt, epoch, outcome, cost, error };
     }
     const { status, output } = ending;
@@ -489,6 +527,14 @@ export class RunningAttempt implements AttemptBackend, CallListener {
       then: steps,
     };
     return { worker, attempt, epoch, outcome, cost, result };
+  }
+
+  /** The details of a failure also tell the API whether the handler may yet send its effects. */
+  private errorOf({ error }: Failure): Failure["error"] {
+    if (!this.hasEffects || this.rejection) return error;
+    this.isLeftRunning ||= this.call.isRunning;
+    if (this.isLeftRunning) return { ...error, cause: STILL_RUNNING };
+    return this.outcome?.status === "failed" ? this.outcome.error : error;
   }
 
   /** Returns the handler's outcome, or the failure that replaces it. */

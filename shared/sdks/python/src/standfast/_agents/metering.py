@@ -93,7 +93,7 @@ class ModelCall:
             return
         named = [model for model in self._models if served_by.startswith(model.name)]
         models = [max(named, key=lambda model: len(model.name))] if named else self._models
-        usd = max((price(usage) for model in models if (price := find_price(model))), default=0)
+        usd = max((price(usage) for model in models if (price := find_price(model))), default=None)
         self._attempt.cost(
             usd=usd,
             tokens=tokens,
@@ -138,6 +138,8 @@ async def metering(
         unfinished.subtract(own)
         if call._has_output and not call._is_recorded:
             attempt.cost(**estimate)
+        else:  # A request that the provider refused must not cost its reservation.
+            attempt.cost(**dict.fromkeys(estimate, 0))
 
 
 def record_unreserved(model: ModelName, usage: Any) -> None:

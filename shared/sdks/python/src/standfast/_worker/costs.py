@@ -19,10 +19,14 @@ AMOUNT_MAX = 1_000_000_000
 Amount = Decimal | float | str
 
 
-def amounts(usd: Amount, usd_micros: int, usage: Mapping[str, Amount]) -> dict[str, Fraction]:
+def amounts(
+    usd: Amount | None, usd_micros: int | None, usage: Mapping[str, Amount]
+) -> dict[str, Fraction]:
     """Converts amounts to exact fractions, reading 0.1 as a decimal number."""
-    money = Fraction(str(usd)) + Fraction(usd_micros) / 1_000_000
-    return {"usd": money} | {name: Fraction(str(amount)) for name, amount in usage.items()}
+    given = {name: Fraction(str(amount)) for name, amount in usage.items()}
+    if usd is None and usd_micros is None:
+        return given
+    return {"usd": Fraction(str(usd or 0)) + Fraction(usd_micros or 0) / 1_000_000} | given
 
 
 class Costs:
@@ -44,6 +48,10 @@ class Costs:
         total = self._with(more or {})
         millionths = {name: round(amount * 1_000_000) for name, amount in total.items()}
         return {name: amount / 1_000_000 for name, amount in millionths.items() if amount}
+
+    def reported(self) -> dict[str, float]:
+        """Like `total`, with the meters that were reported as zero. Others cost their estimate."""
+        return dict.fromkeys(self._total, 0.0) | self.total()
 
     def _with(self, more: Mapping[str, Fraction]) -> dict[str, Fraction]:
         total = dict(self._total)

@@ -41,7 +41,7 @@ class DeclaredEffect:
     ) -> None:
         self._state, self._start, self._done = state, start, done
         self._sent: asyncio.Future[Returned] = state.mailbox.loop.create_future()
-        self._has_started = False
+        self._has_started = self._is_withdrawn = False
         declared = state.claim["effect"]
         deadline = state.claim.get("attempt_deadline_ms") or REQUEST_MS_MAX
         intent = {name: declared.get(name) for name in ("class", "target", "says")}
@@ -51,6 +51,7 @@ class DeclaredEffect:
 
     async def withdraw(self) -> None:
         """Withdraws the intent, because the handler records its own effects."""
+        self._is_withdrawn = True
         settle(self._sent, Returned(error=NotSent()))
         await asyncio.shield(self.exchange.result)
 
@@ -83,6 +84,12 @@ class DeclaredEffect:
                 self._done(completion_of(failure) if failure else completion)
 
         self.exchange.result.add_done_callback(recorded)
+
+    def late_receipt(self, completion: Json) -> Json | None:
+        """Returns the request that confirms the effect, if an abandoned handler has succeeded."""
+        if self._is_withdrawn or completion["outcome"]["status"] != "succeeded":
+            return None
+        return {"receipt": _receipt(completion)}
 
     async def _perform(self, function: str, key: str) -> Returned:
         if function == "check":

@@ -121,7 +121,11 @@ def _submit(handoff: Handoff, submit: Callable[..., Any], /, *args: Any, **kwarg
         args = _Work(handoff, args[0]), *args[1:]
     elif "func" in kwargs:
         kwargs["func"] = _Work(handoff, kwargs["func"])
-    return _hand_over(handoff, functools.partial(submit, *args, **kwargs))
+    job, step = _hand_over(handoff, functools.partial(submit, *args, **kwargs)), handoff.owner()
+    if isinstance(job, Future) and isinstance(step, AttemptState) and step.claim.get("effect"):
+        step.jobs.add(job)
+        job.add_done_callback(step.jobs.discard)
+    return job
 
 
 def _hand_over(handoff: Handoff, action: Callable[[], Any]) -> Any:

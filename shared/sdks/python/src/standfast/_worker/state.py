@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
+from concurrent.futures import Future
 from contextvars import ContextVar
 from dataclasses import dataclass
 from fractions import Fraction
@@ -63,6 +64,8 @@ class AttemptState(ABC):
         #: The calls that an `async` handler has to await, with their methods and names.
         self.must_await: list[tuple[str, str, Coroutine[Any, Any, Any]]] = []
         self.costs = Costs()
+        #: Unfinished work that the handler of a declared effect has handed to executors.
+        self.jobs: set[Future[Any]] = set()
         #: The task's directory, if the step has `workspace`.
         self.workspace: Path | None = None
         #: Fields of a successful outcome: `artifacts`, `checkpoint` and `then`.
