@@ -71,7 +71,8 @@ class Interpreter:
                 raise Down("down")
             return value
 
-        attempt.cost(usd=does.get("costs", 0))
+        if "costs" in does:
+            attempt.cost(usd=does["costs"])
         if "reserves" in does:
             await attempt.reserve(usd=does["reserves"])
         if "reads" in does:

@@ -50,7 +50,7 @@ export class Interpreter {
   }
 
   private async behave(name: string, does: Json, attempt: sf.Attempt): Promise<unknown> {
-    const { result, value = result, fails = 0, costs = 0, reserves, reads, pauses, sends } = does;
+    const { result, value = result, fails = 0, costs, reserves, reads, pauses, sends } = does;
     const finish = (key?: string) => {
       if (key) this.ran.push(`sent ${value}`);
       if (fails === "permanently") throw new Declined("declined");
@@ -65,7 +65,7 @@ export class Interpreter {
     }
     if (does.padded && does.padding !== PADDING) throw new Down("the arguments have changed");
     this.ran.push(`${name} ${value}`);
-    attempt.addCost({ usd: costs });
+    if (costs !== undefined) attempt.addCost({ usd: costs });
     if (reserves) await attempt.reserve({ usd: reserves });
     if (reads) await attempt.source(reads, "1");
     if (pauses) await this.app.client.pause(attempt.task);

@@ -21,6 +21,8 @@ import { Attempted, type Group, type Settlement } from "./steps.js";
 class StepBackend extends MemoryBackend {
   excess: Meter | undefined;
   forbiddenSource: string | undefined;
+  /** The highest reservation of each meter. */
+  readonly reserved: Cost = {};
   private readonly lease: Lease | undefined;
 
   constructor(
@@ -34,10 +36,15 @@ class StepBackend extends MemoryBackend {
   }
 
   override async reserve(cost: Cost): Promise<void> {
-    const excess = this.lease?.excess(this.additions.costs.total(cost));
-    if (!excess) return;
-    this.excess = excess;
-    throw new LimitReached(`the reservation exceeds the limit on ${excess.name}`);
+    const total = this.additions.costs.total(cost);
+    const excess = this.lease?.excess(total);
+    if (excess) {
+      this.excess = excess;
+      throw new LimitReached(`the reservation exceeds the limit on ${excess.name}`);
+    }
+    for (const [meter, amount] of Object.entries(total)) {
+      this.reserved[meter] = Math.max(amount, this.reserved[meter] ?? 0);
+    }
   }
 
   override async source(name: string, version: string): Promise<void> {
@@ -237,10 +244,20 @@ export class HandlerStep extends Attempted {
     return blocked(`${this.id} has an uncertain effect${detail}`, cause);
   }
 
+  /** A meter that an attempt does not report is charged at its reservation or estimate. */
+  private costOf({ additions, reserved }: StepBackend, outcome: Outcome): Cost {
+    const isUnsent = outcome.status === "failed" && outcome.notSent;
+    const assumed = isUnsent ? {} : { ...this.fields.cost?.estimate, ...reserved };
+    const amounts = Object.entries({ ...assumed, ...additions.costs.reported() });
+    return Object.fromEntries(amounts.filter(([, amount]) => amount > 0));
+  }
+
   /** Adds an attempt to the run, and returns what its lease is charged. */
-  private record({ recorded, additions }: StepBackend, { status }: Outcome): Cost {
+  private record(backend: StepBackend, outcome: Outcome): Cost {
+    const { recorded } = backend;
+    const { status } = outcome;
     const { record, clock } = this.world;
-    const cost = additions.costs.total();
+    const cost = this.costOf(backend, outcome);
     for (const line of recorded.logs) record.logs.push(line);
     for (const chunk of recorded.chunks) record.chunks.push(chunk);
     Object.assign(record.sources, recorded.sources);

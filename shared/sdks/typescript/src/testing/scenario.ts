@@ -94,7 +94,7 @@ export interface TaskRun<Output> {
   chunks: unknown[];
   /** The last version passed to `attempt.source`, by name. */
   sources: Record<string, string>;
-  /** What the steps reported, by meter. */
+  /** What the steps reported or else declared, by meter. */
   cost: Cost;
   /** The time skipped for sleeps, timeouts and retries. */
   elapsedMs: number;

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from .._codec import encode
 from .._functions.steps import needs_approval
 from .._handlers import Handler
+from .._worker.costs import COUNTED
 from .._worker.outcomes import completion_of, failed
 from .._worker.state import Perform, Returned
 from ..errors import LimitReached, NotSent, Permanent, RateLimited
@@ -48,6 +49,8 @@ class StepAttempt(LocalAttempt):
         #: The classes of the effects that may have been sent, by name.
         self.uncertain: dict[str, str] = {}
         self.has_own_effects = False
+        #: The highest reservation of each meter.
+        self.reserved: dict[str, float] = {}
         self.excess: Exceeded | None = None
         self.forbidden_source: str | None = None
         if previous:
@@ -60,6 +63,8 @@ class StepAttempt(LocalAttempt):
         if excess := self._lease and self._lease.excess(self.costs.total(more)):
             self.excess = excess
             raise LimitReached(f"the reservation does not fit: {excess}")
+        for meter, amount in self.costs.total(more).items():
+            self.reserved[meter] = max(amount, self.reserved.get(meter, 0))
 
     async def source(self, name: str, version: str) -> None:
         if self._lease and not self._lease.allows_source(name):
@@ -215,7 +220,7 @@ class HandlerStep(Attempted):
         has_succeeded = outcome["status"] == "succeeded"
         was_sent = self.effect != "none" and attempt.was_called and not attempt.has_own_effects
         was_sent &= not isinstance(error, _UNSENT)
-        cost = self._record(attempt, was_sent, has_succeeded)
+        cost = self._record(attempt, self._cost(attempt, error), was_sent, has_succeeded)
         self.release(cost, outcome)
         if on_end := self._on_attempt_end:
             self._on_attempt_end = None
@@ -239,9 +244,18 @@ class HandlerStep(Attempted):
             raise TaskStuck(f"step {self.id} failed, so its effect is uncertain") from cause
         super().fail(outcome, cause)
 
-    def _record(self, attempt: StepAttempt, was_sent: bool, has_succeeded: bool) -> Json:
+    def _cost(self, attempt: StepAttempt, error: BaseException | None) -> Json:
+        """A meter that an attempt does not report is charged at its reservation or estimate."""
+        estimate = self.fields.get("cost", {}).get("estimate", {})
+        assumed = {meter: float(it) for meter, it in estimate.items() if meter not in COUNTED}
+        assumed = {} if isinstance(error, _UNSENT) else assumed | attempt.reserved
+        return {meter: it for meter, it in (assumed | attempt.costs.reported()).items() if it}
+
+    def _record(
+        self, attempt: StepAttempt, cost: Json, was_sent: bool, has_succeeded: bool
+    ) -> Json:
         """Adds an attempt to the run, and returns what its lease is charged."""
-        run, own, cost = self.world.run, attempt.run, attempt.costs.total()
+        run, own = self.world.run, attempt.run
         step = recorded(self.fields["uses"], self.fields.get("args"))
         run.effects += [step] if was_sent else map(StepRun._make, own.effects.items())
         run.logs += own.logs
