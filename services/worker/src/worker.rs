@@ -5,7 +5,6 @@ mod announcement;
 mod queues;
 mod runtime;
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,6 +12,7 @@ use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::{HandlerName, Principal, Queue, WorkerId};
+use standfast_domain::plan::definition::HandlerSet;
 use standfast_domain::time::Span;
 use standfast_engine::dispatch::claims::ClaimService;
 use standfast_engine::dispatch::registry::WorkerRegistry;
@@ -76,7 +76,7 @@ pub struct WorkerService {
     claims: Arc<ClaimService>,
     registry: Arc<WorkerRegistry>,
     handlers: BuiltinHandlers,
-    names: Arc<BTreeSet<HandlerName>>,
+    names: Arc<HandlerSet>,
     gauges: Arc<WorkerGauges>,
     follows_queues: bool,
     simulated: Option<Arc<dyn AttemptDirectories>>,

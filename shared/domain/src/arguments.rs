@@ -5,10 +5,12 @@ use std::borrow::Cow;
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
+use crate::ids::Queue;
 use crate::json::{self, JsonLimits};
 use crate::plan::Fault;
+use crate::plan::definition::Definitions;
 use crate::plan::faults::{FaultCollector, join, quoted};
-use crate::plan::function::{self, Functions};
+use crate::plan::read::QUEUE_DEFAULT;
 
 /// JSON Schema types, and how an error describes them.
 const TYPES: [(&str, &str); 7] = [
@@ -27,7 +29,7 @@ pub const UNKNOWN_TYPE: &str = "the parameter has no declared type";
 /// In `{function: NAME, arguments: {…}}`, replaces the arguments by the input that they stand for.
 pub fn to_input<'p>(
     plan: &'p Value,
-    functions: &Functions,
+    definitions: &Definitions,
     has_handler: impl Fn(&str) -> bool,
 ) -> Result<Cow<'p, Value>, Vec<Fault>> {
     let (Some(name), Some(arguments)) = (plan["function"].as_str(), plan.get("arguments")) else {
@@ -41,10 +43,17 @@ pub fn to_input<'p>(
     }
     // An unknown function is rejected as such. Its arguments may be valid once it has types.
     if has_handler(name) || plan["wait_for_handlers"] == true {
-        let schema = function::parameters(functions, name).unwrap_or(&Value::Null);
+        let schema = parameters(plan, definitions).unwrap_or(&Value::Null);
         fields.insert("input".to_owned(), convert(arguments, schema)?);
     }
     Ok(Cow::Owned(Value::Object(fields)))
+}
+
+/// Returns the JSON Schema of the input of the function that a start names, if it has one.
+pub fn parameters<'d>(start: &Value, definitions: &'d Definitions) -> Option<&'d Value> {
+    let name = start["function"].as_str()?;
+    let queue = start["queue"].as_str().or(definitions.route(name).map(Queue::as_str));
+    definitions.on(name, &Queue::new(queue.unwrap_or(QUEUE_DEFAULT)).ok()?)?.parameters()
 }
 
 /// Converts `arguments` by the JSON Schema that the function's worker announced, if any. Only
@@ -210,7 +219,7 @@ mod tests {
     #[test]
     fn arguments_replace_the_input_and_cannot_be_combined_with_it() {
         let convert =
-            |plan: Value| to_input(&plan, &Functions::new(), |_| true).map(Cow::into_owned);
+            |plan: Value| to_input(&plan, &Definitions::NONE, |_| true).map(Cow::into_owned);
         let converted = convert(json!({ "function": "f", "arguments": { "n": 1 } }));
         assert_eq!(converted, Ok(json!({ "function": "f", "input": { "n": 1 } })));
         assert!(convert(json!({ "function": "f", "arguments": {}, "input": {} })).is_err());

@@ -14,7 +14,7 @@ impl RecordsDigest {
     pub fn add(&mut self, key: &Key, record: &Record) {
         let own = match record {
             Record::Meta(meta) => digest_of(meta),
-            Record::Definition(definition) => digest_of(definition),
+            Record::Definition(definition) => digest_of(&definition.as_added()),
             Record::Dependents(dependents) => digest_of(dependents),
             Record::Names(names) if matches!(key, Key::Needs(..)) => digest_of(names),
             _ => return,

@@ -87,6 +87,13 @@ pub struct FunctionCall {
     /// By JSON Pointer, the number of leading items or bytes to take from `base`; null for all.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub shared: BTreeMap<String, Option<usize>>,
+    /// What an inline call runs besides its arguments: `captured` values by name, and a digest of
+    /// its `code`. An approval shows and covers them. At most 16 KiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub binds: Option<Value>,
+    /// The next action of the checkpoint that the call creates. At most 1 KiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_action: Option<String>,
 }
 
 /// How a call is executed.

@@ -116,6 +116,7 @@ impl<'a> Function<'a> {
         }
         start.retain(|call| role(call.as_str()) == "inline");
         let request = FunctionRequest {
+            handlers: None,
             received: 0,
             recorded: 0,
             sdk: SdkSupport {

@@ -29,6 +29,7 @@ mod limits;
 mod listing;
 mod openapi;
 mod outcomes;
+mod policy;
 mod questions;
 mod queues;
 mod reports;

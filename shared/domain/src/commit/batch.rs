@@ -4,22 +4,23 @@
 pub mod dry_run;
 mod prefetch;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::commit::CommitId;
 use crate::commit::stage::{StagedCommit, stage};
 use crate::error::{CommandRejection, DecideError};
 use crate::flow::LimitRequest;
-use crate::ids::{HandlerName, Principal, Queue, StepId, WorkerId};
+use crate::ids::{Principal, Queue, StepId, WorkerId};
 use crate::plan::StepPlan;
+use crate::plan::definition::HandlerSet;
 use crate::rules::{
     Command, Decision, DecisionContext, Resolution, RewindTarget, StepReads, decide, guarded_keys,
     is_written_at_creation, prefetch_keys, to_resolve,
 };
 use crate::state::event::{Change, Event};
 use crate::state::evolve::{event_time, evolve};
-use crate::state::record::{ClaimRequestId, Key, Payload, Phase};
+use crate::state::record::{ClaimRequestId, Key, Payload, Phase, StepStatus};
 use crate::state::view::{FollowUp, Savepoint, View};
 use crate::time::{Span, Time};
 
@@ -117,7 +118,7 @@ pub struct ChainedClaim {
     /// How long the claim lasts unless renewed.
     pub length: Span,
     /// The handlers that the worker has.
-    pub handlers: Arc<BTreeSet<HandlerName>>,
+    pub handlers: Arc<HandlerSet>,
     /// Identifies the claim request, so that a claim that never reached its worker can be found.
     pub request: Option<ClaimRequestId>,
 }
@@ -290,14 +291,19 @@ fn decide_commands(
         }
     }
     view.follow_ups.extend(left.iter().cloned());
-    let left = follow_up(view, context, &mut events).map_err(|halt| with_releases(view, halt))?;
+    let mut left =
+        follow_up(view, context, &mut events).map_err(|halt| with_releases(view, halt))?;
     // A worker whose result came too late gets no chained claim.
     let ended = ended.iter().zip(batch).enumerate().filter(|(_, (ended, _))| **ended);
     let chained_claims =
         ended.filter_map(|(place, (_, entry))| Some((place, entry.chained_claim?)));
+    let before_claims = events.len();
     let chained = claim_chained_steps(view, chained_claims, context, &mut events)?;
     for (entry, _) in batch.iter().zip(&results).filter(|(_, result)| result.is_ok()) {
         claim_calls(view, entry, context, &mut events)?;
+    }
+    if events[before_claims..].iter().any(|event| event.change.is_logged()) {
+        left.extend(follow_up(view, context, &mut events)?); // a worker's policy may fail a step
     }
     let returns = records_to_return(view, &events);
     let acting = acted.iter().zip(batch).filter(|(acted, _)| **acted);
@@ -378,8 +384,38 @@ fn add_input_readers(
     Ok(())
 }
 
-/// Decides one command and applies its events.
+/// Decides one command and applies its events. A claim that only applied its worker's policy is
+/// decided again under that policy, unless the step now has to wait.
 fn apply_command(
+    view: &mut View,
+    command: &Command,
+    actor: &Principal,
+    context: &BatchContext<'_>,
+    events: &mut Vec<Event>,
+) -> Result<(), DecideError> {
+    let before = events.len();
+    apply_decision(view, command, actor, context, events)?;
+    let Command::ClaimStep { step, .. } = command else { return Ok(()) };
+    if !events[before..].iter().any(applies_policy) {
+        return Ok(());
+    }
+    let release =
+        command_for(view, &FollowUp::Release(step.clone()), context.now, context.evaluator)?;
+    apply_decision(view, &release, &Principal::system(), context, events)?;
+    match view.step(step)?.status {
+        StepStatus::Ready { .. } => apply_decision(view, command, actor, context, events),
+        _ => Ok(()),
+    }
+}
+
+fn applies_policy(event: &Event) -> bool {
+    matches!(
+        event.change,
+        Change::PolicyChanged(_) | Change::LeaseChanged(_) | Change::StepReopened { .. }
+    )
+}
+
+fn apply_decision(
     view: &mut View,
     command: &Command,
     actor: &Principal,

@@ -9,7 +9,8 @@ use crate::flow::{LimitId, LimitKind, Ticket};
 use crate::ids::{Queue, StepId, TaskId};
 use crate::queries::results::queue_deliveries;
 use crate::state::event::{
-    Change, Event, Suspension, Throttling, children_change, effect_outcome, encode_event,
+    Change, Event, PolicyChange, Suspension, Throttling, children_change, effect_outcome,
+    encode_event,
 };
 use crate::state::index::{
     IndexEntry, entries, entries_beside_claim, has_same_entries, startable_entries,
@@ -174,6 +175,7 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
         | Change::FunctionSuspended(Suspension { step, .. })
         | Change::StepThrottled(Throttling { step, .. })
         | Change::StepUnthrottled(Throttling { step, .. })
+        | Change::PolicyChanged(PolicyChange { step, .. })
         | Change::StepHeld { step, .. }
         | Change::StepSkipped { step, .. }
         | Change::StartPostponed { step, .. }

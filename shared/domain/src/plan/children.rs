@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use super::definition::Definitions;
 use super::faults::{FaultCollector, found};
 use super::fields::ObjectFields;
+use super::flow::TaskFlow;
 use super::grammar::{QUORUM, TASK};
 use super::{Fault, Plan, StepPlan, Uses, read, values};
 use crate::ids::StepId;
@@ -150,14 +152,18 @@ pub fn nested_steps<'a>(steps: &'a [StepPlan], base: &str) -> Vec<(&'a [StepPlan
 
 /// Parses a `task` step. Also returns the `each` and `input` of its `with`, which are evaluated in
 /// the parent task.
-pub(super) fn read(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> (ChildrenPlan, Value) {
+pub(super) fn read(
+    step: &ObjectFields<'_>,
+    definitions: &Definitions,
+    faults: &mut FaultCollector,
+) -> (ChildrenPlan, Value) {
     let none = Value::Object(Map::new());
     let with = step.value("with").unwrap_or(&none);
     let with = ObjectFields::open(with, step.field_pointer("with"), &TASK, faults);
     let join = join(step, faults).unwrap_or_default();
     let plan = match with.value("plan") {
-        Some(plan) => child_plan(plan, with.field_pointer("plan"), join, faults),
-        None => read::read_at(&json!({}), String::new(), &mut FaultCollector::new()),
+        Some(plan) => child_plan(plan, with.field_pointer("plan"), join, definitions, faults),
+        None => read::read_at(&json!({}), String::new(), definitions, &mut FaultCollector::new()),
     };
     let each = with.value("each");
     if let Some(each) = each.filter(|each| !each.is_array() && !has_template(each)) {
@@ -212,14 +218,22 @@ fn has_template(value: &Value) -> bool {
     value.as_str().is_some_and(|text| text.contains(TEMPLATE))
 }
 
-fn child_plan(value: &Value, at: String, join: Join, faults: &mut FaultCollector) -> Plan {
+fn child_plan(
+    value: &Value,
+    at: String,
+    join: Join,
+    definitions: &Definitions,
+    faults: &mut FaultCollector,
+) -> Plan {
+    // A function has the same options wherever it is started, so they are ignored, not refused.
+    let is_start = read::started_handler(value).is_some();
     let refused = [
         ("idempotency_key", "it is already started only once", true),
-        ("retention", "it is retained as long as its parent", join != Join::None),
-        ("start", "begin its plan with a `timer` step instead", true),
-        ("singleton", "use a `concurrency` limit on its steps instead", true),
-        ("debounce", "its parent waits for it", true),
-        ("fairness", "it inherits its parent's key", true),
+        ("retention", "it is retained as long as its parent", !is_start && join != Join::None),
+        ("start", "begin its plan with a `timer` step instead", !is_start),
+        ("singleton", "use a `concurrency` limit on its steps instead", !is_start),
+        ("debounce", "its parent waits for it", !is_start),
+        ("fairness", "it inherits its parent's key", !is_start),
     ];
     for (name, why, is_refused) in refused {
         if is_refused && value.get(name).is_some() {
@@ -227,7 +241,12 @@ fn child_plan(value: &Value, at: String, join: Join, faults: &mut FaultCollector
             faults.push(super::faults::join(&at, name), message);
         }
     }
-    read::read_at(value, at, faults)
+    let mut plan = read::read_at(value, at, definitions, faults);
+    if is_start {
+        plan.flow = TaskFlow { priority: plan.flow.priority, ..TaskFlow::default() };
+        plan.retention = plan.retention.filter(|_| join == Join::None);
+    }
+    plan
 }
 
 fn join(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<Join> {

@@ -21,18 +21,29 @@ impl<'a> ObjectFields<'a> {
         shape: &ObjectSpec,
         faults: &mut FaultCollector,
     ) -> Self {
+        Self::open_with(value, at, shape, |_| false, faults)
+    }
+
+    /// Like [`Self::open`], but neither requires nor reports the fields for which `is_exempt`.
+    pub(super) fn open_with(
+        value: &'a Value,
+        at: String,
+        shape: &ObjectSpec,
+        is_exempt: impl Fn(&str) -> bool,
+        faults: &mut FaultCollector,
+    ) -> Self {
         let map = value.as_object();
         if map.is_none() {
             let message = format!("expected {} as an object, found {}", shape.what, found(value));
             faults.push(at.as_str(), message);
         }
         let fields = Self { map, shorthand: None, pointer: at };
-        for name in map.into_iter().flat_map(Map::keys) {
+        for name in map.into_iter().flat_map(Map::keys).filter(|name| !is_exempt(name)) {
             if let Some(message) = unknown_field(name, shape, faults) {
                 faults.push(fields.field_pointer(name), message);
             }
         }
-        for name in shape.required {
+        for name in shape.required.iter().filter(|name| !is_exempt(name)) {
             if map.is_some_and(|map| !map.contains_key(*name)) {
                 faults.push(fields.field_pointer(name), format!("missing field `{name}`"));
             }

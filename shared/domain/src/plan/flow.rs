@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 use super::faults::{FaultCollector, found};
 use super::fields::ObjectFields;
 use super::grammar::{CONCURRENCY, DEBOUNCE, RATE, SINGLETON, START};
-use super::{Fault, TimeSpec, values};
+use super::{Fault, StepPlan, TimeSpec, values};
 use crate::flow::{
-    CONCURRENCY_MAX, Exclusion, LimitId, LimitRequest, PRIORITY_MAX, Rank, RateTerms, SingletonKey,
-    Terms, check_key,
+    CONCURRENCY_MAX, Exclusion, LimitId, LimitKind, LimitRequest, PRIORITY_MAX, Rank, RateTerms,
+    SingletonKey, Terms, check_key,
 };
 use crate::time::{Span, Time};
 
@@ -17,6 +17,8 @@ use crate::time::{Span, Time};
 pub const RATE_MAX: u32 = 1_000_000_000;
 /// The key of a singleton or debounce that names none: all tasks of a kind share it.
 const DEFAULT_KEY: &str = "default";
+
+const DEBOUNCE_CONFLICT: &str = "cannot be combined with `singleton` or a start time";
 
 /// A concurrency or rate limit of a step.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -48,6 +50,14 @@ impl LimitPlan {
             _ => 1,
         };
         Ok(LimitRequest { id: LimitId { kind, key }, terms: self.terms, weight })
+    }
+}
+
+impl StepPlan {
+    /// Copies one kind of limit from a definition. A concurrency limit is passed first.
+    pub(super) fn inherit_limit(&mut self, definition: &Self, kind: LimitKind) {
+        self.limits.extend(definition.limits.iter().filter(|it| it.terms.kind() == kind).cloned());
+        self.limits.sort_by_key(|limit| limit.terms.kind() == LimitKind::Rate);
     }
 }
 
@@ -97,6 +107,11 @@ impl TaskFlow {
         Self { priority: self.priority, fairness: self.fairness.clone(), ..Self::default() }
     }
 
+    /// Copies the singleton or debounce key of a definition, unless the task has its own.
+    pub(super) fn inherit_key(&mut self, definition: &Self) {
+        self.singleton = self.singleton.take().or_else(|| definition.singleton.clone());
+    }
+
     /// Returns when a task that was created at `at` starts, unless it does so unconditionally.
     pub fn start_at(&self, at: Time) -> Option<Time> {
         match self.start {
@@ -129,8 +144,11 @@ impl TaskFlow {
 }
 
 /// Reads the limits of a step, in the order in which it must pass them.
-pub(super) fn limits(step: &ObjectFields<'_>, errors: &mut FaultCollector) -> Vec<LimitPlan> {
-    let handler = step.value("uses").and_then(Value::as_str).unwrap_or(DEFAULT_KEY);
+pub(super) fn limits(
+    step: &ObjectFields<'_>,
+    handler: &str,
+    errors: &mut FaultCollector,
+) -> Vec<LimitPlan> {
     let key = |fields: &ObjectFields<'_>, errors: &mut FaultCollector| {
         fields.read("key", errors, key_template).unwrap_or_else(|| handler.to_owned())
     };
@@ -207,13 +225,20 @@ pub(super) fn read(plan: &ObjectFields<'_>, errors: &mut FaultCollector) -> Task
         flow.expires = fields.read("expires", errors, values::positive_span);
     }
     if let Some(debounce) = debounce(plan, errors) {
-        if flow.start.is_some() || flow.singleton.is_some() {
-            let message = "cannot be combined with `singleton` or a start time";
-            errors.push(plan.field_pointer("debounce"), message);
+        if flow.singleton.is_some() && flow.start.is_none() {
+            errors.push(plan.field_pointer("debounce"), DEBOUNCE_CONFLICT);
         }
         flow.singleton = Some(debounce);
     }
     flow
+}
+
+/// Checks a task's options against each other, including those from a definition.
+pub(super) fn check(flow: &TaskFlow, plan: &ObjectFields<'_>, errors: &mut FaultCollector) {
+    if flow.start.is_some() && flow.singleton.as_ref().is_some_and(|it| it.exclusion.is_debounce())
+    {
+        errors.push(plan.field_pointer("debounce"), DEBOUNCE_CONFLICT);
+    }
 }
 
 fn singleton(plan: &ObjectFields<'_>, errors: &mut FaultCollector) -> Option<SingletonKey> {

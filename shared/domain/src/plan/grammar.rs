@@ -1,15 +1,20 @@
 //! The fields of a plan, shared by the parser and the JSON Schema.
 
 mod flow;
+mod plan;
 mod requests;
+mod step;
 
 use serde_json::Value;
 
 pub(super) use self::flow::{CONCURRENCY, DEBOUNCE, RATE, SCHEDULE, SINGLETON, START, TRIGGER};
+pub(super) use self::plan::PLAN;
 pub(super) use self::requests::{
     APPROVAL, APPROVAL_STEP, CONSEQUENCES, ESCALATION, INPUT_STEP, SIGNAL_STEP,
 };
+pub(super) use self::step::STEP;
 use super::schema as form;
+use super::{Plan, StepPlan};
 
 /// One field of an object.
 pub(super) struct FieldSpec {
@@ -18,6 +23,65 @@ pub(super) struct FieldSpec {
     pub(super) description: &'static str,
     /// The schema of its value.
     pub(super) schema: fn() -> Value,
+    /// The only kind of step that may have it.
+    only_in: Option<StepKind>,
+    /// Set if a worker may announce it as part of a handler's definition.
+    pub(super) inherited: Option<Inherited>,
+}
+
+/// The kinds of step that have fields of their own.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum StepKind {
+    /// A worker runs it.
+    Handler,
+    /// It starts child tasks.
+    Task,
+}
+
+/// The handlers whose definitions may have a step option.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum AnnouncedBy {
+    Functions,
+    Steps,
+    All,
+}
+
+/// Copies an option from a definition (the second argument) to a step or task that omits it.
+#[derive(Clone, Copy)]
+pub(super) enum Inherited {
+    Step(AnnouncedBy, fn(&mut StepPlan, &StepPlan)),
+    Task(fn(&mut Plan, &Plan)),
+}
+
+impl FieldSpec {
+    const fn only_in(self, kind: StepKind) -> Self {
+        Self { only_in: Some(kind), ..self }
+    }
+
+    const fn announced(self, by: AnnouncedBy, copy: fn(&mut StepPlan, &StepPlan)) -> Self {
+        Self { inherited: Some(Inherited::Step(by, copy)), ..self }
+    }
+
+    const fn announced_for_task(self, copy: fn(&mut Plan, &Plan)) -> Self {
+        Self { inherited: Some(Inherited::Task(copy)), ..self }
+    }
+
+    /// Returns true if the definition of a function, or of another handler, may have the field.
+    pub(super) fn is_announced(&self, is_function: bool) -> bool {
+        match self.inherited {
+            Some(Inherited::Task(_) | Inherited::Step(AnnouncedBy::Functions, _)) => is_function,
+            Some(Inherited::Step(AnnouncedBy::Steps, _)) => !is_function,
+            Some(Inherited::Step(AnnouncedBy::All, _)) => true,
+            None => false,
+        }
+    }
+}
+
+impl StepKind {
+    /// Returns the fields that only this kind of step may have.
+    pub(super) fn own_fields(self) -> impl Iterator<Item = &'static str> {
+        STEP.fields.iter().filter(move |field| field.only_in == Some(self)).map(|field| field.name)
+    }
 }
 
 /// One kind of object.
@@ -31,29 +95,11 @@ pub(super) struct ObjectSpec {
 }
 
 const fn field(name: &'static str, says: &'static str, form: fn() -> Value) -> FieldSpec {
-    FieldSpec { name, description: says, schema: form }
+    FieldSpec { name, description: says, schema: form, only_in: None, inherited: None }
 }
 
 /// Fields with this prefix are ignored. They hold YAML anchors and data for other tools.
 pub(super) const EXTENSION_PREFIX: &str = "x-";
-
-/// Fields that are not allowed in a step that no worker runs.
-pub(super) const NOT_OF_WAITS: &[&str] = &[
-    "queue",
-    "timeout",
-    "retry",
-    "artifact",
-    "effect",
-    "undo",
-    "approval",
-    "cost",
-    "concurrency",
-    "rate",
-    "priority",
-    "workspace",
-];
-/// Fields that are only allowed in a `task` step.
-pub(super) const OF_TASKS: &[&str] = &["join", "on_child_failure", "on_stop"];
 
 /// Returns the fields that `args` may have in a step that no worker runs; `None` for a handler.
 pub(super) fn args_of_wait(uses: &str) -> Option<&'static [&'static str]> {
@@ -66,89 +112,6 @@ pub(super) fn args_of_wait(uses: &str) -> Option<&'static [&'static str]> {
         _ => None,
     }
 }
-
-/// The whole plan.
-pub(super) const PLAN: ObjectSpec = ObjectSpec {
-    what: "a plan",
-    fields: &[
-        field("$schema", "The location of this schema, for editors. Ignored.", form::text),
-        field("kind", "The type of task, such as `release-notes`.", form::name),
-        field("goal", "A description of the task's goal, up to 4 KiB.", form::text),
-        field("input", "Values that templates read as `input`.", form::any_object),
-        field("owner", "The task's owner. Defaults to the submitter.", form::principal),
-        field("viewers", "Principals who can view the task.", form::principals),
-        field(
-            "operators",
-            "Principals who can control the task, in addition to its owner.",
-            form::principals,
-        ),
-        field("approvers", "The default approvers for the task's steps.", form::principals),
-        field("labels", "Up to 32 key-value pairs for filtering tasks.", form::labels),
-        field(
-            "idempotency_key",
-            "Submitting the same key and plan again returns the existing task.",
-            form::idempotency_key,
-        ),
-        field(
-            "artifacts",
-            "Artifacts required for the task to complete, as `STEP/NAME`.",
-            form::artifact_list,
-        ),
-        field(
-            "deadline",
-            "The task's time limit, excluding `finally` steps. A string is shorthand for `in` or \
-             `at`.",
-            form::deadline,
-        ),
-        field("retention", "How long the task's data is kept after it ends.", form::span),
-        field(
-            "complete_when",
-            "A CEL expression that must be true for the task to complete.",
-            form::expression,
-        ),
-        field("steps", "The task's steps. Each runs after the steps in its `needs`.", form::steps),
-        field(
-            "finally",
-            "Cleanup steps that run when the task completes, fails or is cancelled.",
-            form::finally,
-        ),
-        field("lease", "The task's budget and permissions.", form::lease),
-        field(
-            "output",
-            "The task's result: any value, in which strings may contain templates.",
-            form::anything,
-        ),
-        field(
-            "wait_for_handlers",
-            "Accepts handlers that no worker has announced yet; their steps wait for one.",
-            form::boolean,
-        ),
-        field(
-            "priority",
-            "The priority of the task's steps, from 0 (default) to 9 (most urgent).",
-            form::priority,
-        ),
-        field(
-            "fairness",
-            "A key such as a tenant's ID, which may contain templates. Tasks with different keys \
-             take turns.",
-            form::key,
-        ),
-        field("start", "Delays the start. A string is shorthand for `in` or `at`.", form::start),
-        field(
-            "singleton",
-            "Allows one unfinished task per key. A string is shorthand for `mode` or `key`.",
-            form::singleton,
-        ),
-        field(
-            "debounce",
-            "Runs only the last of several submissions in quick succession. A duration is \
-             shorthand for `period`.",
-            form::debounce,
-        ),
-    ],
-    required: &["kind", "steps"],
-};
 
 /// A plan's `lease`: the task's budget and permissions.
 pub(super) const LEASE: ObjectSpec = ObjectSpec {
@@ -208,105 +171,6 @@ pub(super) const COST: ObjectSpec = ObjectSpec {
         form::estimate,
     )],
     required: &["estimate"],
-};
-
-/// One step.
-pub(super) const STEP: ObjectSpec = ObjectSpec {
-    what: "a step",
-    fields: &[
-        field("id", "The step's ID, unique within the plan.", form::name),
-        field("name", "A title for readers of the plan. Not stored.", form::text),
-        field("description", "A note for readers of the plan. Not stored.", form::text),
-        field(
-            "uses",
-            "A handler name, or a step type that needs no worker: `timer`, `approval`, `input`, \
-             `signal` or `task`.",
-            form::uses,
-        ),
-        field(
-            "function",
-            "Runs `uses` as a durable function. Implied once a worker has announced it as one.",
-            form::boolean,
-        ),
-        field("queue", "The queue that the step is sent to. Defaults to `default`.", form::name),
-        field("needs", "The steps that must finish before this one starts.", form::needs),
-        field("if", "A CEL expression; the step is skipped unless it is true.", form::expression),
-        field(
-            "with",
-            "The handler's input. Strings may contain `${{ }}` templates.",
-            form::any_object,
-        ),
-        field(
-            "args",
-            "Literal input, never evaluated. If `with` is also set, the two objects are merged.",
-            form::anything,
-        ),
-        field(
-            "timeout",
-            "The step's timeouts. A duration is shorthand for `attempt`.",
-            form::timeout,
-        ),
-        field("retry", "The retry policy. A number is shorthand for `max_attempts`.", form::retry),
-        field(
-            "artifact",
-            "A file or directory to store, relative to the attempt's directory.",
-            form::artifact,
-        ),
-        field(
-            "checkpoint",
-            "A name for the checkpoint created when the step succeeds.",
-            form::name,
-        ),
-        field(
-            "on_failure",
-            "The action when the step fails and has no retries left.",
-            form::on_failure,
-        ),
-        field(
-            "join",
-            "How many child tasks must complete, or `none` to continue once they have started. \
-             Defaults to `all`.",
-            form::join,
-        ),
-        field(
-            "on_child_failure",
-            "The action when a child task fails or is cancelled. Defaults to `fail` with `join: \
-             all`, otherwise `continue`.",
-            form::on_child_failure,
-        ),
-        field(
-            "on_stop",
-            "What happens to unfinished child tasks when the parent fails or is cancelled. \
-             Defaults to `stop`.",
-            form::on_stop,
-        ),
-        field("effect", "The step's side effect. A string is shorthand for `class`.", form::effect),
-        field(
-            "undo",
-            "A compensating action, run for each confirmed side effect when an undo is requested.",
-            form::undo,
-        ),
-        field(
-            "approval",
-            "Requires approval before the step runs. `true` uses the default settings.",
-            form::approval,
-        ),
-        field("cost", "The estimated cost, reserved before each attempt.", form::cost),
-        field(
-            "concurrency",
-            "Limits how many steps with the same key run at once. A number is shorthand for `max`.",
-            form::concurrency,
-        ),
-        field("rate", "Limits how often steps with the same key start.", form::rate),
-        field("priority", "Overrides the task's priority for this step.", form::priority),
-        field(
-            "workspace",
-            "Runs the step in the task's shared directory, which is saved when the step succeeds.",
-            form::boolean,
-        ),
-        field("encoding", "Set by SDKs, to tell a worker how the input is encoded.", form::name),
-    ],
-    required: &["id", "uses"],
 };
 
 /// A step's `timeout`.

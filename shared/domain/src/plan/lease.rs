@@ -240,6 +240,31 @@ impl Lease {
         }
     }
 
+    /// Adds the handler of `step` to `tools`, if they restrict handlers.
+    pub(super) fn allow_handler(&mut self, step: &StepPlan) {
+        if let (Some(handler), Some(tools)) = (step.uses.handler(), &mut self.tools)
+            && !tools.allows_handler(handler)
+        {
+            *tools = tools.iter().cloned().chain(ToolPattern::parse(handler.as_str())).collect();
+        }
+    }
+
+    /// Adds the terms of `other` that this lease does not have. Each meter is a term of its own.
+    #[must_use]
+    pub fn or(self, other: &Self) -> Self {
+        let mut limits = other.limits.clone();
+        limits.extend(self.limits);
+        Self {
+            span: self.span.or(other.span),
+            ends_at: self.ends_at,
+            tools: self.tools.or_else(|| other.tools.clone()),
+            effects: self.effects.or_else(|| other.effects.clone()),
+            limits,
+            data: self.data.or_else(|| other.data.clone()),
+            standing: self.standing.or_else(|| other.standing.clone()),
+        }
+    }
+
     /// Returns a limited meter for which `step` has no estimate. Such a step reserves the meter's
     /// whole remaining budget.
     pub fn unestimated_meter(&self, step: &StepPlan) -> Option<&Meter> {

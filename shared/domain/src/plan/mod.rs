@@ -6,11 +6,11 @@ mod approval_request;
 mod args;
 pub mod automation;
 mod children;
+pub mod definition;
 mod effect;
 pub mod faults;
 mod fields;
 pub mod flow;
-pub mod function;
 mod grammar;
 pub mod graph;
 mod lease;
@@ -27,7 +27,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use crate::ids::{HandlerName, Meter, Principal, Queue, StepId, TaskKind};
 use crate::state::lease::{Lease, Need};
@@ -49,6 +49,8 @@ pub use children::nested_plans;
 pub use children::nested_steps;
 pub use effect::{EFFECT_LABELS_FIELD, EffectLabels};
 
+/// The input of a function whose step has none of its own.
+pub const TASK_INPUT: &str = "${{ input }}";
 /// Handlers that are assumed to cost nothing. Only a step can know the cost of the program or
 /// request that they run.
 const FREE_HANDLERS: [&str; 2] = ["exec", "http"];
@@ -215,6 +217,12 @@ pub struct StepPlan {
     /// The approval request that must be approved before the step runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approval: Option<Box<ApprovalRequestPlan>>,
+    /// Whether `approval: false` overrides the approval in its handler's definition.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub waives_approval: bool,
+    /// The default arguments of its handler. Only kept if the step requires approval.
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    pub defaults: Map<String, Value>,
     /// The maximum cost of one attempt, in millionths of each meter's unit. A missing meter is
     /// unknown, not zero.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -255,6 +263,8 @@ impl StepPlan {
             effect: None,
             undo: None,
             approval: None,
+            waives_approval: false,
+            defaults: Map::new(),
             estimate: BTreeMap::new(),
             function: false,
             limits: Vec::new(),
@@ -286,6 +296,18 @@ impl StepPlan {
         };
         let is_open = !is_free || self.with.get("cost").is_some();
         Need { estimate: self.estimate.clone(), is_open, span: self.timeout.attempt }
+    }
+
+    /// Requires approval for the step, or those of its child tasks, if their effect class is in
+    /// `classes`. A step cannot waive this.
+    pub fn require_approval(&mut self, classes: &BTreeSet<EffectClass>) {
+        if let Uses::Task(children) = &mut self.uses {
+            children.plan.approve.extend(classes);
+            let steps = children.plan.steps.iter_mut().chain(&mut children.plan.finally);
+            steps.for_each(|step| step.require_approval(classes));
+        } else if classes.contains(&self.effect_class()) {
+            self.approval.get_or_insert_default();
+        }
     }
 
     /// Returns the class of the step's declared effect.
@@ -362,6 +384,14 @@ pub enum Uses {
 }
 
 impl Uses {
+    /// Returns the handler, if a worker runs the step.
+    pub fn handler(&self) -> Option<&HandlerName> {
+        match self {
+            Self::Handler(handler) => Some(handler),
+            _ => None,
+        }
+    }
+
     /// Returns the settings of a `task` step.
     pub fn children(&self) -> Option<&ChildrenPlan> {
         match self {

@@ -3,25 +3,29 @@
 //! An invalid plan still yields a draft, so that the checks of expressions and handlers can add
 //! their errors to the same response.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
 pub use super::lease::{METERS_MAX, SOURCE_BYTES_MAX, TOOLS_MAX, check_source};
 pub use super::rules::REDO_STEPS_MAX;
-pub use super::steps::{ATTEMPTS_MAX, QUEUE_DEFAULT};
+pub use super::steps::{ATTEMPTS_MAX, CallSite, QUEUE_DEFAULT};
 pub use super::timer::{timer_due, timer_faults};
 pub use super::values::{
     ARTIFACT_BYTES_MAX, EXPRESSION_BYTES_MAX, GOAL_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX,
     LABEL_BYTES_MAX, WORDS_BYTES_MAX,
 };
 
+use super::definition::{Definitions, HandlerDefinition};
 use super::faults::{FaultCollector, found, join};
 use super::fields::ObjectFields;
-use super::grammar::{DEADLINE, PLAN};
+use super::grammar::{DEADLINE, PLAN, STEP};
 use super::steps::ParsedStep;
-use super::{Deadline, DeadlineAction, Fault, Plan, StepPlan, TimeSpec, rules, steps, values};
-use crate::ids::{Principal, TaskKind, check_name};
+use super::{
+    Deadline, DeadlineAction, Fault, LiteralInput, Plan, StepPlan, TimeSpec, Uses, rules, steps,
+    values,
+};
+use crate::ids::{Principal, Queue, StepId, TaskKind, check_name};
 use crate::state::lease::Lease;
 
 /// The maximum number of steps in a task, including `finally` steps.
@@ -54,10 +58,15 @@ impl PlanDraft {
     }
 }
 
-/// Parses and validates a plan.
+/// Parses and validates a plan whose handlers have no definitions.
 pub fn read(value: &Value) -> PlanDraft {
+    read_with(value, &Definitions::NONE)
+}
+
+/// Parses and validates a plan or a start by name, and applies the definitions of its handlers.
+pub fn read_with(value: &Value, definitions: &Definitions) -> PlanDraft {
     let mut faults = FaultCollector::new();
-    let plan = read_at(value, String::new(), &mut faults);
+    let plan = read_at(value, String::new(), definitions, &mut faults);
     rules::check_levels(&plan, &mut faults);
     PlanDraft { plan, faults: faults.into_sorted() }
 }
@@ -79,9 +88,141 @@ pub fn read_lease(value: &Value, at: &str) -> Result<Lease, Vec<Fault>> {
 }
 
 /// Parses a plan at the JSON Pointer `at` of an enclosing document.
-pub(super) fn read_at(value: &Value, at: String, faults: &mut FaultCollector) -> Plan {
+pub(super) fn read_at(
+    value: &Value,
+    at: String,
+    definitions: &Definitions,
+    faults: &mut FaultCollector,
+) -> Plan {
+    if let Some(name) = started_handler(value) {
+        let fields = open_start(value, at, faults);
+        let queue = steps::queue(&fields, definitions.route(name), faults);
+        let definition = definitions.on(name, &queue);
+        let is_function = definition.is_none_or(HandlerDefinition::is_function);
+        let finally = read_steps(&fields, "finally", 1, definitions, faults);
+        return start(&fields, Started { name, queue, is_function, definition }, finally, faults);
+    }
     let fields = ObjectFields::open(value, at, &PLAN, faults);
-    plan(&fields, faults)
+    let steps = read_steps(&fields, "steps", 0, definitions, faults);
+    let finally = read_steps(&fields, "finally", steps.len(), definitions, faults);
+    let mut plan = plan(&fields, steps, finally, faults);
+    if let [step] = &plan.steps[..]
+        && let Some(definition) = definitions.of(step)
+    {
+        definition.apply_lease(&mut plan);
+    }
+    super::flow::check(&plan.flow, &fields, faults);
+    plan
+}
+
+/// Returns the name in a start by name: `{function: NAME, …}` in place of a plan.
+pub(super) fn started_handler(value: &Value) -> Option<&str> {
+    value["function"].as_str().filter(|_| value.get("steps").is_none())
+}
+
+/// Opens a start by name. It has the fields of a plan, and the options that a definition may have.
+fn open_start<'v>(value: &'v Value, at: String, faults: &mut FaultCollector) -> ObjectFields<'v> {
+    let is_exempt = |name: &str| {
+        ["function", "kind", "steps"].contains(&name)
+            || STEP.fields.iter().any(|field| field.name == name && field.inherited.is_some())
+    };
+    ObjectFields::open_with(value, at, &PLAN, is_exempt, faults)
+}
+
+/// The handler of a start by name.
+struct Started<'a> {
+    name: &'a str,
+    queue: Queue,
+    is_function: bool,
+    definition: Option<&'a HandlerDefinition>,
+}
+
+/// Builds the plan of a start by name, whose only step is `main`.
+fn start(
+    fields: &ObjectFields<'_>,
+    started: Started<'_>,
+    finally: Vec<ParsedStep>,
+    faults: &mut FaultCollector,
+) -> Plan {
+    let Started { name, queue, is_function, definition } = started;
+    let handler = steps::handler(&name.into());
+    let handler = handler.map_err(|message| faults.push(fields.field_pointer("function"), message));
+    let uses = Uses::Handler(handler.unwrap_or_else(|()| steps::unreadable_handler()));
+    let main = StepId::new("main").expect("the constant is a valid ID");
+    let mut step = StepPlan { function: is_function, ..StepPlan::new(main, uses, queue) };
+    if !is_function {
+        step.with = fields.value("input").cloned().unwrap_or_else(|| Value::Object(Map::new()));
+        step.literal = LiteralInput::All;
+    }
+    let step = steps::read_options(fields, step, definition, faults);
+    let priority = step.priority;
+    let main = ParsedStep {
+        step: StepPlan { priority: None, ..step },
+        pointer: fields.pointer().to_owned(),
+        named: true,
+        need_indexes: Vec::new(),
+        has_artifact: false,
+    };
+    let mut plan = plan(fields, vec![main], finally, faults);
+    plan.flow.priority = priority;
+    if let (false, Ok(kind)) = (fields.has("kind"), TaskKind::new(name)) {
+        plan.kind = kind;
+    }
+    // The allow-list is meant for the function's calls.
+    plan.lease.allow_handler(&plan.steps[0]);
+    if let Some(definition) = definition {
+        definition.apply_to_task(&mut plan, |option| fields.has(option));
+    }
+    super::flow::check(&plan.flow, fields, faults);
+    plan
+}
+
+/// Parses the options that a worker announces for a handler.
+pub fn read_definition(
+    name: &str,
+    is_function: bool,
+    mut options: Map<String, Value>,
+) -> Result<HandlerDefinition, Vec<Fault>> {
+    let mut faults = FaultCollector::new();
+    let parameters = is_function.then(|| options.remove("parameters")).flatten();
+    let defaults = options.remove("defaults").map_or(Ok(Map::new()), serde_json::from_value);
+    let defaults = defaults.map_err(|_| faults.push("/defaults", "expected an object"));
+    let fields = STEP.fields.iter().chain(PLAN.fields).filter(|it| it.is_announced(is_function));
+    let known = BTreeSet::from_iter(fields.map(|field| field.name));
+    if let Some(option) = options.keys().find(|option| !known.contains(option.as_str())) {
+        let known = Vec::from_iter(known).join(", ");
+        faults.push("", format!("unknown option `{option}`; expected {known}"));
+        return Err(faults.into_sorted());
+    }
+    let given = known.into_iter().filter(|option| options.contains_key(*option)).collect();
+    let options = Value::Object(options);
+    let fields = open_start(&options, String::new(), &mut faults);
+    let queue = steps::queue(&fields, None, &mut faults);
+    let plan = start(
+        &fields,
+        Started { name, queue, is_function, definition: None },
+        Vec::new(),
+        &mut faults,
+    );
+    let plan = PlanDraft { plan, faults: faults.into_sorted() }.into_plan()?;
+    Ok(HandlerDefinition::new(plan, given, parameters, defaults.unwrap_or_default()))
+}
+
+/// Parses the step of a function's call. The pointers of its errors are relative to that step.
+pub fn read_call(
+    value: &Value,
+    id: StepId,
+    site: &CallSite<'_>,
+    definitions: &Definitions,
+) -> (StepPlan, Vec<Fault>) {
+    let mut faults = FaultCollector::new();
+    let step = steps::read_call(value, id, site, definitions, &mut faults);
+    (step, faults.into_sorted())
+}
+
+/// Parses the name of a checkpoint.
+pub fn read_checkpoint(value: &Value) -> Result<String, String> {
+    steps::plain_name(value)
 }
 
 /// Parses the steps that an outcome adds (`then`). `pointer` is their location in the outcome.
@@ -89,6 +230,15 @@ pub(super) fn read_at(value: &Value, at: String, faults: &mut FaultCollector) ->
 /// IDs are only checked among the new steps. The caller must check that other dependencies exist in
 /// the task, and that a redo target among those is upstream.
 pub fn read_added_steps(value: &Value, pointer: &str) -> (Vec<StepPlan>, Vec<Fault>) {
+    read_added_steps_with(value, pointer, &Definitions::NONE)
+}
+
+/// Like [`read_added_steps`], and applies the definitions of their handlers.
+pub fn read_added_steps_with(
+    value: &Value,
+    pointer: &str,
+    definitions: &Definitions,
+) -> (Vec<StepPlan>, Vec<Fault>) {
     let mut faults = FaultCollector::new();
     let mut added = Vec::new();
     match value {
@@ -97,7 +247,7 @@ pub fn read_added_steps(value: &Value, pointer: &str) -> (Vec<StepPlan>, Vec<Fau
                 .push(pointer, format!("expected at most {STEPS_MAX} steps, found {}", list.len()));
         }
         Value::Array(list) => {
-            added = steps::read_all(list, pointer, 0, &mut faults);
+            added = steps::read_all(list, pointer, 0, definitions, &mut faults);
             rules::check_added(&added, &mut faults);
         }
         other => {
@@ -107,10 +257,13 @@ pub fn read_added_steps(value: &Value, pointer: &str) -> (Vec<StepPlan>, Vec<Fau
     (added.into_iter().map(|read| read.step).collect(), faults.into_sorted())
 }
 
-fn plan(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Plan {
+fn plan(
+    fields: &ObjectFields<'_>,
+    steps: Vec<ParsedStep>,
+    finally: Vec<ParsedStep>,
+    faults: &mut FaultCollector,
+) -> Plan {
     fields.read("$schema", faults, values::annotation);
-    let steps = read_steps(fields, "steps", 0, faults);
-    let finally = read_steps(fields, "finally", steps.len(), faults);
     let count = steps.len() + finally.len();
     let artifacts = fields.list("artifacts", "`STEP/NAME`", faults, required_artifact);
     if fields.value("steps").and_then(Value::as_array).is_some_and(Vec::is_empty) {
@@ -167,11 +320,12 @@ fn read_steps(
     fields: &ObjectFields<'_>,
     name: &str,
     before: usize,
+    definitions: &Definitions,
     faults: &mut FaultCollector,
 ) -> Vec<ParsedStep> {
     match fields.value(name) {
         Some(Value::Array(list)) => {
-            steps::read_all(list, &fields.field_pointer(name), before, faults)
+            steps::read_all(list, &fields.field_pointer(name), before, definitions, faults)
         }
         Some(other) => {
             let message = format!("expected an array of steps, found {}", found(other));

@@ -15,8 +15,8 @@ pub(super) use self::flow::{
 use super::approval_request::{EVIDENCE_MAX, QUORUM_MAX};
 use super::grammar::{
     APPROVAL, APPROVAL_STEP, CHECK, CONSEQUENCES, COST, DEADLINE, EFFECT, ESCALATION,
-    EXTENSION_PREFIX, INPUT_STEP, LEASE, LIMIT, NOT_OF_WAITS, OF_TASKS, ObjectSpec, PLAN, QUORUM,
-    REDO, RETRY, RETRY_UNDO, SIGNAL_STEP, STEP, TASK, TIMEOUT, TIMER, UNDO, args_of_wait,
+    EXTENSION_PREFIX, INPUT_STEP, LEASE, LIMIT, ObjectSpec, PLAN, QUORUM, REDO, RETRY, RETRY_UNDO,
+    SIGNAL_STEP, STEP, StepKind, TASK, TIMEOUT, TIMER, UNDO, args_of_wait,
 };
 use super::read::{
     ARTIFACT_BYTES_MAX, ATTEMPTS_MAX, EXPRESSION_BYTES_MAX, FINALLY_MAX, GOAL_BYTES_MAX,
@@ -111,13 +111,13 @@ fn step() -> Value {
     extend(&mut wait, json!({ "oneOf": [{ "required": ["for"] }, { "required": ["until"] }] }));
     let is =
         |word: &str| json!({ "properties": { "uses": { "const": word } }, "required": ["uses"] });
-    let mut step = object(&STEP);
+    let (mut step, not_a_task) = (object(&STEP), without(StepKind::Task));
     let rules = json!({
         "description": "One step of a plan.",
         "dependentSchemas": { "with": { "properties": { "args": any_object() } } },
         "allOf": [
             { "if": is("timer"), "then": waiting("timer", wait) },
-            { "if": is("task"), "then": waiting("task", object(&TASK)), "else": without(OF_TASKS) },
+            { "if": is("task"), "then": waiting("task", object(&TASK)), "else": not_a_task },
             { "if": is("approval"), "then": waiting("approval", object(&APPROVAL_STEP)) },
             { "if": is("signal"), "then": waiting("signal", object(&SIGNAL_STEP)) },
             { "if": is("input"), "then": waiting("input", object(&INPUT_STEP)) },
@@ -129,7 +129,7 @@ fn step() -> Value {
 
 /// Describes a step that no worker runs.
 fn waiting(uses: &str, with: Value) -> Value {
-    let mut schema = without(NOT_OF_WAITS);
+    let mut schema = without(StepKind::Handler);
     schema["properties"]["with"] = with;
     schema["properties"]["args"] = match args_of_wait(uses).unwrap_or_default() {
         [] => Value::Bool(false),
@@ -139,8 +139,8 @@ fn waiting(uses: &str, with: Value) -> Value {
     schema
 }
 
-fn without(names: &[&str]) -> Value {
-    let names = names.iter().map(|name| ((*name).to_owned(), Value::Bool(false)));
+fn without(kind: StepKind) -> Value {
+    let names = kind.own_fields().map(|name| (name.to_owned(), Value::Bool(false)));
     json!({ "properties": names.collect::<Map<String, Value>>() })
 }
 

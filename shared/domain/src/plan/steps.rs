@@ -4,16 +4,18 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
+use super::definition::{Definitions, HandlerDefinition};
 use super::faults::{FaultCollector, found, join};
 use super::fields::ObjectFields;
 use super::grammar::{
-    APPROVAL, APPROVAL_STEP, CHECK, EFFECT, INPUT_STEP, NOT_OF_WAITS, OF_TASKS, ObjectSpec, REDO,
-    RETRY, RETRY_UNDO, SIGNAL_STEP, STEP, TIMEOUT, UNDO,
+    APPROVAL, APPROVAL_STEP, CHECK, EFFECT, INPUT_STEP, ObjectSpec, REDO, RETRY, RETRY_UNDO,
+    SIGNAL_STEP, STEP, StepKind, TIMEOUT, UNDO,
 };
 use super::values;
 use super::{
-    ApprovalRequestPlan, CheckPlan, EffectClass, EffectPlan, OnFailure, Retry, StepPlan, Timeouts,
-    UNDO_ATTEMPTS_MAX, UndoPlan, Uses, approval_request, args, children, lease, timer,
+    ApprovalRequestPlan, CheckPlan, EffectClass, EffectPlan, FREE_HANDLERS, OnFailure, Retry,
+    StepPlan, TASK_INPUT, Timeouts, UNDO_ATTEMPTS_MAX, UndoPlan, Uses, approval_request, args,
+    children, lease, timer,
 };
 use crate::ids::{HandlerName, Queue, StepId, check_name};
 
@@ -22,6 +24,15 @@ pub const QUEUE_DEFAULT: &str = "default";
 /// The maximum number of attempts of a step, and of rounds of a redo. More would be a loop rather
 /// than a retry.
 pub const ATTEMPTS_MAX: u32 = 1_000;
+
+/// How a function calls a step.
+#[derive(Clone, Copy, Debug)]
+pub struct CallSite<'a> {
+    /// The queue of a step that names none. `None`: the default queue.
+    pub queue: Option<&'a Queue>,
+    /// Whether the step is a closure in the function's process.
+    pub is_inline: bool,
+}
 
 /// A partially parsed step, with the details that validation across steps needs.
 pub(super) struct ParsedStep {
@@ -42,62 +53,149 @@ pub(super) fn read_all(
     list: &[Value],
     at: &str,
     before: usize,
+    definitions: &Definitions,
     faults: &mut FaultCollector,
 ) -> Vec<ParsedStep> {
     let place = |index: usize| join(at, &index.to_string());
     let steps = list.iter().enumerate();
-    steps.map(|(index, value)| read(value, place(index), before + index, faults)).collect()
+    steps
+        .map(|(index, value)| read(value, place(index), before + index, definitions, faults))
+        .collect()
 }
 
-fn read(value: &Value, at: String, number: usize, faults: &mut FaultCollector) -> ParsedStep {
+fn read(
+    value: &Value,
+    at: String,
+    number: usize,
+    definitions: &Definitions,
+    faults: &mut FaultCollector,
+) -> ParsedStep {
     let fields = ObjectFields::open(value, at, &STEP, faults);
     let id = fields.read("id", faults, |value| values::name(value, StepId::from_author));
+    let needs = needs(&fields, id.as_ref(), faults);
+    let named = id.is_some();
+    let id = id.unwrap_or_else(|| unreadable_id(number));
+    let (need_indexes, needs) = needs.into_iter().unzip();
+    let step = StepPlan { needs, ..read_fields(&fields, id, None, definitions, faults) };
+    let (pointer, has_artifact) = (fields.pointer().to_owned(), fields.has("artifact"));
+    ParsedStep { step, pointer, named, need_indexes, has_artifact }
+}
+
+/// Parses a call's step. The caller has already read its ID.
+pub(super) fn read_call(
+    value: &Value,
+    id: StepId,
+    site: &CallSite<'_>,
+    definitions: &Definitions,
+    faults: &mut FaultCollector,
+) -> StepPlan {
+    let fields = ObjectFields::open(value, String::new(), &STEP, faults);
+    let needs = needs(&fields, None, faults).into_iter().map(|(_, need)| need).collect();
+    StepPlan { needs, ..read_fields(&fields, id, Some(site), definitions, faults) }
+}
+
+/// Builds a step from its fields and the definition of its handler on its queue.
+fn read_fields(
+    fields: &ObjectFields<'_>,
+    id: StepId,
+    site: Option<&CallSite<'_>>,
+    definitions: &Definitions,
+    faults: &mut FaultCollector,
+) -> StepPlan {
     fields.read("name", faults, values::annotation);
     fields.read("description", faults, values::annotation);
     let uses = fields.read("uses", faults, uses_word);
-    let queue = fields.read("queue", faults, |value| values::name(value, Queue::new));
-    let needs = needs(&fields, id.as_ref(), faults);
-    let on_failure = on_failure(&fields, faults);
-    let (uses, mut with) = uses_and_with(&fields, uses, faults);
-    let literal = args::read(&fields, &mut with, faults);
-    let function = super::function::read(&fields, &uses, &mut with, faults);
-    let named = id.is_some();
+    let (uses, mut with) = uses_and_with(fields, uses, definitions, faults);
+    let literal = args::read(fields, &mut with, faults);
+    let mut is_function = fields.read("function", faults, values::boolean);
+    if site.is_some_and(|site| site.is_inline) {
+        is_function = Some(false); // a function may have the same name
+    }
+    let handler = uses.handler().map(HandlerName::as_str);
+    let usual_queue = match site {
+        Some(site) => site.queue,
+        None => handler.filter(|_| is_function != Some(false)).and_then(|it| definitions.route(it)),
+    };
+    let queue = queue(fields, usual_queue, faults);
+    let definition = handler.and_then(|name| definitions.on(name, &queue));
+    let definition = definition.filter(|it| !it.is_function() || is_function != Some(false));
+    let function = is_function.unwrap_or(definition.is_some_and(|it| it.is_function()));
+    let step = StepPlan { with, literal, function, ..StepPlan::new(id, uses, queue) };
+    let mut step = read_options(fields, step, definition, faults);
+    if let Some(definition) = definition.filter(|_| !fields.has("approval")) {
+        definition.name_approvers(&mut step);
+    }
+    step
+}
+
+/// Returns the queue that a step names, or else `usual`, or else the default queue.
+pub(super) fn queue(
+    fields: &ObjectFields<'_>,
+    usual: Option<&Queue>,
+    faults: &mut FaultCollector,
+) -> Queue {
+    let named = fields.read("queue", faults, |value| values::name(value, Queue::new));
+    named.or_else(|| usual.cloned()).unwrap_or_else(default_queue)
+}
+
+/// Adds the options in `fields` to a step, and those of its handler's definition that they omit.
+/// Plans, calls, starts by name and definitions all get their options here.
+pub(super) fn read_options(
+    fields: &ObjectFields<'_>,
+    step: StepPlan,
+    definition: Option<&HandlerDefinition>,
+    faults: &mut FaultCollector,
+) -> StepPlan {
     let mut step = StepPlan {
-        id: id.unwrap_or_else(|| unreadable_id(number)),
-        uses,
-        queue: queue.unwrap_or_else(default_queue),
-        needs: needs.iter().map(|(_, need)| need.clone()).collect(),
         condition: fields.read("if", faults, values::expression),
-        with,
-        literal,
-        timeout: timeouts(&fields, faults),
-        retry: retry(&fields, &RETRY, ATTEMPTS_MAX, faults),
+        timeout: timeouts(fields, faults),
+        retry: retry(fields, &RETRY, ATTEMPTS_MAX, faults),
         artifact: fields.read("artifact", faults, values::artifact),
         checkpoint: fields.read("checkpoint", faults, plain_name),
-        on_failure,
-        effect: effect(&fields, faults),
-        undo: undo(&fields, faults),
-        approval: approval(&fields, faults).map(Box::new),
-        estimate: lease::estimate(&fields, faults),
-        function,
-        limits: super::flow::limits(&fields, faults),
-        priority: super::flow::priority(&fields, faults),
-        workspace: false,
+        on_failure: on_failure(fields, faults),
+        effect: effect(fields, faults),
+        undo: undo(fields, faults),
+        approval: approval(fields, faults).map(Box::new),
+        estimate: lease::estimate(fields, faults),
+        limits: super::flow::limits(fields, step.uses.as_str(), faults),
+        priority: super::flow::priority(fields, faults),
+        workspace: fields.read("workspace", faults, values::boolean) == Some(true),
         encoding: fields.read("encoding", faults, plain_name),
+        ..step
     };
-    super::workspace::read(&fields, &mut step, faults);
-    let need_places = needs.into_iter().map(|(place, _)| place).collect();
-    let has_artifact = fields.has("artifact");
-    ParsedStep {
-        step,
-        pointer: fields.pointer().to_owned(),
-        named,
-        need_indexes: need_places,
-        has_artifact,
+    if let Some(definition) = definition {
+        definition.apply_to_step(&mut step, |option| fields.has(option));
+    }
+    check_function(fields, &mut step, faults);
+    super::workspace::restrict(fields, &mut step, faults);
+    step
+}
+
+/// Validates a step that runs a function, and supplies its default input.
+fn check_function(fields: &ObjectFields<'_>, step: &mut StepPlan, faults: &mut FaultCollector) {
+    if !step.function {
+        return;
+    }
+    if step.uses.handler().is_none_or(|name| FREE_HANDLERS.contains(&name.as_str())) {
+        step.function = false;
+        return faults
+            .push(fields.field_pointer("function"), "a built-in step cannot be a function");
+    }
+    let options = [
+        ("effect", step.effect.is_some()),
+        ("undo", step.undo.is_some()),
+        ("cost", fields.has("cost")),
+    ];
+    for (name, _) in options.into_iter().filter(|(_, is_set)| *is_set) {
+        let message = format!("a function cannot have `{name}`; set it on the steps that it calls");
+        faults.push(fields.field_pointer(name), message);
+    }
+    if !fields.has("with") && !fields.has("args") {
+        step.with = TASK_INPUT.into();
     }
 }
 
-fn plain_name(value: &Value) -> Result<String, String> {
+pub(super) fn plain_name(value: &Value) -> Result<String, String> {
     values::name(value, |text| check_name(&text).map(|()| text))
 }
 
@@ -140,6 +238,14 @@ fn uses_word(value: &Value) -> Result<UsesWord, String> {
     }
 }
 
+/// Parses the name of a handler, which must not be a step type.
+pub(super) fn handler(value: &Value) -> Result<HandlerName, String> {
+    match uses_word(value)? {
+        UsesWord::Handler(handler) => Ok(handler),
+        _ => Err("a built-in step cannot be a function".to_owned()),
+    }
+}
+
 /// Parses `needs`. Self-references and duplicates are reported and dropped.
 fn needs(
     fields: &ObjectFields<'_>,
@@ -167,25 +273,26 @@ fn needs(
 fn uses_and_with(
     fields: &ObjectFields<'_>,
     word: Option<UsesWord>,
+    definitions: &Definitions,
     faults: &mut FaultCollector,
 ) -> (Uses, Value) {
     let empty = Value::Object(Map::new());
     if !matches!(word, Some(UsesWord::Task) | None) {
-        refuse(fields, OF_TASKS, |name| format!("`{name}` requires `uses: task`"), faults);
+        refuse(fields, StepKind::Task, |name| format!("`{name}` requires `uses: task`"), faults);
     }
     let uses = match word {
         Some(UsesWord::Task) => {
             let message = |name: &str| {
                 format!("a `task` step cannot have `{name}`; set it on the steps of the child plan")
             };
-            refuse(fields, NOT_OF_WAITS, message, faults);
-            let (children, with) = children::read(fields, faults);
+            refuse(fields, StepKind::Handler, message, faults);
+            let (children, with) = children::read(fields, definitions, faults);
             return (Uses::Task(Box::new(children)), with);
         }
         Some(UsesWord::Timer) => {
             let message =
                 |name: &str| format!("a timer cannot have `{name}`, because no worker runs it");
-            refuse(fields, NOT_OF_WAITS, message, faults);
+            refuse(fields, StepKind::Handler, message, faults);
             let with = fields.value("with").unwrap_or(&empty);
             timer::check(with, fields.field_pointer("with"), faults);
             Uses::Timer
@@ -226,7 +333,7 @@ fn request_step(
              it"
         )
     };
-    refuse(step, NOT_OF_WAITS, message, faults);
+    refuse(step, StepKind::Handler, message, faults);
     let none = Value::Object(Map::new());
     let with = step.value("with").unwrap_or(&none);
     let request = approval_request::read(with, step.field_pointer("with"), shape, faults);
@@ -246,14 +353,14 @@ fn request_step(
     (uses(Box::new(request)), Value::Object(rest.collect()))
 }
 
-/// Reports fields that this type of step cannot have.
+/// Reports the fields that only another kind of step may have.
 fn refuse(
     fields: &ObjectFields<'_>,
-    names: &[&str],
+    owner: StepKind,
     message: impl Fn(&str) -> String,
     faults: &mut FaultCollector,
 ) {
-    for name in names.iter().filter(|name| fields.has(name)) {
+    for name in owner.own_fields().filter(|name| fields.has(name)) {
         faults.push(fields.field_pointer(name), message(name));
     }
 }
@@ -387,7 +494,7 @@ fn undo(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<UndoPlan
     handler.map(|_| plan)
 }
 
-fn unreadable_handler() -> HandlerName {
+pub(super) fn unreadable_handler() -> HandlerName {
     HandlerName::new("unreadable").expect("the constant is a valid name")
 }
 

@@ -2,15 +2,19 @@
 
 use serde_json::Value;
 
+use super::StepPlan;
 use super::faults::FaultCollector;
 use super::fields::ObjectFields;
 use super::flow::LimitPlan;
-use super::{StepPlan, values};
-use crate::flow::Terms;
+use crate::flow::{LimitKind, Terms};
 
-/// Reads the field. Workspace steps run one at a time, under a concurrency limit of their task.
-pub(super) fn read(fields: &ObjectFields<'_>, step: &mut StepPlan, errors: &mut FaultCollector) {
-    step.workspace = fields.read("workspace", errors, values::boolean) == Some(true);
+/// Validates a workspace step. Workspace steps run one at a time, under a concurrency limit of
+/// their task.
+pub(super) fn restrict(
+    fields: &ObjectFields<'_>,
+    step: &mut StepPlan,
+    errors: &mut FaultCollector,
+) {
     if !step.workspace {
         return;
     }
@@ -18,7 +22,7 @@ pub(super) fn read(fields: &ObjectFields<'_>, step: &mut StepPlan, errors: &mut 
         _ if step.function => {
             "a function cannot have a workspace; set it on the steps that it calls"
         }
-        _ if fields.has("concurrency") => {
+        _ if step.limits.iter().any(|limit| limit.terms.kind() == LimitKind::Concurrency) => {
             "a workspace step cannot have `concurrency`; use `rate`, or limit its queue's workers"
         }
         "exec" if fields.has("artifact") => {

@@ -9,11 +9,12 @@ use super::effects::superseded;
 use super::leases::{self, StartPermit};
 use super::steps::signal;
 use super::steps::transitions::Resolution;
-use super::{flow, sources};
+use super::{flow, policy, sources};
 use crate::amounts::Amounts;
 use crate::error::{CommandRejection, DecideError};
 use crate::flow::Permit;
 use crate::ids::check_name;
+use crate::plan::definition::HandlerSet;
 use crate::plan::{EffectClass, Uses};
 use crate::rules::attempts::running;
 use crate::rules::decision::{Decision, DecisionContext, digest};
@@ -33,9 +34,10 @@ type Verdict = Result<Option<Decision>, DecideError>;
 
 /// Approvers are asked only about work that the lease allows. Budgets and limits come last, so
 /// that a step reserves nothing unless it starts.
-const CHECKS: [Check; 10] = [
+const CHECKS: [Check; 11] = [
     stop,
     eligibility,
+    worker_policy,
     approval,
     lease,
     repeated_effect,
@@ -57,6 +59,7 @@ pub(super) enum Stage<'a> {
         /// Why this worker cannot claim this attempt, if it cannot.
         ineligible: Option<&'static str>,
         permit: Option<&'a Permit>,
+        handlers: Option<&'a HandlerSet>,
     },
     Intent(Sending<'a>),
 }
@@ -148,6 +151,12 @@ fn eligibility(it: &mut Candidate<'_>) -> Verdict {
             Ok(None)
         }
     }
+}
+
+/// The step must have the lease, approval and effect class of the code that will run it.
+fn worker_policy(it: &mut Candidate<'_>) -> Verdict {
+    let Stage::Claim { handlers: Some(handlers), .. } = it.stage else { return Ok(None) };
+    policy::at_claim(it.view, it.definition, it.state, handlers.definitions(), it.given)
 }
 
 /// The approvals that the step relies on must be in force.

@@ -20,6 +20,7 @@ pub mod fork;
 pub mod functions;
 pub mod leases;
 pub mod permissions;
+mod policy;
 mod replication;
 mod rewind;
 pub mod sources;
@@ -28,7 +29,6 @@ mod stop;
 pub(crate) mod tasks;
 mod workspace;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use self::attempts::claim::ClaimParams;
@@ -38,6 +38,7 @@ use self::tasks::verify;
 use crate::amounts::Amounts;
 use crate::error::DecideError;
 use crate::ids::{HandlerName, Principal, StepId, TaskId, WorkerId};
+use crate::plan::definition::HandlerSet;
 use crate::queries::stop_plan::StopPlanBasis;
 use crate::state::ceiling::Ceiling;
 use crate::state::event::Change;
@@ -118,7 +119,7 @@ pub enum Command {
         /// How long the claim lasts unless renewed.
         length: Span,
         /// The worker's handlers. `None` skips the check.
-        handlers: Option<Arc<BTreeSet<HandlerName>>>,
+        handlers: Option<Arc<HandlerSet>>,
         /// The request's ID. A retried request returns the same claim.
         request: Option<ClaimRequestId>,
         /// Required if the step has limits.

@@ -16,7 +16,7 @@ use crate::time::Time;
 pub use agent::{SourceChange, StandingChange, WorkspaceSaved};
 pub use change::Change;
 pub use flow::Throttling;
-pub use function::{JournalChange, Suspension};
+pub use function::{JournalChange, PolicyChange, Suspension};
 pub use parts::AddedApprover;
 pub use parts::AmendedInput;
 pub use parts::Amendment;

@@ -15,6 +15,7 @@ mod inherited;
 mod lease;
 mod lifecycle;
 mod owner;
+mod policy;
 mod results;
 mod rewind;
 mod roots;
@@ -131,6 +132,7 @@ fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideEr
         Change::TreeChanged(change) => tree::changed(view, event, change),
         Change::FunctionSuspended(suspension) => attempts::suspended(view, at, suspension),
         Change::JournalChanged(change) => functions::journal_changed(view, at, change),
+        Change::PolicyChanged(change) => policy::changed(view, change),
         Change::StepThrottled(event) => flow::throttled(view, event),
         Change::StepUnthrottled(event) => flow::unthrottled(view, event),
         Change::StartReached => start(view),

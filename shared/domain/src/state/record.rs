@@ -17,6 +17,7 @@ mod header;
 mod inherited;
 mod key;
 mod outgoing;
+mod policy;
 mod revision;
 mod signal;
 mod source;
@@ -79,6 +80,7 @@ pub use outgoing::RESULT_QUEUES_MAX;
 pub use outgoing::ResultDelivery;
 pub use outgoing::ResultQueue;
 pub use outgoing::ResultRecipient;
+pub use policy::{Binds, StepPolicy};
 pub use revision::{AddedStepsReset, Revision, StepVersion};
 pub use signal::KeptSignal;
 pub use signal::SIGNAL_IDS_MAX;
@@ -100,7 +102,7 @@ pub use crate::state::outcome::NotAppliedReason;
 pub use crate::state::outcome::Payload;
 
 /// The highest format version that this program reads. A higher one fails with an error naming it.
-pub const FORMAT: u32 = 13;
+pub const FORMAT: u32 = 14;
 /// The format that the first release can read and write back without loss.
 pub const FIRST_FORMAT: u32 = 1;
 /// The format of timers that a pause has suspended: an older program would never resume them.
@@ -132,6 +134,9 @@ pub const AGENTS_FORMAT: u32 = 11;
 /// The format of replay versions, cleanup steps and error data. An older program would replay a
 /// journal under the wrong rules, and skip its cleanup. Format 12 introduced archives.
 pub const CLEANUP_FORMAT: u32 = 13;
+/// The format of lineages and of policies that change with the code. An older program would run a
+/// step under an approval that no longer covers it.
+pub const LINEAGE_FORMAT: u32 = 14;
 /// The maximum number of guards that a step stores. The nearest ones are kept.
 pub const GUARDS_MAX: usize = 16;
 /// The number of dependents stored in a step's definition. The rest are stored in chunks of this

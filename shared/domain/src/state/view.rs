@@ -63,7 +63,7 @@ pub struct View {
     complete: bool,
     /// The creation time and revision of the task to which the retained immutable records belong.
     /// A task ID is reused when its idempotency key is submitted again after retention.
-    retained_from: Option<(Time, u32)>,
+    retained_from: Option<(Time, u32, u32)>,
     /// Whether [`Self::forget_announcements`] has anything to forget.
     has_announcements: bool,
     /// The follow-ups that applied events have queued, in order.
@@ -571,9 +571,9 @@ impl View {
     }
 }
 
-fn identity(header: Option<&Record>) -> Option<(Time, u32)> {
+fn identity(header: Option<&Record>) -> Option<(Time, u32, u32)> {
     let Some(Record::Header(header)) = header else { return None };
-    Some((header.created_at, header.revised))
+    Some((header.created_at, header.revised, header.policy_changes))
 }
 
 #[cfg(test)]

@@ -41,6 +41,7 @@ impl Function {
 
     fn request(&mut self, at: Attempt, action: FunctionAction) -> CommandResult {
         let request = FunctionRequest {
+            handlers: None,
             at,
             action,
             start: Vec::new(),

@@ -15,7 +15,7 @@ use standfast_domain::arguments::to_input;
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::{HandlerName, Principal, StepId};
 use standfast_domain::plan::{
-    ChildrenPlan, EffectPlan, Fault, LiteralInput, Plan, StepPlan, UndoPlan, Uses, function, read,
+    ChildrenPlan, EffectPlan, Fault, LiteralInput, Plan, StepPlan, UndoPlan, Uses, read,
 };
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::rules::{AddedStepInfo, Submission};
@@ -25,7 +25,7 @@ use standfast_domain::time::Span;
 use standfast_expressions::json_schema::schema_fault;
 use standfast_expressions::{Expression, References, find_faults_and_references};
 
-pub use self::added_steps::{AddedStepsContext, prepare_added_steps};
+pub use self::added_steps::{AddedStepsContext, prepare_added_steps, prepare_call};
 pub use self::announced::{Announced, AnnouncedHandlers};
 use self::arguments::argument_faults;
 use self::upstream::UpstreamIndex;
@@ -75,11 +75,11 @@ pub fn prepare_submission(
     announced: &dyn Announced,
 ) -> Result<Submission, Vec<Fault>> {
     let has_handler = |name: &str| announced.has_handler(name);
-    let body = to_input(&submitted.body, announced.functions(), has_handler)?;
-    let draft = read::read(&function::expand(&body, announced.functions()));
+    let body = to_input(&submitted.body, announced.definitions(), has_handler)?;
+    let draft = read::read_with(&body, announced.definitions());
     let mut faults = draft.faults;
     let mut plan = draft.plan;
-    faults.extend(argument_faults(&submitted.body, &body, announced.functions()));
+    faults.extend(argument_faults(&submitted.body, &body, announced.definitions()));
     let sha256 = body_digest(submitted.body, submitted.plan_dir.as_deref());
     let plan_dir = submitted.plan_dir.is_some();
     let check = PlanChecker {
@@ -211,18 +211,6 @@ pub fn checkable_input<'a>(input: &'a Value, literal: &LiteralInput) -> Cow<'a, 
     Cow::Owned(literal.merge(&plain, literal.templates(input).into_owned()))
 }
 
-/// Requires approval for every step whose side effect class is in the plan's `approve`, regardless
-/// of the step's own settings.
-fn add_approvals(steps: &mut [StepPlan], approve: &BTreeSet<EffectClass>) {
-    for step in steps {
-        if let Uses::Task(children) = &mut step.uses {
-            children.plan.approve.extend(approve);
-        } else if approve.contains(&step.effect_class()) {
-            step.approval.get_or_insert_default();
-        }
-    }
-}
-
 struct PlanChecker<'a> {
     handlers: &'a dyn HandlerCatalog,
     announced: &'a dyn Announced,
@@ -248,9 +236,9 @@ impl PlanChecker<'_> {
         let steps = self.steps(&plan.steps, &lists[0], faults);
         let finally = self.finally(plan, &lists[1], faults);
         for (steps, base) in [&mut plan.steps, &mut plan.finally].into_iter().zip(&lists) {
-            self.effects(steps, base, faults);
-            add_approvals(steps, &plan.approve);
-            self.children(steps, base, faults);
+            for (n, step) in steps.iter_mut().enumerate() {
+                self.complete(step, &plan.approve, &format!("{base}/{n}"), faults);
+            }
         }
         self.complete_when(plan, format!("{base}/complete_when"), faults);
         self.output(plan, &format!("{base}/output"), faults);
@@ -267,24 +255,36 @@ impl PlanChecker<'_> {
         found
     }
 
-    /// Validates the plans of child tasks, and stores each one's [`PlanExpressions`] with it.
-    fn children(&self, steps: &mut [StepPlan], base: &str, faults: &mut Vec<Fault>) {
-        for (n, step) in steps.iter_mut().enumerate() {
-            let has_each = step.with.get("each").is_some();
-            let Uses::Task(children) = &mut step.uses else { continue };
-            children.plan.wait_for_handlers |= self.wait_for_handlers;
-            let wait_for_handlers = children.plan.wait_for_handlers;
-            let check = PlanChecker {
-                has_each,
-                added_by: None,
-                is_call: false,
-                wait_for_handlers,
-                ..*self
-            };
-            let ChildrenPlan { plan, templated, named_in_if, .. } = &mut **children;
-            let found = check.plan(plan, &format!("{base}/{n}/with/plan"), faults);
-            (*templated, *named_in_if) = (found.templated, found.named_in_if);
+    /// Fills in a step's default effect classes and the approval that `approve` requires, and
+    /// validates its effects and child tasks.
+    fn complete(
+        &self,
+        step: &mut StepPlan,
+        approve: &BTreeSet<EffectClass>,
+        base: &str,
+        faults: &mut Vec<Fault>,
+    ) {
+        if let Some(undo) = &mut step.undo {
+            let place = format!("{base}/undo/effect");
+            self.effect(&undo.uses, &undo.with, &mut undo.effect, &place, faults);
         }
+        if let Uses::Handler(handler) = &step.uses {
+            let input = checkable_input(&step.with, &step.literal);
+            self.effect(handler, &input, &mut step.effect, &format!("{base}/effect"), faults);
+        }
+        step.require_approval(approve);
+        if step.approval.is_none() {
+            step.defaults.clear();
+        }
+        let has_each = step.with.get("each").is_some();
+        let Uses::Task(children) = &mut step.uses else { return };
+        children.plan.wait_for_handlers |= self.wait_for_handlers;
+        let wait_for_handlers = children.plan.wait_for_handlers;
+        let check =
+            PlanChecker { has_each, added_by: None, is_call: false, wait_for_handlers, ..*self };
+        let ChildrenPlan { plan, templated, named_in_if, .. } = &mut **children;
+        let found = check.plan(plan, &format!("{base}/with/plan"), faults);
+        (*templated, *named_in_if) = (found.templated, found.named_in_if);
     }
 
     fn complete_when(&self, plan: &Plan, place: String, faults: &mut Vec<Fault>) {
@@ -372,9 +372,11 @@ impl PlanChecker<'_> {
         let check = step.effect.as_ref().and_then(|effect| effect.check.as_ref());
         let check = check.map(|check| (&check.with, format!("{base}/effect/check/with")));
         let templates = step.templates();
-        let labels = step.effect_templates();
-        let effect = labels.iter().map(|labels| (labels, format!("{base}/effect"))).chain(check);
-        for (input, place) in [(&*templates, format!("{base}/with"))].into_iter().chain(effect) {
+        if let Some(labels) = step.effect_templates() {
+            addition.templated = true;
+            self.description(&labels, &format!("{base}/effect"), reachable, faults);
+        }
+        for (input, place) in [(&*templates, format!("{base}/with"))].into_iter().chain(check) {
             addition.templated |= standfast_expressions::has_templates(input);
             let references = self.input(input, &place, reachable, faults);
             if references.effect {
@@ -387,7 +389,7 @@ impl PlanChecker<'_> {
             let place =
                 format!("{base}/{}", if step.approval.is_some() { "approval" } else { "with" });
             addition.templated |= standfast_expressions::has_templates(&request.card);
-            self.input(&request.card, &place, reachable, faults);
+            self.description(&request.card, &place, reachable, faults);
         }
         if let (Uses::Input(_), Some(schema)) = (&step.uses, step.with.get("schema"))
             && !templates.get("schema").is_some_and(standfast_expressions::has_templates)
@@ -419,6 +421,23 @@ impl PlanChecker<'_> {
         references
     }
 
+    /// Validates what a step shows to people. It may read the step's input as `args`.
+    fn description(
+        &self,
+        shown: &Value,
+        place: &str,
+        reachable: &dyn Fn(&str) -> Result<(), &'static str>,
+        faults: &mut Vec<Fault>,
+    ) {
+        let (mut references, found) = find_faults_and_references(shown, place);
+        faults.extend(found.into_iter().map(|(pointer, fault)| fault_at(pointer, fault.message)));
+        references.locals.remove("args");
+        self.references(&references, place, reachable, faults);
+        if references.effect {
+            faults.push(fault_at(place, "`effect` is only available in an `undo`"));
+        }
+    }
+
     /// Validates an undo. It runs after its step, so its input may also refer to that step.
     fn undo(
         &self,
@@ -440,20 +459,6 @@ impl PlanChecker<'_> {
             self.input(input, &place, &reachable, faults);
         }
         self.handler(undo.uses.as_str(), &undo.with, &LiteralInput::None, place, faults);
-    }
-
-    /// Fills in each step's default side effect class, and validates declared side effects.
-    fn effects(&self, steps: &mut [StepPlan], base: &str, faults: &mut Vec<Fault>) {
-        for (n, step) in steps.iter_mut().enumerate() {
-            let place = format!("{base}/{n}/effect");
-            if let Some(undo) = &mut step.undo {
-                let place = format!("{base}/{n}/undo/effect");
-                self.effect(&undo.uses, &undo.with, &mut undo.effect, &place, faults);
-            }
-            let Uses::Handler(handler) = &step.uses else { continue };
-            let input = checkable_input(&step.with, &step.literal);
-            self.effect(handler, &input, &mut step.effect, &place, faults);
-        }
     }
 
     fn effect(

@@ -6,7 +6,6 @@ pub mod functions;
 mod log;
 mod outcome;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
@@ -18,6 +17,7 @@ use standfast_domain::error::{CommandRejection, DecideError};
 use standfast_domain::flow::{LimitKind, Permit, PermitRequest};
 use standfast_domain::ids::{HandlerName, Meter, Partition, Principal, StepId, TaskId, WorkerId};
 use standfast_domain::plan::LiteralInput;
+use standfast_domain::plan::definition::HandlerSet;
 use standfast_domain::rules::Command;
 use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::index::{
@@ -57,7 +57,7 @@ pub struct StepClaimRequest {
     /// How long the claim lasts unless renewed.
     pub length: Span,
     /// The worker's handlers. `None` skips the handler check.
-    pub handlers: Option<Arc<BTreeSet<HandlerName>>>,
+    pub handlers: Option<Arc<HandlerSet>>,
     /// Makes the claim idempotent: a retry after a lost response returns the same claim.
     pub request: Option<ClaimRequestId>,
 }

@@ -2,6 +2,7 @@
 
 mod handlers;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,9 +10,11 @@ use async_recursion::async_recursion as boxed;
 use serde::{Deserialize, Serialize};
 use standfast_domain::commit::{CommitId, IndexChange, Scope};
 use standfast_domain::ids::{HandlerName, Principal, Queue, WorkerId};
+use standfast_domain::plan::definition::Definitions;
 use standfast_domain::state::record::StepState;
 use standfast_domain::time::{Span, Time};
 
+pub use self::handlers::{DefinedHandler, Definer, Options};
 use crate::commands::submission::AnnouncedHandlers;
 use crate::ports::{BATCH_MAX, LoadRequest};
 use crate::{Engine, EngineError, retry_on_conflict};
@@ -129,16 +132,25 @@ pub fn wait_reason<'w>(
 
 type TimedCache<T> = Mutex<Option<(Duration, T)>>;
 
+type PresentedCache = Arc<Mutex<BTreeMap<WorkerId, Arc<Definitions>>>>;
+
 /// Reads and writes announcements.
 pub struct WorkerRegistry {
     engine: Engine,
     handlers: TimedCache<Arc<AnnouncedHandlers>>,
     workers: TimedCache<Vec<WorkerInfo>>,
+    /// The definitions of the workers that have recently polled this process.
+    presented: TimedCache<PresentedCache>,
 }
 
 impl WorkerRegistry {
     pub fn new(engine: Engine) -> Self {
-        Self { engine, handlers: Mutex::new(None), workers: Mutex::new(None) }
+        Self {
+            engine,
+            handlers: Mutex::new(None),
+            workers: Mutex::new(None),
+            presented: Mutex::new(None),
+        }
     }
 
     /// Announces a worker. Call it again well within [`ANNOUNCEMENT_TTL`]. Returns false, and
@@ -226,7 +238,8 @@ impl WorkerRegistry {
     /// Removes an announcement, if it is still the one that was read.
     async fn remove(&self, worker: &str, version: Option<CommitId>) -> Result<bool, EngineError> {
         let (commit, name) = (self.engine.new_commit(Scope::Installation), field(worker));
-        let commit = commit.guard(&name, version).remove(name);
+        let commit =
+            commit.guard(&name, version).remove(name).remove(handlers::worker_field(worker));
         let commit = commit.change_indexes([IndexChange::remove((WORKERS, worker))]);
         self.engine.commit_raw(commit).await
     }

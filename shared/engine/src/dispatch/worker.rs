@@ -1,11 +1,11 @@
 //! The interface between a feed and the worker that it supplies.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use standfast_domain::ids::{HandlerName, Principal, Queue, StepId, TaskId, WorkerId};
+use standfast_domain::ids::{Principal, Queue, StepId, TaskId, WorkerId};
+use standfast_domain::plan::definition::HandlerSet;
 use standfast_domain::state::record::ClaimRequestId;
 use standfast_domain::time::Span;
 use tokio::sync::Notify;
@@ -40,7 +40,7 @@ pub struct Claimant {
     pub worker: WorkerId,
     /// The principal that it acts as.
     pub principal: Principal,
-    pub handlers: Arc<BTreeSet<HandlerName>>,
+    pub handlers: Arc<HandlerSet>,
     /// How long its claims last without a heartbeat.
     pub length: Span,
 }

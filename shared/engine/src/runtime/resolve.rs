@@ -7,7 +7,7 @@ use standfast_domain::commit::batch::Evaluator;
 use standfast_domain::error::DecideError;
 use standfast_domain::flow::LimitRequest;
 use standfast_domain::ids::StepId;
-use standfast_domain::plan::function::TASK_INPUT;
+use standfast_domain::plan::TASK_INPUT;
 use standfast_domain::plan::read::timer_due;
 use standfast_domain::plan::{ChildrenInput, EFFECT_LABELS_FIELD, StepPlan, Uses};
 use standfast_domain::rules::{Resolution, StepReads, to_resolve};
@@ -28,6 +28,7 @@ use context::context;
 pub use standfast_expressions::secrets::{secret_names, secret_references};
 
 mod batch_evaluator;
+mod call_description;
 mod context;
 mod limits;
 mod reads;
@@ -92,7 +93,13 @@ fn resolve_step(view: &View, step: &StepId, now: Time) -> Result<Resolution, Dec
     let Some(definition) = to_resolve(view, step)? else {
         return Ok(Resolution::Run { with: None, check: None, description: None });
     };
-    if !definition.templated && view.step(step)?.amended.is_none() {
+    // A policy that a worker presented may have added templates to the step's description.
+    let is_templated =
+        definition.templated || (definition.call.is_none() && definition.original_policy.is_some());
+    if !is_templated && view.step(step)?.amended.is_none() {
+        if definition.call.is_some() && definition.plan.uses.handler().is_some() {
+            return call_description::resolve(view, definition);
+        }
         return Ok(match definition.plan.uses {
             Uses::Handler(_) | Uses::Approval(_) | Uses::Input(_) | Uses::Signal(_) => {
                 Resolution::Run { with: None, check: None, description: None }
@@ -183,14 +190,19 @@ fn evaluate(view: &View, definition: &Definition, now: Time) -> Result<Resolutio
         Ok(check) => check.flatten(),
         Err(message) => return Ok(Resolution::Fault { message }),
     };
-    let description = match resolve_description(plan, &context) {
-        Ok(description) => description,
-        Err(message) => return Ok(Resolution::Fault { message }),
-    };
     let with = match given {
         Some(given) => Ok(Some(given)),
         None => resolve_input(plan.uses.as_str(), &templates, "with", &context)
             .map(|with| with.map(|with| plan.literal.merge(&plan.with, with))),
+    };
+    let mut context = context;
+    if references.locals.contains("args") {
+        let input = with.as_ref().ok().and_then(Option::as_ref).unwrap_or(&plan.with);
+        context.local = Some(("args", call_description::arguments(plan, input)));
+    }
+    let description = match resolve_description(plan, &context) {
+        Ok(description) => description,
+        Err(message) => return Ok(Resolution::Fault { message }),
     };
     Ok(match (with, &plan.uses) {
         (Ok(with), Uses::Handler(_) | Uses::Approval(_) | Uses::Signal(_)) => {

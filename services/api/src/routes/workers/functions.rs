@@ -1,10 +1,13 @@
 //! Requests from running functions. The HTTP route and the workers' connections share them.
 
+use std::sync::Arc;
+
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use standfast_domain::ids::{HandlerName, StepId, TaskId};
+use standfast_domain::plan::definition::{Definitions, HandlerSet};
 use standfast_domain::queries::journal::open_calls;
 use standfast_domain::rules::functions::{
     CALLS_MAX, Cleanup, FunctionAction, FunctionRequest, SdkSupport,
@@ -46,10 +49,19 @@ pub(crate) async fn sync(
     let request: SyncRequest = extract::json(&headers, body, COMPLETE_BYTES_MAX).await?;
     let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
     let (task, at) = fence(&api, &caller, &path, holder).await?;
-    execute(&api, &caller, &path, task, at, request, &OnceCell::new()).await.map(Json)
+    let definitions = api.registry().presented(&at.worker).await?;
+    let worker = Worker { context: &OnceCell::new(), definitions };
+    execute(&api, &caller, &path, task, at, request, worker).await.map(Json)
 }
 
-/// Executes a request whose holder has been checked. `context` is cached for the attempt.
+/// What the server knows about the worker that runs a function.
+pub(crate) struct Worker<'a> {
+    /// Cached for the attempt.
+    pub context: &'a OnceCell<FunctionContext>,
+    pub definitions: Arc<Definitions>,
+}
+
+/// Executes a request whose holder has been checked.
 pub(crate) async fn execute(
     api: &Api,
     caller: &Caller,
@@ -57,7 +69,7 @@ pub(crate) async fn execute(
     task: TaskId,
     at: Attempt,
     request: SyncRequest,
-    context: &OnceCell<FunctionContext>,
+    Worker { context, definitions }: Worker<'_>,
 ) -> Result<SyncResponse, ApiError> {
     let (claims, action) = (api.claims(), other_action(&request)?);
     let read = || Box::pin(claims.function_context(&task, &at.step));
@@ -77,6 +89,7 @@ pub(crate) async fn execute(
         received: from,
         recorded,
         sdk,
+        handlers: Some(Arc::new(HandlerSet::for_calls(definitions))),
     };
     let synced = claims.sync(&task, request, from, caller.principal().clone()).await;
     let (synced, now) = (found_or_fenced(path, synced)?, api.engine().now().await?);
@@ -148,8 +161,19 @@ fn other_action(request: &SyncRequest) -> Result<Option<FunctionAction>, ApiErro
 }
 
 fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
-    let FunctionCall { step, seen, fingerprint, hint, kind, interruptible, base, shared, .. } =
-        sent;
+    let FunctionCall {
+        step,
+        seen,
+        fingerprint,
+        hint,
+        kind,
+        interruptible,
+        base,
+        shared,
+        binds,
+        next_action,
+        ..
+    } = sent;
     extract::check_depth(&step, "/calls/step")?;
     let kind = match kind {
         CallKind::Inline => Kind::Inline,
@@ -161,8 +185,19 @@ fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
         None if shared.is_empty() => None,
         None => return Err(bad_parameter("/calls/base", "required with `shared`")),
     };
-    let call =
-        Call { seen, fingerprint, hint, kind, is_interruptible: interruptible, ..Call::default() };
+    binds.iter().try_for_each(|binds| extract::check_depth(binds, "/calls/binds"))?;
+    let binds = binds.map(serde_json::from_value).transpose();
+    let binds = binds.map_err(|error| bad_parameter("/calls/binds", error.to_string()))?;
+    let call = Call {
+        seen,
+        fingerprint,
+        hint,
+        kind,
+        is_interruptible: interruptible,
+        binds,
+        next_action,
+        ..Call::default()
+    };
     Ok(RawCall { step, call, extends })
 }
 

@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use serde_json::json;
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::{HandlerName, Queue, StepId, TaskId, WorkerId};
+use standfast_domain::plan::definition::HandlerSet;
 use standfast_domain::state::record::ClaimRequestId;
 use standfast_engine::EngineError;
 use standfast_engine::dispatch::Claimant;
@@ -57,7 +58,7 @@ pub(crate) async fn claim(
     let key = extract::idempotency_key(&headers)?;
     let request: ClaimPoll = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
     let wait = extract::wait(Some(request.wait_ms))?;
-    let criteria = Criteria::read(&api, &caller, request, key)?;
+    let criteria = Criteria::read(&api, &caller, request, key).await?;
     let claimed = match criteria.named.clone() {
         Some((ids, attempt)) => match is_queue_allowed(api.engine(), &caller.identity, &ids).await?
         {
@@ -79,7 +80,7 @@ pub(crate) async fn claim(
 }
 
 impl Criteria {
-    fn read(
+    async fn read(
         api: &Api,
         caller: &Caller,
         poll: ClaimPoll,
@@ -107,10 +108,11 @@ impl Criteria {
         // The digest has a fixed length and contains no index separator.
         let id = key.map(|key| digest_hex(&json!([worker.as_str(), key])));
         let request = id.map(|id| ClaimRequestId { id, indexed: named.is_none() });
+        let definitions = api.registry().presented(&worker).await?;
         let claimant = Claimant {
             worker,
             principal: caller.principal().clone(),
-            handlers: Arc::new(handlers.into_iter().collect()),
+            handlers: Arc::new(HandlerSet::from_iter(handlers).with_definitions(definitions)),
             length: api.settings().claim_length,
         };
         Ok(Self { claimant, queues, named, request })

@@ -1,13 +1,18 @@
 //! Registers and lists workers.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
+use serde_json::{Map, Value};
 use standfast_domain::ids::{HandlerName, NameError, Principal, Queue, WorkerId};
-use standfast_domain::plan::function::{self, Functions};
+use standfast_domain::plan::definition::HandlerSet;
 use standfast_engine::dispatch::registry::{
-    ANNOUNCEMENT_TTL, WorkerAnnouncement, WorkerInfo, WorkerLoad, WorkerProcess,
+    ANNOUNCEMENT_TTL, DefinedHandler, Definer, Options, WorkerAnnouncement, WorkerInfo, WorkerLoad,
+    WorkerProcess,
 };
 use standfast_engine::queries::step_status::online_workers;
 use standfast_protocol::claims::AnnounceResponse;
@@ -20,7 +25,6 @@ use crate::Api;
 use crate::middleware::auth::{Authorized, Caller, required};
 use crate::middleware::extract;
 use crate::middleware::problems::ApiError;
-use crate::views::error_details::fault_views;
 use crate::views::text::line;
 
 /// The longest DNS name.
@@ -78,6 +82,7 @@ pub(crate) async fn announce(
         registration.process.receives_referrals = api.dispatcher().is_polling(&registration.worker);
         registration.define_functions(&api).await?;
         registration.announce(&api, load).await?;
+        api.registry().store_presented(&registration.worker, &registration.definer).await?;
     }
     Ok(Json(AnnounceResponse {
         principal: caller.principal().to_string(),
@@ -92,7 +97,7 @@ pub(crate) struct Registration {
     pub queues: Vec<Queue>,
     pub handlers: Vec<HandlerName>,
     pub process: WorkerProcess,
-    functions: Functions,
+    definer: Definer,
     principal: Principal,
 }
 
@@ -104,22 +109,21 @@ impl Registration {
         let handlers = request.handlers.into_iter().map(|handler| HandlerName::new(handler.name));
         let handlers = names.all("/handlers", handlers);
         let Some(worker) = worker else { return Err(names.into_fail()) };
-        let (functions, errors) =
-            function::read_defaults(request.functions, request.steps, &handlers);
-        names.0.extend(fault_views(&errors));
+        let defined = read_definitions(request.functions, request.steps, &handlers, &mut names.0);
         names.check()?;
         let host = request.host.map(|host| line(&host, HOST_CHARS_MAX));
         let process = WorkerProcess { host, pid: request.pid, ..WorkerProcess::default() };
-        let principal = caller.principal().clone();
-        let registration = Self { worker, queues, handlers, process, functions, principal };
+        let (principal, ceiling) = (caller.principal().clone(), caller.identity.ceiling.clone());
+        let definer =
+            Definer { queues: queues.clone(), handlers: handlers.clone(), defined, ceiling };
+        let registration = Self { worker, queues, handlers, process, definer, principal };
         registration.require_within_ceiling(caller)?;
         Ok(registration)
     }
 
     pub fn require_within_ceiling(&self, caller: &Caller) -> Result<(), ApiError> {
-        for (name, options) in &self.functions {
-            let owner =
-                options.get("owner").and_then(|it| Principal::from_input(it.as_str()?).ok());
+        for (name, handler) in &self.definer.defined {
+            let owner = handler.definition.owner();
             if let Some(owner) = owner.filter(|owner| !caller.identity.can_hand_over_to(owner)) {
                 let detail = format!("your ceiling does not allow `{owner}` as owner of `{name}`");
                 return Err(ApiError::new(ProblemKind::Forbidden, detail));
@@ -138,13 +142,50 @@ impl Registration {
     }
 
     pub async fn define_functions(&self, api: &Api) -> Result<(), ApiError> {
-        Ok(api.registry().define_functions(&self.handlers, &self.functions).await?)
+        Ok(api.registry().define(&self.definer).await?)
+    }
+
+    /// Returns what the worker presents with its claims.
+    pub fn handler_set(&self) -> HandlerSet {
+        let names = HandlerSet::from_iter(self.handlers.iter().cloned());
+        names.with_definitions(Arc::new(self.definer.definitions()))
     }
 
     fn id_in_use(&self) -> ApiError {
         let detail = format!("worker `{}` is registered to another principal", self.worker);
         ApiError::new(ProblemKind::Forbidden, detail)
     }
+}
+
+/// Parses the options that a worker announces for its handlers.
+fn read_definitions(
+    functions: BTreeMap<String, Map<String, Value>>,
+    steps: BTreeMap<String, Map<String, Value>>,
+    handlers: &[HandlerName],
+    errors: &mut Vec<Fault>,
+) -> BTreeMap<String, DefinedHandler> {
+    let functions =
+        functions.into_iter().map(|(name, it)| ("functions", name, Options::Function(it)));
+    let steps = steps.into_iter().map(|(name, it)| ("steps", name, Options::Step(it)));
+    let mut all = BTreeMap::new();
+    for (list, name, options) in functions.chain(steps) {
+        let mut reject = |field: &str, message: &str| {
+            let (pointer, message) = (format!("/{list}/{name}{field}"), message.to_owned());
+            errors.push(Fault { pointer, message });
+        };
+        let is_duplicate = all.contains_key(&name);
+        if !handlers.iter().any(|handler| handler.as_str() == name) {
+            reject("", "must also be listed in `handlers`");
+        } else if is_duplicate {
+            reject("", "is also listed in `functions`");
+        } else {
+            match options.read(&name).map(Arc::new) {
+                Ok(definition) => drop(all.insert(name, DefinedHandler { options, definition })),
+                Err(found) => found.iter().for_each(|it| reject(&it.pointer, &it.message)),
+            }
+        }
+    }
+    all
 }
 
 /// Pairs each name with its JSON Pointer.

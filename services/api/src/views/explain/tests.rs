@@ -4,7 +4,7 @@ use serde_json::json;
 use standfast_domain::commit::CommitId;
 use standfast_domain::error::DecideError;
 use standfast_domain::ids::{HandlerName, Queue, WorkerId};
-use standfast_domain::plan::{Retry, StepPlan, Timeouts, Uses};
+use standfast_domain::plan::{StepPlan, Uses};
 use standfast_domain::queries::stop_plan;
 use standfast_domain::state::hold::{HeldEffect, Hold, HoldReason, SignalName};
 use standfast_domain::state::outcome::FailureClass;
@@ -25,29 +25,8 @@ fn id(name: &str) -> StepId {
 }
 
 fn definition(name: &str, dependents: &[&str]) -> (StepId, Definition) {
-    let plan = StepPlan {
-        function: false,
-        limits: Vec::new(),
-        priority: None,
-        workspace: false,
-        encoding: None,
-        literal: Default::default(),
-        id: id(name),
-        uses: Uses::Handler(HandlerName::new("exec").unwrap()),
-        queue: Queue::new("default").unwrap(),
-        needs: Vec::new(),
-        condition: None,
-        with: serde_json::Value::Null,
-        timeout: Timeouts::default(),
-        retry: Retry::default(),
-        artifact: None,
-        checkpoint: None,
-        on_failure: None,
-        effect: None,
-        undo: None,
-        approval: None,
-        estimate: Default::default(),
-    };
+    let uses = Uses::Handler(HandlerName::new("exec").unwrap());
+    let plan = StepPlan::new(id(name), uses, Queue::new("default").unwrap());
     let waiting = dependents
         .iter()
         .map(|name| Dependent { step: id(name), needs: 1, tolerant: false })

@@ -1,11 +1,10 @@
 //! Claims attempts and renews claims. Neither writes an event, so many steps of a task can start
 //! concurrently. Both guard the records that they read.
 
-use std::collections::BTreeSet;
-
 use crate::error::DecideError;
-use crate::ids::{HandlerName, StepId, WorkerId};
+use crate::ids::{StepId, WorkerId};
 use crate::plan::Uses;
+use crate::plan::definition::HandlerSet;
 use crate::rules::admission;
 use crate::rules::admission::Stage;
 use crate::rules::decision::{Decision, DecisionContext, step_keys};
@@ -22,7 +21,7 @@ pub(crate) struct ClaimParams<'a> {
     pub attempt: Option<u32>,
     pub worker: &'a WorkerId,
     pub length: Span,
-    pub handlers: Option<&'a BTreeSet<HandlerName>>,
+    pub handlers: Option<&'a HandlerSet>,
     pub request: Option<&'a ClaimRequestId>,
     pub permit: Option<&'a crate::flow::Permit>,
 }
@@ -66,7 +65,7 @@ pub(crate) fn claim(
     } else {
         flow::is_expired(view, given)?.then_some("belongs to a task that has expired")
     };
-    let stage = Stage::Claim { ineligible, permit: request.permit };
+    let stage = Stage::Claim { ineligible, permit: request.permit, handlers: request.handlers };
     let permit = match admission::admit(view, definition, &state, stage, given)? {
         Ok(permit) => permit,
         Err(instead) => return Ok(instead),

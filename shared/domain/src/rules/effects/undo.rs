@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::digest::RecordsDigest;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, TaskId};
-use crate::plan::{LiteralInput, StepPlan, UndoPlan, Uses};
+use crate::plan::{StepPlan, UndoPlan, Uses};
 use crate::queries::rewind_plan::RewoundEffect;
 use crate::rules::decision::{Decision, DecisionContext};
 use crate::rules::rewind::target::StepsToRun;
@@ -319,28 +319,14 @@ fn undo_step(
     by_rewind: bool,
 ) -> Definition {
     let step: StepId = confirmation.step.undo_run(number);
+    let queue = undo.queue.clone().unwrap_or_else(|| of.plan.queue.clone());
     let plan = StepPlan {
-        id: step,
-        uses: Uses::Handler(undo.uses.clone()),
-        queue: undo.queue.clone().unwrap_or_else(|| of.plan.queue.clone()),
-        needs: Vec::new(),
-        condition: None,
         with: undo.with.clone(),
-        literal: LiteralInput::None,
         timeout: undo.timeout,
         retry: undo.retry,
-        artifact: None,
-        checkpoint: None,
-        on_failure: None,
         effect: undo.effect.clone(),
-        undo: None,
-        approval: None,
-        estimate: BTreeMap::new(),
-        function: false,
-        limits: Vec::new(),
-        priority: None,
-        workspace: false,
         encoding: of.plan.encoding.clone(),
+        ..StepPlan::new(step, Uses::Handler(undo.uses.clone()), queue)
     };
     // It needs no approval: requesting the undo is the decision.
     Definition {

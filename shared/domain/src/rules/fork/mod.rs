@@ -339,6 +339,7 @@ impl Inheritance {
             inherits: self.knows(&definition.plan.id),
             follows_rerun: self.superseded().is_some(),
             revised: 0,
+            original_policy: None,
             replaces: None,
             ..definition.clone()
         }

@@ -7,9 +7,11 @@ use serde_json::{Value, json};
 use super::sdk::{SdkSupport, invalid};
 use super::{cleanup, mismatch};
 use crate::error::DecideError;
+use crate::plan::definition::{HandlerDefinition, HandlerSet};
 use crate::plan::read::STEPS_MAX;
 use crate::plan::{EffectClass, OnFailure, StepPlan, Uses};
 use crate::rules::decision::{Decision, DecisionContext};
+use crate::rules::policy;
 use crate::rules::steps::step_tree::AddedStep;
 use crate::rules::steps::{added_steps, transitions};
 use crate::state::event::Change;
@@ -31,6 +33,9 @@ const FINGERPRINT_BYTES_MAX: usize = 64;
 /// The maximum size of a hint: a few digests.
 const HINT_BYTES_MAX: usize = 128;
 
+/// The maximum size of a checkpoint's next action: a few sentences.
+const NEXT_ACTION_BYTES_MAX: usize = 1024;
+
 /// A call that a function makes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NewCall {
@@ -43,12 +48,38 @@ pub struct NewCall {
     pub delta: Option<Delta>,
 }
 
+/// The worker that runs a function.
+pub(super) struct Caller<'a> {
+    pub sdk: &'a SdkSupport,
+    pub handlers: Option<&'a HandlerSet>,
+}
+
+impl Caller<'_> {
+    fn definition(&self, step: &StepPlan) -> Option<&HandlerDefinition> {
+        self.handlers?.definitions().of(step)
+    }
+
+    /// Applies the worker's definitions of a call and of its function.
+    fn apply_policy(
+        &self,
+        view: &View,
+        function: &Definition,
+        call: &mut Definition,
+    ) -> Result<(), DecideError> {
+        if call.is_call(CallKind::Value) || function.finally {
+            return Ok(());
+        }
+        let own = self.definition(&call.plan).filter(|own| !own.is_function());
+        policy::strengthen(view, call, own, self.definition(&function.plan))
+    }
+}
+
 pub(super) fn add(
     view: &View,
     function: &Definition,
     claim: &Claim,
     calls: &[NewCall],
-    sdk: &SdkSupport,
+    caller: &Caller<'_>,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let ids: BTreeSet<_> = calls.iter().map(|call| &call.plan.id).collect();
@@ -56,39 +87,45 @@ pub(super) fn add(
         return Err(invalid("two calls have the same ID".to_owned()));
     }
     view.require_steps(ids)?;
-    let mut new = Vec::new();
+    let (mut new, mut updates) = (Vec::new(), Vec::new());
     for call in calls {
-        let id = &call.plan.id;
+        let (plan, id) = (&call.plan, &call.plan.id);
         if view.step(id).ok().is_none_or(|state| state.is_withdrawn()) {
             new.push(call);
         } else if view.definition(id)?.called_by() != Some(&function.plan.id) {
             return Err(invalid(format!("the plan already has a step `{id}`; rename one of them")));
         } else if view.expected_fingerprint(id)?.is_some_and(|it| it != call.call.fingerprint) {
             return mismatch::changed(view, function, claim, &call.plan, &call.delta, given);
+        } else if call.call.kind != CallKind::Value && !view.step(id)?.is_settled() {
+            let stored = view.definition(id)?;
+            let (call, approve) = (Some(call.call.clone()), function.approve.clone());
+            let mut sent = Definition { call, approve, ..Definition::new(plan.clone()) };
+            caller.apply_policy(view, function, &mut sent)?;
+            updates.extend(policy::at_repeated_call(view, stored, &sent)?);
         }
     }
     check_limits(view, function, &new)?;
-    let mut steps = Vec::with_capacity(new.len());
+    let (mut steps, mut refused) = (Vec::with_capacity(new.len()), Vec::new());
     for (index, call) in new.iter().enumerate() {
-        let mut definition = define(view, function, call, sdk, index == 0)?;
+        let mut definition = define(view, function, call, caller, index == 0)?;
         if function.finally {
             cleanup::restrict(view, &function.plan.id, &mut definition, given)?;
+        }
+        if call.call.kind != CallKind::Value {
+            let own = caller.definition(&function.plan);
+            let violation = policy::call_violation(view, function, own, &definition.plan)?;
+            refused.extend(violation.map(|message| refusal(&call.plan, message)));
         }
         let version = StepVersion { definition, needs: Vec::new() };
         steps.push(AddedStep { index, version, waits: 0 });
     }
     let mut decision = added_steps::store(view, function, steps)?
         .map_err(|mut errors| invalid(errors.remove(0).message))?;
+    decision.changes.extend(updates.into_iter().chain(refused));
     if let Some(target) = function.plan.id.cleanup_target() {
         for call in new.iter().filter(|it| it.call.kind != CallKind::Value) {
-            let refusal = cleanup::refusal(view, &target, &call.plan)?;
-            decision.changes.extend(refusal.map(|message| Change::StepFailed {
-                step: call.plan.id.clone(),
-                class: FailureClass::Permanent,
-                message,
-                unattempted: true,
-                error: None,
-            }));
+            let message = cleanup::refusal(view, &target, &call.plan)?;
+            decision.changes.extend(message.map(|message| refusal(&call.plan, message)));
         }
     }
     for NewCall { plan, .. } in new.into_iter().filter(|it| it.call.kind == CallKind::Value) {
@@ -101,6 +138,12 @@ pub(super) fn add(
         decision.payloads.extend(recorded.payloads);
     }
     Ok(decision)
+}
+
+/// Fails a call that may not run.
+fn refusal(call: &StepPlan, message: String) -> Change {
+    let (step, class) = (call.id.clone(), FailureClass::Permanent);
+    Change::StepFailed { step, class, message, unattempted: true, error: None }
 }
 
 fn check_limits(view: &View, function: &Definition, new: &[&NewCall]) -> Result<(), DecideError> {
@@ -125,6 +168,8 @@ fn check_limits(view: &View, function: &Definition, new: &[&NewCall]) -> Result<
             "`fingerprint` must have at most 64 bytes"
         } else if call.hint.as_ref().is_some_and(|hint| hint.len() > HINT_BYTES_MAX) {
             "`hint` must have at most 128 bytes"
+        } else if call.next_action.as_ref().is_some_and(|it| it.len() > NEXT_ACTION_BYTES_MAX) {
+            "`next_action` must have at most 1 KiB"
         } else if !plan.needs.is_empty() || plan.condition.is_some() {
             "a call cannot have `needs` or `if`; express them in code"
         } else if plan.function {
@@ -146,10 +191,15 @@ fn define(
     view: &View,
     function: &Definition,
     new: &NewCall,
-    sdk: &SdkSupport,
+    caller: &Caller<'_>,
     is_first: bool,
 ) -> Result<Definition, DecideError> {
-    let (mut plan, mut call) = (new.plan.clone(), new.call.clone());
+    let (sdk, approve) = (caller.sdk, function.approve.clone());
+    let mut governed =
+        Definition { call: Some(new.call.clone()), approve, ..Definition::new(new.plan.clone()) };
+    caller.apply_policy(view, function, &mut governed)?;
+    let Definition { mut plan, approve, .. } = governed;
+    let mut call = new.call.clone();
     call.runtime = sdk.runtime_of(view, &function.plan.id)?;
     call.is_cleanup = call.kind != CallKind::Value
         && sdk.cleanup.iter().flatten().any(|name| name.as_str() == plan.uses.as_str());
@@ -185,7 +235,7 @@ fn define(
         added_by: Some(function.plan.id.clone()),
         templated: new.templated,
         effects_allowed: function.effects_allowed.clone(),
-        approve: function.approve.clone(),
+        approve,
         guards: function.guards.clone(),
         follows_rerun: function.follows_rerun || function.inherits || state.round > 1,
         call: Some(call),

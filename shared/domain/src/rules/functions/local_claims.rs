@@ -22,7 +22,7 @@ impl FunctionRequest {
             attempt: None,
             worker: self.at.worker.clone(),
             length: held.length,
-            handlers: None,
+            handlers: self.handlers.clone(),
             request: Some(self.claim_request()),
             permit: None,
         }))

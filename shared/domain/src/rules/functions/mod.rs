@@ -24,6 +24,7 @@ use super::attempts::{claim, end_attempt};
 use crate::amounts::Amounts;
 use crate::error::DecideError;
 use crate::ids::StepId;
+use crate::plan::definition::HandlerSet;
 use crate::rules::admission;
 use crate::rules::attempts::running;
 use crate::rules::decision::{Decision, DecisionContext};
@@ -55,6 +56,8 @@ pub struct FunctionRequest {
     /// How many calls, open or settled, the code knows to be stored.
     pub recorded: u32,
     pub sdk: SdkSupport,
+    /// The definitions that the function's worker has announced.
+    pub handlers: Option<Arc<HandlerSet>>,
 }
 
 /// What a running function does.
@@ -114,8 +117,9 @@ pub(super) fn decide(
     if request.relies_on_lost_calls(view)? {
         return end_attempt::hand_back(view, at, "the store has lost some of its calls", given);
     }
+    let caller = calls::Caller { sdk: &request.sdk, handlers: request.handlers.as_deref() };
     match &request.action {
-        FunctionAction::Call(new) => calls::add(view, function, claim, new, &request.sdk, given),
+        FunctionAction::Call(new) => calls::add(view, function, claim, new, &caller, given),
         FunctionAction::Cancel(calls) => {
             cancel::named(view, &at.step, calls, given).map(Decision::from)
         }

@@ -374,7 +374,11 @@ pub(super) fn grant(
     changed(view, terms, None)
 }
 
-fn changed(view: &View, terms: Lease, reason: Option<String>) -> Result<Change, DecideError> {
+pub(super) fn changed(
+    view: &View,
+    terms: Lease,
+    reason: Option<String>,
+) -> Result<Change, DecideError> {
     let spent_usd_micros = if view.lease()?.is_none() { view.header()?.cost_usd_micros } else { 0 };
     Ok(Change::LeaseChanged(LeaseChange { terms, spent_usd_micros, reason }))
 }

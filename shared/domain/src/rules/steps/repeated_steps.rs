@@ -39,7 +39,7 @@ pub(crate) fn conflicts(view: &View, steps: &[AddedStep]) -> Result<Vec<Fault>, 
                 let problem = "was added in an earlier round, so new steps cannot depend on it";
                 reject("needs", format!("`{need}` {problem}"));
             }
-        } else if !is_same_call(view.definition(id)?, &new.definition) {
+        } else if !is_same_call(&view.definition(id)?.as_added(), &new.definition) {
             reject("id", format!("step `{id}` already exists with a different definition"));
         } else if new.definition.plan.function {
             reject("id", format!("function `{id}` has already run"));

@@ -5,8 +5,9 @@ use serde::{Deserialize, Serialize};
 use super::{
     AddedApprover, Amendment, ArtifactSummary, ClaimRenewal, EffectsSuperseded, EndedChildren,
     Forking, HandOver, Inheriting, InputChange, IntentRecord, JournalChange, LateResult,
-    LeaseChange, ReceivedSignal, RepeatDecided, Rewinding, SetResult, SourceChange, StandingChange,
-    StepsRevised, StepsRewound, Suspension, TakenSignal, Throttling, TreeChange, WorkspaceSaved,
+    LeaseChange, PolicyChange, ReceivedSignal, RepeatDecided, Rewinding, SetResult, SourceChange,
+    StandingChange, StepsRevised, StepsRewound, Suspension, TakenSignal, Throttling, TreeChange,
+    WorkspaceSaved,
 };
 use crate::amounts::Amounts;
 use crate::ids::{Principal, Queue, StepId, TaskId, TaskKind, WorkerId};
@@ -183,6 +184,8 @@ pub enum Change {
     FunctionSuspended(Suspension),
     /// A function's journal was rewound, or does not match its code.
     JournalChanged(JournalChange),
+    /// Deployed code changed a step's policy.
+    PolicyChanged(PolicyChange),
     /// A ready step is waiting for a limit.
     StepThrottled(Throttling),
     /// A ready step may try its limits again.

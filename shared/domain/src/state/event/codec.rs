@@ -13,7 +13,7 @@ use crate::state::outcome::FailureClass;
 use crate::state::record::{
     AGENTS_FORMAT, APPROVALS_FORMAT, CHILDREN_FORMAT, CLEANUP_FORMAT, DecodeError, FIRST_FORMAT,
     FIRST_HASH, FLOW_FORMAT, FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT, GUARDS_FORMAT, LEASE_FORMAT,
-    RESULTS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason,
+    LINEAGE_FORMAT, RESULTS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason,
 };
 
 impl Change {
@@ -40,6 +40,7 @@ impl Change {
     /// Returns the lowest format version that can represent the change.
     fn format(&self) -> u32 {
         match self {
+            Self::PolicyChanged(_) => LINEAGE_FORMAT,
             _ if self.needs_cleanup_format() => CLEANUP_FORMAT,
             _ if self.needs_agents_format() => AGENTS_FORMAT,
             Self::StepThrottled(_) | Self::StepUnthrottled(_) | Self::StartReached => FLOW_FORMAT,
@@ -96,19 +97,22 @@ impl Change {
             Self::HoldAnswered { answer: Answer::Respond, .. } => APPROVALS_FORMAT,
             Self::StepHeld { hold: Hold { reason, .. }, .. }
             | Self::TaskHeld { hold: Hold { reason, .. } }
-            | Self::HoldAnswered { reason, .. } => match reason {
-                HoldReason::Lease | HoldReason::Limit | HoldReason::LeaseExpired => LEASE_FORMAT,
-                HoldReason::Approval
-                | HoldReason::Input
-                | HoldReason::Signal
-                | HoldReason::Taken => APPROVALS_FORMAT,
-                HoldReason::ReplayMismatch => FUNCTIONS_FORMAT,
-                HoldReason::LeaseData | HoldReason::StaleData => AGENTS_FORMAT,
-                HoldReason::Task => CHILDREN_FORMAT,
-                _ => FIRST_FORMAT,
-            },
+            | Self::HoldAnswered { reason, .. } => hold_format(*reason),
             _ => FIRST_FORMAT,
         }
+    }
+}
+
+fn hold_format(reason: HoldReason) -> u32 {
+    match reason {
+        HoldReason::Lease | HoldReason::Limit | HoldReason::LeaseExpired => LEASE_FORMAT,
+        HoldReason::Approval | HoldReason::Input | HoldReason::Signal | HoldReason::Taken => {
+            APPROVALS_FORMAT
+        }
+        HoldReason::ReplayMismatch => FUNCTIONS_FORMAT,
+        HoldReason::LeaseData | HoldReason::StaleData => AGENTS_FORMAT,
+        HoldReason::Task => CHILDREN_FORMAT,
+        _ => FIRST_FORMAT,
     }
 }
 

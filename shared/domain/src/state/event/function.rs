@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{StepId, WorkerId};
+use crate::state::record::StepPolicy;
 use crate::time::Time;
 
 /// A function's attempt ended without counting, because all its branches are waiting.
@@ -12,6 +13,17 @@ pub struct Suspension {
     pub attempt: u32,
     pub worker: WorkerId,
     pub started_at: Time,
+}
+
+/// Deployed code changed the approval, effect or undo of a step that has yet to run.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PolicyChange {
+    pub step: StepId,
+    /// The policy from now on.
+    pub policy: Box<StepPolicy>,
+    /// Whether the step's approval request and its votes lapse.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub voids_approval: bool,
 }
 
 /// A change to a function or its journal, other than a new entry.

@@ -25,7 +25,8 @@ pub(super) fn steps_added(view: &mut View, steps: &[(StepId, u32)]) -> Result<()
     })?;
     for (step, remaining) in steps {
         // A replay finds the latest definition in the store, and must start with the original.
-        if let Some(original) = view.former_versions(step)?.pop().cloned() {
+        if let Some(mut original) = view.former_versions(step)?.pop().cloned() {
+            original.definition = original.definition.as_added().into_owned();
             define(view, &original)?;
         }
         let state = StepState { after_stop, ..StepState::pending(*remaining) };

@@ -90,6 +90,9 @@ impl Record {
     /// Returns the lowest format version that can represent the record, so that older programs can
     /// read as much as possible.
     fn format(&self) -> u32 {
+        if self.needs_policy_format() {
+            return super::LINEAGE_FORMAT;
+        }
         if self.needs_cleanup_format() {
             return super::CLEANUP_FORMAT;
         }

@@ -227,6 +227,9 @@ pub struct Definition {
     /// Set if `added_by` is a function, which called this step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub call: Option<Call>,
+    /// The policy with which it was added, if deployed code has changed that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub original_policy: Option<Box<super::StepPolicy>>,
 }
 
 /// The effect that an undo step undoes.
@@ -271,6 +274,7 @@ impl Definition {
             follows_rerun: false,
             replaces: None,
             call: None,
+            original_policy: None,
         }
     }
 

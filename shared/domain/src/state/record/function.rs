@@ -121,6 +121,12 @@ pub struct Call {
     /// Whether cancelling it also ends its running attempt.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_interruptible: bool,
+    /// What an inline call runs besides its arguments.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub binds: Option<Box<super::Binds>>,
+    /// The next action of the checkpoint that it creates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_action: Option<String>,
 }
 
 /// Arguments without the parts that an earlier call already has.

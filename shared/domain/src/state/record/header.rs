@@ -309,6 +309,9 @@ pub struct Header {
     /// The round of the latest revision, or 0. Cached definitions are stale when it changes.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub revised: u32,
+    /// How often a step's policy has changed. Cached definitions are stale when it grows.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub policy_changes: u32,
     /// Whether the task has ever listed [superseded](crate::state::superseded) work.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_superseded: bool,
@@ -389,6 +392,7 @@ impl Header {
             has_result_queues: false,
             has_blocked_child: false,
             revised: 0,
+            policy_changes: 0,
             has_superseded: false,
             has_added_guards: false,
             rank: Rank::default(),

@@ -23,28 +23,12 @@ pub fn id(text: &str) -> StepId {
 
 /// A plain `exec` step with one attempt.
 pub fn step(name: &str, needs: &[&str]) -> StepPlan {
+    let uses = Uses::Handler(HandlerName::new("exec").expect("a name"));
     StepPlan {
-        id: id(name),
-        uses: Uses::Handler(HandlerName::new("exec").expect("a name")),
-        queue: Queue::new("default").expect("a name"),
         needs: needs.iter().map(|need| id(need)).collect(),
-        condition: None,
         with: json!({}),
-        literal: LiteralInput::None,
-        timeout: Timeouts::default(),
         retry: Retry { max_attempts: 1, ..Retry::default() },
-        artifact: None,
-        checkpoint: None,
-        on_failure: None,
-        effect: None,
-        undo: None,
-        approval: None,
-        estimate: Default::default(),
-        function: false,
-        limits: Vec::new(),
-        priority: None,
-        workspace: false,
-        encoding: None,
+        ..StepPlan::new(id(name), uses, Queue::new("default").expect("a name"))
     }
 }
 

@@ -5,20 +5,18 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use standfast_domain::ids::{Principal, StepId};
 use standfast_domain::plan::faults::sort;
-use standfast_domain::plan::{Fault, StepPlan, function, read};
+use standfast_domain::plan::{Fault, StepPlan, read};
 use standfast_domain::rules::AddedStepInfo;
 use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::state::record::{EffectClass, Meta};
 
-use super::{Announced, HandlerCatalog, PlanChecker, add_approvals, fault_at};
+use super::{Announced, HandlerCatalog, PlanChecker, fault_at};
 
 /// The properties of the task that steps are added to.
 #[derive(Clone, Debug)]
 pub struct AddedStepsContext {
     /// The step whose outcome adds others.
     pub by: StepId,
-    /// Whether the steps are calls of a function. Their prompts are literal and may name anyone.
-    pub is_call: bool,
     /// True if the task was submitted with a plan directory.
     pub plan_dir: bool,
     /// True if the task is a child task for an item of a list.
@@ -39,7 +37,6 @@ impl AddedStepsContext {
         let named = [&meta.viewers, &meta.operators, &meta.approvers].into_iter().flatten();
         Self {
             by: by.clone(),
-            is_call: false,
             plan_dir: meta.plan_dir.is_some(),
             has_each: meta.parent.as_ref().is_some_and(|parent| parent.item.is_some()),
             wait_for_handlers: meta.wait_for_handlers,
@@ -47,6 +44,28 @@ impl AddedStepsContext {
             approve: meta.approve.clone(),
             principals: named.chain([&meta.owner, &meta.submitted_by]).cloned().collect(),
         }
+    }
+
+    fn checker<'a>(
+        &self,
+        handlers: &'a dyn HandlerCatalog,
+        announced: &'a dyn Announced,
+    ) -> PlanChecker<'a> {
+        PlanChecker {
+            handlers,
+            announced,
+            plan_dir: self.plan_dir,
+            has_each: self.has_each,
+            added_by: Some(self.by.clone()),
+            is_call: false,
+            wait_for_handlers: self.wait_for_handlers,
+        }
+    }
+
+    fn ceiling_violations(&self, steps: &[StepPlan], base: &str) -> Vec<Fault> {
+        let mut faults = self.ceiling.step_violations(steps, base);
+        faults.extend(self.ceiling.owner_violations(steps, base, &self.principals));
+        faults
     }
 }
 
@@ -57,37 +76,47 @@ pub fn prepare_added_steps(
     handlers: &dyn HandlerCatalog,
     announced: &dyn Announced,
 ) -> Result<(Vec<StepPlan>, Vec<AddedStepInfo>), Vec<Fault>> {
-    let then = function::expand_steps(then, announced.functions());
-    let (mut steps, mut faults) = read::read_added_steps(&then, "/then");
-    for effect in steps.iter_mut().filter_map(|step| step.effect.as_mut()) {
-        effect.templated &= !of.is_call;
-    }
-    let (plan_dir, added_by) = (of.plan_dir, Some(of.by.clone()));
-    let check = PlanChecker {
-        handlers,
-        announced,
-        plan_dir,
-        has_each: of.has_each,
-        added_by,
-        is_call: of.is_call,
-        wait_for_handlers: of.wait_for_handlers,
-    };
+    let (mut steps, mut faults) =
+        read::read_added_steps_with(then, "/then", announced.definitions());
+    let check = of.checker(handlers, announced);
     let additions = check.steps(&steps, "/then", &mut faults);
-    check.effects(&mut steps, "/then", &mut faults);
-    add_approvals(&mut steps, &of.approve);
-    for (n, step) in steps.iter().enumerate().filter(|_| !of.is_call) {
+    for (n, step) in steps.iter_mut().enumerate() {
+        check.complete(step, &of.approve, &format!("/then/{n}"), &mut faults);
         let unseeing = step.approval_request().into_iter().flat_map(|request| request.approvers());
         faults.extend(unseeing.filter(|one| !of.principals.contains(one)).map(|one| {
             let message = format!("`{one}` cannot see the task; add it to the plan's `viewers`");
             fault_at(format!("/then/{n}"), message)
         }));
     }
-    check.children(&mut steps, "/then", &mut faults);
-    faults.extend(of.ceiling.step_violations(&steps, "/then"));
-    faults.extend(of.ceiling.owner_violations(&steps, "/then", &of.principals));
+    faults.extend(of.ceiling_violations(&steps, "/then"));
     if faults.is_empty() {
         return Ok((steps, additions));
     }
     sort(&mut faults);
     Err(faults)
+}
+
+/// Checks the step of a function's call, and returns whether its input has templates. The pointers
+/// of errors are relative to the step. Unlike added steps, calls may name anyone as an approver.
+pub fn prepare_call(
+    step: &mut StepPlan,
+    is_inline: bool,
+    of: &AddedStepsContext,
+    handlers: &dyn HandlerCatalog,
+    announced: &dyn Announced,
+) -> Result<bool, Vec<Fault>> {
+    if let Some(effect) = &mut step.effect {
+        effect.templated = false; // code builds its labels, so they may contain user data
+    }
+    let wait_for_handlers = of.wait_for_handlers || is_inline;
+    let check = PlanChecker { is_call: true, wait_for_handlers, ..of.checker(handlers, announced) };
+    let reachable = |name: &str| {
+        (name == of.by.as_str()).then_some(()).ok_or("is not available; pass its result in `args`")
+    };
+    let mut faults = Vec::new();
+    let info = check.step(step, "", &reachable, &mut faults);
+    check.complete(step, &of.approve, "", &mut faults);
+    let violations = of.ceiling_violations(std::slice::from_ref(step), "");
+    faults.extend(violations.into_iter().map(|fault| fault_at("", fault.message)));
+    if faults.is_empty() { Ok(info.templated) } else { Err(faults) }
 }

@@ -1,23 +1,24 @@
 //! The handlers and functions that a plan is checked against.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use standfast_domain::plan::function::Functions;
+use standfast_domain::plan::definition::Definitions;
 
 /// The handlers that workers have announced.
 pub trait Announced {
     /// Returns true if a worker has ever announced the handler.
     fn has_handler(&self, name: &str) -> bool;
 
-    /// Returns those that are durable functions.
-    fn functions(&self) -> &Functions;
+    /// Returns their definitions on each queue.
+    fn definitions(&self) -> &Definitions;
 }
 
 /// The handlers and functions of an installation.
 #[derive(Clone, Debug, Default)]
 pub struct AnnouncedHandlers {
     pub(crate) names: BTreeSet<String>,
-    pub(crate) functions: Functions,
+    pub(crate) definitions: Arc<Definitions>,
 }
 
 impl Announced for AnnouncedHandlers {
@@ -25,8 +26,8 @@ impl Announced for AnnouncedHandlers {
         self.names.contains(name)
     }
 
-    fn functions(&self) -> &Functions {
-        &self.functions
+    fn definitions(&self) -> &Definitions {
+        &self.definitions
     }
 }
 
@@ -36,8 +37,8 @@ impl Announced for BTreeSet<String> {
         self.contains(name)
     }
 
-    fn functions(&self) -> &Functions {
-        static NONE: Functions = Functions::new();
+    fn definitions(&self) -> &Definitions {
+        static NONE: Definitions = Definitions::NONE;
         &NONE
     }
 }

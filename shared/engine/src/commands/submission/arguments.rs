@@ -1,8 +1,9 @@
 //! Validates the `arguments` of a function against the schema that its worker announced.
 
 use serde_json::Value;
+use standfast_domain::arguments::parameters;
 use standfast_domain::plan::Fault;
-use standfast_domain::plan::function::{self, Functions};
+use standfast_domain::plan::definition::Definitions;
 use standfast_expressions::json_schema::{answer_faults, schema_fault};
 
 /// Checks what the conversion of each argument cannot, such as the items of a list. `converted` is
@@ -10,10 +11,9 @@ use standfast_expressions::json_schema::{answer_faults, schema_fault};
 pub(super) fn argument_faults(
     submitted: &Value,
     converted: &Value,
-    functions: &Functions,
+    definitions: &Definitions,
 ) -> Vec<Fault> {
-    let name = submitted["function"].as_str().filter(|_| submitted.get("arguments").is_some());
-    let schema = name.and_then(|name| function::parameters(functions, name));
+    let schema = submitted.get("arguments").and_then(|_| parameters(submitted, definitions));
     // A schema with an unsupported pattern is left to the function's own validation.
     let Some(schema) = schema.filter(|schema| schema_fault(schema).is_none()) else {
         return Vec::new();

@@ -84,6 +84,7 @@ impl ClaimService {
             received: from,
             recorded,
             sdk: request.sdk.clone(),
+            handlers: request.handlers.clone(),
         };
         let view = self.execute_request(task, request, actor).await?;
         let state = view.step(&at.step).map_err(view_error)?;
@@ -168,7 +169,7 @@ impl ClaimService {
                 worker: function.worker.clone(),
                 principal: function.principal.clone(),
                 length: function.length,
-                handlers: None,
+                handlers: request.handlers.clone(),
                 request: Some(request.claim_request()),
             };
             match self.store_claim(&claim_request).await {

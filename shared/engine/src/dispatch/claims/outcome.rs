@@ -252,7 +252,7 @@ impl ClaimService {
     }
 
     /// Validates steps that a running task adds, and declares their queues.
-    pub(super) async fn prepare_steps(
+    async fn prepare_steps(
         &self,
         then: &Value,
         of: &AddedStepsContext,

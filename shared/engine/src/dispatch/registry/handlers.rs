@@ -1,19 +1,153 @@
-//! The handlers and functions that workers have announced. They outlive those workers.
+//! The handlers that workers have announced, and their definitions on each queue. They outlive
+//! those workers.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 
 use async_recursion::async_recursion as boxed;
-use standfast_domain::commit::Scope;
-use standfast_domain::ids::HandlerName;
-use standfast_domain::plan::function::Functions;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use standfast_domain::commit::{CommitId, Scope};
+use standfast_domain::ids::{HandlerName, Queue, WorkerId};
+use standfast_domain::plan::Fault;
+use standfast_domain::plan::definition::{Definitions, HandlerDefinition};
+use standfast_domain::plan::read::{QUEUE_DEFAULT, read_definition};
+use standfast_domain::state::ceiling::Ceiling;
 
 use super::{HANDLERS, WorkerRegistry};
-use crate::EngineError;
 use crate::commands::submission::{Announced, AnnouncedHandlers};
 use crate::ports::{BATCH_MAX, LoadRequest};
+use crate::{EngineError, retry_on_conflict};
 
-fn field(function: &str) -> String {
-    format!("function/{function}")
+/// Holds a handler's queues in its record. Older servers ignore fields with this prefix.
+const QUEUES_FIELD: &str = "x-queues";
+
+/// The options of a handler, in the form in which they are announced and stored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Options {
+    Function(Map<String, Value>),
+    Step(Map<String, Value>),
+}
+
+impl Options {
+    /// Parses them as the definition of the handler `name`.
+    pub fn read(&self, name: &str) -> Result<HandlerDefinition, Vec<Fault>> {
+        match self {
+            Self::Function(options) => read_definition(name, true, options.clone()),
+            Self::Step(options) => read_definition(name, false, options.clone()),
+        }
+    }
+}
+
+/// A handler with options.
+#[derive(Clone, Debug)]
+pub struct DefinedHandler {
+    pub options: Options,
+    pub definition: Arc<HandlerDefinition>,
+}
+
+/// A worker that defines its handlers.
+#[derive(Clone, Debug)]
+pub struct Definer {
+    pub queues: Vec<Queue>,
+    pub handlers: Vec<HandlerName>,
+    pub defined: BTreeMap<String, DefinedHandler>,
+    /// The ceiling of its token.
+    pub ceiling: Arc<Ceiling>,
+}
+
+/// A handler on one queue.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Served {
+    queue: Queue,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    options: Option<Options>,
+    /// Whether its worker's token also allowed the handler's first queue.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    may_replace_first: bool,
+}
+
+impl Definer {
+    /// Returns the definitions that the worker presents with its claims.
+    pub fn definitions(&self) -> Definitions {
+        let mut all = Definitions::default();
+        for (name, handler) in &self.defined {
+            for queue in &self.queues {
+                all.add(name, queue.clone(), Some(handler.definition.clone()));
+            }
+        }
+        all
+    }
+
+    fn may_serve(&self, queue: &Queue) -> bool {
+        self.ceiling.queues.as_ref().is_none_or(|allowed| allowed.contains(queue))
+    }
+
+    /// Returns the queues of a handler after this worker has defined it on its own.
+    fn update(&self, name: &str, mut all: Vec<Served>) -> Vec<Served> {
+        let handler = self.defined.get(name);
+        let named = handler.and_then(|it| it.definition.queue()).filter(|it| self.may_serve(it));
+        let usual = named.or_else(|| self.queues.iter().find(|it| it.as_str() == QUEUE_DEFAULT));
+        let usual = usual.or(self.queues.first());
+        for queue in usual.into_iter().chain(self.queues.iter().filter(|it| Some(*it) != usual)) {
+            let may_serve_first =
+                all.first().is_some_and(|it| it.queue != *queue && self.may_serve(&it.queue));
+            let served = Served {
+                queue: queue.clone(),
+                options: handler.map(|it| it.options.clone()),
+                may_replace_first: may_serve_first && Some(queue) == usual,
+            };
+            match all.iter_mut().find(|it| it.queue == *queue) {
+                // The worker names this queue without serving it, so its own workers know better.
+                Some(_) if !self.queues.contains(queue) => {}
+                Some(known) => *known = served,
+                None => all.push(served),
+            }
+        }
+        all
+    }
+}
+
+fn field(handler: &str) -> String {
+    format!("function/{handler}")
+}
+
+pub(super) fn worker_field(worker: &str) -> String {
+    format!("worker-definitions/{worker}")
+}
+
+/// Encodes a handler's record. Its other fields are what an older server would have stored.
+fn encode(all: &[Served]) -> Vec<u8> {
+    let mut record = match all.first().and_then(|first| first.options.clone()) {
+        Some(Options::Function(options)) => options,
+        Some(Options::Step(options)) => options.into_iter().chain([not_a_function()]).collect(),
+        None => Map::from_iter([not_a_function()]),
+    };
+    record.retain(|name, _| name != "parameters" && name != "defaults");
+    record.insert(QUEUES_FIELD.to_owned(), serde_json::to_value(all).expect("plain data"));
+    serde_json::to_vec(&record).expect("plain data")
+}
+
+fn not_a_function() -> (String, Value) {
+    ("function".to_owned(), false.into())
+}
+
+/// Decodes a handler's record. One from an older server belongs to the queue that it names.
+fn decode(bytes: &[u8]) -> Option<Vec<Served>> {
+    let mut record: Map<String, Value> = serde_json::from_slice(bytes).ok()?;
+    if let Some(all) = record.remove(QUEUES_FIELD) {
+        return serde_json::from_value(all).ok();
+    }
+    let queue = Queue::new(record.get("queue").and_then(Value::as_str).unwrap_or(QUEUE_DEFAULT));
+    if let Some(schema) = record.remove("x-parameters") {
+        record.insert("parameters".to_owned(), schema);
+    }
+    let options = match record.remove("function") {
+        Some(_) => Options::Step(record),
+        None => Options::Function(record),
+    };
+    Some(vec![Served { queue: queue.ok()?, options: Some(options), may_replace_first: false }])
 }
 
 impl WorkerRegistry {
@@ -28,50 +162,149 @@ impl WorkerRegistry {
         {
             return Ok(Ok(passed));
         }
-        let names = self.engine.installation_members(HANDLERS).await?;
-        let functions = self.read_functions(&names).await?;
-        let known = Arc::new(AnnouncedHandlers { names: names.into_iter().collect(), functions });
-        self.store_cached(&self.handlers, known.clone());
-        Ok(check(&*known))
+        Ok(check(&*self.load_handlers().await?))
     }
 
-    /// Records which of a worker's handlers are functions. The worker that connected last wins.
     #[boxed]
-    pub async fn define_functions(
-        &self,
-        handlers: &[HandlerName],
-        functions: &Functions,
-    ) -> Result<(), EngineError> {
-        let mut names: Vec<String> = handlers.iter().map(ToString::to_string).collect();
-        let stored = self.read_functions(&names).await?;
-        names.retain(|name| stored.get(name) != functions.get(name));
-        for names in names.chunks(BATCH_MAX) {
-            let mut commit = self.engine.new_commit(Scope::Installation);
-            for name in names {
-                commit = match functions.get(name) {
-                    Some(options) => {
-                        commit.put(field(name), serde_json::to_vec(options).expect("plain data"))
-                    }
-                    None => commit.remove(field(name)),
-                };
+    async fn load_handlers(&self) -> Result<Arc<AnnouncedHandlers>, EngineError> {
+        let names = self.engine.installation_members(HANDLERS).await?;
+        let mut definitions = Definitions::default();
+        for (name, (mut all, _)) in names.iter().zip(self.read_served(&names).await?) {
+            self.put_default_first(name, &mut all).await?;
+            for Served { queue, options, .. } in all {
+                let definition = options.and_then(|options| options.read(name).ok());
+                definitions.add(name, queue, definition.map(Arc::new));
             }
-            self.engine.commit_raw(commit).await?;
-            *self.handlers.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        }
+        let (names, definitions) = (names.into_iter().collect(), Arc::new(definitions));
+        let known = Arc::new(AnnouncedHandlers { names, definitions });
+        self.store_cached(&self.handlers, known.clone());
+        Ok(known)
+    }
+
+    /// Chooses the queue of starts that name none. It is the first that had the handler, unless the
+    /// handler has moved: no worker serves it there, and one that may serve it there has defined
+    /// it elsewhere.
+    async fn put_default_first(&self, name: &str, all: &mut [Served]) -> Result<(), EngineError> {
+        let Some(latest) = all.iter().rposition(|it| it.may_replace_first) else { return Ok(()) };
+        let (workers, handler) = (self.workers().await?, HandlerName::new(name).ok());
+        let is_served = |index: &usize| {
+            let queue = &all[*index].queue;
+            workers.iter().any(|it| handler.as_ref().is_some_and(|name| it.serves(queue, name)))
+        };
+        let mut candidates = (0..=latest).filter(|at| *at == 0 || all[*at].may_replace_first);
+        let chosen = candidates.find(is_served).unwrap_or(latest);
+        all.swap(0, chosen);
+        Ok(())
+    }
+
+    /// Stores a worker's definitions for its queues. On each, the worker that connected last wins.
+    #[boxed]
+    pub async fn define(&self, definer: &Definer) -> Result<(), EngineError> {
+        let names = Vec::from_iter(definer.handlers.iter().map(ToString::to_string));
+        for names in names.chunks(BATCH_MAX) {
+            let stored: Result<(), EngineError> = retry_on_conflict(|| async {
+                let (mut commit, mut has_changed) =
+                    (self.engine.new_commit(Scope::Installation), false);
+                for (name, (before, version)) in names.iter().zip(self.read_served(names).await?) {
+                    let after = definer.update(name, before.clone());
+                    if after != before {
+                        commit =
+                            commit.guard(field(name), version).put(field(name), encode(&after));
+                        has_changed = true;
+                    }
+                }
+                if has_changed && !self.engine.commit_raw(commit).await? {
+                    return Ok(None);
+                }
+                if has_changed {
+                    self.forget_handlers();
+                }
+                Ok(Some(()))
+            })
+            .await;
+            stored?;
         }
         Ok(())
     }
 
-    async fn read_functions(&self, handlers: &[String]) -> Result<Functions, EngineError> {
-        let mut functions = Functions::new();
+    /// Invalidates the cached handlers after a change by this process.
+    fn forget_handlers(&self) {
+        *self.handlers.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    async fn read_served(
+        &self,
+        handlers: &[String],
+    ) -> Result<Vec<(Vec<Served>, Option<CommitId>)>, EngineError> {
+        let mut all = Vec::with_capacity(handlers.len());
         for names in handlers.chunks(BATCH_MAX) {
             let fields = names.iter().map(|name| field(name)).collect();
             let load = LoadRequest { scope: Scope::Installation, fields };
             let (_, records) = self.engine.store().load(&[load]).await?;
-            let found = names.iter().zip(records.into_iter().flatten());
-            functions.extend(found.filter_map(|(name, stored)| {
-                Some((name.clone(), serde_json::from_slice(&stored?.bytes).ok()?))
+            all.extend(records.into_iter().flatten().map(|stored| {
+                let served = stored.as_ref().and_then(|stored| decode(&stored.bytes));
+                (served.unwrap_or_default(), stored.map(|stored| stored.version))
             }));
         }
-        Ok(functions)
+        Ok(all)
     }
+
+    /// Stores the definitions of an announced worker that polls, because its claims do not contain
+    /// them. They are removed with its announcement.
+    #[boxed]
+    pub async fn store_presented(
+        &self,
+        worker: &WorkerId,
+        definer: &Definer,
+    ) -> Result<(), EngineError> {
+        let options = definer.defined.iter().map(|(name, handler)| (name, &handler.options));
+        let bytes = serde_json::to_vec(&(&definer.queues, BTreeMap::from_iter(options)));
+        let (field, bytes) = (worker_field(worker.as_str()), bytes.expect("plain data"));
+        let [stored] = self.engine.load_stored(Scope::Installation, [field.clone()]).await?;
+        if stored.is_none_or(|stored| stored.bytes != bytes) {
+            self.engine
+                .commit_raw(self.engine.new_commit(Scope::Installation).put(field, bytes))
+                .await?;
+            *self.presented.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        }
+        Ok(())
+    }
+
+    /// Returns the definitions that a polling worker has announced. If it has no announcement,
+    /// those of the queues apply.
+    #[boxed]
+    pub async fn presented(&self, worker: &WorkerId) -> Result<Arc<Definitions>, EngineError> {
+        let cache = self.cached(&self.presented).unwrap_or_else(|| {
+            let empty = super::PresentedCache::default();
+            self.store_cached(&self.presented, empty.clone());
+            empty
+        });
+        let known = || cache.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(definitions) = known().get(worker) {
+            return Ok(definitions.clone());
+        }
+        let field = worker_field(worker.as_str());
+        let [stored] = self.engine.load_stored(Scope::Installation, [field]).await?;
+        let definitions = match stored.and_then(|stored| decode_presented(&stored.bytes)) {
+            Some(own) => Arc::new(own),
+            None => match self.cached(&self.handlers) {
+                Some(all) => all.definitions.clone(),
+                None => self.load_handlers().await?.definitions.clone(),
+            },
+        };
+        known().insert(worker.clone(), definitions.clone());
+        Ok(definitions)
+    }
+}
+
+fn decode_presented(bytes: &[u8]) -> Option<Definitions> {
+    let (queues, handlers): (Vec<Queue>, BTreeMap<String, Options>) =
+        serde_json::from_slice(bytes).ok()?;
+    let mut all = Definitions::default();
+    for (name, options) in handlers {
+        let definition = Arc::new(options.read(&name).ok()?);
+        queues.iter().for_each(|queue| all.add(&name, queue.clone(), Some(definition.clone())));
+    }
+    Some(all)
 }

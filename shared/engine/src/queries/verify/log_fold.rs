@@ -120,7 +120,7 @@ impl<'e> LogFold<'e> {
             let keys: Vec<Key> = keys.collect();
             for (key, found) in keys.iter().zip(read_found(self.engine, &task, &keys).await?) {
                 if let Ok(Some(record)) = found.content {
-                    self.view.load(key.clone(), Some(record), None);
+                    self.view.load(key.clone(), Some(as_added(record)), None);
                 }
             }
             if order.last().and_then(FoundRecord::record).is_none() {
@@ -220,7 +220,7 @@ impl<'e> LogFold<'e> {
         let found = read_found(self.engine, self.view.task(), &immutable).await?;
         for (key, found) in immutable.into_iter().zip(found) {
             match found.content {
-                Ok(record) => self.view.load(key, record, None),
+                Ok(record) => self.view.load(key, record.map(as_added), None),
                 Err(damage) => {
                     self.add_fault(Some(&key), damage.reason);
                     self.is_stuck = true;
@@ -244,6 +244,16 @@ impl<'e> LogFold<'e> {
         if record.is_none() || !self.faults.iter().any(|fault| fault.record == record) {
             self.faults.push(TaskFault { sequence, record, message, is_repairable: false });
         }
+    }
+}
+
+/// Reverts a definition to its first policy. The log has the later changes.
+fn as_added(record: Record) -> Record {
+    match record {
+        Record::Definition(it) if it.original_policy.is_some() => {
+            Record::Definition(Box::new(it.as_added().into_owned()))
+        }
+        other => other,
     }
 }
 

@@ -131,8 +131,10 @@ impl Request {
         let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
         let (task, at) = self.fence(holder).await?;
         let (api, context) = (&self.session.api, self.session.function_context(&self.attempt));
+        let worker =
+            functions::Worker { context: &context, definitions: self.session.definitions() };
         let synced =
-            functions::execute(api, &self.caller, &self.path, task, at, request, &context).await?;
+            functions::execute(api, &self.caller, &self.path, task, at, request, worker).await?;
         for claim in &synced.claims {
             let expects_artifact = claim.artifact.is_some();
             let pushed = claims::PushedClaim { chain: None, expects_artifact, is_call: true };

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::plan::definition::Definitions;
 use standfast_domain::state::record::ClaimRequestId;
 use standfast_domain::state::view::Attempt;
 use standfast_engine::dispatch::claims::ClaimedAttempt;
@@ -86,7 +87,7 @@ impl Session {
         let claimant = Claimant {
             worker: registration.worker.clone(),
             principal: caller.principal().clone(),
-            handlers: Arc::new(registration.handlers.iter().cloned().collect()),
+            handlers: Arc::new(registration.handler_set()),
             length: api.settings().claim_length,
         };
         let claims = ConnectionClaims::new(api.engine(), &claimant);
@@ -222,6 +223,11 @@ impl Session {
         if let Err(error) = self.api.claims().hand_back(task, at, reason, actor).await {
             tracing::debug!(%task, %error, "failed to hand back a claim; it will expire");
         }
+    }
+
+    /// Returns the definitions that the worker announced when it connected.
+    pub fn definitions(&self) -> Arc<Definitions> {
+        self.claimant.handlers.definitions().clone()
     }
 
     /// Returns the cache for the context of a function's attempt.

@@ -45,6 +45,7 @@ pub fn approval_request_content(
         Uses::Approval(_) => input.get("input").cloned().unwrap_or_else(|| json!({})),
         _ => input.clone(),
     };
+    let bound = definition.bound_values(&input);
     let mut content = json!({ "handler": plan.uses.as_str(), "input": input });
     if let Some(effect) = plan.effect.as_ref().filter(|it| it.class != EffectClass::None) {
         let labels = effect.labels(description);
@@ -54,6 +55,11 @@ pub fn approval_request_content(
         if let Some(says) = labels.says.as_ref().filter(|_| !shown.contains_key("says")) {
             shown.insert("says".to_owned(), json!(says));
         }
+    }
+    if !bound.is_empty()
+        && let Value::Array(evidence) = shown.entry("evidence").or_insert_with(|| json!([]))
+    {
+        evidence.extend(bound.into_iter().map(Value::from));
     }
     if let Some(who) = modified_by {
         shown.insert("modified_by".to_owned(), json!(who));

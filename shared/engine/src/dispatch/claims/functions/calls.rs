@@ -1,24 +1,27 @@
-//! Validates the calls of a function like any other added steps.
+//! Parses and validates the calls of a function.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use async_recursion::async_recursion as boxed;
 use serde_json::{Value, json};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::ids::{Queue, StepId, TaskId};
+use standfast_domain::ids::{HandlerName, Queue, StepId, TaskId};
 use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
-use standfast_domain::plan::read::read_added_steps;
-use standfast_domain::plan::{Fault, StepPlan};
+use standfast_domain::plan::read::{CallSite, read_call, read_checkpoint};
+use standfast_domain::plan::{Fault, StepPlan, Uses, nested_steps};
 use standfast_domain::rules::functions::NewCall;
 use standfast_domain::state::record::{Call, CallKind, Delta, Key};
+use standfast_expressions::json_bytes;
 
 use crate::EngineError;
-use crate::commands::submission::AddedStepsContext;
+use crate::commands::submission::{AddedStepsContext, Announced, prepare_call};
 use crate::dispatch::claims::ClaimService;
 
 /// The steps that no worker runs.
 const WAITS: [&str; 5] = ["timer", "signal", "input", "approval", "task"];
+
+/// The maximum size of a call's captured values. Approvers have to read them.
+const BINDS_BYTES_MAX: usize = 16 * 1024;
 
 /// A call as the worker sent it.
 #[derive(Clone, Debug)]
@@ -77,10 +80,7 @@ impl ClaimService {
                     name: view.definition(step)?.plan.uses.as_str().to_owned(),
                     labels: meta.labels.clone(),
                     queue: view.definition(step)?.plan.queue.clone(),
-                    steps: AddedStepsContext {
-                        is_call: true,
-                        ..AddedStepsContext::new(step, meta)
-                    },
+                    steps: AddedStepsContext::new(step, meta),
                 })
             })
             .await
@@ -92,52 +92,23 @@ impl ClaimService {
         &self,
         task: &TaskId,
         context: &FunctionContext,
-        mut raw: RawCall,
-    ) -> Result<NewCall, EngineError> {
-        // A cleanup step prefixes the IDs of its calls with its own, which no plan could contain.
-        let id = raw.step["id"].as_str().unwrap_or_default().to_owned();
-        let prefix = Some(&context.steps.by).filter(|by| by.is_cleanup());
-        let Some(name) = prefix.and_then(|by| id.strip_prefix(by.as_str())?.strip_prefix('.'))
-        else {
-            return self.read_call(task, context, raw).await;
-        };
-        raw.step["id"] = name.into();
-        let mut call = self.read_call(task, context, raw).await?;
-        call.plan.id = StepId::new(&id).map_err(|error| invalid(&id, &error.to_string()))?;
-        Ok(call)
-    }
-
-    #[boxed]
-    async fn read_call(
-        &self,
-        task: &TaskId,
-        context: &FunctionContext,
         RawCall { mut step, call, extends }: RawCall,
     ) -> Result<NewCall, EngineError> {
-        let Some(id) = step["id"].as_str().map(str::to_owned) else {
-            return Err(invalid("step", "expected an object with an `id`"));
-        };
+        let id = call_id(&step["id"], &context.steps.by)?;
         if call.kind == CallKind::Value {
-            let plan = value_step(&id, step, context)?;
+            let plan = value_step(id, step, context)?;
             return Ok(NewCall { plan, templated: false, call, delta: None });
         }
-        context.pass_on_options(&mut step);
-        let uses = step["uses"].as_str().unwrap_or_default();
-        let is_wait = WAITS.contains(&uses);
-        let is_built_in = is_wait || self.handlers.check(uses, &Value::Null).is_some();
-        let mut steps = Cow::Borrowed(&context.steps);
-        if call.kind == CallKind::Inline {
-            if is_built_in || step.get("queue").is_some_and(|it| it != context.queue.as_str()) {
-                return Err(invalid(&id, "an inline step cannot have a built-in name or a queue"));
-            }
-            if ["concurrency", "rate"].iter().any(|name| step.get(name).is_some()) {
-                return Err(invalid(&id, "an inline step cannot have limits; use a named step"));
-            }
-            step["function"] = false.into(); // a function may have the same name
-            steps.to_mut().wait_for_handlers = true;
+        if call.binds.as_ref().is_some_and(|it| json_bytes(&json!(it)) > BINDS_BYTES_MAX) {
+            return Err(invalid(id.as_str(), "`binds` must have at most 16 KiB"));
         }
-        if !is_built_in && step.get("queue").is_none() {
-            step["queue"] = context.queue.as_str().into();
+        context.pass_on_options(&mut step);
+        let (uses, is_inline) =
+            (step["uses"].as_str().unwrap_or_default(), call.kind == CallKind::Inline);
+        let is_built_in =
+            WAITS.contains(&uses) || self.handlers.check(uses, &Value::Null).is_some();
+        if is_inline {
+            check_inline(&step, is_built_in, context).map_err(|why| invalid(id.as_str(), why))?;
         }
         let mut delta = extends.map(|(base, shared)| Delta {
             base,
@@ -150,46 +121,81 @@ impl ClaimService {
             step["args"] =
                 Box::pin(self.engine.query(task, |view| view.expand(delta.clone()))).await?;
         }
-        let prepared = self.prepare_steps(&Value::Array(vec![step]), &steps).await?;
-        let (mut plans, info) = prepared.map_err(|errors| invalid_step(&id, &errors))?;
-        if call.kind == CallKind::Inline {
+        let site = CallSite { queue: (!is_built_in).then_some(&context.queue), is_inline };
+        let read = |announced: &dyn Announced| {
+            let (mut plan, mut errors) =
+                read_call(&step, id.clone(), &site, announced.definitions());
+            match prepare_call(&mut plan, is_inline, &context.steps, &*self.handlers, announced) {
+                Ok(templated) if errors.is_empty() => return Ok((plan, templated)),
+                Ok(_) => {}
+                Err(more) => errors.extend(more),
+            }
+            Err(invalid_step(&id, &errors))
+        };
+        let (mut plan, templated) = self.registry.check(read).await??;
+        if is_inline {
             // Only the workspace's limit applies, not those of a step with the same name.
-            let kept = usize::from(plans[0].workspace);
-            plans[0].limits.truncate(kept);
+            plan.limits.truncate(usize::from(plan.workspace));
         }
-        Ok(NewCall { plan: plans.remove(0), templated: info[0].templated, call, delta })
+        let steps = std::slice::from_ref(&plan);
+        if let Some(error) = self.engine.durability_faults(&nested_steps(steps, "")).await?.first()
+        {
+            return Err(invalid(id.as_str(), &format!("`effect`: {}", error.message)));
+        }
+        self.engine.register_queues_of(steps).await?;
+        Ok(NewCall { plan, templated, call, delta })
     }
+}
+
+/// Parses a call's ID. A cleanup step prefixes the IDs of its calls with its own, which no plan
+/// could contain.
+fn call_id(id: &Value, function: &StepId) -> Result<StepId, EngineError> {
+    let id = id.as_str().ok_or_else(|| invalid("step", "expected an object with an `id`"))?;
+    let prefix = Some(function).filter(|it| it.is_cleanup());
+    let name = prefix.and_then(|it| id.strip_prefix(it.as_str())?.strip_prefix('.')).unwrap_or(id);
+    StepId::from_author(name)
+        .and_then(|_| StepId::new(id))
+        .map_err(|error| invalid(id, &format!("`id`: {error}")))
+}
+
+fn check_inline(
+    step: &Value,
+    is_built_in: bool,
+    context: &FunctionContext,
+) -> Result<(), &'static str> {
+    if is_built_in || step.get("queue").is_some_and(|it| it != context.queue.as_str()) {
+        return Err("an inline step cannot have a built-in name or a queue");
+    }
+    if ["concurrency", "rate"].iter().any(|name| step.get(name).is_some()) {
+        return Err("an inline step cannot have limits; use a named step");
+    }
+    Ok(())
 }
 
 /// Defines the step of a recorded value. Nothing runs, so no ceiling applies.
 fn value_step(
-    id: &str,
+    id: StepId,
     mut sent: Value,
     context: &FunctionContext,
 ) -> Result<StepPlan, EngineError> {
-    if standfast_expressions::json_bytes(&sent) > OUTPUT_INLINE_BYTES_MAX {
-        return Err(invalid(
-            id,
-            "a recorded value can have 256 KiB; return it from a step instead",
-        ));
+    if json_bytes(&sent) > OUTPUT_INLINE_BYTES_MAX {
+        let message = "a recorded value can have 256 KiB; return it from a step instead";
+        return Err(invalid(id.as_str(), message));
     }
-    let mut step = json!({ "id": id, "uses": "value", "queue": context.queue });
-    if let Some(name) = sent.get("checkpoint") {
-        step["checkpoint"] = name.clone();
-    }
-    let (mut plans, errors) = read_added_steps(&json!([step]), "/then");
-    match errors.is_empty() {
-        true => Ok(StepPlan { with: sent["args"].take(), ..plans.remove(0) }),
-        false => Err(invalid_step(id, &errors)),
-    }
+    let checkpoint = sent.get("checkpoint").map(read_checkpoint).transpose();
+    let checkpoint =
+        checkpoint.map_err(|why| invalid(id.as_str(), &format!("`checkpoint`: {why}")))?;
+    let uses = Uses::Handler(HandlerName::new("value").expect("the constant is a valid name"));
+    let step = StepPlan::new(id, uses, context.queue.clone());
+    Ok(StepPlan { with: sent["args"].take(), checkpoint, ..step })
 }
 
-fn invalid_step(id: &str, errors: &[Fault]) -> EngineError {
-    let describe = |Fault { pointer, message }: &Fault| match pointer.strip_prefix("/then/0/") {
+fn invalid_step(id: &StepId, errors: &[Fault]) -> EngineError {
+    let describe = |Fault { pointer, message }: &Fault| match pointer.strip_prefix('/') {
         Some(field) => format!("`{}`: {message}", field.replace('/', ".")),
         None => message.clone(),
     };
-    invalid(id, &errors.iter().map(describe).collect::<Vec<_>>().join("; "))
+    invalid(id.as_str(), &errors.iter().map(describe).collect::<Vec<_>>().join("; "))
 }
 
 fn invalid(id: &str, message: &str) -> EngineError {

@@ -1,0 +1,201 @@
+//! The definitions that workers announce for their functions and steps.
+//!
+//! A definition belongs to a queue. It supplies the options that a step or a start omits. Its lease
+//! is merged with the caller's term by term, and a caller cannot weaken its effect class.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde_json::{Map, Value};
+
+use super::grammar::{Inherited, PLAN, STEP};
+use super::{EffectClass, FREE_HANDLERS, Plan, StepPlan};
+use crate::ids::{HandlerName, Principal, Queue};
+use crate::state::lease::Lease;
+
+/// The options of a function or step, as its worker announced them.
+#[derive(Clone, Debug, PartialEq)]
+pub struct HandlerDefinition {
+    /// The plan of a start without options. It has one step.
+    plan: Plan,
+    /// The names of the announced options.
+    options: BTreeSet<&'static str>,
+    parameters: Option<Value>,
+}
+
+impl HandlerDefinition {
+    pub(super) fn new(
+        mut plan: Plan,
+        options: BTreeSet<&'static str>,
+        parameters: Option<Value>,
+        defaults: Map<String, Value>,
+    ) -> Self {
+        plan.steps[0].priority = plan.flow.priority;
+        plan.steps[0].defaults = defaults;
+        Self { plan, options, parameters }
+    }
+
+    /// Returns the step that runs the handler with only its own options.
+    pub fn step(&self) -> &StepPlan {
+        &self.plan.steps[0]
+    }
+
+    pub fn is_function(&self) -> bool {
+        self.step().function
+    }
+
+    /// Returns the queue that it names as the default for its starts, if any.
+    pub fn queue(&self) -> Option<&Queue> {
+        self.options.contains("queue").then_some(&self.step().queue)
+    }
+
+    pub fn owner(&self) -> Option<&Principal> {
+        self.plan.owner.as_ref()
+    }
+
+    pub fn lease(&self) -> &Lease {
+        &self.plan.lease
+    }
+
+    /// Returns the effect classes that require approval in a function's calls.
+    pub fn approve(&self) -> &BTreeSet<EffectClass> {
+        &self.plan.approve
+    }
+
+    /// Returns the JSON Schema of a function's input, if its worker announced one.
+    pub fn parameters(&self) -> Option<&Value> {
+        self.parameters.as_ref()
+    }
+
+    pub fn has_approvers(&self) -> bool {
+        !self.plan.approvers.is_empty()
+    }
+
+    /// Addresses a step's approval to the function's `approvers`, unless it names its own.
+    pub fn name_approvers(&self, step: &mut StepPlan) {
+        if let Some(approval) = step.approval.as_mut().filter(|approval| approval.by.is_empty()) {
+            approval.by.clone_from(&self.plan.approvers);
+        }
+    }
+
+    /// Applies the definition to a step, which has set the options for which `is_set`.
+    pub(super) fn apply_to_step(&self, step: &mut StepPlan, is_set: impl Fn(&str) -> bool) {
+        let own = self.step();
+        for field in STEP.fields.iter().filter(|it| self.options.contains(it.name)) {
+            if let (Some(Inherited::Step(_, copy)), false) = (field.inherited, is_set(field.name)) {
+                copy(step, own);
+            }
+        }
+        if own.effect_class() > step.effect_class() {
+            step.effect.clone_from(&own.effect);
+        }
+        step.waives_approval = own.approval.is_some() && step.approval.is_none();
+        step.defaults.clone_from(&own.defaults);
+    }
+
+    /// Applies the definition to a task that starts it, and has set the options for which `is_set`.
+    pub(super) fn apply_to_task(&self, task: &mut Plan, is_set: impl Fn(&str) -> bool) {
+        for field in PLAN.fields.iter().filter(|it| self.options.contains(it.name)) {
+            if let (Some(Inherited::Task(copy)), false) = (field.inherited, is_set(field.name)) {
+                copy(task, &self.plan);
+            }
+        }
+        self.apply_lease(task);
+    }
+
+    /// Merges a function's lease into that of a task which runs nothing else.
+    pub(super) fn apply_lease(&self, task: &mut Plan) {
+        for (meter, limit) in &mut task.lease.limits {
+            *limit = self.lease().limits.get(meter).map_or(*limit, |own| own.changed_by(*limit));
+        }
+        task.lease = std::mem::take(&mut task.lease).or(self.lease());
+        task.approve.extend(self.approve());
+    }
+}
+
+/// The queues that serve each handler, and its definition on each.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Definitions(BTreeMap<String, Vec<Served>>);
+
+#[derive(Clone, Debug, PartialEq)]
+struct Served {
+    queue: Queue,
+    /// `None` for a handler without options.
+    definition: Option<Arc<HandlerDefinition>>,
+}
+
+impl Definitions {
+    /// No definitions.
+    pub const NONE: Self = Self(BTreeMap::new());
+
+    /// Adds a queue that serves a handler. The first receives the starts that name no queue.
+    pub fn add(&mut self, name: &str, queue: Queue, definition: Option<Arc<HandlerDefinition>>) {
+        self.0.entry(name.to_owned()).or_default().push(Served { queue, definition });
+    }
+
+    /// Returns the definition of a handler on a queue.
+    pub fn on(&self, name: &str, queue: &Queue) -> Option<&HandlerDefinition> {
+        self.0.get(name)?.iter().find(|it| it.queue == *queue)?.definition.as_deref()
+    }
+
+    /// Returns the definition of a step's handler on the step's queue.
+    pub fn of(&self, step: &StepPlan) -> Option<&HandlerDefinition> {
+        self.on(step.uses.handler()?.as_str(), &step.queue)
+    }
+
+    /// Returns the queue of a function whose start or step names none.
+    pub fn route(&self, name: &str) -> Option<&Queue> {
+        let first = self.0.get(name)?.first().filter(|_| !FREE_HANDLERS.contains(&name))?;
+        first.definition.as_ref()?.is_function().then_some(&first.queue)
+    }
+
+    /// Returns true if a function requires approval for effects of this class.
+    pub fn any_approves(&self, class: EffectClass) -> bool {
+        let mut all = self.0.values().flatten().filter_map(|it| it.definition.as_ref());
+        all.any(|definition| definition.approve().contains(&class))
+    }
+}
+
+/// What a worker presents with a claim: its handlers and their definitions.
+#[derive(Clone, Debug, PartialEq)]
+pub struct HandlerSet {
+    /// `None` if the worker is known to have the handler of the claimed step.
+    names: Option<BTreeSet<HandlerName>>,
+    definitions: Arc<Definitions>,
+}
+
+impl HandlerSet {
+    /// Creates the set of a function's worker, which asks only for calls that it can run.
+    pub fn for_calls(definitions: Arc<Definitions>) -> Self {
+        Self { names: None, definitions }
+    }
+
+    #[must_use]
+    pub fn with_definitions(self, definitions: Arc<Definitions>) -> Self {
+        Self { definitions, ..self }
+    }
+
+    pub fn contains(&self, name: &HandlerName) -> bool {
+        self.names.as_ref().is_none_or(|names| names.contains(name))
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &HandlerName> {
+        self.names.iter().flatten()
+    }
+
+    pub fn definitions(&self) -> &Arc<Definitions> {
+        &self.definitions
+    }
+}
+
+impl<const N: usize> From<[HandlerName; N]> for HandlerSet {
+    fn from(names: [HandlerName; N]) -> Self {
+        Self::from_iter(names)
+    }
+}
+
+impl FromIterator<HandlerName> for HandlerSet {
+    fn from_iter<I: IntoIterator<Item = HandlerName>>(names: I) -> Self {
+        Self { names: Some(names.into_iter().collect()), definitions: Arc::default() }
+    }
+}

@@ -1,0 +1,247 @@
+//! Applies the policy of the code that is about to run, however its task was started.
+//!
+//! A worker presents its definitions with each claim, and a function repeats its open calls after a
+//! replay. Both can add to a step's protection, but never remove any. Applying the same policy
+//! again changes nothing.
+
+use crate::error::DecideError;
+use crate::plan::definition::{Definitions, HandlerDefinition};
+use crate::plan::{EffectClass, StepPlan};
+use crate::rules::attempts::end_attempt;
+use crate::rules::decision::{Decision, DecisionContext};
+use crate::rules::leases;
+use crate::rules::steps::transitions;
+use crate::state::event::{Change, PolicyChange};
+use crate::state::hold::HoldReason;
+use crate::state::lease::Lease;
+use crate::state::outcome::FailureClass;
+use crate::state::record::{CallKind, Definition, Key, StepGroup, StepState, StepStatus};
+use crate::state::view::View;
+
+/// Returns the changes that must precede a claim, if the step lacks a part of the worker's policy.
+pub(super) fn at_claim(
+    view: &View,
+    step: &Definition,
+    state: &StepState,
+    presented: &Definitions,
+    given: &DecisionContext,
+) -> Result<Option<Decision>, DecideError> {
+    if step.undo_of.is_some() || (step.finally && step.plan.function) {
+        return Ok(None); // a cancellation has already decided to run them
+    }
+    let mut changes = Vec::new();
+    let own = presented.of(&step.plan);
+    let own = own.filter(|own| !own.is_function() || !step.is_call(CallKind::Inline));
+    if let Some(own) = own.filter(|_| step.step_group() == StepGroup::Main) {
+        changes.extend(complete_lease(view, step, state, own.lease(), given)?);
+    }
+    // A function that has made calls is past the point where it could be approved.
+    let own = own.filter(|_| state.function.is_none());
+    let caller = approving_caller(view, step, own, presented)?;
+    if caller.is_some() || own.is_some_and(|own| may_add_to(&step.plan, own.step())) {
+        let mut next = step.clone();
+        strengthen(view, &mut next, own, caller)?;
+        if let Some(why) = objection(step, &next) {
+            let class = FailureClass::Permanent;
+            return end_attempt::fail_permanently(view, step, state, class, &why, given).map(Some);
+        }
+        changes.extend(replace(view, step, state, &next)?);
+    }
+    if changes.is_empty()
+        && step.original_policy.is_some()
+        && transitions::is_unapproved(step, state)
+    {
+        // Its policy changed while it was held for another reason.
+        changes.push(Change::StepReopened { step: step.plan.id.clone() });
+    }
+    Ok((!changes.is_empty()).then(|| changes.into()))
+}
+
+/// Returns false if a step already has all that its definition requires, which is the usual case.
+fn may_add_to(step: &StepPlan, own: &StepPlan) -> bool {
+    (own.approval.is_some() && step.approval.is_none() && !step.waives_approval)
+        || own.effect_class() > step.effect_class()
+        || (own.undo.is_some() && step.undo.is_none())
+        || (step.approval.is_some() && !own.defaults.is_empty() && own.defaults != step.defaults)
+}
+
+/// Returns the function that made an unapproved call, if its lease requires an approval.
+fn approving_caller<'d>(
+    view: &View,
+    step: &Definition,
+    own: Option<&HandlerDefinition>,
+    presented: &'d Definitions,
+) -> Result<Option<&'d HandlerDefinition>, DecideError> {
+    let class =
+        step.plan.effect_class().max(own.map_or(EffectClass::None, |it| it.step().effect_class()));
+    let is_exposed = class != EffectClass::None && step.plan.approval.is_none();
+    let Some(function) = step.called_by().filter(|_| is_exposed && presented.any_approves(class))
+    else {
+        return Ok(None);
+    };
+    Ok(presented.of(&view.definition(function)?.plan).filter(|it| it.approve().contains(&class)))
+}
+
+/// Adds what a step's own definition and that of its calling function require.
+pub(super) fn strengthen(
+    view: &View,
+    step: &mut Definition,
+    own: Option<&HandlerDefinition>,
+    caller: Option<&HandlerDefinition>,
+) -> Result<(), DecideError> {
+    let had_approval = step.plan.approval.is_some();
+    let plan = &mut step.plan;
+    if let Some(own) = own.map(HandlerDefinition::step) {
+        if own.effect_class() > plan.effect_class() {
+            plan.effect.clone_from(&own.effect);
+        }
+        if plan.undo.is_none() && !step.finally {
+            plan.undo.clone_from(&own.undo);
+        }
+        if plan.approval.is_none() && !plan.waives_approval {
+            plan.approval.clone_from(&own.approval);
+        }
+    }
+    step.approve.extend(caller.iter().flat_map(|caller| caller.approve()));
+    plan.require_approval(&step.approve);
+    if plan.approval.is_none() {
+        return Ok(());
+    }
+    if let Some(own) = own.filter(|own| !own.step().defaults.is_empty()) {
+        plan.defaults.clone_from(&own.step().defaults);
+    }
+    let function = caller.or(own).filter(|_| step.call.is_some() || !had_approval);
+    if let Some(function) = function.filter(|it| it.has_approvers())
+        && view.meta()?.approvers.is_empty()
+    {
+        function.name_approvers(plan);
+    }
+    Ok(())
+}
+
+/// Returns why a step cannot run under its worker's policy, if it cannot.
+fn objection(step: &Definition, next: &Definition) -> Option<String> {
+    let (handler, class) = (step.plan.uses.as_str(), next.plan.effect_class());
+    if step.finally && next.plan.approval.is_some() {
+        return Some(format!(
+            "`{handler}` requires approval, which a cleanup step cannot wait for"
+        ));
+    }
+    let is_forbidden = step.effects_allowed.as_ref().is_some_and(|it| !it.contains(&class));
+    (is_forbidden && class != step.plan.effect_class())
+        .then(|| format!("`{handler}` is {class}, which the submitter's ceiling does not allow"))
+}
+
+/// Returns the changes for an open call that the function has made again as `sent`.
+pub(super) fn at_repeated_call(
+    view: &View,
+    stored: &Definition,
+    sent: &Definition,
+) -> Result<Vec<Change>, DecideError> {
+    let (id, before, sent) = (&stored.plan.id, stored.policy(), sent.policy());
+    let (state, mut policy) = (view.step(id)?, before.clone());
+    if state.is_settled() || stored.finally || sent == before || view.claim(id)?.is_some() {
+        return Ok(Vec::new());
+    }
+    if before.approval.is_none() {
+        policy.defaults = sent.defaults; // otherwise, only the worker that runs it changes them
+    }
+    let class = stored.plan.effect_class();
+    policy.effect = sent.effect.filter(|it| it.class >= class).or(policy.effect);
+    policy.approval = sent.approval.or(policy.approval);
+    policy.undo = sent.undo.or(policy.undo);
+    // Votes that predate captured values stay valid until something that they saw changes.
+    let is_as_shown = (&policy.approval, &policy.effect) == (&before.approval, &before.effect);
+    if before.binds.is_some()
+        || !is_as_shown
+        || state.ask.as_ref().is_none_or(|it| it.votes.is_empty())
+    {
+        policy.binds = sent.binds.or(policy.binds);
+    }
+    let mut next = stored.clone();
+    next.set_policy(policy);
+    replace(view, stored, &state, &next)
+}
+
+/// Replaces a step's policy. If that changes what approvers would see, the step is released again.
+fn replace(
+    view: &View,
+    step: &Definition,
+    state: &StepState,
+    next: &Definition,
+) -> Result<Vec<Change>, DecideError> {
+    let (id, before, policy) = (step.plan.id.clone(), step.policy(), Box::new(next.policy()));
+    if *policy == before {
+        return Ok(Vec::new());
+    }
+    let input = transitions::current_input(view, step, state)?;
+    let voids_approval = (&policy.approval, &policy.effect) != (&before.approval, &before.effect)
+        || (state.ask.is_some() && next.bound_values(&input) != step.bound_values(&input));
+    let was_released = match &state.status {
+        StepStatus::Ready { .. } | StepStatus::Retrying { .. } => true,
+        StepStatus::Held { hold } => hold.reason == HoldReason::Approval,
+        _ => false,
+    };
+    let reopened =
+        (voids_approval && was_released).then(|| Change::StepReopened { step: id.clone() });
+    let changed = Change::PolicyChanged(PolicyChange { step: id, policy, voids_approval });
+    Ok([changed].into_iter().chain(reopened).collect())
+}
+
+/// Adds the terms of a function's lease that its task does not have. Existing terms and usage stay,
+/// because a caller, an operator or an earlier generation has set them.
+fn complete_lease(
+    view: &View,
+    function: &Definition,
+    state: &StepState,
+    own: &Lease,
+    given: &DecisionContext,
+) -> Result<Option<Change>, DecideError> {
+    if own.is_empty() {
+        return Ok(None);
+    }
+    let current = view.lease()?.map(|lease| lease.terms.clone()).unwrap_or_default();
+    let (mut terms, is_child) = (current.clone().or(own), view.header()?.is_child);
+    if is_child {
+        terms.standing.clone_from(&current.standing); // it could exceed the parent's
+        // A child task lists the meters of its ancestors without a bound.
+        for (meter, limit) in terms.limits.iter_mut().filter(|_| state.function.is_none()) {
+            if let (None, None, Some(own)) = (limit.ask, limit.limit, own.limits.get(meter)) {
+                *limit = limit.changed_by(*own);
+            }
+        }
+    }
+    if terms != current && !runs_alone(view, function)? {
+        (terms.tools, terms.effects) = (current.tools.clone(), current.effects.clone());
+        terms.standing.clone_from(&current.standing);
+    }
+    if terms == current {
+        return Ok(None);
+    }
+    let added_span = own.span.filter(|_| current.span.is_none());
+    terms.ends_at =
+        added_span.map(|it| given.now.after(it)).into_iter().chain(current.ends_at).min();
+    let reason = format!("the definition of `{}`", function.plan.uses.as_str());
+    leases::changed(view, terms, Some(reason)).map(Some)
+}
+
+/// Returns true if a function is the only planned step of its task.
+fn runs_alone(view: &View, function: &Definition) -> Result<bool, DecideError> {
+    Ok(view.names(&Key::Order(0))? == std::slice::from_ref(&function.plan.id))
+}
+
+/// Returns why a function's own lease forbids a call. Its `tools` and `effects` are not part of the
+/// task's lease if the task has other steps, which they must not restrict.
+pub(super) fn call_violation(
+    view: &View,
+    function: &Definition,
+    own: Option<&HandlerDefinition>,
+    call: &StepPlan,
+) -> Result<Option<String>, DecideError> {
+    match own.and_then(|own| own.lease().violation(call)) {
+        Some(what) if !function.finally && !runs_alone(view, function)? => {
+            Ok(Some(format!("function `{}` needs {what}", function.plan.uses.as_str())))
+        }
+        _ => Ok(None),
+    }
+}
