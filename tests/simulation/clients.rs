@@ -314,7 +314,7 @@ fn hold_of_record(task: &TaskId, key: Key, record: Record) -> Option<(StepId, Ho
         (Key::Effects(step), Record::Effects(effects)) => {
             let (name, effect) = effects.into_iter().find(|(_, effect)| effect.is_unresolved())?;
             let key = effect_key(task, &step, &name, effect.generation);
-            let effect = Some(HeldEffect { name, key, request_sha256: None });
+            let effect = Some(HeldEffect { name, key, request_sha256: None, requests: None });
             let hold = Hold::new(HoldReason::UncertainEffect, "", Time(0));
             Some((step, Hold { effect, ..hold }))
         }

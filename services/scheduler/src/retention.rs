@@ -94,6 +94,9 @@ async fn remove(
         if shared.engine.has_unsent_notifications(task, &header).await? {
             return Ok(());
         }
+        if due == timer.due && shared.engine.retain_for_lineage(task, &header).await? {
+            return Ok(());
+        }
         may_have_children = header.children > 0;
         if !remover.remove_header(task, header, version, Vec::new()).await? {
             return Ok(());

@@ -68,6 +68,9 @@ pub enum CommandRejection {
     /// The task has ended.
     #[error("change the task: it has already ended ({0})")]
     TaskEnded(TaskState),
+    /// The task has continued as this one.
+    #[error("change the task: it has continued as task {0}")]
+    Continued(TaskId),
     /// A cancellation was already requested.
     #[error("preview the cancellation: it was already requested")]
     AlreadyStopped,

@@ -81,6 +81,9 @@ pub struct FunctionCall {
     /// Whether cancelling the call also ends its running attempt, unless it has a side effect.
     #[serde(default, skip_serializing_if = "is_false")]
     pub interruptible: bool,
+    /// For `continue`: the waits whose signals the code has not received, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unread: Vec<String>,
     /// An earlier call whose arguments this one extends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base: Option<String>,
@@ -108,6 +111,8 @@ pub enum CallKind {
     Inline,
     /// It succeeds immediately, with its `args` as the output.
     Value,
+    /// It names the task that takes over when the function has returned.
+    Continue,
 }
 
 /// The state of a function after a request.

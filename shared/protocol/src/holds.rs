@@ -65,6 +65,12 @@ pub struct HeldEffectView {
     pub name: String,
     /// The idempotency key for the external system. It is stable across retries.
     pub key: String,
+    /// For `effect_changed`: the request that was sent, as JSON of up to 1 KiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_request: Option<String>,
+    /// For `effect_changed`: the request that the step would send, in the same form.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
 }
 
 /// One possible answer to a hold.

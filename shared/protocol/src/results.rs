@@ -79,6 +79,9 @@ pub struct ResultQuery {
     /// How long to wait while the task is pending, in milliseconds. The default is 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait_ms: Option<u64>,
+    /// Whether to return the result of the latest task, if this one has continued as new.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follow: bool,
 }
 
 /// Waits for the results of several tasks.
@@ -91,6 +94,9 @@ pub struct ResultsRequest {
     /// How long to wait for pending tasks, in milliseconds.
     #[serde(default)]
     pub wait_ms: u64,
+    /// Whether to return the results of the latest tasks, for those that have continued as new.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follow: bool,
 }
 
 /// One line of a result stream. It has either `result` or `problem`.

@@ -57,11 +57,21 @@ pub struct RewoundTasks {
     pub step: String,
     /// The number of child tasks.
     pub total: u32,
-    /// The number of unfinished child tasks.
+    /// The number of unfinished child tasks, detached tasks and successors.
     pub open: u32,
     /// How the child tasks are handled. A restarted task does not repeat its predecessor's side
     /// effects.
     pub choice: TasksChoice,
+    /// The task that the step continued as. It is cancelled with all later generations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<String>,
+    /// The number of side effects that these tasks and their descendants have confirmed.
+    #[serde(default)]
+    pub effects: u32,
+    /// The number of these tasks that a person has cancelled. They run again only if the rewind
+    /// names this step.
+    #[serde(default)]
+    pub cancelled: u32,
 }
 
 /// A preview of a rewind.

@@ -41,6 +41,9 @@ pub struct StopPlan {
     pub digest: Option<String>,
     /// Whether the digest covers which steps are running. False above 400 runnable steps.
     pub covers_claims: bool,
+    /// The open tasks that it has started detached, up to 200. They keep running.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub detached: Vec<String>,
     /// The number of items of each kind, including those omitted from `items`.
     pub counts: BTreeMap<String, u64>,
     /// Up to 200 items of each kind, in plan order.

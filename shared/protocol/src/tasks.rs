@@ -98,6 +98,9 @@ pub struct TaskView {
     /// The source task and checkpoint, if this task is a fork.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forked_from: Option<ForkOriginView>,
+    /// Its position in a chain of tasks that continued as new.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<LineageView>,
     /// The labels from the plan.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
@@ -578,4 +581,23 @@ mod tests {
             assert_eq!(serde_json::to_value(state).unwrap(), state.as_str());
         }
     }
+}
+
+/// A task's position in a chain of tasks that continued as new.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct LineageView {
+    /// The ID of the first task. It is retained as long as the chain.
+    pub first: String,
+    /// The task's number in the chain, from 1.
+    pub generation: u64,
+    /// The task that continued as this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous: Option<String>,
+    /// The task that this one continued as.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+    /// The current generation. Lists and responses to commands omit it for an earlier one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub latest: Option<String>,
 }

@@ -232,6 +232,26 @@ impl<R: required::RequiredPermission> AuthorizedTask<R> {
     }
 }
 
+/// Like [`AuthorizedTask`], for the latest generation if the task has continued as new.
+pub(crate) struct AuthorizedJob<R>(pub AuthorizedTask<R>);
+
+impl<R: required::RequiredPermission> FromRequestParts<Api> for AuthorizedJob<R> {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(head: &mut Head, api: &Api) -> Result<Self, ApiError> {
+        let Authenticated(caller) = Authenticated::from_request_parts(head, api).await?;
+        let task = PathParams::from_request_parts(head, api).await?.task()?;
+        let mut found = find_task(api.engine(), &task).await?;
+        if let Some(earlier) = found.as_ref().filter(|it| it.header.lineage().chain.is_some()) {
+            let (latest, _) = api.engine().latest_generation(&task, &earlier.header).await?;
+            found = find_task(api.engine(), &latest).await?;
+        }
+        let records = require_visible(&caller.identity, &task, found)?;
+        caller.require_on_task(R::RIGHT, &records)?;
+        Ok(Self(AuthorizedTask { records, caller, right: PhantomData }))
+    }
+}
+
 /// The ID of a task that the caller may see, even if its records are damaged.
 pub(crate) struct VisibleTask(pub TaskId);
 

@@ -24,7 +24,7 @@ use standfast_protocol::tasks::{
     PauseRequest, PauseResponse, SubmitRequest, SubmitResponse, TaskView,
 };
 
-use crate::middleware::auth::{Authorized, AuthorizedTask, Caller, required};
+use crate::middleware::auth::{AuthorizedJob, Authorized, AuthorizedTask, Caller, required};
 use crate::middleware::extract::{self, check_note};
 use crate::middleware::problems::ApiError;
 use crate::{Api, views};
@@ -134,7 +134,7 @@ pub(crate) async fn get(
     responses((status = 200, body = PauseResponse, description = "The task is paused")))]
 pub(crate) async fn pause(
     State(api): State<Api>,
-    on: AuthorizedTask<required::Operate>,
+    AuthorizedJob(on): AuthorizedJob<required::Operate>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<PauseResponse>, ApiError> {
@@ -147,7 +147,7 @@ pub(crate) async fn pause(
     responses((status = 200, body = PauseResponse, description = "The task is not paused")))]
 pub(crate) async fn resume(
     State(api): State<Api>,
-    on: AuthorizedTask<required::Operate>,
+    AuthorizedJob(on): AuthorizedJob<required::Operate>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<PauseResponse>, ApiError> {

@@ -26,6 +26,7 @@ mod history;
 mod large;
 mod leases;
 mod limits;
+mod lineage;
 mod listing;
 mod openapi;
 mod outcomes;

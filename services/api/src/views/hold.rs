@@ -69,7 +69,12 @@ pub(crate) fn view(base: &TaskRecords, now: Time, step: Option<&StepId>, hold: &
         effect: hold
             .effect
             .as_ref()
-            .map(|effect| HeldEffectView { name: effect.name.clone(), key: effect.key.clone() }),
+            .map(|effect| HeldEffectView {
+            name: effect.name.clone(),
+            key: effect.key.clone(),
+            earlier_request: effect.requests.as_ref().and_then(|it| it.earlier.clone()),
+            request: effect.requests.as_ref().map(|it| it.new.clone()),
+        }),
         suggested,
     }
 }
@@ -265,7 +270,7 @@ mod tests {
         let (base, step) = (base(), StepId::new("pay").unwrap());
         for (name, named) in [(MAIN_EFFECT, ""), ("mail", " --effect mail")] {
             let key = format!("K/pay/{name}/1");
-            let effect = HeldEffect { name: name.to_owned(), key, request_sha256: None };
+            let effect = HeldEffect { name: name.to_owned(), key, request_sha256: None, requests: None };
             let hold = Hold::new(HoldReason::UncertainEffect, "sent or not", Time(0));
             let view = view(&base, Time(1), Some(&step), &Hold { effect: Some(effect), ..hold });
             let effect = view.effect.unwrap();

@@ -44,6 +44,7 @@ pub(crate) fn plan(base: &TaskRecords, now: Time, planned: &StopPlanSnapshot) ->
         at: now.rfc3339(),
         digest: planned.digest().map(str::to_owned),
         covers_claims: plan.covers_claims,
+        detached: plan.detached.iter().take(LISTED_MAX).map(ToString::to_string).collect(),
         counts: counts(&items),
         text: lines::plan(base, now, planned),
         items: listed(items),

@@ -5,11 +5,12 @@ use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::record::{ForkOrigin, Phase, StepGroup, Stop, TaskState as State};
 use standfast_domain::time::Time;
 use standfast_engine::queries::step_status::open_hold;
+use standfast_engine::queries::records::TaskRecords;
 use standfast_engine::queries::summary::{ActiveStep, TaskSummary};
 use standfast_protocol::children::ParentView;
 use standfast_protocol::forks::ForkOriginView;
 use standfast_protocol::steps::StepState;
-use standfast_protocol::tasks::{
+use standfast_protocol::tasks::{LineageView, 
     FailureView, PauseView, StepCounts, StopView, TaskState, TaskView,
 };
 
@@ -52,13 +53,14 @@ pub(crate) fn view(summary: &TaskSummary) -> TaskView {
             index: link.position.index.into(),
         }),
         forked_from: meta.forked_from.as_ref().map(forked_from),
+        lineage: lineage(summary),
         labels: meta.labels.clone(),
         created_at: header.created_at.rfc3339(),
         changed_at: header.changed_at.rfc3339(),
         ended_at: ended_at(summary).map(Time::rfc3339),
         steps: counts(summary),
         attempts: header.attempts + running,
-        cost_usd_micros: header.cost_usd_micros,
+        cost_usd_micros: header.chain_cost_usd_micros(),
         limits: summary.lease.as_ref().map(lease::limits).unwrap_or_default(),
         holds: holds(summary),
         deadline: header.deadline_at.map(Time::rfc3339),
@@ -67,6 +69,17 @@ pub(crate) fn view(summary: &TaskSummary) -> TaskView {
         stop: base.gate.stop.as_ref().map(stop),
         failure: failure(summary),
     }
+}
+
+fn lineage(summary: &TaskSummary) -> Option<LineageView> {
+    let TaskRecords { task, header, .. } = &summary.records;
+    let (chain, mut view) = (header.lineage().chain.as_ref()?, LineageView::default());
+    (view.first, view.generation) = (chain.first.to_string(), chain.generation);
+    view.previous = chain.previous.as_ref().map(ToString::to_string);
+    view.next = header.continued().map(|it| it.task.to_string());
+    let latest = summary.latest.as_ref().or(header.is_current_generation().then_some(task));
+    view.latest = latest.map(ToString::to_string);
+    Some(view)
 }
 
 fn forked_from(origin: &ForkOrigin) -> ForkOriginView {

@@ -21,6 +21,7 @@ impl Intake {
         let by = self.identify(delivery).await?;
         let message = read(delivery)?;
         let task = TaskId::parse(&message.task).map_err(|_| unknown(&message.task))?;
+        let task = self.engine.latest_task(&task).await.map_err(IntakeError::RetryLater)?;
         self.require_stop_permission(&by, &task).await?;
         let command = Command::Stop { reason: message.reason, mode: mode(message.mode) };
         let wants = vec![Key::Header, Key::Gate];

@@ -143,7 +143,8 @@ fn guards(view: &View, events: &[Event], relied: &[Key], logged: bool) -> Vec<Gu
         keys.push(Key::Lease);
     }
     keys.extend(view.shared_keys());
-    keys.extend(view.changes().map(|it| it.0).filter(|key| key.other_task().is_some()).cloned());
+    let is_shared = |key: &&Key| key.other_task().is_some() || matches!(key, Key::Matched(_));
+    keys.extend(view.changes().map(|it| it.0).filter(is_shared).cloned());
     keys.sort();
     keys.dedup();
     let guard = |key: &Key| Guard {

@@ -230,9 +230,9 @@ fn child_plan(
     let refused = [
         ("idempotency_key", "it is already started only once", true),
         ("retention", "it is retained as long as its parent", !is_start && join != Join::None),
-        ("start", "begin its plan with a `timer` step instead", !is_start),
-        ("singleton", "use a `concurrency` limit on its steps instead", !is_start),
-        ("debounce", "its parent waits for it", !is_start),
+        ("start", "begin its plan with a `timer` step instead", !is_start && join != Join::None),
+        ("singleton", "use a `concurrency` limit on its steps instead", !is_start && join != Join::None),
+        ("debounce", "its parent waits for it", !is_start && join != Join::None),
         ("fairness", "it inherits its parent's key", !is_start),
     ];
     for (name, why, is_refused) in refused {

@@ -52,6 +52,19 @@ pub struct RewoundTasks {
     pub total: u32,
     /// The number of child tasks that have not ended.
     pub open: u32,
+    /// The task that the step continued as. It is cancelled with all later generations.
+    pub successor: Option<TaskId>,
+    /// The number of effects that these tasks, and all that they have started, have confirmed.
+    /// The engine counts it for a preview, like the open successors and detached tasks.
+    pub effects: u32,
+    /// The tasks that a person has cancelled. They run again only if the rewind names the step.
+    pub cancelled: u32,
+}
+
+impl RewoundTasks {
+    pub fn new(step: &StepId, choice: TasksChoice, total: u32, open: u32) -> Self {
+        Self { step: step.clone(), choice, total, open, successor: None, effects: 0, cancelled: 0 }
+    }
 }
 
 /// What happens to a step's child tasks when the step reruns.

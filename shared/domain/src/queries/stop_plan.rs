@@ -49,6 +49,8 @@ pub struct StopPlan {
     pub covers_claims: bool,
     /// The forks that keep the receipt of an effect that the stop undoes.
     pub forks: Vec<TaskId>,
+    /// The open tasks that it has started detached. They keep running.
+    pub detached: Vec<TaskId>,
 }
 
 impl StopPlan {
@@ -97,7 +99,7 @@ fn of(walk: &AffectedSteps<'_>, task: &TaskId, mode: StopMode) -> StopPlan {
     }
     let covers_claims = basis::covers_claims(walk);
     let digest = digest::digest(task, mode, &items, covers_claims);
-    StopPlan { mode, items, digest, covers_claims, forks: Vec::new() }
+    StopPlan { mode, items, digest, covers_claims, forks: Vec::new(), detached: Vec::new() }
 }
 
 /// Returns true for a task that has ended and has something left to undo, or whose child tasks may.

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::approvals::{self, StepReads, ask};
 use super::attempts::end_attempt;
-use super::effects::superseded;
+use super::effects::repeats;
 use super::leases::{self, StartPermit};
 use super::steps::signal;
 use super::steps::transitions::Resolution;
@@ -203,8 +203,11 @@ fn lease(it: &mut Candidate<'_>) -> Verdict {
 fn repeated_effect(it: &mut Candidate<'_>) -> Verdict {
     let Candidate { view, definition, state, given, .. } = *it;
     let Stage::Intent(Sending { at, name, request_sha256, .. }) = it.stage else { return Ok(None) };
-    let hold = superseded::hold_repeat(view, definition, state, name, request_sha256, given.now)?;
+    let hold = repeats::hold_repeat(view, definition, state, name, request_sha256, given.now)?;
     let Some(hold) = hold else { return Ok(None) };
+    if let Some(reused) = repeats::reuse(view, &at.step, &hold)? {
+        return Ok(Some(reused));
+    }
     let held = Change::StepHeld { step: at.step.clone(), hold };
     running::end_at_intent(view, at, "its effect may repeat an earlier one", vec![held]).map(Some)
 }
@@ -293,6 +296,9 @@ pub(crate) fn forbidden_by_task(
     }
     if !gate.holds.is_empty() {
         return Ok(Some("belongs to a task that is held"));
+    }
+    if view.header()?.lineage().is_collecting && definition.step_group() == StepGroup::Main {
+        return Ok(Some("belongs to a task whose replaced tasks are still stopping"));
     }
     forbidden_above(view, definition)
 }

@@ -19,6 +19,7 @@ pub mod flow;
 pub mod fork;
 pub mod functions;
 pub mod leases;
+pub mod lineage;
 pub mod permissions;
 mod policy;
 mod replication;
@@ -268,6 +269,23 @@ pub enum Command {
 }
 
 impl Command {
+    /// Returns true for a command that concerns the whole job, and so its latest generation.
+    pub fn follows_continuations(&self) -> bool {
+        match self {
+            Self::Restricted { command, .. } => command.follows_continuations(),
+            Self::Signal(_)
+            | Self::Stop { .. }
+            | Self::StopAsPlanned { .. }
+            | Self::Pause { .. }
+            | Self::Resume { .. }
+            | Self::HandOver { .. }
+            | Self::Amend(_)
+            | Self::ChangeLease(_)
+            | Self::RevokeStanding { .. } => true,
+            _ => false,
+        }
+    }
+
     /// Subjects the command to a caller's ceiling.
     #[must_use]
     pub fn within(self, ceiling: &Arc<Ceiling>) -> Self {
@@ -375,7 +393,15 @@ pub fn decide(
     command: &Command,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
+    if command.follows_continuations() {
+        lineage::continuation::require_latest(view)?;
+    }
     let mut decision = decide_command(view, command, given)?;
+    let sent = match command {
+        Command::RecordIntent { intent, .. } => intent.request.as_ref(),
+        _ => None,
+    };
+    effects::repeats::finish_holds(view, &mut decision, sent)?;
     functions::cancel::after_return(view, &mut decision, given)?;
     if let Command::Restricted { ceiling, .. } = command {
         leases::restricted::check(view, ceiling, &decision)?;

@@ -162,6 +162,10 @@ pub(super) fn answer(
             readers.insert(step.clone());
         }
     }
+    if readers.is_empty() && view.header()?.lineage().chain.is_some() {
+        let why = "an earlier generation read the old version; rewind that task, or answer `keep`";
+        return Err(CommandRejection::AnswerNotApplicable { answer, why: why.to_owned() }.into());
+    }
     if readers.is_empty() {
         return Ok(vec![answered, released].into());
     }

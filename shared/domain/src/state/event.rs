@@ -5,6 +5,7 @@ mod change;
 mod codec;
 mod flow;
 mod function;
+mod lineage;
 mod parts;
 mod tree;
 
@@ -38,6 +39,7 @@ pub use parts::StepsRewound;
 pub use parts::{
     EffectsSuperseded, InputChange, Remainder, RepeatDecided, StepsRevised, TakenSignal,
 };
+pub use lineage::{Collected, LineageChange};
 pub use tree::TreeChange;
 
 pub use crate::state::outcome::ArtifactSummary;

@@ -14,6 +14,7 @@ mod functions;
 mod inherited;
 mod lease;
 mod lifecycle;
+mod lineage;
 mod owner;
 mod policy;
 mod results;

@@ -488,6 +488,18 @@ pub struct HeldEffect {
     /// Digest of the request that the step would send now, if that has changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_sha256: Option<String>,
+    /// The two requests between which an operator must decide.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requests: Option<Box<ComparedRequests>>,
+}
+
+/// An earlier request and the one that would replace it, as JSON that may be truncated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ComparedRequests {
+    /// `None` if it is no longer stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier: Option<String>,
+    pub new: String,
 }
 
 impl Hold {

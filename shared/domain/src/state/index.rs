@@ -41,6 +41,8 @@ pub const ANSWERABLE_HOLDS: &str = "asked";
 pub const OPERATOR_HOLDS: &str = "asked-operators";
 /// The index of the holds that name any group.
 pub const GROUP_HOLDS: &str = "asked-groups";
+/// The index of the current generation of each chain of continuations, by its first task.
+pub const CHAINS: &str = "chains";
 /// The index of all tasks by age.
 pub const TASKS: &str = "tasks";
 /// How long prewritten records are kept if their submission never creates the task.
@@ -224,6 +226,11 @@ pub fn task_range(task: &TaskId) -> (String, String) {
     (format!("{task}{SEPARATOR}"), format!("{task}{next}"))
 }
 
+/// Parses the task from a member of [`CHAINS`].
+pub fn parse_chain_member(member: &str) -> Option<TaskId> {
+    TaskId::parse(member.rsplit(SEPARATOR).next()?).ok()
+}
+
 /// Formats a member of [`OUTBOX`] and of [`DELIVERIES`].
 pub fn outbox_member(at: Time, task: &TaskId, id: &str) -> String {
     [time_key(at).as_str(), task.as_str(), id].join(SEPARATOR)
@@ -298,10 +305,8 @@ pub fn entries(task: &TaskId, key: &Key, record: &Record) -> Vec<IndexEntry> {
         Record::Header(header) => header_entries(task, header, &mut entries),
         Record::Meta(meta) => meta_entries(task, meta, &mut entries),
         Record::Owner(owner) => owner_entries(task, owner, &mut entries),
-        Record::Step(state) => {
-            if let Key::Step(step) = key {
-                step_entries(task, step, state, &mut entries);
-            }
+        Record::Step(state) if let Key::Step(step) = key => {
+            step_entries(task, step, state, &mut entries);
         }
         Record::Claim(claim) => {
             if let Key::Claim(step) = key {
@@ -339,6 +344,7 @@ pub fn entries(task: &TaskId, key: &Key, record: &Record) -> Vec<IndexEntry> {
             }
         }
         Record::Names(_)
+        | Record::Step(_)
         | Record::Definition(_)
         | Record::Dependents(_)
         | Record::Value(_)
@@ -359,6 +365,7 @@ pub fn entries(task: &TaskId, key: &Key, record: &Record) -> Vec<IndexEntry> {
         | Record::Signals(_)
         | Record::ArtifactUpload(_)
         | Record::Superseded(_)
+        | Record::Matched(_)
         | Record::Revision(_)
         | Record::UploadTotals(_) => {}
     }
@@ -388,6 +395,7 @@ pub(crate) fn has_same_entries(before: Option<&Record>, now: Option<&Record>) ->
     };
     before.state == now.state
         && before.is_child == now.is_child
+        && before.lineage == now.lineage
         && before.created_at == now.created_at
         && before.remove_at == now.remove_at
         && deadline_due(before) == deadline_due(now)
@@ -412,6 +420,7 @@ fn needs_follow_up(header: &Header) -> bool {
     header_follow_up(header).is_some()
         || (ended && header.has_stale_entries)
         || header.cascade.is_some()
+        || (header.lineage().is_collecting && !ended)
 }
 
 /// Returns when a task's deadline timer fires. A paused task has none.
@@ -420,7 +429,12 @@ fn deadline_due(header: &Header) -> Option<Time> {
 }
 
 fn header_entries(task: &TaskId, header: &Header, entries: &mut Vec<IndexEntry>) {
-    if !header.is_child {
+    if let Some(chain) = header.lineage().chain.as_ref().filter(|_| header.is_current_generation())
+    {
+        let member = format!("{}{SEPARATOR}{:020}{SEPARATOR}{task}", chain.first, chain.generation);
+        entries.push((CHAINS.to_owned(), member));
+    }
+    if !header.is_child && header.is_current_generation() {
         let state = format!("state:{}", header.state);
         entries.push((state, task_member(header.created_at, task)));
     }

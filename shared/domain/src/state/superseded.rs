@@ -1,11 +1,16 @@
-//! Side effects of added steps that were withdrawn, rerun or left behind by a fork.
+//! Outstanding effects: those of work that was withdrawn, rerun or left behind by a fork.
 //!
-//! A step's own effect ledger prevents a repeat under the same step ID. An agent that runs again
-//! may choose other IDs, so these effects are also listed per task until a step reuses their
-//! receipt, they are undone, or an operator decides about them.
+//! A step's own effects prevent a repeat under the same step ID. Code that runs again may send the
+//! same request from another step or task, so the task that was rewound lists these effects in a
+//! *ledger*, together with those of the tasks that it had started. The tasks that it starts next
+//! read that ledger too. An entry is outstanding until a step takes its receipt, it is undone, or
+//! an operator decides about it.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::canonical::digest_hex;
 use crate::effect_class::EffectClass;
 use crate::ids::{StepId, TaskId, TaskKind, WorkerId};
 use crate::time::Time;
@@ -28,19 +33,69 @@ pub struct Superseded {
     /// Steps that started child tasks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub children: Vec<SupersededChildren>,
+    /// Steps whose tasks have yet to be stopped, and their effects collected.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced: Vec<ReplacedTasks>,
+}
+
+/// The entries of one shard that have been matched, by [`SupersededEffect::id`].
+pub type Matched = BTreeMap<String, Match>;
+
+/// How an outstanding effect was matched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Match {
+    /// An operator has decided about a different request. The identical one is still a repeat.
+    Different,
+    /// It is no longer outstanding.
+    Taken,
+}
+
+/// The tasks that a step had started before it was rewound or forked.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplacedTasks {
+    pub parent: ParentStep,
+    /// The round of the rewind; 0 if the step was not rewound, so that its tasks stay in use.
+    pub round: u32,
+    /// Whether they are cancelled, with their detached tasks and continuations.
+    pub is_stopped: bool,
+    /// Whether their effects are collected. The child tasks of a planned step inherit them instead.
+    pub is_collected: bool,
+    /// The task that the step continued as.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<TaskId>,
+}
+
+impl ReplacedTasks {
+    /// Describes tasks whose effects are collected, although no rewind has replaced them.
+    pub fn in_use(parent: ParentStep, successor: Option<TaskId>) -> Self {
+        Self { parent, round: 0, is_stopped: false, is_collected: true, successor }
+    }
+}
+
+/// The step of another task that sent a collected effect.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sender {
+    pub task: TaskId,
+    pub step: StepId,
+    /// The child task that is, or has started, `task`. `None` for a successor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub child: Option<TaskId>,
+    /// The round in which the effect was collected.
+    pub round: u32,
 }
 
 impl Superseded {
     /// Returns true if nothing is listed.
     pub fn is_empty(&self) -> bool {
-        self.effects.is_empty() && self.children.is_empty()
+        self.effects.is_empty() && self.children.is_empty() && self.replaced.is_empty()
     }
 }
 
 /// An effect that another step must not repeat without a decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SupersededEffect {
-    /// The step that sent it.
+    /// The step that sent it, or that started the task of its `sender`.
     pub step: StepId,
     /// The revision of the step's definition at that time.
     pub revised: u32,
@@ -64,12 +119,36 @@ pub struct SupersededEffect {
     /// request counts as a repeat from then on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exact_only: bool,
+    /// Set if it was collected from another task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sender: Option<Box<Sender>>,
+    /// Its request as JSON that may be truncated, if this task's records do not have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
+    /// In a hold or an event: the task that lists it, if that is another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ledger: Option<TaskId>,
 }
 
 impl SupersededEffect {
     /// Returns true if this is the given generation of a step's effect.
     pub fn is(&self, step: &StepId, name: &str, generation: u32) -> bool {
-        self.step == *step && self.name == name && self.generation == generation
+        self.sender.is_none()
+            && self.step == *step
+            && self.name == name
+            && self.generation == generation
+    }
+
+    /// Returns true if it was collected from the child task of a step, or from a task below that.
+    pub fn is_below(&self, parent: &ParentStep) -> bool {
+        parent.child.is_some() && self.sender.as_ref().is_some_and(|it| it.child == parent.child)
+    }
+
+    /// Identifies the entry. An effect that is collected again becomes a new entry.
+    pub fn id(&self) -> String {
+        const CHARS: usize = 20;
+        let round = self.sender.as_ref().map(|sender| sender.round);
+        digest_hex(&serde_json::json!([self.key, self.step, round]))[..CHARS].to_owned()
     }
 }
 
@@ -100,4 +179,18 @@ pub struct SupersededChildren {
 pub struct ParentStep {
     pub task: TaskId,
     pub step: StepId,
+    /// Its child task, once that task's effects have been collected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub child: Option<TaskId>,
+}
+
+impl ParentStep {
+    pub fn new(task: &TaskId, step: &StepId) -> Self {
+        Self { task: task.clone(), step: step.clone(), child: None }
+    }
+
+    /// Returns true if both name the same step.
+    pub fn is(&self, other: &Self) -> bool {
+        self.task == other.task && self.step == other.step
+    }
 }

@@ -13,6 +13,7 @@ mod leftovers;
 mod notices;
 mod predecessors;
 mod results;
+mod singletons;
 mod undo;
 
 use standfast_domain::commit::IndexScope;
@@ -24,7 +25,7 @@ use standfast_domain::state::record::{
 };
 
 pub use self::descendants::DescendantSummary;
-pub(crate) use self::drivers::ActiveDrivers;
+pub(crate) use self::drivers::{ActiveDrivers, Job};
 pub use self::leftovers::is_displaced;
 pub use self::results::ChildResult;
 use crate::commands::children::creation::start_children;
@@ -71,6 +72,8 @@ impl Engine {
             }
             let Some((_, definition)) = &planned else { return Ok(moved) };
             let goes_on = match (own.header.phase, own.children.join) {
+                // New tasks must not overlap with those that they replace.
+                (Phase::Main, JoinStatus::Waiting) if own.header.lineage().is_collecting => false,
                 (Phase::Main, JoinStatus::Waiting) => {
                     start_children(self, task, definition, &own, &mut family).await?
                 }
@@ -151,7 +154,10 @@ impl Engine {
         step: &StepId,
         own: &ChildrenStep,
     ) -> Result<bool, EngineError> {
-        let output = self.joined_output(task, step, &own.children).await?;
+        let mut output = self.joined_output(task, step, &own.children).await?;
+        if let Some(command) = self.yield_to_singleton(task, step, own, &mut output).await? {
+            return self.command_children(task, step, own.fence(command)).await;
+        }
         self.command_children(task, step, own.fence(ChildrenCommand::Join(output))).await
     }
 

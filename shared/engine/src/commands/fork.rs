@@ -6,16 +6,18 @@
 pub mod request;
 
 use async_recursion::async_recursion as boxed;
+use standfast_domain::commit::Scope;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::plan::Plan;
-use standfast_domain::rules::fork::{Inheritance, PlanOfTask, plan_of, require_root};
+use standfast_domain::rules::fork::{Inheritance, PlanOfTask, UndoneWork, plan_of, require_root};
 use standfast_domain::state::ceiling::Ceiling;
-use standfast_domain::state::event::ArtifactSummary;
+use standfast_domain::state::event::{ArtifactSummary, decode_event};
 use standfast_domain::state::outcome::Artifact;
 use standfast_domain::state::record::{ForkOrigin, Key, Record};
 use standfast_domain::state::view::View;
 
+use crate::ports::{BATCH_MAX, StoreError};
 use crate::queries::verify::LogFold;
 use crate::{Engine, EngineError};
 
@@ -95,6 +97,30 @@ impl<'e> ForkPoint<'e> {
         let blob = format!("{}/{sha256}", self.origin.task);
         Artifact { name, blob, bytes, sha256, directory }
     }
+}
+
+/// Moves a checkpoint before the first effect that has since been undone. The fork would otherwise
+/// keep that result, and rely on an effect that no longer exists.
+pub(crate) async fn move_before_undone(
+    engine: &Engine,
+    origin: &mut ForkOrigin,
+) -> Result<(), EngineError> {
+    let undone = engine.query(&origin.task, UndoneWork::read).await?;
+    let (scope, mut next) = (Scope::Task(origin.task.clone()), 0);
+    while !undone.is_empty() && next < origin.checkpoint {
+        let page = engine.store().read_events(&scope, next, BATCH_MAX).await?;
+        if page.is_empty() {
+            break;
+        }
+        for bytes in &page {
+            let stored = decode_event(next, bytes).map_err(|it| StoreError::Corrupt(it.to_string()))?;
+            if next < origin.checkpoint && undone.begins_with(&stored.event.change) {
+                (origin.checkpoint, origin.step) = (next, None);
+            }
+            next += 1;
+        }
+    }
+    Ok(())
 }
 
 /// Adds a task's side effects, in their current state, to an inheritance.

@@ -7,6 +7,7 @@ pub mod children;
 mod corrections;
 pub mod fork;
 pub mod limits;
+mod lineage;
 pub mod overrides;
 pub mod plan_analysis;
 pub mod purge;

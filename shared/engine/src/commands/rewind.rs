@@ -7,16 +7,17 @@ use serde_json::Value;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::rewind_plan::RewindPlan;
-use standfast_domain::rules::permissions::Identity;
+use standfast_domain::rules::permissions::{Identity, Permission};
 use standfast_domain::rules::{Command, RewindRequest, RewindTarget};
 use standfast_domain::state::record::{Key, Payload};
 
 use crate::commands::corrections::authorize_correction;
 use crate::commands::overrides::{output_size_fault, reject_faults, replace_fields};
 use crate::commands::task_control::{TaskChange, change_task};
+use crate::queries::access::{require_on_task, require_visible};
 use crate::queries::approvals;
 use crate::queries::checkpoints::find_checkpoint;
-use crate::queries::records::{TaskRecords, read_task_records};
+use crate::queries::records::{TaskRecords, find_task, read_task_records};
 use crate::queries::task::task_input;
 use crate::{Engine, EngineError, RequestError};
 
@@ -60,11 +61,33 @@ pub async fn rewind_task(
         }
     };
     let request = RewindRequest { to, ..request };
+    require_open_chain(engine, caller, base).await?;
     let mut outcome = execute_rewind(engine, caller, &base.task, request.clone()).await?;
     if let RewindOutcome::Preview(plan) = &mut outcome {
         plan.approvals = approvals::after_rewind(engine, &base.task, &request, &plan.steps).await?;
+        engine.add_members(&base.task, plan).await?;
     }
     Ok(outcome)
+}
+
+/// Rewinding a generation cancels its successors, so the caller must be able to operate those. A
+/// chain that was cancelled stays cancelled.
+async fn require_open_chain(
+    engine: &Engine,
+    caller: &Identity,
+    base: &TaskRecords,
+) -> Result<(), RequestError> {
+    let (latest, _) = engine.latest_generation(&base.task, &base.header).await?;
+    if latest == base.task {
+        return Ok(());
+    }
+    let records = require_visible(caller, &latest, find_task(engine, &latest).await?)?;
+    require_on_task(caller, Permission::Operate, &records)?;
+    if records.gate.stop.is_some() {
+        let why = format!("it continued as task {latest}, which was cancelled; submit it again");
+        return Err(CommandRejection::RewindRefused(why).into());
+    }
+    Ok(())
 }
 
 pub(crate) async fn execute_rewind(

@@ -72,7 +72,15 @@ impl Engine {
         keep: bool,
     ) -> Result<SignalResult, EngineError> {
         let absent = || EngineError::Refused(CommandRejection::TaskNotFound(task.clone()));
-        let mut found = self.read(task, &[Key::Meta, Key::Owner]).await?;
+        let mut found = self.read(task, &[Key::Header, Key::Meta, Key::Owner]).await?;
+        let mut task = task.clone();
+        if let Some(Some(Record::Header(header))) = found.get(&Key::Header)
+            && header.lineage().chain.is_some()
+        {
+            task = self.latest_generation(&task, header).await?.0;
+            found = self.read(&task, &[Key::Meta, Key::Owner]).await?;
+        }
+        let task = &task;
         let meta = match found.remove(&Key::Meta).flatten() {
             Some(Record::Meta(meta)) => meta,
             _ => return Err(absent()),

@@ -7,9 +7,9 @@ use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::Scope;
 use standfast_domain::error::{CommandRejection, DecideError};
 use standfast_domain::ids::{Principal, TaskId};
-use standfast_domain::queries::stop_plan::{self, Settlement, StopPlan, StopPlanBasis};
+use standfast_domain::queries::stop_plan::{self, ChildEffects, Settlement, StopPlan, StopPlanBasis};
 use standfast_domain::rules::Command;
-use standfast_domain::state::record::{Key, Record, StopMode};
+use standfast_domain::state::record::{Header, Key, Record, StopMode};
 use standfast_domain::state::view::View;
 
 use crate::ports::{BATCH_MAX, LoadRequest, READ_RETRY_TIMEOUT, StoreError};
@@ -70,10 +70,12 @@ impl Engine {
             Ok((stop_plan::plans(view, modes)?, view.header()?.clone(), view.forks()?.to_vec()))
         };
         let ((own, header, forks), of_one_moment) = self.read_consistent(task, read).await?;
-        let (children, mut plans) = (self.descendant_effects(task, &header).await?, Vec::new());
+        let (children, mut plans) = (self.job_effects(task, &header).await?, Vec::new());
+        let detached = self.open_detached_tasks(task, &header).await?;
         for (mut plan, basis) in own {
             plan.add_children(task, &children);
             plan.add_forks(&forks);
+            plan.detached.clone_from(&detached);
             let with_digest = |basis| StopPlanBasis { digest: plan.digest.clone(), ..basis };
             let basis = basis.filter(|_| of_one_moment).map(with_digest);
             plans.push(StopPlanSnapshot { plan, basis });
@@ -81,12 +83,27 @@ impl Engine {
         Ok(plans)
     }
 
+    /// Reads the effects of a task's descendants, and of the earlier generations that it can undo.
+    async fn job_effects(
+        &self,
+        task: &TaskId,
+        header: &Header,
+    ) -> Result<Vec<ChildEffects>, EngineError> {
+        let mut effects = self.descendant_effects(task, header).await?;
+        for (earlier, header) in self.generations_to_undo(header).await? {
+            let below = self.descendant_effects(&earlier, &header).await?;
+            let read = |view: &View| stop_plan::child_effects(view, header.created_at, &below);
+            effects.push(self.read_consistent(&earlier, read).await?.0);
+        }
+        Ok(effects)
+    }
+
     /// Returns the outcome of a stop so far.
     #[boxed]
     pub async fn settlement(&self, task: &TaskId) -> Result<Settlement, EngineError> {
         let read = |view: &View| Ok((stop_plan::settlement(view)?, view.header()?.clone()));
         let ((mut settlement, header), _) = self.read_consistent(task, read).await?;
-        settlement.add_children(&self.descendant_effects(task, &header).await?);
+        settlement.add_children(&self.job_effects(task, &header).await?);
         Ok(settlement)
     }
 
@@ -148,6 +165,9 @@ impl Engine {
                 Err(DecideError::Rejected(refusal)) => return Err(refusal.into()),
                 Err(DecideError::MissingRecords(keys)) => keys,
             };
+            let (others, missing): (Vec<Key>, Vec<Key>) =
+                missing.into_iter().partition(|key| matches!(key, Key::Foreign(..)));
+            self.load_missing(&mut view, others).await?;
             for keys in missing.chunks(BATCH_MAX - 1) {
                 if self.read_part(&mut view, keys, moves < RESTARTS_MAX).await? {
                     moves += 1;

@@ -39,6 +39,8 @@ pub struct TaskSummary {
     pub lease: Option<LeaseState>,
     /// The leases of its ancestors, if they were read.
     pub ancestor_leases: Vec<LeaseState>,
+    /// The current generation of its chain, if that was read.
+    pub latest: Option<TaskId>,
 }
 
 /// A step that is ready, running, retrying or on hold.
@@ -88,6 +90,7 @@ impl TaskSummary {
             names_read: 0,
             lease: None,
             ancestor_leases: Vec::new(),
+            latest: None,
         }
     }
 
@@ -137,8 +140,9 @@ pub(crate) async fn summarize_task(
     engine: &Engine,
     base: TaskRecords,
 ) -> Result<TaskSummary, RequestError> {
+    let latest = Some(engine.latest_generation(&base.task, &base.header).await?.0);
     let mut summaries = summarize_tasks(engine, vec![base]).await?;
-    Ok(summaries.pop().expect("one summary per task"))
+    Ok(TaskSummary { latest, ..summaries.pop().expect("one summary per task") })
 }
 
 /// Scans the steps of several tasks in chunks, until all active ones are found.

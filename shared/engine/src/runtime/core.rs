@@ -53,6 +53,8 @@ const CHANGED_BUFFER: usize = 1_024;
 pub(crate) enum DeferredWork {
     /// Continue ending the task, or clear its index entries.
     Continue(TaskId),
+    /// Like `Continue`, for the latest generation of the task's chain.
+    ContinueLatest(TaskId),
     /// Wake workers for all ready steps of a task whose hold has ended.
     WakeReadySteps(TaskId),
     /// Advance the child tasks of a step.

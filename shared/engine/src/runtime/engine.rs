@@ -44,6 +44,8 @@ use crate::{EngineError, StoreMonitor};
 const LANES: usize = 4;
 /// Maximum payload records in a task's creating commit. Larger plans are prewritten.
 const CREATION_RECORDS_MAX: usize = 150;
+/// The number of continuations that one command follows. More do not happen during one request.
+const CONTINUATIONS_FOLLOWED_MAX: usize = 32;
 
 /// Loads records, decides commands, commits and publishes the resulting messages. Cheap to clone.
 #[derive(Clone)]
@@ -106,7 +108,10 @@ impl Engine {
         if needs_replication && !wants.contains(&Key::Header) {
             wants.push(Key::Header);
         }
-        let result = self.execute_with_chained_claim(task, command, actor, wants, None).await;
+        let result = match command.follows_continuations() {
+            true => Box::pin(self.execute_on_latest(task, command, actor, wants)).await,
+            false => self.execute_with_chained_claim(task, command, actor, wants, None).await,
+        };
         if needs_replication {
             Box::pin(self.confirm_result(task, &result)).await?;
         }
@@ -116,6 +121,29 @@ impl Engine {
             }
             result => result,
         }
+    }
+
+    /// Executes a command on the task that has taken over since its caller was authorized. That
+    /// task starts with the same owner and operators.
+    async fn execute_on_latest(
+        &self,
+        task: &TaskId,
+        command: Command,
+        actor: Principal,
+        wants: Vec<Key>,
+    ) -> Result<ExecutionResult, EngineError> {
+        let mut task = task.clone();
+        for _ in 0..CONTINUATIONS_FOLLOWED_MAX {
+            let (command, actor, wants) = (command.clone(), actor.clone(), wants.clone());
+            match self.execute_with_chained_claim(&task, command, actor, wants, None).await {
+                Err(EngineError::Refused(CommandRejection::Continued(next))) => {
+                    self.start_successor(&task).await?;
+                    task = next;
+                }
+                result => return result,
+            }
+        }
+        Err(CommandRejection::Continued(task).into())
     }
 
     /// Executes a command. With `chained_claim`, it also claims a step that the command releases.
@@ -208,7 +236,7 @@ impl Engine {
     ) -> Result<ExecutionResult, EngineError> {
         let steps = submission.plan.steps.len() + submission.plan.finally.len();
         let inherited = submission.inherited.as_ref().map_or(0, |inherited| inherited.len());
-        if 3 * steps + inherited > CREATION_RECORDS_MAX {
+        if 3 * steps + inherited > CREATION_RECORDS_MAX && !submission.prewritten {
             creation::prewrite_records(self, task, &submission).await?;
             submission.prewritten = true;
         }

@@ -86,7 +86,7 @@ impl ResultNotices {
         let entries = tasks.iter().map(|task| ((task.clone(), number), sender.clone()));
         self.watchers.lock().extend(entries);
         let recheck_at = Instant::now() + RECHECK_INTERVAL;
-        ResultWatch { watchers: self.watchers.clone(), number, tasks, notices, recheck_at }
+        ResultWatch { watchers: self.watchers.clone(), number, tasks, sender, notices, recheck_at }
     }
 }
 
@@ -105,11 +105,18 @@ pub struct ResultWatch {
     watchers: Arc<Watchers>,
     number: u64,
     tasks: BTreeSet<TaskId>,
+    sender: mpsc::UnboundedSender<TaskId>,
     notices: mpsc::UnboundedReceiver<TaskId>,
     recheck_at: Instant,
 }
 
 impl ResultWatch {
+    /// Watches another task. Read it afterwards.
+    pub fn add(&mut self, task: TaskId) {
+        self.watchers.lock().insert((task.clone(), self.number), self.sender.clone());
+        self.tasks.insert(task);
+    }
+
     /// Returns the tasks that are still watched.
     pub fn tasks(&self) -> &BTreeSet<TaskId> {
         &self.tasks

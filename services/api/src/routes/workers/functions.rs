@@ -12,7 +12,7 @@ use standfast_domain::queries::journal::open_calls;
 use standfast_domain::rules::functions::{
     CALLS_MAX, Cleanup, FunctionAction, FunctionRequest, SdkSupport,
 };
-use standfast_domain::state::record::{Call, CallKind as Kind, Runtime};
+use standfast_domain::state::record::{Call, CallKind as Kind, ContinueOptions, Runtime};
 use standfast_domain::state::view::Attempt;
 use standfast_engine::dispatch::claims::functions::{AttemptStatus, FunctionContext, RawCall};
 use standfast_protocol::functions::{
@@ -161,6 +161,7 @@ fn other_action(request: &SyncRequest) -> Result<Option<FunctionAction>, ApiErro
 }
 
 fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
+    let continuation = continue_options(&sent)?;
     let FunctionCall {
         step,
         seen,
@@ -178,6 +179,7 @@ fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
     let kind = match kind {
         CallKind::Inline => Kind::Inline,
         CallKind::Value => Kind::Value,
+        CallKind::Continue => Kind::Continue,
         _ => Kind::Step,
     };
     let extends = match base {
@@ -196,9 +198,21 @@ fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
         is_interruptible: interruptible,
         binds,
         next_action,
+        continuation,
         ..Call::default()
     };
     Ok(RawCall { step, call, extends })
+}
+
+fn continue_options(call: &FunctionCall) -> Result<Option<Box<ContinueOptions>>, ApiError> {
+    if call.kind != CallKind::Continue {
+        return Ok(None);
+    }
+    let fields = call.step["with"]["plan"].as_object().into_iter().flatten();
+    let explicit = fields.filter(|(_, value)| !value.is_null()).map(|(name, _)| name.clone());
+    let unread = call.unread.iter().map(|id| step_id("/calls/unread", id));
+    let (explicit, unread) = (explicit.collect(), unread.collect::<Result<_, _>>()?);
+    Ok(Some(Box::new(ContinueOptions { explicit, unread })))
 }
 
 fn step_id(pointer: &str, id: &str) -> Result<StepId, ApiError> {

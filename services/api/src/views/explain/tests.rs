@@ -61,6 +61,7 @@ fn effect(step: &str, edit: impl FnOnce(&mut Effect)) -> EffectDetails {
         intended_after_stop: false,
         uncertain_at_stop: None,
         origin: None,
+        reused_key: None,
         inherited: 0,
     };
     edit(&mut effect);
@@ -78,6 +79,7 @@ fn effect(step: &str, edit: impl FnOnce(&mut Effect)) -> EffectDetails {
 /// A hold of the step `pay` for its effect.
 fn hold_for(reason: HoldReason) -> Hold {
     let effect = HeldEffect {
+        requests: None,
         name: MAIN_EFFECT.to_owned(),
         key: "TASK/pay/main/1".to_owned(),
         request_sha256: None,

@@ -127,6 +127,10 @@ pub(super) fn plan(base: &TaskRecords, now: Time, planned: &StopPlanSnapshot) ->
         lines.push(named("To resolve", &format!("{unresolved} by {}", by.join(" or "))));
     }
     lines.extend(forks_warning(plan).map(|warning| named("Warning", &warning)));
+    if !plan.detached.is_empty() {
+        let tasks = Vec::from_iter(plan.detached.iter().map(|task| task.as_str()));
+        lines.push(named("Detached", &format!("keep running: {}", names(&tasks))));
+    }
     if !plan.covers_claims {
         let why = "the digest does not cover running attempts, because too many steps are active";
         lines.push(named("", why));

@@ -211,6 +211,9 @@ pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
     for tasks in &plan.tasks {
         let (step, RewoundTasks { total, open, .. }) = (text::plain(&tasks.step), tasks);
         lines.push(match tasks.choice {
+            _ if let Some(successor) = &tasks.successor => {
+                format!("replace     its continuation {} and all later ones", text::plain(successor))
+            }
             TasksChoice::Adopt => {
                 format!("adopt       child tasks of `{step}` ({total}); unsuccessful ones rerun")
             }
@@ -224,6 +227,7 @@ pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
                 format!("rerun       child tasks of `{step}` ({total}), keeping their side effects")
             }
         });
+        lines.extend(consequences(tasks));
     }
     if plan.reopens {
         lines.push("reopen      the finished task".to_owned());
@@ -231,6 +235,14 @@ pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
     let digest: String = text::plain(&plan.digest).chars().take(DIGEST_CHARS).collect();
     lines.push(format!("digest      {digest}"));
     lines
+}
+
+/// Describes what the tasks of a rewound step have done.
+fn consequences(tasks: &RewoundTasks) -> impl Iterator<Item = String> {
+    let (step, RewoundTasks { effects, cancelled, .. }) = (text::plain(&tasks.step), tasks);
+    let kept = format!("keep        their side effects ({effects}): will not be repeated");
+    let stopped = format!("cancelled   {cancelled} of them; only a rewind to `{step}` reruns those");
+    (*effects > 0).then_some(kept).into_iter().chain((*cancelled > 0).then_some(stopped))
 }
 
 #[cfg(test)]
@@ -251,6 +263,9 @@ mod tests {
         let (digest, effects) = ("0".repeat(64), vec![effect("pay", false), effect("book", true)]);
         let tasks = [(TasksChoice::Stop, 2), (TasksChoice::Keep, 1), (TasksChoice::Adopt, 0)];
         let tasks = tasks.map(|(choice, open)| RewoundTasks {
+            successor: None,
+            effects: 0,
+            cancelled: 0,
             step: "each".to_owned(),
             total: 9,
             open,

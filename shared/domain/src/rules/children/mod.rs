@@ -21,14 +21,15 @@ use super::attempts::end_attempt;
 use super::leases;
 use crate::amounts::Amounts;
 use crate::error::DecideError;
-use crate::ids::StepId;
+use crate::ids::{StepId, TaskId};
 use crate::plan::{CHILDREN_MAX, ChildrenPlan, Join, OnChildFailure, OnStop, TREE_DEPTH_MAX, Uses};
 use crate::rules::decision::{Decision, DecisionContext, digest};
+use crate::rules::lineage::continuation;
 use crate::state::event::{Change, ChildCount, EndedChildren};
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::outcome::{ErrorDetails, Failure, FailureClass, MESSAGE_BYTES_MAX, truncate};
 use crate::state::record::{
-    CHILDREN_CHUNK, CHILDREN_STARTED_MAX, ChildPosition, ChildrenState, Definition, JoinStatus,
+    CHILDREN_CHUNK, CHILDREN_STARTED_MAX, CallKind, ChildPosition, ChildrenState, Definition, JoinStatus,
     Key, Payload, Phase, Record, RewoundChildren, StepState, StepStatus, TaskOutcome,
 };
 use crate::state::view::View;
@@ -69,6 +70,8 @@ pub enum ChildrenCommand {
     Blocked(ChildPosition),
     /// Enough child tasks have completed, so the step succeeds with this output.
     Join(Payload),
+    /// This other task has the singleton key of the task that a function has started.
+    AlreadyRunning(TaskId),
     /// A command that is ignored unless the child tasks are still those planned in this round.
     InRound(u32, Box<Self>),
 }
@@ -100,6 +103,7 @@ pub(super) fn decide(
         ChildrenCommand::Detach => detach(view, step),
         ChildrenCommand::End(ended) => end(view, step, ended, given),
         ChildrenCommand::Join(output) => join(view, step, output),
+        ChildrenCommand::AlreadyRunning(owner) => already_running(view, step, owner, given),
     }
 }
 
@@ -120,6 +124,9 @@ pub(super) fn release(
 ) -> Result<Decision, DecideError> {
     let Uses::Task(plan) = &definition.plan.uses else { return Ok(Decision::unchanged()) };
     view.require([Key::Header, Key::Meta])?;
+    if definition.is_call(CallKind::Continue) {
+        return continuation::request(view, definition, state);
+    }
     let before = state.children.as_deref();
     let rewound = before.and_then(|children| children.rewound);
     if let Some(before) = before.filter(|it| it.open() > 0)
@@ -146,6 +153,7 @@ pub(super) fn release(
         Err(instead) => return Ok(instead),
     };
     let mut decision = Decision::from(Vec::from_iter(leave_replaced(view, definition)?));
+    decision.changes.extend(leases::share_with_detached(view, plan)?);
     let is_retried = before.is_some() && rewound.is_none();
     decision.changes.push(match is_retried {
         true => Change::ChildrenRestarted { step: step.clone(), count, share },
@@ -465,6 +473,25 @@ fn join(view: &View, step: &StepId, output: &Payload) -> Result<Decision, Decide
         decision.changes.insert(0, left);
     }
     Ok(decision)
+}
+
+fn already_running(
+    view: &View,
+    step: &StepId,
+    owner: &TaskId,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let is_reached = children(view, step)?.is_some_and(|all| all.join == JoinStatus::Reached);
+    if !is_reached || view.header()?.phase != Phase::Main {
+        return Ok(Decision::unchanged());
+    }
+    let message = format!("task {owner} has the same singleton key and has not ended");
+    let failure = Failure::new(FailureClass::Permanent, message);
+    let (definition, state) = (view.definition(step)?, view.step(step)?);
+    let mut failed = end_attempt::fail_without_attempt(view, definition, &state, &failure, given)?;
+    let left = Change::ChildrenLeft { step: step.clone(), stopped: false, on_stop: OnStop::Stop };
+    failed.changes.insert(0, left);
+    Ok(failed)
 }
 
 fn succeed(definition: &Definition, state: &StepState, output: &Payload) -> Decision {

@@ -8,6 +8,7 @@ use crate::ids::{Principal, StepId, TaskId};
 use crate::rules::decision::{Decision, DecisionContext};
 use crate::rules::effects::undo;
 use crate::rules::leases;
+use crate::rules::lineage::{self, LineageCommand};
 use crate::state::event::{Change, HandOver, TreeChange};
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::lease::Shortfall;
@@ -42,6 +43,8 @@ pub enum TreeCommand {
     ReportShortfall(Box<Shortfall>),
     /// A descendant's step has succeeded without the budget that it requested.
     WithdrawShortfall(TaskId, StepId),
+    /// A command about continuations, detached tasks or replaced tasks.
+    Lineage(LineageCommand),
 }
 
 pub(crate) fn decide(
@@ -53,6 +56,7 @@ pub(crate) fn decide(
         TreeCommand::FollowPause => follow_pause(view, given)?,
         TreeCommand::FollowOwner { from, to } => follow_owner(view, from, to)?,
         TreeCommand::FinishCascade { number, owner } => finish_cascade(view, *number, owner)?,
+        TreeCommand::Lineage(command) => return lineage::decide(view, command),
         TreeCommand::Undo => reopen_for_undo(view)?,
         TreeCommand::ChildrenUndone(after) => return children_undone(view, *after, given),
         TreeCommand::ReportShortfall(shortfall) => {

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::superseded;
+use super::repeats;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::rules::decision::digest;
@@ -24,7 +24,7 @@ pub(crate) fn changed_hold(
          automatically"
     );
     let key = effect.key(view.task(), step, name);
-    let effect = HeldEffect { name: name.to_owned(), key, request_sha256: Some(sha256) };
+    let effect = HeldEffect { name: name.to_owned(), key, request_sha256: Some(sha256), requests: None };
     Hold { effect: Some(effect), ..Hold::new(HoldReason::EffectChanged, message, now) }
 }
 
@@ -38,13 +38,15 @@ pub(crate) fn changed_at_release(
     now: Time,
 ) -> Result<Option<Hold>, DecideError> {
     let step = &definition.plan.id;
-    let has_history = state.effects > 0 || view.header()?.has_superseded;
+    let header = view.header()?;
+    let has_history =
+        state.effects > 0 || header.has_superseded || !header.lineage().ledgers.is_empty();
     if !has_history || definition.plan.effect_class() == EffectClass::None {
         return Ok(None);
     }
     let effects = view.effects(step)?;
     let sha256 = digest(sent);
-    let repeat = superseded::hold_repeat(view, definition, state, MAIN_EFFECT, &sha256, now)?;
+    let repeat = repeats::hold_repeat(view, definition, state, MAIN_EFFECT, &sha256, now)?;
     if repeat.is_some() {
         return Ok(repeat);
     }
@@ -92,6 +94,6 @@ pub(crate) fn uncertain(
         effect.intended_at.rfc3339(),
         effect.worker,
     );
-    let held = HeldEffect { name: name.to_owned(), key, request_sha256: None };
+    let held = HeldEffect { name: name.to_owned(), key, request_sha256: None, requests: None };
     Hold { effect: Some(held), ..Hold::new(HoldReason::UncertainEffect, message, now) }
 }

@@ -13,6 +13,8 @@
 
 pub(crate) mod assessment;
 pub(crate) mod holds;
+pub(crate) mod repeats;
+pub(crate) mod requests;
 pub(crate) mod superseded;
 pub(crate) mod undo;
 

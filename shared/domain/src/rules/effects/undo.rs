@@ -300,7 +300,7 @@ pub(crate) fn hold_failed_undo(
     };
     let key = effect_key(view.task(), &of.step, &of.name, of.generation);
     let message = format!("failed to undo effect `{}` of step `{}`: {message}", of.name, of.step);
-    let effect = HeldEffect { name: of.name.clone(), key, request_sha256: None };
+    let effect = HeldEffect { name: of.name.clone(), key, request_sha256: None, requests: None };
     let hold = Hold::new(HoldReason::UndoFailed, message, given.now);
     Change::StepHeld { step, hold: Hold { effect: Some(effect), ..hold } }
 }

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use super::{Inheritance, definitions};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
-use crate::state::record::{Definition, Effect, EffectStatus, Effects, Key, Record, StepStatus};
-use crate::state::superseded::ReceiptLocation;
+use crate::rules::effects::requests;
+use crate::state::record::{Continuation, Definition, Effect, EffectStatus, Effects, Key, Record, StepStatus};
+use crate::state::superseded::{ParentStep, ReceiptLocation, ReplacedTasks, SupersededChildren};
 use crate::state::view::{View, receipt_key};
 
 /// Returns the keys of the records that hold an effect's request and outcome.
@@ -73,6 +74,16 @@ impl Inheritance {
     /// Adds the effects that a task has sent or inherited so far, or may have sent. Undone effects
     /// and those of `finally` steps are excluded.
     pub fn add_effects(&mut self, task: &View) -> Result<(), DecideError> {
+        // A fork is in another partition, so it cannot share the ledgers of its source.
+        self.add_effects_of(task, self.forked_from.is_some())
+    }
+
+    /// Like [`Self::add_effects`], without the ledgers that the task shares.
+    pub(crate) fn add_own_effects(&mut self, task: &View) -> Result<(), DecideError> {
+        self.add_effects_of(task, false)
+    }
+
+    fn add_effects_of(&mut self, task: &View, with_shared: bool) -> Result<(), DecideError> {
         let steps: Vec<_> = definitions(task)?.into_iter().filter(|it| !it.finally).collect();
         let ledgers = ledgers(task, &steps)?;
         task.require(ledgers.iter().flat_map(|(step, effects)| {
@@ -89,7 +100,7 @@ impl Inheritance {
                 }
             }
         }
-        self.add_superseded(task, &steps, undone)
+        self.add_superseded(task, &steps, undone, with_shared)
     }
 
     /// Lists the work as superseded too, since the new task may use other step IDs.
@@ -98,6 +109,7 @@ impl Inheritance {
         task: &View,
         steps: &[&Definition],
         mut excluded: BTreeSet<String>,
+        with_shared: bool,
     ) -> Result<(), DecideError> {
         let mut sources = Vec::new();
         for definition in steps {
@@ -108,15 +120,28 @@ impl Inheritance {
             }
         }
         let mut work = task.work_of(&sources)?;
+        for SupersededChildren { parent, .. } in &work.children {
+            if task.definition(&parent.step)?.call.is_some() {
+                work.replaced.push(ReplacedTasks::in_use(parent.clone(), None));
+            }
+        }
+        if let Some(Continuation { step, task: next, .. }) = task.header()?.continued() {
+            let parent = ParentStep::new(task.task(), step);
+            work.replaced.push(ReplacedTasks::in_use(parent, Some(next.clone())));
+        }
+        work.effects.extend(task.outstanding_effects(|_| true)?);
+        work.effects.retain(|it| with_shared || it.ledger.is_none());
         for listed in task.superseded()? {
-            work.effects.extend_from_slice(&listed.effects);
             work.children.extend_from_slice(&listed.children);
+            work.replaced.extend_from_slice(&listed.replaced);
         }
         excluded.extend(self.superseded.effects.iter().map(|effect| effect.key.clone()));
         work.effects.retain(|effect| excluded.insert(effect.key.clone()));
         task.require(work.effects.iter().filter_map(receipt_key))?;
         for (number, effect) in (self.superseded.effects.len()..).zip(&mut work.effects) {
             let from = receipt_key(effect);
+            effect.request = requests::of_entry(task, effect)?;
+            effect.ledger = None;
             // No effect name contains `~`, so the new task's own receipts cannot replace the copy.
             let copy = ReceiptLocation::Record(format!("{}~{number}", effect.name));
             (effect.receipt, effect.revised) = (from.as_ref().map(|_| copy), 0);
@@ -126,6 +151,7 @@ impl Inheritance {
         }
         self.superseded.effects.extend(work.effects);
         self.superseded.children.extend(work.children);
+        self.superseded.replaced.extend(work.replaced);
         Ok(())
     }
 
@@ -134,6 +160,7 @@ impl Inheritance {
     pub(super) fn keep_work(&mut self, then: &View) -> Result<(), DecideError> {
         let is_kept = |step: &StepId| self.steps.get(step).is_some_and(|it| it.result.is_some());
         self.superseded.children.retain(|children| !is_kept(&children.parent.step));
+        self.superseded.replaced.retain(|tasks| !is_kept(&tasks.parent.step));
         let steps = self.superseded.effects.iter().map(|effect| &effect.step);
         let steps: BTreeSet<StepId> = steps.filter(|step| is_kept(step)).cloned().collect();
         let kept = then.work_of(&steps.into_iter().collect::<Vec<_>>())?.effects;

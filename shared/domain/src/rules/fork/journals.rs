@@ -7,6 +7,7 @@ use super::Inheritance;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::Plan;
+use crate::rules::rewind::failed_steps::causes;
 use crate::state::record::{Definition, InheritedJournal};
 use crate::state::view::View;
 
@@ -23,7 +24,15 @@ impl Inheritance {
         if state.length == 0 || is_replaced() {
             return Ok(Vec::new());
         }
-        let journal = task.journal(function, 0..state.length)?;
+        let mut journal = task.journal(function, 0..state.length)?;
+        if self.retries_failures {
+            // As in a rewind, the calls that had seen a failure are made again too.
+            let causes = causes(task, function)?;
+            let first = journal.iter().position(|call| causes.contains(*call));
+            let first = first.map_or(u32::MAX, |position| position as u32);
+            let seen = |call| task.definition(call).ok().and_then(|it| Some(it.call.as_ref()?.seen));
+            journal.retain(|call| !causes.contains(*call) && seen(call).is_some_and(|it| it <= first));
+        }
         // Forking with a new input means keeping the results that the old input produced.
         let kept_until = if *task.input()? == plan.input { state.kept_until } else { state.length };
         let calls = journal.iter().copied().cloned().collect();

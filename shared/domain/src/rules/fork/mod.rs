@@ -9,16 +9,20 @@ mod eligibility;
 pub(crate) mod inherit;
 mod journals;
 pub mod predecessors;
+mod undone;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use self::undone::UndoneWork;
 use crate::canonical::digest_of;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, TaskId};
 use crate::plan::{EffectClass, OnFailure, Plan, StepPlan};
+use crate::state::event::{Change, LineageChange};
+use crate::state::lease::Lease;
 use crate::state::outcome::{Artifact, ArtifactSummary, Payload};
 use crate::state::record::{
-    Definition, Dependent, Effects, ForkOrigin, GivenInput, InheritedDefinition, InheritedResult,
+    CarriedState, Lineage, Definition, Dependent, Effects, ForkOrigin, GivenInput, InheritedDefinition, InheritedResult,
     InheritedStep, Key, Meta, Record, SkipReason, StepState, StepStatus, WorkspaceHead,
 };
 use crate::state::superseded::Superseded;
@@ -35,6 +39,12 @@ pub struct Inheritance {
     pub forked_from: Option<ForkOrigin>,
     /// The workspace at the checkpoint.
     pub workspace: Option<Box<WorkspaceHead>>,
+    /// The new task's links to the other tasks of its job.
+    pub lineage: Option<Box<Lineage>>,
+    /// The state that it takes over from an earlier generation.
+    pub carried: Option<Box<CarriedState>>,
+    /// The reason to cancel it at once, because a person has cancelled the task that it replaces.
+    pub cancelled: Option<String>,
     steps: BTreeMap<StepId, InheritedStep>,
     /// Work that the new task must not repeat under other step IDs.
     superseded: Superseded,
@@ -44,6 +54,8 @@ pub struct Inheritance {
     blobs_of: Option<TaskId>,
     /// Maps the name of each copied blob to that of its source.
     blobs: BTreeMap<String, String>,
+    /// Whether the new task runs the calls again that made the functions of its source fail.
+    retries_failures: bool,
     /// The effect classes that the new task may use. `None` allows all.
     effects_allowed: Option<BTreeSet<EffectClass>>,
 }
@@ -51,7 +63,25 @@ pub struct Inheritance {
 impl Inheritance {
     /// Returns true if there is nothing to inherit.
     pub fn is_empty(&self) -> bool {
-        self.steps.is_empty() && self.superseded.is_empty()
+        *self == Self::default()
+    }
+
+    /// Creates the inheritance of a task that joins a job with these records.
+    pub fn of_lineage(lineage: Lineage, records: Vec<(Key, Record)>) -> Self {
+        let (lineage, records) = (Some(Box::new(lineage)), BTreeMap::from_iter(records));
+        Self { lineage, records, ..Self::default() }
+    }
+
+    /// Returns one of the records to store with the new task.
+    pub(crate) fn record(&self, key: &Key) -> Option<&Record> {
+        self.records.get(key)
+    }
+
+    /// Returns the events with which the new task joins its job.
+    pub(crate) fn lineage_changes(&self) -> impl Iterator<Item = Change> + use<> {
+        let lineage = self.lineage.clone().map(LineageChange::Joined);
+        let carried = self.carried.clone().filter(|it| **it != CarriedState::default());
+        lineage.into_iter().chain(carried.map(LineageChange::StateCarried)).map(Change::from)
     }
 
     /// Returns the superseded work that the new task starts with, if any.
@@ -164,7 +194,7 @@ pub fn plan_of(task: &View) -> Result<PlanOfTask, DecideError> {
         output: meta.output.clone(),
         wait_for_handlers: meta.wait_for_handlers,
         flow: meta.flow.inherited(),
-        lease: meta.lease.clone(),
+        lease: Lease { ends_at: None, ..meta.lease.clone() },
         approve: meta.approve.clone(),
         steps,
         finally,
@@ -195,6 +225,12 @@ impl Inheritance {
     ) -> Self {
         let (forked_from, blobs_of) = (Some(origin), Some(new));
         Self { forked_from, blobs_of, effects_allowed, ..Self::default() }
+    }
+
+    /// Makes the inheritance that of a child task which resumes the task that it replaces.
+    pub fn resume_as(&mut self, new: TaskId, effects_allowed: Option<BTreeSet<EffectClass>>) {
+        (self.blobs_of, self.effects_allowed) = (Some(new), effects_allowed);
+        self.retries_failures = true;
     }
 
     /// Copies a record, if it exists, to a key of the new task. Returns its digest.
@@ -236,6 +272,10 @@ impl Inheritance {
     /// Adds the results of the plan's settled steps, and the steps that they added. Steps that had
     /// not settled, or that failed the task, run in the fork.
     pub fn add_results(&mut self, task: &View, plan: &Plan) -> Result<(), DecideError> {
+        if task.header()?.lineage().continuation.is_some() {
+            let why = "it had continued as new by then; fork from an earlier call".to_owned();
+            return Err(CommandRejection::ForkRefused(why).into());
+        }
         if task.header()?.rewinding > 0 {
             let why = "a rewind is in progress; try again soon".to_owned();
             return Err(CommandRejection::ForkRefused(why).into());

@@ -46,7 +46,7 @@ pub fn earlier_children(
     let keys = [Key::Definition, Key::Step, Key::Inherited];
     view.require(keys.map(|key| key(step.clone())))?;
     let source = view.inherited(step)?.map(|inherited| inherited.task.clone());
-    let inherited = source.map(|task| ParentStep { task, step: step.clone() });
+    let inherited = source.map(|task| ParentStep::new(&task, step));
     let mut earlier = EarlierChildren { inherited, ..EarlierChildren::default() };
     let Ok(definition) = view.definition(step) else { return Ok(earlier) };
     let former = view.former_versions(step)?.into_iter().map(|version| &version.definition);

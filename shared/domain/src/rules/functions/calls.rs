@@ -9,7 +9,7 @@ use super::{cleanup, mismatch};
 use crate::error::DecideError;
 use crate::plan::definition::{HandlerDefinition, HandlerSet};
 use crate::plan::read::STEPS_MAX;
-use crate::plan::{EffectClass, OnFailure, StepPlan, Uses};
+use crate::plan::{EffectClass, Join, OnFailure, StepPlan, Uses};
 use crate::rules::decision::{Decision, DecisionContext};
 use crate::rules::policy;
 use crate::rules::steps::step_tree::AddedStep;
@@ -17,7 +17,7 @@ use crate::rules::steps::{added_steps, transitions};
 use crate::state::event::Change;
 use crate::state::outcome::FailureClass;
 use crate::state::record::{
-    Call, CallKind, Claim, Definition, Delta, Payload, StepState, StepVersion,
+    Call, CallKind, Claim, Definition, Delta, Key, Payload, StepState, StepVersion,
 };
 use crate::state::view::View;
 
@@ -172,6 +172,8 @@ fn check_limits(view: &View, function: &Definition, new: &[&NewCall]) -> Result<
             "`next_action` must have at most 1 KiB"
         } else if !plan.needs.is_empty() || plan.condition.is_some() {
             "a call cannot have `needs` or `if`; express them in code"
+        } else if call.kind == CallKind::Continue && !may_continue(view, function, plan)? {
+            "only the function of a task without a parent can continue as new, and only once"
         } else if plan.function {
             "another function must be started as a child task"
         } else if matches!(plan.uses, Uses::Approval(_)) {
@@ -184,6 +186,16 @@ fn check_limits(view: &View, function: &Definition, new: &[&NewCall]) -> Result<
         return Err(invalid(format!("`{}`: {error}", plan.id)));
     }
     Ok(())
+}
+
+fn may_continue(view: &View, function: &Definition, call: &StepPlan) -> Result<bool, DecideError> {
+    let header = view.header()?;
+    Ok(call.uses.children().is_some_and(|it| it.join == Join::None)
+        && call.with.get("each").is_none()
+        && call.approval.is_none()
+        && !header.is_child
+        && header.lineage().continuation.is_none()
+        && view.names(&Key::Order(0))? == [function.plan.id.clone()])
 }
 
 /// The first call of a request also records a change of the app's cleanup steps.

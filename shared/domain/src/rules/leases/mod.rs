@@ -15,10 +15,10 @@ use crate::plan::{ChildrenPlan, Join};
 use crate::rules::attempts::running;
 use crate::rules::decision::{Decision, DecisionContext};
 use crate::state::ceiling::Ceiling;
-use crate::state::event::{Change, LeaseChange};
+use crate::state::event::{Change, LeaseChange, LineageChange};
 use crate::state::hold::{Answer, HeldLimit, Hold, HoldReason};
 use crate::state::lease::{
-    Allowance, DeferredStart, Excess, Lease, LeaseState, LimitAction, Shortfall, WaitingStep,
+    Allowance, DeferredStart, Excess, Lease, LeaseState, Limit, LimitAction, Shortfall, WaitingStep,
     is_shared,
 };
 use crate::state::outcome::truncate;
@@ -81,6 +81,7 @@ pub(super) fn permit_start(
     if let Some(held) = forbidden(view, definition, given)? {
         return Ok(Err(held.into()));
     }
+    let leases = budgets_of_step(view, definition)?;
     let limits = leases.iter().flat_map(|(_, lease)| &lease.terms.limits);
     let limits = limits.filter(|(_, limit)| limit.limit.or(limit.ask).is_some());
     let limited = Vec::from_iter(BTreeSet::from_iter(limits.map(|(meter, _)| meter.clone())));
@@ -153,6 +154,9 @@ pub(super) fn exhausted(
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let Shortfall { budget, task, step, excess, is_running } = shortfall;
+    if view.header()?.lineage().budgets.contains(budget) {
+        return exhausted_elsewhere(view, shortfall, given);
+    }
     if budget != view.task() {
         let rejection = CommandRejection::BudgetExhausted(Box::new(shortfall.clone()));
         return refer_to_ancestor(view, budget, rejection);
@@ -170,6 +174,34 @@ pub(super) fn exhausted(
         limit.asked_in = (task != budget).then(|| task.clone());
     }
     Ok(changes.into())
+}
+
+/// Holds a task that has used up the budget of a task that it does not report to, and which may
+/// have ended. A `grant` gives it a budget of its own.
+fn exhausted_elsewhere(
+    view: &View,
+    shortfall: &Shortfall,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let is_held = view.gate()?.holds.iter().any(|hold| hold.reason == HoldReason::Limit);
+    if is_held || view.header()?.phase != Phase::Main {
+        return Ok(Decision::unchanged());
+    }
+    let Shortfall { budget, step, excess, .. } = shortfall;
+    let what = format!("step `{step}` has used up the budget that it shares with task {budget}");
+    Ok(at_limit(view, excess, excess.message(&what), given)?.into())
+}
+
+/// Returns the leases whose limits a step draws on, that of its own task first.
+fn budgets_of_step<'v>(
+    view: &'v View,
+    definition: &Definition,
+) -> Result<Vec<(&'v TaskId, &'v LeaseState)>, DecideError> {
+    if definition.step_group() != StepGroup::Main {
+        return Ok(Vec::new());
+    }
+    let own = view.lease()?.map(|lease| (view.task(), lease));
+    Ok(own.into_iter().chain(view.shared_budgets()?).collect())
 }
 
 /// Returns all leases that apply to a step, that of its own task first.
@@ -216,7 +248,7 @@ pub(super) fn reserve(
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let (claim, nothing) = (running::held_claim(view, at)?, Amounts::default());
-    for (budget, lease) in leases_of_step(view, view.definition(&at.step)?)? {
+    for (budget, lease) in budgets_of_step(view, view.definition(&at.step)?)? {
         let reserved = match budget == view.task() {
             true => &claim.reserved,
             false => claim.reserved_above.get(budget).unwrap_or(&nothing),
@@ -342,7 +374,11 @@ pub(super) fn grant(
     match (&hold.limit, step) {
         (Some(held), _) => {
             let limit = terms.limits.get(&held.meter).copied().unwrap_or_default();
-            terms.limits.insert(held.meter.clone(), limit.granted(held.needed));
+            let granted = match shared_limit(view, &held.meter)? {
+                Some(own) if limit.ask.or(limit.limit).is_none() => own,
+                _ => limit.granted(held.needed),
+            };
+            terms.limits.insert(held.meter.clone(), granted);
         }
         (None, Some(step)) => {
             let plan = &view.definition(step)?.plan;
@@ -372,6 +408,22 @@ pub(super) fn grant(
         return refuse(&fault.message);
     }
     changed(view, terms, None)
+}
+
+/// Returns the limit with which a task leaves a budget that it shares: what it has spent, and what
+/// a `grant` would add to that budget.
+fn shared_limit(view: &View, meter: &Meter) -> Result<Option<Limit>, DecideError> {
+    let spent = view.lease()?.map_or(0, |lease| lease.total_spent(meter.as_str()));
+    let others = &view.header()?.lineage().budgets;
+    let mut shared = view.shared_budgets()?.into_iter().filter(|(task, _)| others.contains(task));
+    let limit = shared.find_map(|(_, lease)| lease.terms.limits.get(meter));
+    Ok(limit.map(|it| Limit { limit: Some(spent + it.grants.max(ONE)), ask: None, ..*it }))
+}
+
+/// Stops drawing on the budgets of other tasks, because an operator has set the task's own limits.
+pub(super) fn leave_other_budgets(view: &View) -> Result<Option<Change>, DecideError> {
+    let has_others = !view.header()?.lineage().budgets.is_empty();
+    Ok(has_others.then(|| LineageChange::LeftBudgets.into()))
 }
 
 pub(super) fn changed(
@@ -436,8 +488,10 @@ pub(super) fn change(
     if terms == current && released.is_empty() {
         return Ok(Decision::unchanged());
     }
+    let is_raised = wanted.action == LeaseAction::Renew && terms.limits != current.limits;
+    let left = leave_other_budgets(view)?.filter(|_| is_raised);
     let changed = changed(view, terms, reason)?;
-    Ok(std::iter::once(changed).chain(released).collect::<Vec<_>>().into())
+    Ok(std::iter::once(changed).chain(left).chain(released).collect::<Vec<_>>().into())
 }
 
 /// Merges new terms into the current ones.
@@ -458,8 +512,19 @@ fn merged(current: &Lease, wanted: &Lease, now: Time) -> Lease {
     }
 }
 
-/// Sets aside a fixed share of the limits for each child task that may outlive its parent. Other
-/// child tasks draw on the parent's budget directly, and get no share.
+/// Records that detached tasks are about to draw on the task's limits.
+pub(super) fn share_with_detached(
+    view: &View,
+    plan: &ChildrenPlan,
+) -> Result<Option<Change>, DecideError> {
+    let is_new = plan.join == Join::None
+        && !view.header()?.lineage().shares_budget
+        && view.lease()?.is_some_and(LeaseState::has_budget);
+    Ok(is_new.then(|| LineageChange::BudgetShared.into()))
+}
+
+/// Sets aside a fixed share of the limits for each child task that detaches when its parent ends.
+/// Other tasks draw on the parent's budget directly, and get no share.
 pub(super) fn share(
     view: &View,
     definition: &Definition,
@@ -467,7 +532,7 @@ pub(super) fn share(
     count: u32,
     given: &DecisionContext,
 ) -> Result<Result<Amounts, Decision>, DecideError> {
-    if !plan.may_outlive_parent() {
+    if !plan.may_outlive_parent() || plan.join == Join::None {
         return Ok(Ok(Amounts::default()));
     }
     let (mut share, tasks) = (BTreeMap::new(), u64::from(count.max(1)));
@@ -495,9 +560,15 @@ pub fn child_lease(
     plan: &ChildrenPlan,
     share: &Amounts,
 ) -> Result<(Lease, Option<u32>), DecideError> {
-    let share = (plan.join == Join::None || !share.is_empty()).then_some(share);
-    let above = parent.leases()?.into_iter();
-    let lease = above.fold(plan.plan.lease.clone(), |own, it| own.within(&it.1.terms, share));
+    let share = (!share.is_empty()).then_some(share);
+    let above = parent.leases()?;
+    let mut lease =
+        above.iter().fold(plan.plan.lease.clone(), |own, it| own.within(&it.1.terms, share));
+    if plan.join == Join::None {
+        let ends = above.iter().filter_map(|(_, lease)| lease.terms.ends_at);
+        lease.ends_at = ends.chain(lease.ends_at).min();
+        return Ok((lease, None));
+    }
     let first = match &parent.meta()?.parent {
         Some(link) if parent.header()?.is_child => {
             link.leases_from.or(u32::try_from(link.ancestors.len()).ok())

@@ -97,7 +97,7 @@ impl FailureCauses {
 ///
 /// An uncaught exception of a call is a permanent failure. Cleanup calls may have followed it, so
 /// the last failed call counts in any case. After any other exception, rejections remain in force.
-pub(super) fn causes(view: &View, function: &StepId) -> Result<BTreeSet<StepId>, DecideError> {
+pub(crate) fn causes(view: &View, function: &StepId) -> Result<BTreeSet<StepId>, DecideError> {
     let state = view.step(function)?;
     let failure = state.failure.as_ref().filter(|_| state.function.is_some() && has_failed(&state));
     if let Some(error) = failure.and_then(|failure| failure.error.as_deref())

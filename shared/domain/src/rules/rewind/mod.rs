@@ -8,6 +8,7 @@
 
 pub(crate) mod failed_steps;
 mod journals;
+mod lineage;
 pub(crate) mod redo;
 pub(crate) mod rewind_parts;
 pub(crate) mod rewind_scope;
@@ -96,6 +97,7 @@ pub(super) fn decide(
         require_failure(view, filter)?;
     }
     let reopens = check_phase(view)?;
+    lineage::check(view, given.now)?;
     let tree = StepTree::read(view)?;
     let first = first_steps(view, &tree, &wanted.to, reopens)?;
     let scope = rewind_scope::compute(view, &tree, first, &wanted.to)?;
@@ -105,6 +107,7 @@ pub(super) fn decide(
         check_step(view, step, given)?;
     }
     let plan = plan(view, wanted, &scope, effects, reopens)?;
+    let replaced = lineage::changes(view, &wanted.to, &scope, &plan.tasks, given.now)?;
     let confirmed = wanted.digest.as_ref().is_some_and(|digest| {
         digest.len() >= DIGEST_CHARS_MIN && plan.digest.starts_with(digest.as_str())
     });
@@ -115,6 +118,7 @@ pub(super) fn decide(
     let superseded = superseded::list(view, scope.steps.keys(), &scope.added.withdrawn)?;
     let mut decision = open_round(view, wanted, scope, &plan, given)?;
     decision.changes.splice(0..0, superseded);
+    decision.changes.extend(replaced);
     Ok(decision)
 }
 
@@ -342,13 +346,14 @@ fn open_round(
     let first = to.as_ref().or(plan.steps.first()).or(view.names(&Key::Order(0))?.first());
     let first = first.cloned().expect("a plan has a step");
     let message = format!("{} rewound the task to round {round}", given.actor);
+    let children = plan.tasks.iter().filter(|tasks| tasks.successor.is_none());
     let mut cause = RoundFailure {
         steps: plan.steps.clone(),
         skipped: redo::skipped(view, &steps)?,
         rewind_sha256: wanted.digest.clone(),
         confirmations: view.header()?.confirmations,
         waits: steps.iter().map(|(_, waits)| *waits).collect(),
-        tasks: plan.tasks.iter().map(|tasks| (tasks.step.clone(), tasks.choice)).collect(),
+        tasks: children.map(|tasks| (tasks.step.clone(), tasks.choice)).collect(),
         added: scope.added.clone(),
         notifies_all: true,
         corrects_output: matches!(wanted.to, RewindTarget::Output(..)),

@@ -69,7 +69,7 @@ pub(crate) fn part(
         if let (Some(choice), Some(children)) = (round.tasks.get(step), &view.step(step)?.children)
         {
             let (step, total, open) = (step.clone(), children.total, children.open());
-            tasks.push(RewoundTasks { step, choice: *choice, total, open });
+            tasks.push(RewoundTasks::new(&step, *choice, total, open));
         }
     }
     let adopted = tasks.iter().filter(|tasks| tasks.choice == TasksChoice::Adopt);

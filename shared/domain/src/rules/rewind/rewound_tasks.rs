@@ -34,13 +34,19 @@ pub(crate) fn plan(
 ) -> Result<Vec<RewoundTasks>, DecideError> {
     let mut found = Vec::new();
     for step in scope.affected() {
+        if let Some(continuation) = view.header()?.continued().filter(|it| it.step == *step) {
+            let successor = Some(continuation.task.clone());
+            found.push(RewoundTasks { successor, ..RewoundTasks::new(step, TasksChoice::Stop, 1, 0) });
+            continue;
+        }
         if let Some(children) = &view.step(step)?.children {
-            found.push(RewoundTasks {
-                step: step.clone(),
-                choice: wanted.of.get(step).copied().unwrap_or(wanted.all),
-                total: children.total,
-                open: children.open(),
-            });
+            let mut choice = wanted.of.get(step).copied().unwrap_or(wanted.all);
+            // A detached task reports to nobody, so a call that now waits for it would never end.
+            let is_detached_call = children.detached > 0 && view.definition(step)?.call.is_some();
+            if choice == TasksChoice::Adopt && is_detached_call {
+                choice = TasksChoice::Stop;
+            }
+            found.push(RewoundTasks::new(step, choice, children.total, children.open()));
         }
     }
     match wanted.of.keys().find(|step| !found.iter().any(|tasks| tasks.step == **step)) {

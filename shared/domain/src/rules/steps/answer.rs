@@ -6,7 +6,7 @@ use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::rules::approvals::ask;
 use crate::rules::decision::{Decision, DecisionContext, digest};
-use crate::rules::effects::{superseded, undo};
+use crate::rules::effects::{repeats, superseded, undo};
 use crate::rules::steps::transitions;
 use crate::rules::tasks::verify;
 use crate::rules::{approvals, children, effects, leases, rewind, sources, stop};
@@ -96,6 +96,7 @@ fn apply(
         }
         (step, Answer::Grant) => {
             changes.push(leases::grant(view, step, &hold, given)?);
+            changes.extend(leases::leave_other_budgets(view)?.filter(|_| hold.limit.is_some()));
             match step {
                 Some(step) => changes.extend(retry(view, step, given)?),
                 None => changes.push(released(hold)),
@@ -239,6 +240,9 @@ fn resolve_changed_request(
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     if hold.reason == HoldReason::ReplayMismatch {
+        // The code may make the kept call again later, with its original arguments.
+        let call = view.function(step)?.mismatch.clone();
+        changes.extend(superseded::keep_call(view, call.as_ref())?);
         changes.push(Change::JournalChanged(JournalChange::Kept { step: step.clone() }));
         return Ok([changes, retry(view, step, given)?].concat().into());
     }
@@ -261,7 +265,7 @@ fn resolve_changed_request(
     }
     let request_sha256 = held.request_sha256.clone().unwrap_or_default();
     let mut decision = match &hold.repeats {
-        Some(earlier) => superseded::decide(view, &step, held, earlier, answer)?,
+        Some(earlier) => repeats::decide(view, &step, held, earlier, answer)?,
         None if keeps_own => Change::ReceiptReused { step, name, request_sha256 }.into(),
         None => Decision::unchanged(),
     };
@@ -280,7 +284,11 @@ fn resolve_changed_request(
             ReadyReason::Restarted,
         )?);
     }
-    Ok(Decision { changes, ..decision })
+    let mut decision = Decision { changes, ..decision };
+    if answer == Answer::Keep {
+        repeats::complete_from_receipt(view, &definition.plan.id, hold, &mut decision)?;
+    }
+    Ok(decision)
 }
 
 /// Finds the hold that an answer is for.

@@ -6,6 +6,7 @@ use crate::ids::StepId;
 use crate::queries::stop_plan::CLAIMS_COVERED_MAX;
 use crate::rules::decision::{Decision, DecisionContext};
 use crate::rules::effects::undo;
+use crate::rules::lineage::continuation;
 use crate::rules::tasks::verify;
 use crate::state::event::Change;
 use crate::state::record::{Key, Phase, TaskOutcome};
@@ -64,6 +65,12 @@ fn advance_stage(
 ) -> Result<Decision, DecideError> {
     if let Some(undo) = undo::next_undo(view, ending, given)? {
         return Ok(undo);
+    }
+    if continuation::has_generations_to_undo(view)? && !matches!(view.header()?.phase, Phase::Finally { .. }) {
+        return Ok(match view.header()?.phase {
+            Phase::Undoing { .. } => Decision::unchanged(),
+            _ => undo::start_allowance(given.now).into(),
+        });
     }
     verify::finish(view, ending, given)
 }

@@ -15,7 +15,7 @@ use crate::state::ceiling::Ceiling;
 use crate::state::event::{Change, EffectsSuperseded};
 use crate::state::record::{
     DEPENDENTS_CHUNK, Definition, Dependent, Key, LIST_CHUNK, Meta, Outgoing, ParentLink, Record,
-    ResultQueue,
+    ResultQueue, StopMode,
 };
 use crate::state::superseded::Superseded;
 use crate::state::view::View;
@@ -118,10 +118,15 @@ pub(crate) fn decide(
         records_sha256,
     }];
     changes.extend(submission.result_to.clone().map(Change::ResultRequested));
+    changes.extend(submission.inherited.iter().flat_map(|it| it.lineage_changes()));
     changes.extend(inherited_work(submission).map(|work| {
         let inherited_sha256 = Some(digest(work));
         Change::EffectsSuperseded(EffectsSuperseded { steps: Vec::new(), inherited_sha256 })
     }));
+    if let Some(reason) = submission.inherited.as_ref().and_then(|it| it.cancelled.clone()) {
+        let (reason, mode) = (Some(reason), StopMode::Halt);
+        changes.push(Change::StopRequested { reason, mode, plan_sha256: None });
+    }
     Ok(Decision { changes, payloads })
 }
 

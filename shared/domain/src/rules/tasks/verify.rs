@@ -7,6 +7,7 @@ use crate::error::DecideError;
 use crate::rules::decision::{Decision, DecisionContext};
 use crate::rules::flow;
 use crate::rules::functions::cleanup;
+use crate::rules::lineage::continuation;
 use crate::state::event::Change;
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::record::{Key, Payload, Phase, TaskOutcome};
@@ -26,7 +27,9 @@ pub(crate) fn decide(
     let unresolved = Some(header.effects_unresolved)
         .filter(|unresolved| *unresolved > 0)
         .map(unresolved_message);
-    let mut errors: Vec<String> = unresolved.or_else(|| fault.clone()).into_iter().collect();
+    // Completion conditions describe the whole job, so only its last generation must meet them.
+    let fault = fault.clone().filter(|_| header.lineage().continuation.is_none());
+    let mut errors: Vec<String> = unresolved.or(fault).into_iter().collect();
     let mut decision = Decision::default();
     // The result is set even if the task is held: `skip` completes it without evaluating again.
     match output {
@@ -69,6 +72,9 @@ pub(crate) fn finish(
         if !matches!(header.phase, Phase::Finally { .. }) {
             decision.changes.insert(0, Change::FinallyStarted { ending });
         }
+        return Ok(decision);
+    }
+    if let Some(decision) = continuation::before_end(header, ending) {
         return Ok(decision);
     }
     let remove_at = given.now.after(view.meta()?.retention);

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use sha2::{Digest, Sha256};
 
-use super::{Change, Event, JournalChange};
+use super::{Change, Event, JournalChange, TreeChange};
 use crate::canonical::base64url;
 use crate::commit::CommitId;
 use crate::plan::OnStop;
@@ -27,6 +27,15 @@ impl Change {
         }
     }
 
+    fn needs_lineage_format(&self) -> bool {
+        match self {
+            Self::TreeChanged(TreeChange::Lineage(_)) => true,
+            Self::RepeatDecided(it) => it.takes_key || it.earlier.needs_lineage_format(),
+            Self::StepHeld { hold, .. } => hold.needs_lineage_format(),
+            _ => false,
+        }
+    }
+
     fn needs_cleanup_format(&self) -> bool {
         match self {
             Self::StepsAdded { steps, .. } => steps.iter().any(|(step, _)| step.is_cleanup()),
@@ -41,8 +50,15 @@ impl Change {
     fn format(&self) -> u32 {
         match self {
             Self::PolicyChanged(_) => LINEAGE_FORMAT,
+            _ if self.needs_lineage_format() => LINEAGE_FORMAT,
             _ if self.needs_cleanup_format() => CLEANUP_FORMAT,
             _ if self.needs_agents_format() => AGENTS_FORMAT,
+            _ => self.older_format(),
+        }
+    }
+
+    fn older_format(&self) -> u32 {
+        match self {
             Self::StepThrottled(_) | Self::StepUnthrottled(_) | Self::StartReached => FLOW_FORMAT,
             Self::FunctionSuspended(_)
             | Self::JournalChanged(_)

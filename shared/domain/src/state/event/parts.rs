@@ -300,7 +300,7 @@ pub struct EffectsSuperseded {
     pub inherited_sha256: Option<String>,
 }
 
-/// An operator's decision about an effect that may repeat a superseded one.
+/// The decision about an effect that may repeat a superseded one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepeatDecided {
     /// The step that was about to send the effect.
@@ -318,6 +318,9 @@ pub struct RepeatDecided {
     /// Set if the decision does not rule out that another step repeats the superseded effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remains: Option<Remainder>,
+    /// Whether the step takes the earlier effect's idempotency key with its receipt.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_key: bool,
 }
 
 /// The requests that still count as repeats of a superseded effect after a decision about it.

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::lineage::LineageChange;
 use crate::state::record::Cascade;
 use crate::time::Time;
 
@@ -32,4 +33,12 @@ pub enum TreeChange {
         /// Those of all steps that settled after this time.
         after: Time,
     },
+    /// A change that concerns continuations, detached tasks or replaced tasks.
+    Lineage(LineageChange),
+}
+
+impl From<LineageChange> for super::Change {
+    fn from(change: LineageChange) -> Self {
+        Self::TreeChanged(TreeChange::Lineage(change))
+    }
 }

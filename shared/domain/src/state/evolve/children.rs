@@ -212,7 +212,7 @@ pub(super) fn ended(view: &mut View, event: &Event) -> Result<(), DecideError> {
         header.children_open = header.children_open.saturating_sub(count);
         header.cost_usd_micros = header.cost_usd_micros.saturating_add(*cost);
     })?;
-    if view.header()?.children_open == 0 {
+    if view.header()?.children_open == 0 && !view.header()?.lineage().shares_budget {
         // Frees the reservation of a claim that was lost to damage and replaced by a repair.
         view.edit_lease(|lease| lease.below.reserved = Amounts::default())?;
     }

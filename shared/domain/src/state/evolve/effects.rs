@@ -8,6 +8,7 @@ use crate::state::record::{
     Confirmation, Effect, EffectCounts, EffectStatus, Effects, Key, MAIN_EFFECT, NotAppliedReason,
     Record, UndoOf,
 };
+use crate::state::superseded::SupersededEffect;
 use crate::state::view::View;
 use crate::time::Time;
 
@@ -104,7 +105,7 @@ pub(super) fn effect_reopened(view: &mut View, event: &Event) -> Result<(), Deci
     superseded::sent_also(view, step, name, step, name, generation - 1)?;
     edit(view, step, name, |effect| {
         effect.generation = generation;
-        effect.origin = None;
+        (effect.origin, effect.reused_key) = (None, None);
         effect.status = EffectStatus::NotApplied { at, how: NotAppliedReason::NotSent };
     })
 }
@@ -115,7 +116,7 @@ pub(super) fn effect_undone(view: &mut View, of: &UndoOf, at: Time) -> Result<()
     edit(view, &of.step, &of.name, |effect| {
         if effect.is_confirmed() && effect.generation == of.generation {
             effect.generation += 1;
-            effect.origin = None;
+            (effect.origin, effect.reused_key) = (None, None);
             effect.status = EffectStatus::NotApplied { at, how: NotAppliedReason::Undone };
         }
     })
@@ -127,7 +128,23 @@ pub(super) fn retire(view: &mut View, step: &StepId, at: Time) -> Result<(), Dec
     update(view, step, |effects| {
         for effect in effects.values_mut().filter(|effect| effect.is_confirmed()) {
             effect.generation += 1;
-            effect.origin = None;
+            (effect.origin, effect.reused_key) = (None, None);
+            effect.status = EffectStatus::NotApplied { at, how: NotAppliedReason::NotSent };
+        }
+    })
+}
+
+/// Starts a new generation of an effect whose receipt another step has taken, so that its own step
+/// does not use the receipt too.
+pub(super) fn give_up_receipt(
+    view: &mut View,
+    earlier: &SupersededEffect,
+    at: Time,
+) -> Result<(), DecideError> {
+    edit(view, &earlier.step, &earlier.name, |effect| {
+        if effect.is_confirmed() && effect.generation == earlier.generation {
+            effect.generation += 1;
+            (effect.origin, effect.reused_key) = (None, None);
             effect.status = EffectStatus::NotApplied { at, how: NotAppliedReason::NotSent };
         }
     })
@@ -154,10 +171,11 @@ pub(super) fn adopt(
     let (receipt_sha256, origin) = (receipt_sha256.to_owned(), Some(view.task().clone()));
     let status =
         EffectStatus::Confirmed { at, receipt_sha256, output_round: None, confirmation: None };
+    let reused_key = event.takes_key.then(|| earlier.key.clone());
     update(view, step, |effects| {
         let inherited = effects.get(name).map_or(0, |was| was.inherited) + 1;
         let effect = intended(earlier.at, *generation, &intent, [earlier.at; 2]);
-        effects.insert(name.clone(), Effect { status, origin, inherited, ..effect });
+        effects.insert(name.clone(), Effect { status, origin, reused_key, inherited, ..effect });
     })
 }
 
@@ -210,6 +228,7 @@ pub(crate) fn intended(
         intended_after_stop: false,
         uncertain_at_stop: None,
         origin: None,
+        reused_key: None,
         inherited: 0,
     }
 }

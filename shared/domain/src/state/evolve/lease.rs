@@ -97,7 +97,7 @@ pub(super) fn reserve(view: &mut View, step: &StepId, claim: &Claim) -> Result<(
 
 /// Returns the ancestors on whose budgets the task draws.
 fn budgets_above(view: &View) -> Result<Vec<TaskId>, DecideError> {
-    let budgets = view.ancestor_leases()?.into_iter().filter(|(_, lease)| lease.has_budget());
+    let budgets = view.shared_budgets()?.into_iter().filter(|(_, lease)| lease.has_budget());
     Ok(budgets.map(|(task, _)| task.clone()).collect())
 }
 

@@ -33,6 +33,8 @@ pub(super) fn read(
             remove_reader(sources, step, name, &replaced);
         }
         let versions = sources.used.entry(name.to_owned()).or_default();
+        // A step that reads a source again replaces what earlier generations had read.
+        versions.retain(|_, used| used.readers > 0);
         let new = SourceUse { readers: 0, first: Some(step.clone()), since };
         let used = versions.entry(version.to_owned()).or_insert(new);
         (used.readers, used.since) = (used.readers + 1, used.since.min(since));
@@ -57,7 +59,7 @@ fn remove_reader(sources: &mut Sources, step: &StepId, name: &str, version: &str
         used.readers = used.readers.saturating_sub(1);
         used.first.take_if(|first| first == step);
     }
-    versions.retain(|_, used| used.readers > 0);
+    versions.retain(|other, used| other != version || used.readers > 0);
     if versions.is_empty() {
         sources.used.remove(name);
         sources.accepted.remove(name);

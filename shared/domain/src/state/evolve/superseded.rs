@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use super::effects;
 use crate::error::DecideError;
 use crate::ids::StepId;
-use crate::state::event::{EffectsSuperseded, Remainder, RepeatDecided};
+use crate::state::event::{Collected, EffectsSuperseded, Remainder, RepeatDecided};
 use crate::state::record::{Key, Record};
-use crate::state::superseded::{Superseded, shard_of};
+use crate::state::superseded::{Match, ReplacedTasks, Superseded, shard_of};
 use crate::state::view::View;
 use crate::time::Time;
 
@@ -17,7 +17,36 @@ pub(super) fn listed(view: &mut View, event: &EffectsSuperseded) -> Result<(), D
         Some(Record::Superseded(work)) => work.clone(),
         _ => view.work_of(&event.steps)?,
     };
+    add(view, work)
+}
+
+pub(super) fn replaced(view: &mut View, tasks: &[ReplacedTasks]) -> Result<(), DecideError> {
+    add(view, Superseded { replaced: tasks.to_vec(), ..Superseded::default() })
+}
+
+pub(super) fn collected(view: &mut View, event: &Collected) -> Result<(), DecideError> {
+    add(view, Superseded { effects: event.effects.clone(), ..Superseded::default() })?;
+    view.require(event.finished.iter().map(|it| Key::Superseded(shard_of(&it.step))))?;
+    for parent in &event.finished {
+        edit(view, shard_of(&parent.step), |list| {
+            list.replaced.retain(|it| !it.parent.is(parent));
+            let listed = list.children.iter_mut().filter(|it| it.parent.child.is_none());
+            for children in listed.filter(|it| it.parent.is(parent)) {
+                children.parent.child.clone_from(&parent.child);
+            }
+        })?;
+    }
+    Ok(())
+}
+
+fn add(view: &mut View, work: Superseded) -> Result<(), DecideError> {
+    if !work.replaced.is_empty() {
+        view.edit_lineage(|it| (it.is_collecting, it.has_collected) = (true, true))?;
+    }
     let mut shards: BTreeMap<u32, Superseded> = BTreeMap::new();
+    for tasks in work.replaced {
+        shards.entry(shard_of(&tasks.parent.step)).or_default().replaced.push(tasks);
+    }
     for effect in work.effects {
         shards.entry(shard_of(&effect.step)).or_default().effects.push(effect);
     }
@@ -30,6 +59,11 @@ pub(super) fn listed(view: &mut View, event: &EffectsSuperseded) -> Result<(), D
         edit(view, shard, |list| {
             list.effects.retain(|old| new.effects.iter().all(|it| it.key != old.key));
             list.children.retain(|old| new.children.iter().all(|it| it.parent != old.parent));
+            for tasks in new.replaced {
+                if !list.replaced.iter().any(|old| old.parent.is(&tasks.parent)) {
+                    list.replaced.push(tasks);
+                }
+            }
             list.effects.extend(new.effects);
             list.children.extend(new.children);
         })?;
@@ -93,6 +127,26 @@ pub(super) fn sent_also(
 
 pub(super) fn decided(view: &mut View, at: Time, event: &RepeatDecided) -> Result<(), DecideError> {
     let RepeatDecided { step, name, earlier, .. } = event;
+    let is_replaced =
+        event.receipt_sha256.is_some() || event.request_sha256 == earlier.request_sha256;
+    if earlier.sender.is_some() || earlier.ledger.is_some() {
+        let is_taken = is_replaced && event.remains.is_none();
+        view.record_match(earlier, if is_taken { Match::Taken } else { Match::Different })?;
+        return match &event.receipt_sha256 {
+            Some(receipt_sha256) => effects::adopt(view, at, event, receipt_sha256),
+            None => view.edit_step(step, |state| state.allowed_repeats.push(name.clone())),
+        };
+    }
+    if event.takes_key {
+        view.require_steps([&earlier.step])?;
+    }
+    if event.takes_key
+        && event.remains.is_none()
+        && earlier.step != *step
+        && view.step(&earlier.step).is_ok_and(|state| state.is_withdrawn())
+    {
+        effects::give_up_receipt(view, earlier, at)?;
+    }
     match (&event.receipt_sha256, event.remains) {
         (Some(receipt_sha256), _) => effects::adopt(view, at, event, receipt_sha256)?,
         (None, Some(Remainder::Similar)) => {
@@ -102,8 +156,6 @@ pub(super) fn decided(view: &mut View, at: Time, event: &RepeatDecided) -> Resul
             sent_also(view, step, name, &earlier.step, &earlier.name, earlier.generation)?;
         }
     }
-    let is_replaced =
-        event.receipt_sha256.is_some() || event.request_sha256 == earlier.request_sha256;
     edit(view, shard_of(&earlier.step), |list| match event.remains {
         Some(Remainder::Identical) => {
             list.effects.iter_mut().for_each(|it| it.exact_only |= it.key == earlier.key);
@@ -119,6 +171,19 @@ pub(super) fn children_replaced(view: &mut View, step: &StepId) -> Result<(), De
     if definition.plan.uses.children().is_none() {
         return Ok(());
     }
+    let collected = definition.replaces.clone().filter(|it| it.child.is_some());
     let step = definition.replaces.as_ref().map_or(step, |parent| &parent.step).clone();
-    edit(view, shard_of(&step), |list| list.children.retain(|it| it.parent.step != step))
+    if let Some(parent) = &collected {
+        // The new child task inherits these effects, so no other task may take them.
+        let listed = view.superseded_shard(shard_of(&step))?.into_iter().flat_map(|it| &it.effects);
+        let inherited = listed.filter(|it| it.is_below(parent));
+        for effect in Vec::from_iter(inherited.cloned()) {
+            view.record_match(&effect, Match::Taken)?;
+        }
+    }
+    // Collected tasks are matched only by their call, whichever step has their ID now.
+    edit(view, shard_of(&step), |list| {
+        let child = collected.and_then(|it| it.child);
+        list.children.retain(|it| it.parent.step != step || it.parent.child != child);
+    })
 }

@@ -1,6 +1,6 @@
 //! Applies changes that pass between a task and its ancestors or descendants.
 
-use super::lifecycle;
+use super::{lifecycle, lineage};
 use crate::error::DecideError;
 use crate::state::event::{Event, TreeChange};
 use crate::state::record::{Phase, Stop, StopMode, TaskOutcome};
@@ -24,6 +24,7 @@ pub(super) fn changed(
             view.edit_header(|header| header.paused = true)
         }
         TreeChange::AncestorResumed => lifecycle::end_ancestor_pause(view, event.at),
+        TreeChange::Lineage(change) => lineage::changed(view, change),
         TreeChange::LeftTree => view.edit_gate(|gate| gate.left_tree = true),
         TreeChange::ReopenedForUndo { reason } => reopen_for_undo(view, event, reason),
         TreeChange::ChildrenUndone { after } => {

@@ -77,6 +77,13 @@ impl LeaseState {
         self.spent.get(meter) + self.below.spent.get(meter)
     }
 
+    /// Returns [`Self::total_spent`] for every meter.
+    pub fn all_spent(&self) -> Amounts {
+        let mut spent = self.spent.clone();
+        spent.add(&self.below.spent);
+        spent
+    }
+
     /// Returns the amount that the task and its descendants have reserved.
     pub fn total_reserved(&self, meter: &str) -> u64 {
         self.reserved.get(meter) + self.reserved_below.get(meter) + self.below.reserved.get(meter)

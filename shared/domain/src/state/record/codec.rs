@@ -18,7 +18,7 @@ use crate::plan::{Join, OnStop, StepPlan, Uses};
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::lease::LeaseState;
 use crate::state::outcome::Artifact;
-use crate::state::superseded::Superseded;
+use crate::state::superseded::{Matched, Superseded};
 
 /// An initial buffer capacity that fits most encoded records.
 const ENCODED_BYTES: usize = 448;
@@ -56,6 +56,7 @@ pub enum Record {
     Lease(Box<LeaseState>),
     Inherited(Box<InheritedStep>),
     Superseded(Superseded),
+    Matched(Matched),
     Revision(Revision),
     Forks(Vec<Fork>),
     ResultQueues(Vec<ResultQueue>),
@@ -90,7 +91,7 @@ impl Record {
     /// Returns the lowest format version that can represent the record, so that older programs can
     /// read as much as possible.
     fn format(&self) -> u32 {
-        if self.needs_policy_format() {
+        if self.needs_policy_format() || self.needs_lineage_format() {
             return super::LINEAGE_FORMAT;
         }
         if self.needs_cleanup_format() {
@@ -309,6 +310,7 @@ impl Record {
             Self::Inherited(record) => serde_json::to_writer(out, record),
             Self::ResultQueues(record) => serde_json::to_writer(out, record),
             Self::Superseded(record) => serde_json::to_writer(out, record),
+            Self::Matched(record) => serde_json::to_writer(out, record),
             Self::Revision(record) => serde_json::to_writer(out, record),
             Self::Forks(record) => serde_json::to_writer(out, record),
             Self::Sources(record) => serde_json::to_writer(out, record),
@@ -381,6 +383,8 @@ impl Record {
             Key::InheritedEffects | Key::Superseded(_) => {
                 serde_json::from_slice(json).map(Self::Superseded)
             }
+            Key::Matched(_) => serde_json::from_slice(json).map(Self::Matched),
+            Key::Foreign(_, key) => Self::from_json(key, json),
             Key::Revision(_) => serde_json::from_slice(json).map(Self::Revision),
             Key::Forks => serde_json::from_slice(json).map(Self::Forks),
             Key::Sources | Key::AncestorSources(_) => {

@@ -105,6 +105,9 @@ pub struct Effect {
     /// is undone there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<TaskId>,
+    /// The idempotency key of the earlier effect whose receipt it has taken.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reused_key: Option<String>,
     /// The number of generations that happened in other tasks. They are not counted here.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub inherited: u32,
@@ -113,7 +116,8 @@ pub struct Effect {
 impl Effect {
     /// Returns the idempotency key, which is the same on every resend.
     pub fn key(&self, task: &TaskId, step: &StepId, name: &str) -> String {
-        effect_key(self.origin.as_ref().unwrap_or(task), step, name, self.generation)
+        let own = || effect_key(self.origin.as_ref().unwrap_or(task), step, name, self.generation);
+        self.reused_key.clone().unwrap_or_else(own)
     }
 
     /// True if its outcome is unknown and its class requires one, so the task cannot complete.

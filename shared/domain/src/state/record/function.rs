@@ -89,6 +89,8 @@ pub enum CallKind {
     Inline,
     /// Not at all: it records a value, such as the time.
     Value,
+    /// By a new task, which takes over when the function has returned.
+    Continue,
 }
 
 /// Marks a step as a call of the function that added it.
@@ -127,6 +129,9 @@ pub struct Call {
     /// The next action of the checkpoint that it creates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_action: Option<String>,
+    /// The options of a [`CallKind::Continue`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub continuation: Option<Box<super::ContinueOptions>>,
 }
 
 /// Arguments without the parts that an earlier call already has.

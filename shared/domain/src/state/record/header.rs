@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cascade, LIST_CHUNK, StepGroup, WorkspaceHead, is_one, is_zero, is_zero_u64, one};
+use super::{Cascade, LIST_CHUNK, Lineage, StepGroup, WorkspaceHead, is_one, is_zero, is_zero_u64, one};
 use crate::flow::Rank;
 use crate::ids::StepId;
 use crate::time::Time;
@@ -330,6 +330,9 @@ pub struct Header {
     /// The current files of its workspace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workspace: Option<Box<WorkspaceHead>>,
+    /// Its links to the other tasks of its job, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Box<Lineage>>,
     /// The sequence number of the next event.
     pub next_event: u64,
     /// The hash of the last event, in base64url.
@@ -399,6 +402,7 @@ impl Header {
             start_at: None,
             start_by: None,
             workspace: None,
+            lineage: None,
             next_event: 0,
             hash: FIRST_HASH.to_owned(),
         }

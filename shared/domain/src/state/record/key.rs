@@ -82,6 +82,11 @@ pub enum Key {
     InheritedEffects,
     /// One shard of the task's superseded work.
     Superseded(u32),
+    /// The outstanding effects of one shard that have been matched. Any task of the job may
+    /// write it, so it is not in the log.
+    Matched(u32),
+    /// A record of another task of the same job. It is read again for each command.
+    Foreign(TaskId, Box<Self>),
     /// The definitions that were replaced in one round.
     Revision(u32),
     /// The tasks that were forked from this one.
@@ -165,6 +170,8 @@ impl Key {
             | Self::Journal(..)
             | Self::Forks
             | Self::Superseded(_)
+            | Self::Matched(_)
+            | Self::Foreign(..)
             | Self::ResultQueues
             | Self::AncestorGate(_)
             | Self::AncestorLease(_)
@@ -188,6 +195,7 @@ impl Key {
             Self::AncestorGate(task)
             | Self::AncestorLease(task)
             | Self::AncestorSources(task)
+            | Self::Foreign(task, _)
             | Self::Blob(task, _) => Some(task),
             _ => None,
         }
@@ -206,6 +214,8 @@ impl Key {
         matches!(
             self,
             Self::Claim(_)
+                | Self::Matched(_)
+                | Self::Foreign(..)
                 | Self::AncestorGate(_)
                 | Self::AncestorLease(_)
                 | Self::Log(..)
@@ -260,6 +270,8 @@ impl Key {
             Self::ResultQueues => "result-to".to_owned(),
             Self::InheritedEffects => "inherited-effects".to_owned(),
             Self::Superseded(shard) => format!("superseded/{shard}"),
+            Self::Matched(shard) => format!("matched/{shard}"),
+            Self::Foreign(_, key) => key.field(),
             Self::Revision(round) => format!("revision/{round}"),
             Self::Forks => "forks".to_owned(),
             Self::Signals => "signals".to_owned(),

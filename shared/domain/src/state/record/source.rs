@@ -21,10 +21,19 @@ pub struct Sources {
     pub accepted: BTreeMap<String, String>,
 }
 
+impl Sources {
+    /// Iterates over the name, version and first use of each source, except those whose change an
+    /// operator has accepted.
+    pub fn unaccepted(&self) -> impl Iterator<Item = (&String, &String, Time)> {
+        let used = self.used.iter().filter(|(name, _)| !self.accepted.contains_key(*name));
+        used.flat_map(|(name, all)| all.iter().map(move |(version, it)| (name, version, it.since)))
+    }
+}
+
 /// The use of one version of a source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceUse {
-    /// The number of steps that have read it.
+    /// The number of steps that have read it; 0 if an earlier generation has.
     pub readers: u32,
     /// The first of them, until it runs again.
     #[serde(default, skip_serializing_if = "Option::is_none")]

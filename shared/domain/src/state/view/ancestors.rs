@@ -49,6 +49,19 @@ impl View {
         Ok(own.into_iter().chain(self.ancestor_leases()?).collect())
     }
 
+    /// Returns the leases of other tasks whose limits this task draws on: those of its ancestors,
+    /// and of the tasks that it was detached from.
+    pub fn shared_budgets(&self) -> Result<Vec<(&TaskId, &LeaseState)>, DecideError> {
+        let (mut found, others) = (self.ancestor_leases()?, &self.header()?.lineage().budgets);
+        self.require(others.iter().cloned().map(Key::AncestorLease))?;
+        for task in others.iter().rev() {
+            if let Some(Record::Lease(lease)) = self.get(&Key::AncestorLease(task.clone()))? {
+                found.push((task, &**lease));
+            }
+        }
+        Ok(found)
+    }
+
     /// Changes an ancestor's lease in place, unless that task has been removed.
     pub fn edit_ancestor_lease(
         &mut self,
@@ -69,6 +82,9 @@ impl View {
         let link = meta.and_then(|it| it.parent.as_ref()).filter(|it| it.leases_from.is_some());
         let keys = |it: &TaskId| [Key::AncestorGate(it.clone()), Key::AncestorLease(it.clone())];
         let ancestors = link.into_iter().flat_map(|link| &link.ancestors);
-        ancestors.flat_map(keys).filter(|key| self.knows(key)).collect()
+        let header = self.knows(&Key::Header).then(|| self.header().ok()).flatten();
+        let others = header.into_iter().flat_map(|header| &header.lineage().budgets);
+        let others = others.cloned().map(Key::AncestorLease);
+        ancestors.flat_map(keys).chain(others).filter(|key| self.knows(key)).collect()
     }
 }

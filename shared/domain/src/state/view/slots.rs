@@ -104,6 +104,8 @@ fn slot_position(key: &Key) -> SlotPosition<'_> {
         | Key::Inherited(_)
         | Key::InheritedEffects
         | Key::Superseded(_)
+        | Key::Matched(_)
+        | Key::Foreign(..)
         | Key::Revision(_)
         | Key::Forks
         | Key::Sources

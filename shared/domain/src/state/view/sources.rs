@@ -47,8 +47,8 @@ impl View {
         })
     }
 
-    /// Forgets announcements and the sources of ancestors. No commit guards them, so they must be
-    /// read again for the next command.
+    /// Forgets announcements and the records of other tasks that most commits do not guard. They
+    /// must be read again for the next command.
     pub fn forget_announcements(&mut self) {
         if std::mem::take(&mut self.has_announcements) {
             self.slots.retain(|key, _| !is_announcement(key));
@@ -57,5 +57,5 @@ impl View {
 }
 
 pub(super) fn is_announcement(key: &Key) -> bool {
-    matches!(key, Key::Announcement(_) | Key::AncestorSources(_))
+    matches!(key, Key::Announcement(_) | Key::AncestorSources(_) | Key::Foreign(..) | Key::Matched(_))
 }

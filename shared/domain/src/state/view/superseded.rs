@@ -3,20 +3,26 @@
 use super::View;
 use crate::canonical::digest_of;
 use crate::error::DecideError;
-use crate::ids::StepId;
+use crate::ids::{StepId, TaskId};
 use crate::plan::StepPlan;
-use crate::state::record::{EffectStatus, Key, Record};
+use crate::state::record::{EffectStatus, Key, Lineage, Record};
 use crate::state::superseded::{
-    ParentStep, ReceiptLocation, SHARDS, Superseded, SupersededChildren, SupersededEffect,
+    Match, ParentStep, ReceiptLocation, SHARDS, Superseded, SupersededChildren, SupersededEffect,
+    shard_of,
 };
 
 /// Returns the key of a superseded effect's receipt, if it has one.
 pub(crate) fn receipt_key(effect: &SupersededEffect) -> Option<Key> {
     let step = effect.step.clone();
-    Some(match effect.receipt.as_ref()? {
+    let key = match effect.receipt.as_ref()? {
         ReceiptLocation::Output(round) => Key::Output(step, *round),
         ReceiptLocation::Record(name) => Key::Receipt(step, name.clone(), effect.generation),
-    })
+    };
+    Some(key_in(effect.ledger.as_ref(), key))
+}
+
+fn matched_key(effect: &SupersededEffect) -> Key {
+    key_in(effect.ledger.as_ref(), Key::Matched(shard_of(&effect.step)))
 }
 
 /// Returns a digest of what a step calls and with which input, independent of its ID.
@@ -24,7 +30,80 @@ pub(crate) fn call_digest(step: &StepPlan) -> String {
     digest_of(&(&step.uses, &step.with))
 }
 
+/// Returns the key of a record of this task, or of another task's `ledger`.
+pub(crate) fn key_in(ledger: Option<&TaskId>, key: Key) -> Key {
+    match ledger {
+        Some(task) => Key::Foreign(task.clone(), Box::new(key)),
+        None => key,
+    }
+}
+
 impl View {
+    /// Changes the task's links to the other tasks of its job.
+    pub(crate) fn edit_lineage(
+        &mut self,
+        edit: impl FnOnce(&mut Lineage),
+    ) -> Result<(), DecideError> {
+        self.edit_header(|header| edit(header.lineage.get_or_insert_default()))
+    }
+
+    /// Returns the outstanding effects that `is_wanted` selects, from the task's own ledger and
+    /// from those that it shares.
+    pub fn outstanding_effects(
+        &self,
+        is_wanted: impl Fn(&SupersededEffect) -> bool,
+    ) -> Result<Vec<SupersededEffect>, DecideError> {
+        let own = self.superseded()?.into_iter().flat_map(|list| &list.effects);
+        let mut found = Vec::from_iter(own.filter(|it| is_wanted(it)).cloned());
+        for task in &self.header()?.lineage().ledgers {
+            let keys = (0..SHARDS).map(|shard| key_in(Some(task), Key::Superseded(shard)));
+            self.require(keys.clone())?;
+            for key in keys {
+                let Some(Record::Superseded(list)) = self.get(&key)? else { continue };
+                found.extend(list.effects.iter().filter(|it| is_wanted(it)).map(|effect| {
+                    SupersededEffect { ledger: Some(task.clone()), ..effect.clone() }
+                }));
+            }
+        }
+        self.require(found.iter().map(matched_key))?;
+        let mut outstanding = Vec::with_capacity(found.len());
+        for effect in found {
+            match self.match_of(&effect)? {
+                Some(Match::Taken) => {}
+                Some(Match::Different) => {
+                    outstanding.push(SupersededEffect { exact_only: true, ..effect });
+                }
+                None => outstanding.push(effect),
+            }
+        }
+        Ok(outstanding)
+    }
+
+    /// Returns how any task of the job has matched an entry.
+    pub(crate) fn match_of(&self, effect: &SupersededEffect) -> Result<Option<Match>, DecideError> {
+        Ok(match self.get(&matched_key(effect))? {
+            Some(Record::Matched(matched)) => matched.get(&effect.id()).copied(),
+            _ => None,
+        })
+    }
+
+    /// Records a match in the entry's ledger. The commit guards that record, so only one task can
+    /// take a receipt.
+    pub(crate) fn record_match(
+        &mut self,
+        effect: &SupersededEffect,
+        how: Match,
+    ) -> Result<(), DecideError> {
+        let key = matched_key(effect);
+        let mut matched = match self.get(&key)? {
+            Some(Record::Matched(matched)) => matched.clone(),
+            _ => Default::default(),
+        };
+        let known = matched.entry(effect.id()).or_insert(how);
+        *known = how.max(*known);
+        self.put(key, Some(Record::Matched(matched)))
+    }
+
     /// Returns all shards of the task's superseded work.
     pub fn superseded(&self) -> Result<Vec<&Superseded>, DecideError> {
         let shards = if self.header()?.has_superseded { SHARDS } else { 0 };
@@ -60,7 +139,7 @@ impl View {
             let definition = self.definition(step)?;
             if let Some(children) = definition.plan.uses.children() {
                 work.children.push(SupersededChildren {
-                    parent: ParentStep { task: self.task().clone(), step: step.clone() },
+                    parent: ParentStep::new(self.task(), step),
                     kind: children.plan.kind.clone(),
                     call_sha256: call_digest(&definition.plan),
                     at: self.step(step)?.status.settled_at().unwrap_or(self.header()?.changed_at),
@@ -88,6 +167,9 @@ impl View {
                     at: effect.intended_at,
                     receipt,
                     exact_only: false,
+                    sender: None,
+                    request: None,
+                    ledger: None,
                 });
             }
         }

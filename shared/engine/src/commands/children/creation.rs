@@ -11,9 +11,11 @@ use standfast_domain::plan::{ChildrenInput, ChildrenPlan, Fault, Join, OnStop, P
 use standfast_domain::rules::{
     ChildrenCommand, Submission, TreeCommand, child_guards, child_lease,
 };
+use standfast_domain::rules::fork::Inheritance;
+use standfast_domain::rules::lineage::child_lineage;
 use standfast_domain::state::lease::Lease;
 use standfast_domain::state::record::{
-    ApprovalGuard, CHILDREN_STARTED_MAX, ChildPosition, Definition, Key, Meta, Ownership,
+    ApprovalGuard, CHILDREN_STARTED_MAX, ChildPosition, Definition, Key, Lineage, Meta, Ownership,
     ParentLink, Record,
 };
 use standfast_domain::state::view::View;
@@ -22,7 +24,8 @@ use standfast_expressions::json_bytes;
 use super::leftovers::claim_id;
 use super::predecessors::EarlierTasks;
 use super::{ChildrenStep, buffered};
-use crate::commands::children::predecessors::{earlier_tasks, inherited_by};
+use crate::commands::children::predecessors::{earlier_tasks, inherit, predecessors};
+use crate::commands::submission::flow::evaluate_keys;
 use crate::ports::StoreError;
 use crate::runtime::observation::trace::SpanKey;
 use crate::{Engine, EngineError};
@@ -44,6 +47,7 @@ pub(super) struct Family {
     lease: Lease,
     /// The index of the first of `ancestors` whose lease applies to the child tasks.
     leases_from: Option<u32>,
+    lineage: Option<Lineage>,
     sha256: String,
     input: ChildrenInput,
     /// The earlier child tasks that these replace.
@@ -74,14 +78,27 @@ pub(super) async fn start_children(
     let command = own.fence(ChildrenCommand::Created(through, places.clone()));
     let creations = places.into_iter().map(|position| {
         let child = position.task(task);
-        let submission = family.submission(position.clone());
+        let mut submission = family.submission(position.clone());
         async move {
             let item = submission.parent.as_ref().and_then(|parent| parent.item.as_ref());
             let earlier = family.earlier.as_ref();
-            let inherited = inherited_by(engine, task, &position, item, earlier).await?;
-            let submission = Submission { inherited, ..submission };
-            let created = engine.create(&child, submission, Principal::system(), Vec::new());
-            Ok(created.await?.changed || claim_id(engine, &child, family.meta.created_at).await?)
+            let is_call = definition.call.is_some();
+            let mut before = Vec::from_iter(definition.replaces.iter().flat_map(|it| it.child.clone()));
+            before.extend(predecessors(engine, task, &position, item, earlier, is_call).await?);
+            let restart = own.header.lineage().restart.as_ref();
+            let actor = inherit(engine, &child, &mut submission, &before, restart).await?;
+            let has_key = submission.plan.flow.singleton.is_some();
+            if has_key {
+                evaluate_keys(&mut submission.plan, &mut Vec::new());
+                let now = engine.now().await?;
+                submission.plan.flow.debounce(now, now);
+            }
+            let is_own = engine.create(&child, submission, actor, Vec::new()).await?.changed
+                || claim_id(engine, &child, family.meta.created_at).await?;
+            if is_own && has_key {
+                engine.start_task(&child).await?;
+            }
+            Ok(is_own)
         }
     });
     let input_bytes: usize = family.input.input.values().map(json_bytes).sum();
@@ -130,6 +147,7 @@ async fn read_family(
     view.load(Key::Meta, Some(Record::Meta(meta.clone())), None);
     let lease = |view: &View| child_lease(view, plan, &own.children.share);
     let (lease, leases_from) = engine.query_tree(&mut view, lease).await?;
+    let lineage = engine.query_tree(&mut view, |view| child_lineage(view, step)).await?;
     let with = match keys.get(2).and_then(take) {
         Some(Record::Value(with)) => with,
         _ => definition.plan.with.clone(),
@@ -163,6 +181,7 @@ async fn read_family(
         plan: ChildrenPlan::clone(plan),
         lease,
         leases_from,
+        lineage,
         sha256,
         input,
         earlier,
@@ -210,7 +229,8 @@ impl Family {
                 lease: self.lease.clone(),
                 flow: TaskFlow {
                     priority: plan.flow.priority.or(meta.flow.priority),
-                    ..meta.flow.inherited()
+                    fairness: meta.flow.inherited().fairness,
+                    ..plan.flow.clone()
                 },
                 ..plan.clone()
             },
@@ -224,7 +244,7 @@ impl Family {
             templated: self.plan.templated.clone(),
             named_in_if: self.plan.named_in_if.clone(),
             traceparent: meta.traceparent.clone(),
-            inherited: None,
+            inherited: self.lineage.clone().map(|it| Box::new(Inheritance::of_lineage(it, Vec::new()))),
             outgoing: BTreeMap::new(),
             result_to: None,
             prewritten: false,

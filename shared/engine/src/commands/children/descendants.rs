@@ -53,7 +53,7 @@ impl Engine {
     }
 
     /// Returns all descendants of a task, including ended and replaced ones.
-    pub(super) async fn descendants(
+    pub(crate) async fn descendants(
         &self,
         root: &TaskId,
         header: &Header,

@@ -7,10 +7,11 @@ use standfast_domain::ids::{StepId, TaskId};
 
 /// The jobs of a parent task.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Job {
+pub(crate) enum Job {
     Inbox,
     Children(StepId),
     Undo,
+    Collect,
 }
 
 type Work = (TaskId, Job);
@@ -20,7 +21,7 @@ type Work = (TaskId, Job);
 pub(crate) struct ActiveDrivers(Arc<Mutex<BTreeMap<Work, bool>>>);
 
 /// Marks a job as running until it is dropped.
-pub(super) struct Driver {
+pub(crate) struct Driver {
     drivers: ActiveDrivers,
     work: Work,
 }
@@ -37,7 +38,7 @@ impl ActiveDrivers {
     }
 
     /// Like [`Self::start`], for any job.
-    pub(super) fn start_job(&self, task: &TaskId, job: Job) -> Option<Driver> {
+    pub(crate) fn start_job(&self, task: &TaskId, job: Job) -> Option<Driver> {
         let work = (task.clone(), job);
         let mut active = self.lock();
         if let Some(again) = active.get_mut(&work) {
@@ -51,7 +52,7 @@ impl ActiveDrivers {
 
 impl Driver {
     /// Returns and clears the flag that is set when the job is requested again.
-    pub(super) fn is_wanted_again(&self) -> bool {
+    pub(crate) fn is_wanted_again(&self) -> bool {
         self.drivers.lock().get_mut(&self.work).is_some_and(std::mem::take)
     }
 }

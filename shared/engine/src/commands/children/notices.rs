@@ -8,8 +8,10 @@ use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::results::{self, ResultStatus};
 use standfast_domain::rules::{
-    ChildrenCommand, EndedChild, has_replaced_approved_output, is_guard,
+    ChildrenCommand, EndedChild, TreeCommand, has_replaced_approved_output, is_guard,
 };
+use standfast_domain::rules::lineage::LineageCommand;
+use standfast_domain::time::Time;
 use standfast_domain::state::index::{INBOX, notice_member, parse_notice_member, task_range};
 use standfast_domain::state::record::{Key, Record, TaskOutcome};
 
@@ -95,6 +97,31 @@ impl Engine {
         Ok(())
     }
 
+    /// Records the data sources of completed child tasks in the step that uses their results.
+    async fn pass_on_sources(
+        &self,
+        parent: &TaskId,
+        step: &StepId,
+        ended: &[EndedChild],
+    ) -> Result<(), EngineError> {
+        let completed = ended.iter().filter(|child| child.outcome == TaskOutcome::Completed);
+        let wants = Vec::from_iter(completed.map(|it| (it.position.task(parent), Key::Sources)));
+        let mut oldest: BTreeMap<String, (String, Time)> = BTreeMap::new();
+        for record in self.read_each(&wants).await? {
+            let Some(Record::Sources(sources)) = record else { continue };
+            for (name, version, since) in sources.unaccepted() {
+                if oldest.get(name).is_none_or(|(_, known)| since < *known) {
+                    oldest.insert(name.clone(), (version.clone(), since));
+                }
+            }
+        }
+        if !oldest.is_empty() {
+            let read = LineageCommand::ReadSources(step.clone(), oldest);
+            self.command_tree(parent, TreeCommand::Lineage(read)).await?;
+        }
+        Ok(())
+    }
+
     /// Applies one page of notices. Returns true if there may be more.
     async fn take_some_notices(&self, parent: &TaskId) -> Result<bool, EngineError> {
         let (after, before) = task_range(parent);
@@ -128,6 +155,7 @@ impl Engine {
         let steps = ended.into_iter().map(|(step, mut ended)| async move {
             self.mark_steered(parent, &step, &mut ended).await?;
             self.add_error(parent, &step, &mut ended).await?;
+            self.pass_on_sources(parent, &step, &ended).await?;
             self.command_children(parent, &step, ChildrenCommand::End(ended)).await
         });
         for taken in buffered(steps, BATCH_MAX).await {

@@ -4,14 +4,20 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use standfast_domain::ids::TaskId;
+use standfast_domain::error::CommandRejection;
+use standfast_domain::ids::{Principal, TaskId};
+use standfast_domain::plan::Plan;
+use standfast_domain::rules::Submission;
+use standfast_domain::rules::lineage::{ChildRestart, cancelled_again, child_restart};
+use standfast_domain::state::view::View;
 use standfast_domain::rules::fork::Inheritance;
 use standfast_domain::rules::fork::predecessors::{EarlierChild, earlier_children};
-use standfast_domain::state::record::{ChildPosition, Definition, Key, Record};
+use standfast_domain::state::record::{ChildPosition, Definition, Key, Restart};
 use standfast_domain::state::superseded::ParentStep;
 
 use super::ChildrenStep;
 use crate::commands::fork::with_effects_of;
+use crate::ports::StoreError;
 use crate::{Engine, EngineError};
 
 /// The steps that started matching child tasks, nearest first, with the index of each match.
@@ -28,7 +34,12 @@ pub(super) async fn earlier_tasks(
     if own.children.round_before == 0 && !definition.inherits && definition.replaces.is_none() {
         return Ok(None);
     }
-    let this = ParentStep { task: task.clone(), step: definition.plan.id.clone() };
+    // The ledger matches the effects of collected tasks by content, whichever call had sent them.
+    let is_collected = definition.replaces.as_ref().is_none_or(|it| it.child.is_some());
+    if definition.call.is_some() && own.header.lineage().has_collected && is_collected {
+        return Ok(None);
+    }
+    let this = ParentStep::new(task, &definition.plan.id);
     let mut open = vec![this.clone()];
     let (mut seen, mut found) = (BTreeSet::new(), Vec::new());
     while let Some(parent) = open.pop() {
@@ -44,14 +55,15 @@ pub(super) async fn earlier_tasks(
     Ok(Some(EarlierTasks(found)))
 }
 
-/// Returns what a new child task inherits from its predecessor.
-pub(super) async fn inherited_by(
+/// Returns the tasks that a new child task replaces, the nearest last.
+pub(super) async fn predecessors(
     engine: &Engine,
     task: &TaskId,
     position: &ChildPosition,
     item: Option<&Value>,
     earlier: Option<&EarlierTasks>,
-) -> Result<Option<Box<Inheritance>>, EngineError> {
+    is_call: bool,
+) -> Result<Vec<TaskId>, EngineError> {
     let mut candidates = Vec::new();
     for (parent, matches) in earlier.into_iter().flat_map(|earlier| &earlier.0) {
         let Some(Some(child)) = matches.get(position.index as usize) else { continue };
@@ -63,26 +75,105 @@ pub(super) async fn inherited_by(
     }
     // Nearer tasks are added last, so that their effects take precedence.
     // Every start counts: a task that was detached may have sent more since it was replaced.
-    let (mut inherited, mut seen) = (Inheritance::default(), BTreeSet::new());
+    let mut found = Vec::new();
     for (parent, next, item) in candidates.into_iter().rev().chain([(task, position.clone(), item)])
     {
         for start in 1..next.start {
             let before = ChildPosition { start, ..next.clone() }.task(parent);
-            if has_item(engine, &before, item).await? && seen.insert(before.clone()) {
-                inherited = with_effects_of(engine, &before, inherited).await?;
+            if has_item(engine, &before, item, is_call).await? && !found.contains(&before) {
+                found.push(before);
             }
         }
     }
-    Ok((!inherited.is_empty()).then(|| Box::new(inherited)))
+    Ok(found)
 }
 
-/// Returns true if a child task exists and was started for this item.
+/// Adds what a new child task inherits from its predecessors to its submission. Returns the actor
+/// who creates it: the person whose cancellation still applies, if there is one.
+pub(super) async fn inherit(
+    engine: &Engine,
+    child: &TaskId,
+    submission: &mut Submission,
+    predecessors: &[TaskId],
+    restart: Option<&Restart>,
+) -> Result<Principal, EngineError> {
+    let (Some(nearest), Some(link)) = (predecessors.last(), &submission.parent) else {
+        return Ok(Principal::system());
+    };
+    let (plan, step) = (&submission.plan, &link.position.step);
+    let decide = |view: &View| match view.meta()? {
+        meta if meta.kind == plan.kind && meta.input == plan.input => {
+            child_restart(view, step, restart)
+        }
+        _ => Ok(ChildRestart::Afresh),
+    };
+    let how = match engine.query(nearest, decide).await {
+        Err(EngineError::Refused(CommandRejection::TaskNotFound(_))) => ChildRestart::Afresh,
+        how => how?,
+    };
+    let mut inherited = submission.inherited.take().map_or_else(Inheritance::default, |it| *it);
+    if how == ChildRestart::Resume {
+        inherited.resume_as(child.clone(), submission.ceiling.effects.clone());
+    }
+    for task in predecessors {
+        if engine.read_header(task).await?.is_some() {
+            inherited = with_effects_of(engine, task, inherited).await?;
+        }
+    }
+    let mut actor = Principal::system();
+    match how {
+        ChildRestart::Afresh => {}
+        ChildRestart::Resume => inherited = with_results_of(engine, nearest, child, plan, inherited).await?,
+        ChildRestart::Cancelled(stop) => {
+            inherited.cancelled = Some(cancelled_again(nearest, link.parent(), step, &stop));
+            actor = stop.by;
+        }
+    }
+    submission.inherited = (!inherited.is_empty()).then(|| Box::new(inherited));
+    Ok(actor)
+}
+
+/// Adds the results of a failed task's finished steps, with copies of their files.
+async fn with_results_of(
+    engine: &Engine,
+    task: &TaskId,
+    child: &TaskId,
+    plan: &Plan,
+    begun: Inheritance,
+) -> Result<Inheritance, EngineError> {
+    let add = |view: &View| {
+        let mut all = begun.clone();
+        all.add_results(view, plan)?;
+        let kept = all.steps().filter(|(_, inherited)| inherited.result.is_some());
+        let kept = Vec::from_iter(kept.map(|(step, _)| step.clone()));
+        view.require(kept.iter().cloned().map(Key::Artifacts))?;
+        for step in kept {
+            if let artifacts @ [_, ..] = view.artifacts(&step)? {
+                all.add_artifacts(task, &step, artifacts.to_vec());
+            }
+        }
+        Ok(all)
+    };
+    let all = engine.query(task, add).await?;
+    for (to, from) in all.blobs() {
+        engine.core.large_records.blobs()?.link(from, to).await.map_err(StoreError::from)?;
+    }
+    if all.workspace.is_some() {
+        let blobs = engine.core.large_records.blobs()?;
+        blobs.link_workspace(task, child).await.map_err(StoreError::from)?;
+    }
+    Ok(all)
+}
+
+/// Returns true if a child task exists, was started for this item, and has not been collected.
 async fn has_item(
     engine: &Engine,
     task: &TaskId,
     item: Option<&Value>,
+    is_call: bool,
 ) -> Result<bool, EngineError> {
-    let meta = engine.read(task, &[Key::Meta]).await?.into_values().flatten().next();
-    let Some(Record::Meta(meta)) = meta else { return Ok(false) };
-    Ok(meta.parent.is_some_and(|parent| parent.item.as_ref() == item))
+    let view = engine.view(task, &[Key::Header, Key::Meta]).await?;
+    let (Ok(header), Ok(meta)) = (view.header(), view.meta()) else { return Ok(false) };
+    let is_collected = is_call && header.lineage().superseded.is_some();
+    Ok(!is_collected && meta.parent.as_ref().is_some_and(|parent| parent.item.as_ref() == item))
 }

@@ -10,12 +10,13 @@ use standfast_domain::rules::{Command, Submission};
 use standfast_domain::state::record::{ForkOrigin, Key};
 
 use crate::blobs::BlobStore;
-use crate::commands::fork::ForkPoint;
+use crate::commands::fork::{ForkPoint, move_before_undone};
 use crate::commands::overrides::replace_fields;
 use crate::commands::submission::{PlanRejection, SubmissionInput};
 use crate::commands::submitter::{SubmittedTask, Submitter};
+use crate::queries::access::require_visible;
 use crate::queries::checkpoints::find_checkpoint;
-use crate::queries::records::TaskRecords;
+use crate::queries::records::{TaskRecords, find_task};
 use crate::runtime::creation::prewrite_records;
 use crate::{Engine, EngineError, RequestError};
 
@@ -57,8 +58,10 @@ pub async fn fork_task(
     for (to, from) in submission.inherited.iter().flat_map(|inherited| inherited.blobs()) {
         blobs.link(from, to).await?;
     }
-    if submission.inherited.as_ref().is_some_and(|inherited| inherited.workspace.is_some()) {
-        blobs.link_workspace(&of.task, new).await?;
+    if let Some(inherited) = submission.inherited.as_ref().filter(|it| it.workspace.is_some())
+        && let Some(origin) = &inherited.forked_from
+    {
+        blobs.link_workspace(&origin.task, new).await?;
     }
     let submission = Submission { prewritten: true, ..submission };
     let command = Command::Submit(Box::new(submission));
@@ -73,7 +76,13 @@ pub async fn prepare_fork(
 ) -> Result<(TaskId, Submission), RequestError> {
     let (engine, caller) = (submitter.engine, submitter.caller);
     let ForkOptions { from, input, plan, plan_dir, key, sha256 } = options;
-    let origin = origin(engine, of, from.as_deref()).await?;
+    let latest = match from {
+        None => latest_visible(engine, caller, of).await?,
+        Some(_) => None,
+    };
+    let of = latest.as_ref().unwrap_or(of);
+    let mut origin = origin(engine, of, from.as_deref()).await?;
+    move_before_undone(engine, &mut origin).await?;
     let mut point = ForkPoint::read(engine, origin).await?;
 
     let is_changed = input.is_some() || plan.is_some();
@@ -100,6 +109,19 @@ pub async fn prepare_fork(
     }
     let inherited = Some(Box::new(inherited));
     Ok((new, Submission { sha256, idempotency_key: key, inherited, ..submission }))
+}
+
+/// Returns the latest generation of a task that has continued as new.
+async fn latest_visible(
+    engine: &Engine,
+    caller: &Identity,
+    of: &TaskRecords,
+) -> Result<Option<TaskRecords>, RequestError> {
+    let (latest, _) = engine.latest_generation(&of.task, &of.header).await?;
+    if latest == of.task {
+        return Ok(None);
+    }
+    require_visible(caller, &of.task, find_task(engine, &latest).await?).map(Some)
 }
 
 async fn origin(

@@ -51,7 +51,7 @@ pub(crate) fn check_references(
 }
 
 /// Replaces the templates in a task's fairness, singleton and debounce keys.
-pub(super) fn evaluate_keys(plan: &mut Plan, errors: &mut Vec<Fault>) {
+pub(crate) fn evaluate_keys(plan: &mut Plan, errors: &mut Vec<Fault>) {
     for (at, key) in plan.flow.keys_mut() {
         let (template, before) = (Value::from(key.as_str()), errors.len());
         check_template(&template, at, "args", "`input`", errors);

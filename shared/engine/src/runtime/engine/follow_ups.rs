@@ -68,11 +68,7 @@ impl Engine {
                     return Ok(done.changed);
                 }
                 Err(DecideError::Rejected(refusal)) => return Err(refusal.into()),
-                Err(DecideError::MissingRecords(keys)) => {
-                    for (key, record) in self.read(task, &keys).await? {
-                        view.load(key, record, None);
-                    }
-                }
+                Err(DecideError::MissingRecords(keys)) => self.load_missing(&mut view, keys).await?,
             }
         }
     }
@@ -93,14 +89,23 @@ impl Engine {
                 false => Ok(false),
             };
         }
+        if header.lineage().is_collecting {
+            self.collect_replaced(task).await?;
+        }
         match header_follow_up(header) {
             Some(FollowUp::AdvanceEnding) => {
+                if header.continued().is_some() {
+                    self.start_successor(task).await?;
+                }
                 if header.children_open > 0 {
                     self.leave_children(task).await?;
                 }
                 let claimed = self.claimed_steps(task).await?;
                 if claimed.is_empty() && header.children > 0 && header.children_open == 0 {
                     self.undo_children(task).await?;
+                }
+                if header.lineage().chain.is_some() {
+                    self.undo_generations(task).await?;
                 }
                 let command = Command::AdvanceEnding { claimed };
                 let done = self.execute(task, command, Principal::system(), Vec::new()).await?;
@@ -109,6 +114,10 @@ impl Engine {
             Some(todo) => self.execute_follow_up(task, &todo).await,
             None => Ok(false),
         }
+    }
+
+    async fn continue_latest(&self, task: &TaskId) -> Result<(), EngineError> {
+        self.continue_task(&self.latest_task(task).await?).await.map(drop)
     }
 
     /// Lists the steps of a task that have a claim.
@@ -209,6 +218,7 @@ pub(super) async fn run_deferred_work(
         tokio::spawn(async move {
             let done = match &next {
                 DeferredWork::Continue(task) => engine.continue_task(task).await.map(|_| ()),
+                DeferredWork::ContinueLatest(task) => engine.continue_latest(task).await,
                 DeferredWork::WakeReadySteps(task) => engine.wake_task(task).await,
                 DeferredWork::MoveChildren(task, step) => {
                     engine.move_children(task, step).await.map(|_| ())

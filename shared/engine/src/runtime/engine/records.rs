@@ -98,10 +98,27 @@ impl Engine {
                 Err(DecideError::Rejected(rejection)) => return Err(rejection.into()),
                 Err(DecideError::MissingRecords(keys)) => keys,
             };
-            for (key, record) in self.read(task, &missing).await? {
-                view.load(key, record, None);
-            }
+            self.load_missing(&mut view, missing).await?;
         }
+    }
+
+    /// Loads records into a view, including those of other tasks.
+    pub(crate) async fn load_missing(
+        &self,
+        view: &mut View,
+        keys: Vec<Key>,
+    ) -> Result<(), EngineError> {
+        let (others, own): (Vec<Key>, Vec<Key>) =
+            keys.into_iter().partition(|key| matches!(key, Key::Foreign(..)));
+        for (key, record) in self.read(view.task(), &own).await? {
+            view.load(key, record, None);
+        }
+        let locate = |key: Key| Some((key.other_task()?.clone(), key));
+        let wants = Vec::from_iter(others.into_iter().filter_map(locate));
+        for (record, (_, key)) in self.read_each(&wants).await?.into_iter().zip(wants) {
+            view.load(key, record, None);
+        }
+        Ok(())
     }
 
     /// Reads records of any scope without decoding them.

@@ -9,7 +9,7 @@ use standfast_domain::flow::{
 use standfast_domain::ids::{PARTITIONS, Principal, TaskId, TaskKind};
 use standfast_domain::rules::flow::FlowCommand;
 use standfast_domain::rules::{Command, Submission};
-use standfast_domain::state::record::{FLOW_FORMAT, Key, Record, StopMode};
+use standfast_domain::state::record::{FLOW_FORMAT, Header, Key, Record, StopMode};
 
 use super::Engine;
 use crate::ports::crash;
@@ -127,6 +127,21 @@ impl Engine {
         Ok(None)
     }
 
+    /// Returns the owner of a task's key, if the task was withdrawn in its favour.
+    pub(crate) async fn preferred_owner(
+        &self,
+        task: &TaskId,
+    ) -> Result<Option<(Exclusion, TaskId)>, EngineError> {
+        let view = self.view(task, &[Key::Header, Key::Meta]).await?;
+        let (Ok(header), Ok(meta)) = (view.header(), view.meta()) else { return Ok(None) };
+        let is_withdrawn = header.start_at.is_some() && header.pending_start().is_none();
+        let Some(key) = meta.flow.singleton.as_ref().filter(|_| is_withdrawn) else {
+            return Ok(None);
+        };
+        let key = KeyRecord::new(&meta.submitted_by, &meta.kind, key);
+        Ok(self.read_key(&key).await?.state.map(|state| (key.exclusion, state.owner.task)))
+    }
+
     async fn acquire_key(
         &self,
         key: &KeyRecord,
@@ -167,7 +182,8 @@ impl Engine {
                 }
                 Exclusion::Skip | Exclusion::Join => continue,
             };
-            match self.execute(&replaced.task, command, Principal::system(), Vec::new()).await {
+            let latest = self.latest_task(&replaced.task).await?;
+            match self.execute(&latest, command, Principal::system(), Vec::new()).await {
                 Ok(_) | Err(EngineError::Refused(_)) => {} // it is already ending
                 Err(error) => return Err(error),
             }
@@ -203,9 +219,15 @@ impl Engine {
         let keys: Vec<_> = tasks.iter().map(|it| (it.task.clone(), Key::Header)).collect();
         let mut statuses = Vec::new();
         for (task, record) in tasks.into_iter().zip(self.read_each(&keys).await?) {
-            let header =
-                if let Some(Record::Header(header)) = &record { Some(header) } else { None };
-            let liveness = key.exclusion.liveness(&task, header);
+            let header = match record {
+                // A chain holds the key of its first task.
+                Some(Record::Header(first)) => {
+                    let (_, latest) = self.latest_generation(&task.task, &first).await?;
+                    Some(Header { created_at: first.created_at, ..latest })
+                }
+                _ => None,
+            };
+            let liveness = key.exclusion.liveness(&task, header.as_ref());
             statuses.push((task, liveness));
         }
         Ok(KeyStatus { state, version, tasks: statuses })

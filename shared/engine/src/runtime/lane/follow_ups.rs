@@ -2,7 +2,7 @@
 
 use standfast_domain::ids::StepId;
 use standfast_domain::rules::TreeCommand;
-use standfast_domain::state::event::{Change, Event, TreeChange};
+use standfast_domain::state::event::{Change, Event, LineageChange, TreeChange};
 use standfast_domain::state::record::Phase;
 use standfast_domain::state::view::View;
 
@@ -15,7 +15,8 @@ pub(super) fn defer(core: &EngineCore, view: &View, events: &[Event]) {
         Phase::Closing { .. } => true,
         Phase::Undoing { .. } => header.undo_open == 0,
         Phase::Ended { .. } => header.has_stale_entries,
-        Phase::Main | Phase::Finally { .. } => false,
+        Phase::Main => header.lineage().is_collecting,
+        Phase::Finally { .. } => false,
     };
     for event in events {
         match &event.change {
@@ -27,18 +28,36 @@ pub(super) fn defer(core: &EngineCore, view: &View, events: &[Event]) {
             }
             Change::StopStrengthened { .. } => core.defer(DeferredWork::MoveAllChildren(task())),
             Change::TreeChanged(TreeChange::CascadeRequested(_)) => continues = true,
+            Change::TreeChanged(TreeChange::Lineage(LineageChange::CollectionFinished)) => {
+                core.defer(DeferredWork::WakeReadySteps(task()));
+            }
             Change::StepSucceeded { step, .. } => withdraw_shortfalls(core, view, step),
             Change::TaskEnded { .. } | Change::StartReached => {
                 if view.meta().is_ok_and(|meta| meta.flow.singleton.is_some()) {
                     core.defer(DeferredWork::ReleaseKey(task()));
                 }
                 notify_parent(core, view);
+                notify_lineage(core, view);
             }
             _ => {}
         }
     }
     if continues {
         core.defer(DeferredWork::Continue(task()));
+    }
+}
+
+/// Continues the tasks that wait for the end of a generation or of a replaced task.
+fn notify_lineage(core: &EngineCore, view: &View) {
+    let Some(header) = view.header().ok().filter(|header| header.state.is_final()) else { return };
+    if let Some((by, _)) = &header.lineage().superseded {
+        return core.defer(DeferredWork::Continue(by.clone()));
+    }
+    let Some(chain) = &header.lineage().chain else { return };
+    if header.continued().is_none() {
+        core.defer(DeferredWork::ReleaseKey(chain.first.clone()));
+    } else if view.gate().is_ok_and(|gate| gate.reopened_for_undo) {
+        core.defer(DeferredWork::ContinueLatest(view.task().clone()));
     }
 }
 

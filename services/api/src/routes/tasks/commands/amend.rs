@@ -12,7 +12,7 @@ use standfast_engine::commands::task_control::{TaskChange, amend_task};
 use standfast_protocol::paths;
 use standfast_protocol::tasks::{AmendRequest, AmendResponse};
 
-use crate::middleware::auth::{AuthorizedTask, required};
+use crate::middleware::auth::{AuthorizedJob, AuthorizedTask, required};
 use crate::middleware::extract::{self, bad_parameter, check_note};
 use crate::middleware::problems::ApiError;
 use crate::{Api, views};
@@ -23,7 +23,7 @@ use crate::{Api, views};
     responses((status = 200, body = AmendResponse, description = "The task was amended")))]
 pub(crate) async fn amend(
     State(api): State<Api>,
-    AuthorizedTask { records, caller, .. }: AuthorizedTask<required::Operate>,
+    AuthorizedJob(AuthorizedTask { records, caller, .. }): AuthorizedJob<required::Operate>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<AmendResponse>, ApiError> {

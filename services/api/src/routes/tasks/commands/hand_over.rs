@@ -10,7 +10,7 @@ use standfast_protocol::limits::REQUEST_BYTES_MAX;
 use standfast_protocol::paths;
 use standfast_protocol::tasks::{HandOverRequest, HandOverResponse};
 
-use crate::middleware::auth::{AuthorizedTask, required};
+use crate::middleware::auth::{AuthorizedJob, AuthorizedTask, required};
 use crate::middleware::extract::{self, bad_parameter, check_note};
 use crate::middleware::problems::ApiError;
 use crate::{Api, views};
@@ -21,7 +21,7 @@ use crate::{Api, views};
     responses((status = 200, body = HandOverResponse, description = "The task's new owner")))]
 pub(crate) async fn hand_over(
     State(api): State<Api>,
-    AuthorizedTask { records, caller, .. }: AuthorizedTask<required::HandOver>,
+    AuthorizedJob(AuthorizedTask { records, caller, .. }): AuthorizedJob<required::HandOver>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<HandOverResponse>, ApiError> {

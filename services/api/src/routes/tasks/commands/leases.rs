@@ -13,7 +13,7 @@ use standfast_protocol::leases::{ChangeLeaseRequest, LeaseAction as Wanted, Leas
 use standfast_protocol::limits::REQUEST_BYTES_MAX;
 use standfast_protocol::paths;
 
-use crate::middleware::auth::{AuthorizedTask, required};
+use crate::middleware::auth::{AuthorizedJob, AuthorizedTask, required};
 use crate::middleware::extract::{self, check_note};
 use crate::middleware::problems::ApiError;
 use crate::{Api, views};
@@ -24,7 +24,7 @@ use crate::{Api, views};
     responses((status = 200, body = LeaseView, description = "The lease")))]
 pub(crate) async fn get(
     State(api): State<Api>,
-    AuthorizedTask { records, .. }: AuthorizedTask<required::View>,
+    AuthorizedJob(AuthorizedTask { records, .. }): AuthorizedJob<required::View>,
 ) -> Result<Json<LeaseView>, ApiError> {
     let (header, lease) = task_lease(api.engine(), &records.task).await?;
     Ok(Json(views::lease::view(&records.task, &header, lease.as_ref())))
@@ -36,7 +36,7 @@ pub(crate) async fn get(
     responses((status = 200, body = LeaseView, description = "The updated lease")))]
 pub(crate) async fn change(
     State(api): State<Api>,
-    AuthorizedTask { records, caller, .. }: AuthorizedTask<required::Operate>,
+    AuthorizedJob(AuthorizedTask { records, caller, .. }): AuthorizedJob<required::Operate>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<LeaseView>, ApiError> {

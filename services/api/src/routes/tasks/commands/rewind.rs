@@ -106,6 +106,9 @@ fn view(plan: domain::RewindPlan) -> RewindPlan {
         step: tasks.step.to_string(),
         total: tasks.total,
         open: tasks.open,
+        successor: tasks.successor.map(|task| task.to_string()),
+        effects: tasks.effects,
+        cancelled: tasks.cancelled,
         choice: match tasks.choice {
             domain::TasksChoice::Stop => TasksChoice::Stop,
             domain::TasksChoice::Keep => TasksChoice::Keep,

@@ -13,7 +13,7 @@ use standfast_protocol::problem::ProblemKind;
 use standfast_protocol::signals::{SignalRequest, SignalResponse, SignalTaskResponse};
 
 use crate::Api;
-use crate::middleware::auth::{Authorized, AuthorizedTask, required};
+use crate::middleware::auth::{AuthorizedJob, Authorized, AuthorizedTask, required};
 use crate::middleware::extract::{self, bad_parameter};
 use crate::middleware::problems::ApiError;
 
@@ -23,7 +23,7 @@ use crate::middleware::problems::ApiError;
     responses((status = 200, body = SignalTaskResponse, description = "The signal was accepted")))]
 pub(crate) async fn to_task(
     State(api): State<Api>,
-    AuthorizedTask { records, caller, .. }: AuthorizedTask<required::View>,
+    AuthorizedJob(AuthorizedTask { records, caller, .. }): AuthorizedJob<required::View>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<SignalTaskResponse>, ApiError> {

@@ -8,7 +8,7 @@ use standfast_protocol::paths;
 use standfast_protocol::standing::{StandingApproval, StandingApprovalList};
 
 use crate::Api;
-use crate::middleware::auth::{AuthorizedTask, required};
+use crate::middleware::auth::{AuthorizedJob, AuthorizedTask, required};
 use crate::middleware::extract::PathParams;
 use crate::middleware::problems::ApiError;
 
@@ -16,7 +16,7 @@ use crate::middleware::problems::ApiError;
 #[utoipa::path(get, path = paths::STANDING_APPROVALS, tag = "answers",
     params(("id" = String, Path, description = "The task ID")),
     responses((status = 200, body = StandingApprovalList, description = "The approvals")))]
-pub(crate) async fn list(task: AuthorizedTask<required::View>) -> Json<StandingApprovalList> {
+pub(crate) async fn list(AuthorizedJob(task): AuthorizedJob<required::View>) -> Json<StandingApprovalList> {
     render(&task.records.gate.standing)
 }
 
@@ -31,7 +31,7 @@ pub(crate) async fn list(task: AuthorizedTask<required::View>) -> Json<StandingA
     responses((status = 200, body = StandingApprovalList, description = "The remaining ones")))]
 pub(crate) async fn revoke(
     State(api): State<Api>,
-    AuthorizedTask { records, caller, .. }: AuthorizedTask<required::View>,
+    AuthorizedJob(AuthorizedTask { records, caller, .. }): AuthorizedJob<required::View>,
     path: PathParams,
 ) -> Result<Json<StandingApprovalList>, ApiError> {
     Ok(render(&revoke_standing(api.engine(), &caller.identity, &records, path.name()).await?))

@@ -15,7 +15,7 @@ use standfast_protocol::problem::ProblemKind;
 use standfast_protocol::stops::{DIGEST_CHARS_MIN, Settlement, StopPlan, StopPlanQuery};
 use standfast_protocol::tasks::{StopMode, StopRequest, StopResponse};
 
-use crate::middleware::auth::{AuthorizedTask, required};
+use crate::middleware::auth::{AuthorizedJob, AuthorizedTask, required};
 use crate::middleware::extract::{self, bad_parameter, check_note};
 use crate::middleware::problems::ApiError;
 use crate::{Api, views};
@@ -29,7 +29,7 @@ const DIGEST_CHARS: usize = 64;
     responses((status = 200, body = StopPlan, description = "The preview and its digest")))]
 pub(crate) async fn plan(
     State(api): State<Api>,
-    AuthorizedTask { records, .. }: AuthorizedTask<required::View>,
+    AuthorizedJob(AuthorizedTask { records, .. }): AuthorizedJob<required::View>,
     uri: Uri,
 ) -> Result<Json<StopPlan>, ApiError> {
     let query: StopPlanQuery = extract::query(&uri)?;
@@ -58,7 +58,7 @@ async fn stop_plan_view(
     responses((status = 200, body = Settlement, description = "The state of each affected item")))]
 pub(crate) async fn settlement(
     State(api): State<Api>,
-    AuthorizedTask { records, .. }: AuthorizedTask<required::View>,
+    AuthorizedJob(AuthorizedTask { records, .. }): AuthorizedJob<required::View>,
 ) -> Result<Json<Settlement>, ApiError> {
     let settlement = api.engine().settlement(&records.task).await?;
     let now = api.engine().now().await?;
@@ -81,7 +81,7 @@ async fn tasks_below(api: &Api, base: &TaskRecords) -> Result<Option<String>, Ap
     responses((status = 200, body = StopResponse, description = "The stop was accepted")))]
 pub(crate) async fn stop(
     State(api): State<Api>,
-    AuthorizedTask { records, caller, .. }: AuthorizedTask<required::Stop>,
+    AuthorizedJob(AuthorizedTask { records, caller, .. }): AuthorizedJob<required::Stop>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<StopResponse>, ApiError> {

@@ -1,6 +1,6 @@
 //! Waits for task results.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
 use standfast_domain::ids::TaskId;
+use standfast_domain::state::record::CONTINUED_AS;
 use standfast_engine::queries::results::batch::read_results;
 use standfast_engine::runtime::result_notices::ResultWatch;
 use standfast_protocol::limits::{BATCH_TASKS_MAX, REQUEST_BYTES_MAX};
@@ -43,9 +44,10 @@ pub(crate) async fn get(
 ) -> Result<Json<TaskResult>, ApiError> {
     let (task, query) = (path.task()?, extract::query::<ResultQuery>(&uri)?);
     let mut wait = Wait::begin(api, caller, [task].into(), extract::wait(query.wait_ms)?)?;
+    wait.follows = query.follow;
     let mut latest = None;
     while let Some(mut results) = wait.next().await {
-        latest = results.pop();
+        latest = results.pop().or(latest);
     }
     let (_, result) = latest.ok_or_else(|| ApiError::internal(&"a result was never read"))?;
     result.map(Json)
@@ -75,7 +77,8 @@ pub(crate) async fn stream(
             Err(error) => write_line(&mut malformed, &id, Err(error)),
         }
     }
-    let wait = Wait::begin(api, caller, tasks, extract::wait(Some(request.wait_ms))?)?;
+    let mut wait = Wait::begin(api, caller, tasks, extract::wait(Some(request.wait_ms))?)?;
+    wait.follows = request.follow;
     let chunks = stream::unfold(wait, |mut wait| async move {
         let mut chunk = Vec::new();
         for (task, result) in wait.next().await?.into_iter().filter(|it| !is_pending(&it.1)) {
@@ -108,6 +111,10 @@ struct Wait {
     watch: ResultWatch,
     /// The tasks to read before waiting again.
     unread: BTreeSet<TaskId>,
+    /// Whether to follow tasks that have continued as new.
+    follows: bool,
+    /// For each task that is watched, the tasks of the request that it stands for.
+    stands_for: BTreeMap<TaskId, Vec<TaskId>>,
     until: Instant,
     _permit: OwnedSemaphorePermit,
 }
@@ -124,7 +131,9 @@ impl Wait {
             ApiError::too_many("this API process is waiting for too many results; retry later")
         })?;
         let (watch, until) = (api.engine().watch_results(tasks.clone()), Instant::now() + longest);
-        Ok(Self { api, caller, watch, unread: tasks, until, _permit: permit })
+        let stands_for = tasks.iter().map(|task| (task.clone(), vec![task.clone()])).collect();
+        let (unread, follows) = (tasks, false);
+        Ok(Self { api, caller, watch, unread, follows, stands_for, until, _permit: permit })
     }
 
     /// Reads tasks that may have changed. Returns `None` once none is pending or the time is up.
@@ -143,11 +152,42 @@ impl Wait {
             Vec::from_iter(std::iter::from_fn(|| self.unread.pop_first()).take(CHUNK_TASKS));
         let reads = Box::pin(self.read(&tasks)).await;
         let reads = reads.unwrap_or_else(|error| vec![Err(error); tasks.len()]);
-        let results = Vec::from_iter(tasks.into_iter().zip(reads));
-        for (task, _) in results.iter().filter(|(_, read)| !is_pending(read)) {
-            self.watch.remove(task);
+        let mut results = Vec::with_capacity(tasks.len());
+        for (task, read) in tasks.into_iter().zip(reads) {
+            let requested = match is_pending(&read) {
+                true => self.stands_for.get(&task).cloned(),
+                false => {
+                    self.watch.remove(&task);
+                    self.stands_for.remove(&task)
+                }
+            };
+            let requested = requested.unwrap_or_default();
+            match Box::pin(self.later_generation(&task, &read)).await {
+                Ok(Some(later)) => {
+                    self.stands_for.entry(later.clone()).or_default().extend(requested);
+                    self.watch.add(later.clone());
+                    self.unread.insert(later);
+                }
+                later => {
+                    let read = later.and(read);
+                    results.extend(requested.into_iter().map(|task| (task, read.clone())));
+                }
+            }
         }
         Some(results)
+    }
+
+    /// Returns the task whose result replaces this one. Older SDKs name their successor only in
+    /// their output.
+    async fn later_generation(&self, task: &TaskId, read: &Read) -> Result<Option<TaskId>, ApiError> {
+        let Some(result) = read.as_ref().ok().filter(|_| self.follows) else { return Ok(None) };
+        let fields = result.output.as_object().filter(|fields| fields.len() == 1);
+        let named = fields.and_then(|it| TaskId::parse(it.get(CONTINUED_AS)?.as_str()?).ok());
+        if named.is_none() && result.status != ResultStatus::Cancelled {
+            return Ok(None);
+        }
+        let latest = self.api.engine().latest_task(task).await?;
+        Ok([Some(latest), named].into_iter().flatten().find(|later| later != task))
     }
 
     /// Checks permissions on every read, because they can change during a wait.

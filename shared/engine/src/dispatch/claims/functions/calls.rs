@@ -51,7 +51,7 @@ impl FunctionContext {
         &self.queue
     }
 
-    /// Keeps the queue and labels of a function that continues as a new task.
+    /// Keeps the queue and labels of a function that starts itself. Older SDKs continue that way.
     fn pass_on_options(&self, step: &mut Value) {
         if step["join"] == "none"
             && step["with"]["plan"]["function"] == self.name

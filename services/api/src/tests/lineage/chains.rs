@@ -1,0 +1,158 @@
+//! Tasks that continue as new.
+
+use serde_json::json;
+
+use super::Function;
+
+#[tokio::test]
+async fn a_successor_keeps_the_lease_people_and_deadline() {
+    let mut first = Function::start(json!({ "lease": { "limits": { "usd": 1 } },
+        "labels": { "shop": "a" }, "deadline": "1h" }))
+    .await;
+    assert!(first.spend("think", 0.4).await);
+    first.task.ok("own", "hand-over", json!({ "to": "user:ben" })).await;
+    let mut second = first.continue_as_new(json!({})).await;
+    first.task.assert_state("completed").await;
+    let (view, id) = (second.task.get("").await, first.task.id());
+    assert_eq!((&view["owner"], &view["labels"]["shop"]), (&json!("user:ben"), &json!("a")));
+    assert_eq!((&view["lineage"]["first"], &view["lineage"]["generation"]), (&json!(id), &json!(2)));
+    assert!(view["deadline"].is_string() || view["deadline_at"].is_string(), "{view}");
+    assert!(second.spend("think", 0.4).await);
+    assert!(!second.spend("more", 0.4).await);
+    second.task.assert_state("blocked").await;
+    assert_eq!(second.task.get("").await["cost_usd_micros"], 800_000);
+}
+
+#[tokio::test]
+async fn unread_signals_reach_the_successor_in_order() {
+    let mut first = Function::start(json!({})).await;
+    for n in 0..3 {
+        let signal = json!({ "name": "m", "payload": n, "id": format!("id-{n}") });
+        first.task.ok("own", "signals", signal).await;
+    }
+    first.wait_for("abandoned", "m").await;
+    let mut second = first.continue_as_new(json!({ "unread": ["abandoned"] })).await;
+    for (n, id) in [(9, "id-1"), (3, "id-3")] {
+        first.task.ok("own", "signals", json!({ "name": "m", "payload": n, "id": id })).await;
+    }
+    for n in 0..4 {
+        second.wait_for(&format!("m{n}"), "m").await;
+        assert_eq!(second.task.get(&format!("steps/m{n}")).await["output"], n);
+    }
+    second.finish().await;
+}
+
+#[tokio::test]
+async fn commands_and_results_follow_the_chain_from_any_generation() {
+    let mut first = Function::start(json!({})).await;
+    let mut second = first.continue_as_new(json!({})).await;
+    let mut third = second.continue_as_new(json!({})).await;
+    third.suspend().await;
+    assert_eq!(first.task.get("").await["lineage"]["latest"], json!(third.task.id()));
+    assert_eq!(first.task.get("result?follow=true").await["status"], "pending");
+    first.task.ok("own", "stop", json!({})).await;
+    third.task.assert_state("cancelled").await;
+    let result = second.task.get("result?follow=true").await;
+    assert_eq!((&result["status"], &result["task"]), (&json!("cancelled"), &json!(third.task.id())));
+    let rewind = first.task.send("own", "POST", "rewind/plan", json!({ "to": "main" })).await;
+    assert!(rewind.json()["detail"].to_string().contains("was cancelled"), "{}", rewind.json());
+}
+
+#[tokio::test]
+async fn a_task_that_is_cancelled_before_it_returns_has_no_successor() {
+    let mut first = Function::start(json!({})).await;
+    first.start_task("next", json!({}), "none", json!({}), json!({ "kind": "continue" })).await;
+    first.task.ok("own", "stop", json!({})).await;
+    first.task.complete(&first.claim, json!({})).await;
+    first.task.assert_state("cancelled").await;
+    let successor = first.task.of(&first.started("next").await);
+    assert_eq!(successor.send("own", "GET", "", json!(null)).await.status, 404);
+}
+
+#[tokio::test]
+async fn a_chain_keeps_its_singleton_key() {
+    let options = json!({ "singleton": { "key": "watch" } });
+    let mut first = Function::start(options.clone()).await;
+    let second = first.continue_as_new(json!({})).await;
+    let plan = json!({ "kind": "test", "steps": [{ "id": "a", "uses": "echo" }],
+        "wait_for_handlers": true });
+    let plan = super::with(plan, options);
+    assert_eq!(first.task.send("own", "POST", "/v1/tasks", plan.clone()).await.status, 409);
+    second.finish().await;
+    first.task.ok("own", "/v1/tasks", plan).await;
+}
+
+#[tokio::test]
+async fn a_rewind_replaces_the_successors_and_reuses_their_payments() {
+    let mut first = Function::start(json!({ "lease": { "limits": { "usd": 1 } } })).await;
+    first.mark("start").await;
+    let mut second = first.continue_as_new(json!({})).await;
+    let key = second.pay("pay", 20).await["key"].clone();
+    let mut third = second.continue_as_new(json!({})).await;
+    third.pay("pay", 30).await;
+    assert!(third.spend("think", 0.7).await);
+    third.suspend().await;
+    first.task.ok("own", "signals", json!({ "name": "m", "payload": 7 })).await;
+
+    let preview = first.task.rewind(json!({ "to": "start" })).await;
+    let tasks = &preview["tasks"][0];
+    assert_eq!([&tasks["total"], &tasks["open"], &tasks["effects"]], [2, 1, 2]);
+    third.task.assert_state("cancelled").await;
+    let mut again = Function::claim(&first.task).await;
+    assert_eq!(third.task.get("").await["lineage"]["latest"], json!(first.task.id()));
+    let mut second = again.continue_as_new(json!({})).await;
+    second.wait_for("m", "m").await;
+    assert_eq!(second.task.get("steps/m").await["output"], 7);
+    assert_eq!(second.pay("pay", 20).await["do"], "kept");
+    assert_eq!(second.task.get("effects").await["effects"][0]["key"], key);
+    assert_eq!(second.pay("changed", 31).await["do"], "ended");
+    let effect = &second.task.get("steps/changed").await["hold"]["effect"];
+    assert_eq!([&effect["earlier_request"], &effect["request"]], [r#"{"usd":30}"#, r#"{"usd":31}"#]);
+    assert!(!second.spend("think", 0.7).await, "the replaced tasks have spent it");
+    first.task.assert_state("completed").await;
+}
+
+#[tokio::test]
+async fn a_cancellation_undoes_earlier_generations_latest_first() {
+    let undo = |usd| json!({ "undo": { "uses": "echo", "with": { "refund": usd } } });
+    let mut first = Function::start(json!({})).await;
+    first.pay_with("pay", 1, undo(1)).await;
+    let mut second = first.continue_as_new(json!({})).await;
+    let mut third = second.continue_as_new(json!({})).await;
+    third.pay_with("pay", 3, undo(3)).await;
+    let mut fourth = third.continue_as_new(json!({})).await;
+    fourth.suspend().await;
+    let preview = first.task.get("stop-plan?mode=undo").await;
+    let items = preview["items"].as_array().unwrap().iter();
+    assert_eq!(items.filter(|item| item["task"].is_string()).count(), 2, "{preview}");
+    first.task.ok("own", "stop", json!({ "mode": "undo", "digest": preview["digest"] })).await;
+    for usd in [3, 1] {
+        fourth.task.assert_state("cancelling").await;
+        assert_eq!(first.task.run("pay~undo-1", json!({})).await["input"]["refund"], usd);
+    }
+    fourth.task.assert_state("cancelled").await;
+    first.task.assert_state("cancelled").await;
+}
+
+#[tokio::test]
+async fn outdated_data_of_an_earlier_generation_holds_a_payment() {
+    let mut first = Function::start(json!({})).await;
+    first.read_source("read", "prices").await;
+    let mut second = first.continue_as_new(json!({})).await;
+    second.assert_held_once_outdated("prices").await;
+}
+
+impl Function {
+    pub(super) async fn read_source(&mut self, id: &str, name: &str) {
+        self.call(id, json!(0), json!({}), json!({})).await;
+        let claim = self.task.claim(id).await;
+        self.task.report(&claim, "sources", json!({ "name": name, "version": "1" })).await;
+        self.task.complete(&claim, json!({})).await;
+    }
+
+    pub(super) async fn assert_held_once_outdated(&mut self, name: &str) {
+        self.task.ok("own", "/v1/sources", json!({ "name": name, "version": "2" })).await;
+        assert_eq!(self.pay("pay", 1).await["do"], "ended");
+        assert_eq!(self.task.get("").await["holds"][0]["reason"], "stale_data");
+    }
+}

@@ -1,0 +1,118 @@
+//! Child tasks and detached tasks of functions.
+
+use serde_json::json;
+
+use super::Function;
+
+#[tokio::test]
+async fn detached_tasks_and_successors_draw_on_one_budget() {
+    let mut first = Function::start(json!({ "lease": { "limits": { "usd": 1 } } })).await;
+    let mut detached = first.child("notify", json!({}), "none").await;
+    assert!(first.spend("a", 0.3).await);
+    let mut second = first.continue_as_new(json!({})).await;
+    assert!(detached.spend("a", 0.3).await);
+    assert!(second.spend("a", 0.3).await);
+    assert!(!detached.spend("b", 0.3).await);
+    assert!(!second.spend("b", 0.3).await);
+    detached.task.ok("own", "answers", json!({ "answer": "grant" })).await;
+    detached.task.run("b", json!({})).await;
+    detached.finish().await;
+    first.task.assert_state("completed").await;
+}
+
+#[tokio::test]
+async fn a_rewind_cancels_a_detached_task_and_a_cancellation_lists_it() {
+    let mut parent = Function::start(json!({})).await;
+    parent.mark("start").await;
+    let mut detached = parent.child("notify", json!({}), "none").await;
+    detached.pay("pay", 5).await;
+    detached.suspend().await;
+    parent.suspend().await;
+    assert_eq!(parent.task.get("stop-plan").await["detached"], json!([detached.task.id()]));
+    assert_eq!(parent.task.rewind(json!({ "to": "start" })).await["tasks"][0]["open"], 1);
+    detached.task.assert_state("cancelled").await;
+    let mut parent = Function::claim(&parent.task).await;
+    let mut again = parent.child("notify", json!({}), "none").await;
+    assert_eq!(again.pay("pay", 5).await["do"], "kept");
+}
+
+#[tokio::test]
+async fn a_singleton_that_a_task_starts_twice_runs_once() {
+    let mut parent = Function::start(json!({})).await;
+    for (id, mode) in [("a", "join"), ("b", "join"), ("c", "skip")] {
+        let plan = json!({ "singleton": { "key": "k", "mode": mode } });
+        parent.start_task(id, json!({}), "none", plan, json!({})).await;
+    }
+    assert_eq!(parent.started("a").await, parent.started("b").await);
+    assert_eq!(parent.task.status("c").await, "failed");
+    Function::claim(&parent.task).await.finish().await;
+    assert!(parent.task.claims_nothing().await);
+    parent.finish().await;
+}
+
+/// Fails a function with the error of its last call, and retries it.
+async fn fail_and_retry(parent: &Function) -> Function {
+    let failed = json!({ "status": "failed", "class": "permanent", "message": "uncaught" });
+    parent.task.idle().await;
+    parent.task.complete(&parent.claim, failed).await;
+    parent.task.answer("own", "main", "retry").await;
+    Function::claim(&parent.task).await
+}
+
+#[tokio::test]
+async fn only_a_rewind_that_names_it_revives_a_cancelled_child() {
+    let mut parent = Function::start(json!({})).await;
+    let mut child = parent.child("letter", json!({}), "all").await;
+    child.suspend().await;
+    child.task.ok("ben", "stop", json!({ "reason": "do not send" })).await;
+    for _ in 0..2 {
+        parent = fail_and_retry(&parent).await;
+        parent.start_task("letter", json!({}), "all", json!({}), json!({})).await;
+        assert!(parent.task.claims_nothing().await);
+        assert_eq!(parent.task.status("letter").await, "failed");
+    }
+    let preview = parent.task.rewind(json!({ "to": "letter" })).await;
+    assert_eq!(preview["tasks"][0]["cancelled"], 1);
+    let mut parent = Function::claim(&parent.task).await;
+    parent.child("letter", json!({}), "all").await.finish().await;
+}
+
+#[tokio::test]
+async fn a_retry_resumes_a_failed_child_at_its_failed_call() {
+    let mut parent = Function::start(json!({})).await;
+    let mut child = parent.child("chapter", json!({}), "all").await;
+    child.pay("research", 5).await;
+    child.call("upload", json!(0), json!({}), json!({})).await;
+    let failed = json!({ "status": "failed", "class": "permanent", "message": "down" });
+    child.task.run("upload", failed.clone()).await;
+    child.task.complete(&child.claim, failed).await;
+    let mut parent = fail_and_retry(&parent).await;
+    let again = parent.child("chapter", json!({}), "all").await;
+    let journal = again.task.get("steps/main/journal").await;
+    assert_eq!((again.seen, &journal["entries"][0]["step"]), (1, &json!("research")));
+    again.finish().await;
+}
+
+#[tokio::test]
+async fn outdated_data_of_a_child_holds_its_parents_payment() {
+    let mut parent = Function::start(json!({})).await;
+    let mut child = parent.child("quote", json!({}), "all").await;
+    child.read_source("read", "prices").await;
+    child.finish().await;
+    parent.assert_held_once_outdated("prices").await;
+}
+
+#[tokio::test]
+async fn a_fork_does_undone_work_again() {
+    let mut source = Function::start(json!({})).await;
+    source.mark("start").await;
+    source.pay_with("book", 5, json!({ "undo": { "uses": "echo" } })).await;
+    source.wait_for("go", "go").await;
+    source.await_last().await;
+    source.task.ok("own", "stop", json!({ "mode": "undo" })).await;
+    source.task.run("book~undo-1", json!({})).await;
+    source.task.assert_state("cancelled").await;
+    let mut fork = Function::claim(&source.task.fork(json!({})).await).await;
+    assert_eq!(fork.seen, 1);
+    assert_eq!(fork.pay("book", 5).await["do"], "send");
+}

@@ -1,0 +1,109 @@
+//! Effects are matched by content, whichever step or task sends them.
+
+use serde_json::json;
+
+use super::{Function, call};
+
+impl Function {
+    /// Rewinds to the call `start`, and claims the function again.
+    async fn restart(&self) -> Self {
+        self.task.rewind(json!({ "to": "start" })).await;
+        Self::claim(&self.task).await
+    }
+
+    async fn begin() -> Self {
+        let mut function = Self::start(json!({})).await;
+        function.mark("start").await;
+        function
+    }
+}
+
+#[tokio::test]
+async fn each_receipt_is_reused_once_under_any_id() {
+    let mut first = Function::begin().await;
+    first.pay("a", 5).await;
+    let mut again = first.restart().await;
+    assert_eq!(again.pay("b", 5).await["do"], "kept");
+    assert_eq!(again.pay("a", 5).await["do"], "send", "the code now pays twice");
+    again.finish().await;
+}
+
+#[tokio::test]
+async fn a_shifted_child_reuses_its_payment_and_its_twin_does_not() {
+    let mut parent = Function::begin().await;
+    let mut child = parent.child("settle-1", json!({ "who": "alder" }), "all").await;
+    child.pay("pay", 5).await;
+    child.finish().await;
+    let mut parent = parent.restart().await;
+    parent.child("settle-1", json!({ "who": "birch" }), "all").await.finish().await;
+    for (id, instruction) in [("settle-2", "kept"), ("settle-3", "send")] {
+        let mut child = parent.child(id, json!({ "who": "alder" }), "all").await;
+        assert_eq!(child.pay("pay", 5).await["do"], instruction, "{id}");
+        child.finish().await;
+    }
+    parent.finish().await;
+}
+
+#[tokio::test]
+async fn a_payment_that_moves_between_tasks_is_not_sent_again() {
+    let mut parent = Function::begin().await;
+    parent.pay("own", 1).await;
+    let mut child = parent.child("old", json!({ "n": 1 }), "all").await;
+    child.pay("pay", 2).await;
+    child.pay("other", 3).await;
+    child.finish().await;
+    let mut parent = parent.restart().await;
+    assert_eq!(parent.pay("moved-up", 2).await["do"], "kept");
+    let mut child = parent.child("new", json!({ "n": 2 }), "all").await;
+    assert_eq!(child.pay("moved-across", 3).await["do"], "kept");
+    assert_eq!(child.pay("moved-down", 1).await["do"], "ended");
+    let effect = &child.task.get("steps/moved-down").await["hold"]["effect"];
+    assert_eq!([&effect["earlier_request"], &effect["request"]], [r#"{"usd":1}"#; 2]);
+    child.task.answer("own", "moved-down", "keep").await;
+    assert_eq!(child.task.pay("moved-down", 1).await["receipt"], 1);
+    assert_eq!(child.pay("new", 4).await["do"], "send");
+    child.finish().await;
+    parent.finish().await;
+}
+
+#[tokio::test]
+async fn a_renamed_payment_is_held() {
+    for (usd, is_mismatched) in [(5, false), (6, true)] {
+        let mut first = Function::begin().await;
+        first.pay("pay", 5).await;
+        if is_mismatched {
+            first.task.report(&first.claim, "sync", json!({ "missing": "pay" })).await;
+        }
+        let mut again = first.restart().await;
+        assert_eq!(again.pay_with("pay_card", usd, json!({ "uses": "other" })).await["do"], "ended");
+        assert_eq!(again.task.status("pay_card").await, "effect_changed");
+    }
+}
+
+#[tokio::test]
+async fn a_kept_call_is_not_paid_again_under_the_next_id() {
+    let mut first = Function::start(json!({})).await;
+    first.pay("pay-1", 5).await;
+    first.task.make(&first.claim, call("pay-1", 0, json!({ "usd": 1 }))).await;
+    first.task.answer("own", "main", "keep").await;
+    let mut again = Function::claim(&first.task).await;
+    assert_eq!(again.pay("pay-2", 5).await["do"], "ended");
+    again.task.answer("own", "pay-2", "keep").await;
+    assert_eq!(again.task.pay("pay-2", 5).await["do"], "kept");
+    again.finish().await;
+}
+
+#[tokio::test]
+async fn keep_completes_an_idempotent_call_without_running_it() {
+    let effect = || json!({ "effect": "idempotent" });
+    let mut first = Function::begin().await;
+    first.call("charge", json!("alder"), effect(), json!({})).await;
+    first.task.run("charge", json!({ "output": "receipt" })).await;
+    let mut again = first.restart().await;
+    again.call("charge", json!("birch"), effect(), json!({})).await;
+    let message = again.task.get("steps/charge").await["hold"]["message"].to_string();
+    assert!(message.contains("alder") && message.contains("birch"), "{message}");
+    again.task.answer("own", "charge", "keep").await;
+    assert_eq!(again.task.get("steps/charge").await["output"], "receipt");
+    again.finish().await;
+}

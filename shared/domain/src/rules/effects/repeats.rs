@@ -1,0 +1,306 @@
+//! Matches a new effect with the [outstanding](crate::state::superseded) ones of its job.
+//!
+//! | The new effect has | Result |
+//! | --- | --- |
+//! | the handler and request of an outstanding one | a call takes its receipt and key |
+//! | the same handler or the same request, or replaces a removed call | held for a decision |
+//! | nothing in common | sent |
+
+use serde_json::Value;
+
+use super::requests;
+use crate::error::DecideError;
+use crate::ids::StepId;
+use crate::plan::EffectClass;
+use crate::rules::decision::{Decision, digest};
+use crate::rules::steps::transitions;
+use crate::state::event::{Change, Remainder, RepeatDecided};
+use crate::state::hold::{Answer, ComparedRequests, HeldEffect, Hold, HoldReason};
+use crate::state::record::{
+    Definition, EffectStatus, Key, MAIN_EFFECT, Payload, Record, StepGroup, StepState,
+};
+use crate::state::superseded::SupersededEffect;
+use crate::state::view::{View, receipt_key};
+use crate::time::Time;
+
+/// An effect that a step is about to send.
+#[derive(Clone, Copy)]
+struct NewEffect<'a> {
+    step: &'a Definition,
+    name: &'a str,
+    request_sha256: &'a str,
+}
+
+impl NewEffect<'_> {
+    fn has_handler_of(&self, earlier: &SupersededEffect) -> bool {
+        earlier.handler == self.step.plan.uses.as_str()
+    }
+
+    fn has_request_of(&self, earlier: &SupersededEffect) -> bool {
+        earlier.request_sha256 == self.request_sha256
+    }
+
+    /// A declared effect is checked under both of its names, so each check looks for its own.
+    /// A deployment may have changed the class of a call, and with it the name that it records.
+    fn is_comparable(&self, earlier: &SupersededEffect) -> bool {
+        let is_last_check =
+            self.name != MAIN_EFFECT || self.step.plan.effect_class() == EffectClass::Idempotent;
+        match (is_declared(self.name), is_declared(&earlier.name)) {
+            (true, true) => {
+                earlier.name == self.name || (self.step.call.is_some() && is_last_check)
+            }
+            (own, other) => own == other,
+        }
+    }
+}
+
+/// Returns a hold if a new effect may repeat an outstanding one.
+pub(crate) fn hold_repeat(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+    name: &str,
+    request_sha256: &str,
+    now: Time,
+) -> Result<Option<Hold>, DecideError> {
+    let (step, header) = (&definition.plan.id, view.header()?);
+    let is_rerun = state.round > 1 || definition.follows_rerun || definition.call.is_some();
+    let has_ledger = (is_rerun && header.has_superseded) || !header.lineage().ledgers.is_empty();
+    if !has_ledger || definition.step_group() != StepGroup::Main {
+        return Ok(None);
+    }
+    let own = view.effects(step)?.remove(name);
+    // For a changed request the step's own ledger decides, unless another step sent that request.
+    let is_changed =
+        own.as_ref().is_some_and(|own| own.is_confirmed() && own.request_sha256 != request_sha256);
+    let is_known = own.is_some_and(|own| own.is_confirmed() || own.is_open() || own.is_undone());
+    if (is_known && !is_changed) || state.allowed_repeats.iter().any(|allowed| allowed == name) {
+        return Ok(None);
+    }
+    let new = NewEffect { step: definition, name, request_sha256 };
+    let Some(earlier) = closest(view, new, is_changed)? else { return Ok(None) };
+    let sender = match (&earlier.sender, &earlier.ledger) {
+        (Some(sender), _) => format!("{}/{}", sender.task, sender.step),
+        (None, Some(task)) => format!("{task}/{}", earlier.step),
+        (None, None) => earlier.step.to_string(),
+    };
+    let message = format!(
+        "effect `{name}` may repeat an earlier run: step `{sender}` {} `{}` with {} request",
+        if earlier.receipt.is_some() { "sent" } else { "may have sent" },
+        earlier.name,
+        if new.has_request_of(&earlier) { "the same" } else { "a different" },
+    );
+    let (name, key) = (name.to_owned(), earlier.key.clone());
+    let request_sha256 = Some(request_sha256.to_owned());
+    Ok(Some(Hold {
+        effect: Some(HeldEffect { name, key, request_sha256, requests: None }),
+        repeats: Some(Box::new(earlier)),
+        ..Hold::new(HoldReason::EffectChanged, message, now)
+    }))
+}
+
+/// Returns the outstanding effect that a new one most likely repeats.
+fn closest(
+    view: &View,
+    new: NewEffect<'_>,
+    only_identical: bool,
+) -> Result<Option<SupersededEffect>, DecideError> {
+    let (is_call, removed) = (new.step.call.is_some(), &view.header()?.lineage().removed_call);
+    let is_removed = |it: &SupersededEffect| is_call && Some(&it.step) == removed.as_ref();
+    let mut similar = view.outstanding_effects(|it| {
+        new.is_comparable(it)
+            && (new.has_handler_of(it) || (is_call && new.has_request_of(it)) || is_removed(it))
+    })?;
+    view.require_steps(similar.iter().filter(|it| is_local(it)).map(|it| &it.step))?;
+    similar.retain(|it| new.has_request_of(it) || (!only_identical && may_replace(view, new, it)));
+    similar.retain(|it| !is_local(it) || it.step == new.step.plan.id || !will_reuse(view, it));
+    let rank = |it: &SupersededEffect| (!new.has_request_of(it), !new.has_handler_of(it), it.at);
+    Ok(similar.into_iter().min_by_key(rank))
+}
+
+/// Returns true for an entry that a step of this task has sent.
+fn is_local(entry: &SupersededEffect) -> bool {
+    entry.sender.is_none() && entry.ledger.is_none()
+}
+
+/// Returns true for the names of a step's declared effect: `main`, or `main.…` in the SDKs.
+fn is_declared(name: &str) -> bool {
+    name.split('.').next() == Some(MAIN_EFFECT)
+}
+
+/// Returns true if an effect may be a changed version of an earlier one.
+fn may_replace(view: &View, new: NewEffect<'_>, earlier: &SupersededEffect) -> bool {
+    let is_same_name = earlier.name == new.name;
+    if is_local(earlier) && earlier.step == new.step.plan.id {
+        return is_same_name || !earlier.exact_only;
+    }
+    // All declared effects share a name, so it does not relate a planned step to another step.
+    let is_unrelated = new.step.added_by.is_none()
+        && (!is_local(earlier)
+            || (is_declared(new.name) && view.definition(&earlier.step).is_ok()));
+    (is_same_name || is_declared(new.name)) && !earlier.exact_only && !is_unrelated
+}
+
+/// Returns true if the step that sent an effect is running again unchanged. Its siblings in a
+/// fan-out do not repeat it.
+fn will_reuse(view: &View, earlier: &SupersededEffect) -> bool {
+    view.definition(&earlier.step).is_ok_and(|definition| definition.revised == earlier.revised)
+        && view.step(&earlier.step).is_ok_and(|state| !state.is_settled())
+}
+
+/// Gives a call the receipt of an identical effect instead of a hold, unless the step that sent it
+/// may still use that receipt. Then there may be two intended effects.
+pub(crate) fn reuse(view: &View, step: &StepId, hold: &Hold) -> Result<Option<Decision>, DecideError> {
+    let (Some(held), Some(earlier)) = (&hold.effect, hold.repeats.as_deref()) else {
+        return Ok(None);
+    };
+    let definition = view.definition(step)?;
+    let is_identical = held.request_sha256.as_ref() == Some(&earlier.request_sha256)
+        && earlier.handler == definition.plan.uses.as_str();
+    if !is_identical || definition.call.is_none() || earlier.receipt.is_none() {
+        return Ok(None);
+    }
+    let is_unused = match (&earlier.sender, &earlier.ledger) {
+        // Without a rewind, the sender is in use unless this task is a fork or a restart of it.
+        (Some(sender), None) if sender.round == 0 => view.step(&earlier.step).is_err()
+            || view.step(&earlier.step)?.children.is_none(),
+        (Some(sender), _) => sender.round > 0,
+        (None, Some(_)) => false,
+        (None, None) if view.step(&earlier.step).is_err() => true,
+        (None, None) => {
+            let own = view.effects(&earlier.step)?.remove(&earlier.name);
+            view.step(&earlier.step)?.is_withdrawn()
+                || own.is_none_or(|own| own.generation != earlier.generation)
+        }
+    };
+    is_unused.then(|| decide(view, step, held, earlier, Answer::Keep)).transpose()
+}
+
+/// Applies `keep` or `send_also` to a step that [`hold_repeat`] held.
+pub(crate) fn decide(
+    view: &View,
+    step: &StepId,
+    held: &HeldEffect,
+    earlier: &SupersededEffect,
+    answer: Answer,
+) -> Result<Decision, DecideError> {
+    let own = view.effects(step)?.remove(&held.name);
+    let generation = own.map_or(1, |own| own.generation + u32::from(own.is_confirmed()));
+    let receipt = match answer {
+        Answer::Keep => Some(stored_receipt(view, receipt_key(earlier))?),
+        _ => None,
+    };
+    // A step that already existed beside the earlier one may not be its replacement.
+    let remains = match held.request_sha256.as_ref() == Some(&earlier.request_sha256) {
+        false if is_local(earlier) && earlier.step == *step => None,
+        false if view.step(step)?.round > 1 => Some(Remainder::Similar),
+        false if receipt.is_some() => Some(Remainder::Identical),
+        true | false => None,
+    };
+    let mut decision = Decision::from(Change::RepeatDecided(RepeatDecided {
+        step: step.clone(),
+        name: held.name.clone(),
+        generation,
+        request_sha256: held.request_sha256.clone().unwrap_or_default(),
+        earlier: Box::new(earlier.clone()),
+        receipt_sha256: receipt.as_ref().map(digest),
+        remains,
+        takes_key: receipt.is_some(),
+    }));
+    let key = Key::Receipt(step.clone(), held.name.clone(), generation);
+    decision.payloads.extend(receipt.map(|receipt| (key, Record::Payload(receipt))));
+    Ok(decision)
+}
+
+fn stored_receipt(view: &View, key: Option<Key>) -> Result<Payload, DecideError> {
+    Ok(match key.map(|key| view.get(&key)).transpose()?.flatten() {
+        Some(Record::Payload(receipt)) => receipt.clone(),
+        _ => Payload::Inline(Value::Null),
+    })
+}
+
+/// Completes an idempotent call with the receipt that it keeps. Its handler records no intent, so
+/// running it would send the request.
+pub(crate) fn complete_from_receipt(
+    view: &View,
+    step: &StepId,
+    hold: &Hold,
+    decision: &mut Decision,
+) -> Result<(), DecideError> {
+    let definition = view.definition(step)?;
+    let is_declared = hold.effect.as_ref().is_some_and(|held| held.name == MAIN_EFFECT);
+    if !is_declared
+        || definition.call.is_none()
+        || definition.plan.effect_class() != EffectClass::Idempotent
+    {
+        return Ok(());
+    }
+    let key = match (&hold.repeats, view.effects(step)?.get(MAIN_EFFECT)) {
+        (Some(earlier), _) => receipt_key(earlier),
+        (None, Some(own)) => Some(match own.status {
+            EffectStatus::Confirmed { output_round: Some(round), .. } => {
+                Key::Output(step.clone(), round)
+            }
+            _ => Key::Receipt(step.clone(), MAIN_EFFECT.to_owned(), own.generation),
+        }),
+        (None, None) => None,
+    };
+    let done = transitions::succeeded(definition, &*view.step(step)?, stored_receipt(view, key)?);
+    decision.changes.extend(done.changes);
+    decision.payloads.extend(done.payloads);
+    Ok(())
+}
+
+/// Finishes the `effect_changed` holds of any decision: a receipt that can be reused replaces its
+/// hold, and every other hold shows both requests. `sent` is the request of an intent.
+pub(crate) fn finish_holds(
+    view: &View,
+    decision: &mut Decision,
+    sent: Option<&Payload>,
+) -> Result<(), DecideError> {
+    let is_unfinished = |change: &Change| {
+        matches!(change, Change::StepHeld { hold, .. } if hold.reason == HoldReason::EffectChanged
+            && hold.effect.as_ref().is_some_and(|held| held.requests.is_none()))
+    };
+    while let Some(index) = decision.changes.iter().position(is_unfinished) {
+        let Change::StepHeld { step, mut hold } = decision.changes.remove(index) else { break };
+        if let Some(mut reused) = reuse(view, &step, &hold)? {
+            complete_from_receipt(view, &step, &hold, &mut reused)?;
+            decision.changes.splice(index..index, reused.changes);
+            decision.payloads.extend(reused.payloads);
+            continue;
+        }
+        let compared = compare(view, &step, &hold, &decision.payloads, sent)?;
+        hold.message = format!("{}. {}", hold.message, requests::describe(&compared));
+        hold.effect.iter_mut().for_each(|held| held.requests = Some(Box::new(compared.clone())));
+        decision.changes.insert(index, Change::StepHeld { step, hold });
+    }
+    Ok(())
+}
+
+fn compare(
+    view: &View,
+    step: &StepId,
+    hold: &Hold,
+    written: &[(Key, Record)],
+    sent: Option<&Payload>,
+) -> Result<ComparedRequests, DecideError> {
+    let held = hold.effect.as_ref().expect("the caller has checked it");
+    let sha256 = held.request_sha256.as_deref().unwrap_or_default();
+    let written = || written.iter().find_map(|(_, record)| requests::with_digest(record, sha256));
+    let new = match sent.map(requests::show).or_else(written) {
+        Some(new) => new,
+        None => requests::find(view, None, step, &held.name, sha256)?.unwrap_or_default(),
+    };
+    let mut earlier = match (&hold.repeats, view.effects(step)?.get(&held.name)) {
+        (Some(earlier), _) => requests::of_entry(view, earlier)?,
+        (None, Some(own)) => requests::find(view, None, step, &held.name, &own.request_sha256)?,
+        (None, None) => None,
+    };
+    if earlier.is_none() {
+        // An inherited effect was sent with the records of another task.
+        let mut listed = view.superseded()?.into_iter().flat_map(|list| &list.effects);
+        earlier = listed.find(|it| it.key == held.key).and_then(|it| it.request.clone());
+    }
+    Ok(ComparedRequests { earlier, new })
+}

@@ -1,0 +1,118 @@
+//! Finds and compares the requests of effects, so that an operator sees both before deciding.
+
+use serde_json::Value;
+
+use crate::error::DecideError;
+use crate::ids::{StepId, TaskId};
+use crate::rules::decision::digest;
+use crate::state::hold::ComparedRequests;
+use crate::state::outcome::truncate;
+use crate::state::record::{Key, Payload, Record};
+use crate::state::superseded::SupersededEffect;
+use crate::state::view::{View, key_in};
+
+/// The number of bytes of a request that a hold or a ledger entry keeps.
+const REQUEST_BYTES_MAX: usize = 1024;
+/// The number of bytes of each request that a hold's message shows.
+const SHOWN_BYTES_MAX: usize = 200;
+/// The number of equal bytes that are shown before a difference.
+const CONTEXT_BYTES: usize = 60;
+/// The number of a step's latest attempts, rounds and versions that are searched for a request.
+const SEARCHED_MAX: u32 = 16;
+
+/// Returns the request of a ledger entry, if it is still stored.
+pub(crate) fn of_entry(
+    view: &View,
+    entry: &SupersededEffect,
+) -> Result<Option<String>, DecideError> {
+    if entry.request.is_some() || entry.sender.is_some() {
+        return Ok(entry.request.clone());
+    }
+    find(view, entry.ledger.as_ref(), &entry.step, &entry.name, &entry.request_sha256)
+}
+
+/// Searches the records of a step, in this task or another, for the request with a digest.
+pub(crate) fn find(
+    view: &View,
+    task: Option<&TaskId>,
+    step: &StepId,
+    name: &str,
+    sha256: &str,
+) -> Result<Option<String>, DecideError> {
+    let get = |key: Key| view.get(&key_in(task, key));
+    let own = [Key::Definition(step.clone()), Key::Step(step.clone())];
+    view.require(own.iter().map(|key| key_in(task, key.clone())))?;
+    let (Some(Record::Definition(definition)), Some(Record::Step(state))) =
+        (get(own[0].clone())?, get(own[1].clone())?)
+    else {
+        return Ok(None);
+    };
+    let latest = |last: u32| last.saturating_sub(SEARCHED_MAX)..=last;
+    let sent = latest(state.attempt).map(|n| Key::Request(step.clone(), name.to_owned(), n));
+    let resolved = latest(state.round).map(|n| Key::Resolution(step.clone(), n));
+    let given = latest(state.last_modified_input()).map(|n| Key::ModifiedInput(step.clone(), n));
+    let keys = Vec::from_iter(sent.chain(resolved).chain(given));
+    view.require(keys.iter().map(|key| key_in(task, key.clone())))?;
+    for key in keys {
+        if let Some(shown) = get(key)?.and_then(|record| with_digest(record, sha256)) {
+            return Ok(Some(shown));
+        }
+    }
+    let mut version = &**definition;
+    for _ in 0..SEARCHED_MAX {
+        if let Some(shown) = value_with_digest(&version.plan.with, sha256) {
+            return Ok(Some(shown));
+        }
+        let revision = (version.revised > 0).then(|| get(Key::Revision(version.revised)));
+        let Some(Some(Record::Revision(revision))) = revision.transpose()? else { break };
+        let Some(replaced) = revision.replaced(step) else { break };
+        version = &replaced.definition;
+    }
+    Ok(None)
+}
+
+/// Formats a record if it holds the request with a digest.
+pub(crate) fn with_digest(record: &Record, sha256: &str) -> Option<String> {
+    match record {
+        Record::Value(value) | Record::Payload(Payload::Inline(value)) => {
+            value_with_digest(value, sha256)
+        }
+        _ => None,
+    }
+}
+
+/// Inputs and explicit requests have their digests in different encodings.
+fn value_with_digest(value: &Value, sha256: &str) -> Option<String> {
+    let is_meant = digest(value) == sha256 || crate::canonical::digest_hex(value) == sha256;
+    is_meant.then(|| show(&Payload::Inline(value.clone())))
+}
+
+pub(crate) fn show(request: &Payload) -> String {
+    match request {
+        Payload::Inline(value) => truncate(&value.to_string(), REQUEST_BYTES_MAX),
+        Payload::Blob { bytes, sha256, .. } => format!("({bytes} bytes with digest {sha256})"),
+    }
+}
+
+/// Describes two requests, starting shortly before their first difference.
+pub(crate) fn describe(ComparedRequests { earlier, new }: &ComparedRequests) -> String {
+    let earlier = earlier.as_deref().unwrap_or("(no longer stored)");
+    let equal = earlier.bytes().zip(new.bytes()).take_while(|(old, new)| old == new).count();
+    let is_hidden = earlier != new && equal + CONTEXT_BYTES > SHOWN_BYTES_MAX;
+    let start = if is_hidden { new.floor_char_boundary(equal - CONTEXT_BYTES) } else { 0 };
+    let cut = if start > 0 { "…" } else { "" };
+    let [earlier, new] = [earlier, new].map(|it| truncate(&it[start..], SHOWN_BYTES_MAX));
+    format!("Earlier request: {cut}{earlier}. New request: {cut}{new}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_requests_are_shown_from_their_difference() {
+        let request = |cents| format!(r#"{{"a":"{}","cents":{cents}}}"#, "é".repeat(300));
+        let text = describe(&ComparedRequests { earlier: Some(request(10)), new: request(9000) });
+        assert!(text.contains(r#""cents":10}"#) && text.contains(r#""cents":9000}"#), "{text}");
+    }
+}

@@ -1,0 +1,117 @@
+//! One job across task IDs: continuations, detached tasks and the tasks that a rewind replaces.
+//!
+//! The engine sends these commands, possibly late or more than once. Each is checked against the
+//! current records, so a repetition changes nothing.
+
+pub(crate) mod continuation;
+pub(crate) mod replacement;
+pub(crate) mod successor;
+
+use std::collections::BTreeMap;
+
+use crate::error::DecideError;
+use crate::ids::{StepId, TaskId};
+use crate::rules::decision::Decision;
+use crate::state::event::{Change, Collected, LineageChange};
+use crate::state::record::{CarriedState, ContinuationStage, Key, Phase, Record};
+use crate::state::superseded::{ParentStep, SupersededEffect};
+use crate::state::view::View;
+use crate::time::Time;
+
+pub use self::continuation::awaited_generation;
+pub use self::replacement::{
+    ChildRestart, cancelled_again, carried_back, child_restart, collect_effects, replaced_tasks,
+};
+pub use self::successor::{Successor, child_lineage, successor};
+
+/// A command that links a task to the other tasks of its job.
+#[derive(Clone, Debug, PartialEq)]
+pub enum LineageCommand {
+    /// This successor exists. Later generations need the task's records if it is pinned.
+    Continued { successor: TaskId, is_pinned: bool },
+    /// Add effects of replaced tasks to the ledger.
+    Collect(Box<Collection>),
+    /// Let steps start again, unless more tasks were replaced in the meantime.
+    FinishCollection,
+    /// A rewind of this other task, in this round, has replaced the task.
+    Supersede(TaskId, u32),
+    /// Undo the effects of an earlier generation.
+    UndoGeneration,
+    /// This generation is undone. The other is the next with effects to undo.
+    GenerationUndone(TaskId, Option<TaskId>),
+    /// Keep an ended task until this time.
+    Retain(Time),
+    /// The child tasks of a step have read these versions of data sources.
+    ReadSources(StepId, BTreeMap<String, (String, Time)>),
+}
+
+/// Effects of replaced tasks, as much as fits into one commit.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Collection {
+    /// The task's round when the replaced tasks were read.
+    pub round: u32,
+    pub effects: Vec<SupersededEffect>,
+    /// Copies of their receipts, and the payloads of carried signals.
+    pub records: Vec<(Key, Record)>,
+    /// The steps whose tasks have no more effects.
+    pub finished: Vec<ParentStep>,
+    /// What replaced generations have spent and received.
+    pub carried: Option<CarriedState>,
+}
+
+pub(crate) fn decide(
+    view: &View,
+    command: &LineageCommand,
+) -> Result<Decision, DecideError> {
+    let header = view.header()?;
+    let lineage = header.lineage();
+    let change = match command {
+        LineageCommand::Continued { successor, is_pinned } => header
+            .continued()
+            .filter(|it| it.stage == ContinuationStage::Sealed && it.task == *successor)
+            .map(|_| LineageChange::Continued { is_pinned: *is_pinned }),
+        LineageCommand::Collect(collection) => return collect(view, collection),
+        LineageCommand::FinishCollection => (lineage.is_collecting
+            && replaced_tasks(view)?.is_empty())
+        .then_some(LineageChange::CollectionFinished),
+        LineageCommand::Supersede(by, round) => {
+            lineage.superseded.is_none().then(|| LineageChange::Superseded { by: by.clone(), round: *round })
+        }
+        LineageCommand::UndoGeneration => return continuation::undo_generation(view),
+        LineageCommand::GenerationUndone(task, next) => (awaited_generation(view)?.as_ref()
+            == Some(task))
+        .then(|| LineageChange::GenerationUndone { next: next.clone() }),
+        LineageCommand::Retain(until) => header
+            .remove_at
+            .filter(|at| at < until)
+            .map(|_| LineageChange::RetentionExtended { until: *until }),
+        LineageCommand::ReadSources(step, sources) => {
+            view.require_steps([step])?;
+            let (state, mut sources) = (view.step(step)?, sources.clone());
+            sources.retain(|name, _| !state.sources.contains_key(name));
+            let is_current = state.children.as_ref().is_some_and(|it| it.rewound.is_none());
+            (is_current && header.phase == Phase::Main && !sources.is_empty())
+                .then(|| LineageChange::ChildSourcesRead { step: step.clone(), sources })
+        }
+    };
+    Ok(Vec::from_iter(change.map(Change::from)).into())
+}
+
+/// Adds effects only while their tasks are still listed, so that none is added again once matched.
+fn collect(view: &View, collection: &Collection) -> Result<Decision, DecideError> {
+    let Collection { round, effects, records, finished, carried } = collection.clone();
+    let listed = replaced_tasks(view)?;
+    let is_listed = |step: &StepId| listed.iter().any(|it| it.parent.step == *step);
+    let mut steps = effects.iter().map(|it| &it.step).chain(finished.iter().map(|it| &it.step));
+    if round != view.header()?.round || !steps.all(is_listed) {
+        return Ok(Decision::unchanged());
+    }
+    let collected = Collected { effects, finished };
+    let mut decision = Decision::from(Change::from(LineageChange::EffectsCollected(collected)));
+    decision.payloads = records;
+    if let Some(mut carried) = carried {
+        successor::renumber_signals(view, &mut carried, &mut decision.payloads)?;
+        decision.changes.push(LineageChange::StateCarried(Box::new(carried)).into());
+    }
+    Ok(decision)
+}

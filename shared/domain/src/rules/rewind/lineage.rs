@@ -1,0 +1,76 @@
+//! What a rewind does to the other tasks of a job.
+
+use super::rewind_scope::RewindScope;
+use super::target::RewindTarget;
+use crate::error::{CommandRejection, DecideError};
+use crate::plan::Join;
+use crate::queries::rewind_plan::{RewoundTasks, TasksChoice};
+use crate::state::event::{Change, LineageChange};
+use crate::state::hold::HoldReason;
+use crate::state::record::{Phase, Restart, StepStatus};
+use crate::state::superseded::{ParentStep, ReplacedTasks};
+use crate::state::view::View;
+use crate::time::Time;
+
+/// Rejects a generation that was replaced, or that is only kept for the sake of later ones.
+pub(super) fn check(view: &View, now: Time) -> Result<(), DecideError> {
+    let header = view.header()?;
+    let is_expired = match header.phase {
+        Phase::Ended { at, .. } => at.after(view.meta()?.retention) <= now,
+        _ => false,
+    };
+    let why = if header.lineage().superseded.is_some() {
+        "a rewind of an earlier task has replaced it"
+    } else if header.continued().is_some() && is_expired {
+        "its retention has expired, and so may that of its successors; rewind a later generation"
+    } else {
+        return Ok(());
+    };
+    Err(CommandRejection::RewindRefused(why.to_owned()).into())
+}
+
+/// Returns the changes that replace the tasks of the rewound steps.
+pub(super) fn changes(
+    view: &View,
+    target: &RewindTarget,
+    scope: &RewindScope,
+    rewound: &[RewoundTasks],
+    now: Time,
+) -> Result<Vec<Change>, DecideError> {
+    let (header, mut changes, mut tasks) = (view.header()?, Vec::new(), Vec::new());
+    let continuation = header.lineage().continuation.as_ref();
+    for RewoundTasks { step, choice, successor, .. } in rewound {
+        let definition = view.definition(step)?;
+        let is_detached = definition.plan.uses.children().is_some_and(|it| it.join == Join::None);
+        let is_stopped = *choice == TasksChoice::Stop || successor.is_some();
+        let is_collected = definition.call.is_some();
+        if (is_collected || (is_stopped && is_detached)) && !view.step(step)?.is_withdrawn() {
+            let (parent, successor) = (ParentStep::new(view.task(), step), successor.clone());
+            // Adopted tasks stay in use, but the new code may send their effects from elsewhere.
+            let round = if *choice == TasksChoice::Adopt { 0 } else { header.round + 1 };
+            tasks.push(ReplacedTasks { parent, round, is_stopped, is_collected, successor });
+        }
+    }
+    if continuation.is_some_and(|it| scope.added.withdrawn.contains(&it.step)) {
+        changes.push(LineageChange::ContinuationWithdrawn);
+    } else if header.continued().is_some() {
+        let why = "its continuation does not depend on this step; rewind to an earlier call";
+        return Err(CommandRejection::RewindRefused(why.to_owned()).into());
+    }
+    changes.extend((!tasks.is_empty()).then_some(LineageChange::TasksReplaced { tasks }));
+    let step = match target {
+        RewindTarget::Failed | RewindTarget::Steps(_) => None,
+        RewindTarget::Step(step) => Some(Some(step.clone())),
+        RewindTarget::Output(..) | RewindTarget::Input(..) => Some(None),
+    };
+    let restart = step.filter(|_| !rewound.is_empty()).map(|step| Restart { at: now, step });
+    changes.extend(restart.map(LineageChange::Restarted));
+    for function in &scope.journals.affected {
+        let state = view.step(function)?;
+        let is_mismatched = matches!(&state.status,
+            StepStatus::Held { hold } if hold.reason == HoldReason::ReplayMismatch);
+        let call = state.function.as_ref().and_then(|it| it.mismatch.clone());
+        changes.extend(call.filter(|_| is_mismatched).map(|call| LineageChange::CallRemoved { call }));
+    }
+    Ok(changes.into_iter().map(Change::from).collect())
+}

@@ -1,0 +1,60 @@
+//! Events that link a task to the other tasks of its job.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{StepId, TaskId};
+use crate::state::record::{CarriedState, Lineage, Restart};
+use crate::state::superseded::{ParentStep, ReplacedTasks, SupersededEffect};
+use crate::time::Time;
+
+/// A change of a task's [`Lineage`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "lineage")]
+pub enum LineageChange {
+    /// A new task joins the job of the task that started it.
+    Joined(Box<Lineage>),
+    /// The task takes over state from another generation.
+    StateCarried(Box<CarriedState>),
+    /// Its function has asked to continue as a new task.
+    ContinuationRequested { step: StepId, task: TaskId },
+    /// Its work is done, and it accepts no more commands.
+    Sealed,
+    /// Its successor exists.
+    Continued { is_pinned: bool },
+    /// A rewind has withdrawn its continuation.
+    ContinuationWithdrawn,
+    /// Detached tasks draw on its limits.
+    BudgetShared,
+    /// An operator has given it a budget of its own.
+    LeftBudgets,
+    /// A rewind has replaced tasks that it started.
+    TasksReplaced { tasks: Vec<ReplacedTasks> },
+    /// The effects of replaced tasks are outstanding.
+    EffectsCollected(Collected),
+    /// Nothing is left to collect.
+    CollectionFinished,
+    /// A rewind of another task has replaced this one.
+    Superseded { by: TaskId, round: u32 },
+    /// Its child tasks start over.
+    Restarted(Restart),
+    /// A rewind has withdrawn a call that the code no longer makes.
+    CallRemoved { call: StepId },
+    /// An earlier generation is undone.
+    GenerationUndone { next: Option<TaskId> },
+    /// Other tasks still need its records.
+    RetentionExtended { until: Time },
+    /// The child tasks of a step have read these versions of data sources, since these times.
+    ChildSourcesRead { step: StepId, sources: BTreeMap<String, (String, Time)> },
+}
+
+/// Some effects of replaced tasks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Collected {
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub effects: Vec<SupersededEffect>,
+    /// The steps whose tasks have no more effects to collect. Each names its latest child task.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub finished: Vec<ParentStep>,
+}

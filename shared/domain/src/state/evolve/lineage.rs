@@ -1,0 +1,124 @@
+//! Applies the changes that link a task to the other tasks of its job.
+
+use super::{lease, sources, superseded};
+use crate::error::DecideError;
+use crate::state::event::LineageChange;
+use crate::state::record::{
+    CarriedState, Chain, Continuation, ContinuationStage, Key, Lineage, Phase, Record,
+    SIGNAL_IDS_MAX, TaskOutcome, Undone,
+};
+use crate::state::view::View;
+
+pub(super) fn changed(view: &mut View, change: &LineageChange) -> Result<(), DecideError> {
+    match change {
+        LineageChange::Joined(joined) => view.edit_lineage(|it| it.clone_from(joined)),
+        LineageChange::StateCarried(state) => carried(view, state),
+        LineageChange::ContinuationRequested { step, task } => view.edit_lineage(|it| {
+            it.continuation = Some(Continuation {
+                step: step.clone(),
+                task: task.clone(),
+                stage: ContinuationStage::Requested,
+                deadline_at: None,
+                is_pinned: false,
+            });
+        }),
+        LineageChange::Sealed => sealed(view),
+        LineageChange::Continued { is_pinned } => view.edit_lineage(|it| {
+            if let Some(continuation) = &mut it.continuation {
+                continuation.stage = ContinuationStage::Started;
+                continuation.is_pinned = *is_pinned;
+            }
+        }),
+        LineageChange::ContinuationWithdrawn => continuation_withdrawn(view),
+        LineageChange::BudgetShared => view.edit_lineage(|it| it.shares_budget = true),
+        LineageChange::LeftBudgets => view.edit_lineage(|it| it.budgets.clear()),
+        LineageChange::TasksReplaced { tasks } => superseded::replaced(view, tasks),
+        LineageChange::EffectsCollected(collected) => superseded::collected(view, collected),
+        LineageChange::CollectionFinished => view.edit_lineage(|it| it.is_collecting = false),
+        LineageChange::Superseded { by, round } => {
+            view.edit_lineage(|it| it.superseded = Some((by.clone(), *round)))
+        }
+        LineageChange::Restarted(restart) => {
+            view.edit_lineage(|it| it.restart = Some(restart.clone()))
+        }
+        LineageChange::CallRemoved { call } => {
+            view.edit_lineage(|it| it.removed_call = Some(call.clone()))
+        }
+        LineageChange::GenerationUndone { next } => {
+            edit_chain(view, |chain| chain.undone = Some(Undone { next: next.clone() }))
+        }
+        LineageChange::RetentionExtended { until } => {
+            view.edit_header(|header| header.remove_at = Some(*until))
+        }
+        LineageChange::ChildSourcesRead { step, sources } => sources
+            .iter()
+            .try_for_each(|(name, (version, at))| sources::read(view, step, name, version, *at)),
+    }
+}
+
+fn edit_chain(view: &mut View, edit: impl FnOnce(&mut Chain)) -> Result<(), DecideError> {
+    view.edit_lineage(|it: &mut Lineage| it.chain.as_mut().map_or((), edit))
+}
+
+fn sealed(view: &mut View) -> Result<(), DecideError> {
+    let (first, header) = (view.task().clone(), view.header()?);
+    let (created_at, deadline_at) = (header.created_at, header.deadline_at);
+    lease::end(view)?;
+    view.edit_gate(|gate| gate.closed = true)?;
+    view.edit_header(|header| {
+        header.phase = Phase::Closing { ending: TaskOutcome::Completed };
+        header.deadline_at = None;
+    })?;
+    view.edit_lineage(|it| {
+        it.chain.get_or_insert(Chain {
+            first,
+            generation: 1,
+            previous: None,
+            created_at,
+            cost_usd_micros: 0,
+            undo_next: None,
+            undone: None,
+        });
+        if let Some(continuation) = &mut it.continuation {
+            continuation.stage = ContinuationStage::Sealed;
+            continuation.deadline_at = deadline_at;
+        }
+    })
+}
+
+/// Makes the task the latest generation again, with the deadline that it passed on.
+fn continuation_withdrawn(view: &mut View) -> Result<(), DecideError> {
+    let deadline_at = view.header()?.continued().and_then(|it| it.deadline_at);
+    view.edit_header(|header| header.deadline_at = header.deadline_at.or(deadline_at))?;
+    view.edit_lineage(|it| it.continuation = None)
+}
+
+fn carried(view: &mut View, state: &CarriedState) -> Result<(), DecideError> {
+    view.edit_lease(|lease| {
+        lease.spent.add(&state.spent);
+        lease.calls.extend(state.calls.clone());
+    })?;
+    edit_chain(view, |chain| chain.cost_usd_micros += state.cost_usd_micros)?;
+    if let Some(carried) = &state.signals {
+        let mut signals = view.signals()?;
+        signals.kept.extend_from_slice(&carried.kept);
+        signals.last_number = signals.last_number.max(carried.last_number);
+        signals.ids.retain(|id| !carried.ids.contains(id));
+        signals.ids.extend_from_slice(&carried.ids);
+        signals.ids.drain(..signals.ids.len().saturating_sub(SIGNAL_IDS_MAX));
+        view.put(Key::Signals, Some(Record::Signals(signals)))?;
+    }
+    if let Some(sources) = &state.sources {
+        view.edit_gate(|gate| gate.has_sources = true)?;
+        view.put(Key::Sources, Some(Record::Sources(sources.clone())))?;
+    }
+    if !state.standing.is_empty() {
+        view.edit_gate(|gate| gate.standing.clone_from(&state.standing))?;
+    }
+    if !state.former_owners.is_empty() {
+        let mut owner = view.owner()?;
+        owner.former.clone_from(&state.former_owners);
+        view.put(Key::Owner, Some(Record::Owner(owner)))?;
+    }
+    Ok(())
+}

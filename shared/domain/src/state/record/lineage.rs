@@ -1,0 +1,202 @@
+//! The state that a task shares with the other tasks of its job: its continuations, detached tasks
+//! and the tasks that it replaces.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Header, Signals, Sources, StandingApproval, is_zero_u64};
+use crate::amounts::Amounts;
+use crate::ids::{Principal, StepId, TaskId};
+use crate::time::Time;
+
+/// The field of the output with which a function names its successor.
+pub const CONTINUED_AS: &str = "$continued_as";
+
+/// A task's links to the other tasks of its job. Its size does not depend on their number.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Lineage {
+    /// Its position in a chain of continuations.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub chain: Option<Chain>,
+    /// Its successor, once its function has asked for one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub continuation: Option<Continuation>,
+    /// The tasks other than its ancestors whose limits it draws on, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub budgets: Vec<TaskId>,
+    /// Whether detached tasks draw on its own limits.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub shares_budget: bool,
+    /// The other tasks whose [outstanding effects](crate::state::superseded) it must not repeat.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ledgers: Vec<TaskId>,
+    /// True until the tasks that it replaces have ended and their effects are in its ledger. No
+    /// step starts in the meantime.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_collecting: bool,
+    /// Whether its ledger has ever collected the effects of other tasks.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_collected: bool,
+    /// The task whose rewind has replaced it, and the round of that rewind.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub superseded: Option<(TaskId, u32)>,
+    /// The latest rewind of it, or of an ancestor, that was more than a retry of failed steps.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restart: Option<Restart>,
+    /// A rewound call that the code no longer made. Any new effect may be its renamed version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub removed_call: Option<StepId>,
+}
+
+/// A task's position in a chain of continuations, and the totals of the earlier generations.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Chain {
+    /// The first generation, whose ID identifies the chain.
+    pub first: TaskId,
+    /// Counts from 1.
+    pub generation: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous: Option<TaskId>,
+    /// When the first generation was accepted.
+    pub created_at: Time,
+    /// The cost of the earlier generations, in micro-dollars.
+    #[serde(default, skip_serializing_if = "is_zero_u64")]
+    pub cost_usd_micros: u64,
+    /// The nearest earlier generation with effects that can be undone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undo_next: Option<TaskId>,
+    /// How far a cancellation has undone the earlier generations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undone: Option<Undone>,
+}
+
+/// The progress of undoing earlier generations.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Undone {
+    /// The next one to undo; `None` once all are.
+    pub next: Option<TaskId>,
+}
+
+impl Chain {
+    /// Returns the nearest earlier generation that a cancellation has yet to undo.
+    pub fn awaited(&self) -> Option<&TaskId> {
+        self.undone.as_ref().map_or(&self.undo_next, |undone| &undone.next).as_ref()
+    }
+}
+
+/// A function's request to continue as a new task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Continuation {
+    /// The call that defines the successor.
+    pub step: StepId,
+    /// The successor's ID.
+    pub task: TaskId,
+    pub stage: ContinuationStage,
+    /// The task's deadline when it was sealed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline_at: Option<Time>,
+    /// Whether later generations need this task's records, so that it is retained with the chain.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_pinned: bool,
+}
+
+/// The progress of a continuation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ContinuationStage {
+    /// The function has made the call, and has yet to return.
+    Requested,
+    /// The task's state is final, and commands belong to the successor, which may not exist yet.
+    Sealed,
+    /// The successor exists.
+    Started,
+}
+
+/// The options of a call that continues as a new task.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ContinueOptions {
+    /// The task options that the code has set. The successor inherits the others.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub explicit: BTreeSet<String>,
+    /// The waits whose signals the code has not received, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unread: Vec<StepId>,
+}
+
+/// A rewind after which child tasks start over instead of resuming.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restart {
+    #[serde(rename = "restarted_at")]
+    pub at: Time,
+    /// The step that the operator named. Its child tasks run again even if they were cancelled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<StepId>,
+}
+
+/// The state that passes from one generation to another, besides the options of its submission.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CarriedState {
+    /// Usage to add to the lease.
+    #[serde(skip_serializing_if = "Amounts::is_empty")]
+    pub spent: Amounts,
+    /// Cost to add to the chain's total, in micro-dollars.
+    #[serde(skip_serializing_if = "is_zero_u64")]
+    pub cost_usd_micros: u64,
+    /// The counts of the lease's `repeats` limit.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub calls: BTreeMap<String, u32>,
+    /// Unread signals to append, and the IDs of recent ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub signals: Option<Signals>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sources: Option<Sources>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub standing: Vec<StandingApproval>,
+    /// Former owners, who cannot approve where the owner may not.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub former_owners: Vec<Principal>,
+}
+
+/// The lineage of a task that is alone in its job.
+static ALONE: Lineage = Lineage {
+    chain: None,
+    continuation: None,
+    budgets: Vec::new(),
+    shares_budget: false,
+    ledgers: Vec::new(),
+    is_collecting: false,
+    has_collected: false,
+    superseded: None,
+    restart: None,
+    removed_call: None,
+};
+
+impl Header {
+    /// Returns the task's links to the other tasks of its job.
+    pub fn lineage(&self) -> &Lineage {
+        self.lineage.as_deref().unwrap_or(&ALONE)
+    }
+
+    /// Returns the continuation that has taken over from this task, if any.
+    pub fn continued(&self) -> Option<&Continuation> {
+        self.lineage().continuation.as_ref().filter(|it| it.stage >= ContinuationStage::Sealed)
+    }
+
+    /// Returns false for a generation that has a successor, or that a rewind has replaced.
+    pub fn is_current_generation(&self) -> bool {
+        let Lineage { chain, continuation, superseded, .. } = self.lineage();
+        let has_successor =
+            continuation.as_ref().is_some_and(|it| it.stage == ContinuationStage::Started);
+        chain.is_none() || (!has_successor && superseded.is_none())
+    }
+
+    /// Returns the cost of the task and of its earlier generations, in micro-dollars.
+    pub fn chain_cost_usd_micros(&self) -> u64 {
+        let earlier = self.lineage().chain.as_ref().map_or(0, |chain| chain.cost_usd_micros);
+        self.cost_usd_micros.saturating_add(earlier)
+    }
+}

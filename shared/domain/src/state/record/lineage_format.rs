@@ -1,0 +1,48 @@
+//! Recognises the records that need [`LINEAGE_FORMAT`](super::LINEAGE_FORMAT).
+
+use super::{CallKind, Definition, Effects, Record, StepStatus};
+use crate::state::hold::Hold;
+use crate::state::superseded::SupersededEffect;
+
+impl Record {
+    /// Returns true if it contains a field that the format introduced.
+    pub(super) fn needs_lineage_format(&self) -> bool {
+        match self {
+            Self::Matched(_) => true,
+            Self::Header(header) => header.lineage.is_some(),
+            Self::Definition(step) => definition_needs_format(step),
+            Self::Effects(effects) => effects_need_format(effects),
+            Self::Superseded(list) => {
+                !list.replaced.is_empty()
+                    || list.effects.iter().any(SupersededEffect::needs_lineage_format)
+                    || list.children.iter().any(|it| it.parent.child.is_some())
+            }
+            Self::Inherited(step) => effects_need_format(&step.effects),
+            Self::Step(state) => {
+                matches!(&state.status, StepStatus::Held { hold } if hold.needs_lineage_format())
+            }
+            _ => false,
+        }
+    }
+}
+
+fn definition_needs_format(step: &Definition) -> bool {
+    step.is_call(CallKind::Continue) || step.replaces.as_ref().is_some_and(|it| it.child.is_some())
+}
+
+fn effects_need_format(effects: &Effects) -> bool {
+    effects.values().any(|effect| effect.reused_key.is_some())
+}
+
+impl SupersededEffect {
+    pub(crate) fn needs_lineage_format(&self) -> bool {
+        self.sender.is_some() || self.ledger.is_some() || self.request.is_some()
+    }
+}
+
+impl Hold {
+    pub(crate) fn needs_lineage_format(&self) -> bool {
+        self.effect.as_ref().is_some_and(|effect| effect.requests.is_some())
+            || self.repeats.as_deref().is_some_and(SupersededEffect::needs_lineage_format)
+    }
+}

@@ -1,0 +1,144 @@
+//! Creates successors, finds the latest generation of a chain, and undoes earlier ones.
+
+use async_recursion::async_recursion as boxed;
+use standfast_domain::ids::{Principal, TaskId};
+use standfast_domain::rules::Submission;
+use standfast_domain::rules::lineage::{LineageCommand, Successor, awaited_generation, successor};
+use standfast_domain::state::index::{CHAINS, parse_chain_member, task_range};
+use standfast_domain::state::record::{ContinuationStage, Header};
+
+use crate::ports::{IndexRange, StoreError};
+use crate::runtime::creation::prewrite_records;
+use crate::{Engine, EngineError};
+
+/// The number of carried signals above which they are written before the successor is created.
+const SIGNALS_PER_COMMIT_MAX: usize = 8;
+
+impl Engine {
+    /// Creates the successor of a sealed task, unless it exists.
+    #[boxed]
+    pub(crate) async fn start_successor(&self, task: &TaskId) -> Result<(), EngineError> {
+        let Some(header) = self.read_header(task).await? else { return Ok(()) };
+        if header.continued().is_none_or(|it| it.stage != ContinuationStage::Sealed) {
+            return Ok(());
+        }
+        let below = self.descendants(task, &header).await?;
+        let has_undo = below.iter().any(|(_, header)| header.undo_top > 0);
+        let Some(Successor { task: next, submission, is_pinned }) =
+            self.query(task, |view| successor(view, has_undo)).await?
+        else {
+            return Ok(());
+        };
+        self.create_successor(task, &next, submission).await?;
+        let continued = LineageCommand::Continued { successor: next, is_pinned };
+        self.command_lineage(task, continued).await.map(drop)
+    }
+
+    async fn create_successor(
+        &self,
+        task: &TaskId,
+        next: &TaskId,
+        mut submission: Submission,
+    ) -> Result<(), EngineError> {
+        self.register_queues_of(&submission.plan.steps).await?;
+        let inherited = submission.inherited.as_deref();
+        let has_workspace = inherited.is_some_and(|it| it.workspace.is_some());
+        // The reservation of the ID also removes the linked files if the task is never created.
+        if has_workspace || inherited.is_some_and(|it| it.len() > SIGNALS_PER_COMMIT_MAX) {
+            prewrite_records(self, next, &submission).await?;
+            submission.prewritten = true;
+        }
+        if has_workspace {
+            let blobs = self.core.large_records.blobs()?;
+            blobs.link_workspace(task, next).await.map_err(StoreError::from)?;
+        }
+        self.create(next, submission, Principal::system(), Vec::new()).await.map(drop)
+    }
+
+    /// Returns the current generation of a task's chain, or the task itself. The cost does not
+    /// depend on the length of the chain.
+    #[boxed]
+    pub async fn latest_generation(
+        &self,
+        task: &TaskId,
+        header: &Header,
+    ) -> Result<(TaskId, Header), EngineError> {
+        let mut latest = (task.clone(), header.clone());
+        let Some(chain) = &header.lineage().chain else { return Ok(latest) };
+        if !header.is_current_generation() {
+            latest = self.indexed_generation(&chain.first).await?.unwrap_or(latest);
+        }
+        while let Some(next) = latest.1.continued().map(|it| it.task.clone()) {
+            self.start_successor(&latest.0).await?;
+            let Some(header) = self.read_header(&next).await? else { break };
+            latest = (next, header);
+        }
+        Ok(latest)
+    }
+
+    /// Like [`Self::latest_generation`], for a task that has not been read.
+    #[boxed]
+    pub async fn latest_task(&self, task: &TaskId) -> Result<TaskId, EngineError> {
+        Ok(match self.read_header(task).await? {
+            Some(header) => self.latest_generation(task, &header).await?.0,
+            None => task.clone(),
+        })
+    }
+
+    /// A chain has two entries while it continues or is rewound. The earlier generation decides.
+    pub(super) async fn indexed_generations(
+        &self,
+        first: &TaskId,
+    ) -> Result<Vec<TaskId>, EngineError> {
+        let (after, before) = task_range(first);
+        let all = IndexRange::first_page(first.partition(), CHAINS);
+        let range = IndexRange { after, before: Some(before), ..all };
+        let page = self.store().read_ranges(&[range]).await?.pop().unwrap_or_default();
+        Ok(page.iter().filter_map(|member| parse_chain_member(member)).collect())
+    }
+
+    async fn indexed_generation(
+        &self,
+        first: &TaskId,
+    ) -> Result<Option<(TaskId, Header)>, EngineError> {
+        for task in self.indexed_generations(first).await? {
+            if let Some(header) = self.read_header(&task).await? {
+                return Ok(Some((task, header)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Undoes the earlier generations of a task that was cancelled with `undo`, latest first.
+    #[boxed]
+    pub(crate) async fn undo_generations(&self, task: &TaskId) -> Result<(), EngineError> {
+        while let Some(earlier) = self.query(task, awaited_generation).await? {
+            let mut header = self.read_header(&earlier).await?;
+            if header.is_some() {
+                self.command_lineage(&earlier, LineageCommand::UndoGeneration).await?;
+                header = self.read_header(&earlier).await?;
+            }
+            if header.as_ref().is_some_and(|header| !header.state.is_final()) {
+                return Ok(()); // its end continues this task
+            }
+            let next = header.and_then(|it| it.lineage().chain.as_ref()?.undo_next.clone());
+            self.command_lineage(task, LineageCommand::GenerationUndone(earlier, next)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the earlier generations that a cancellation with `undo` reopens, latest first.
+    pub(crate) async fn generations_to_undo(
+        &self,
+        header: &Header,
+    ) -> Result<Vec<(TaskId, Header)>, EngineError> {
+        let next = |header: &Header| header.lineage().chain.as_ref()?.undo_next.clone();
+        let (mut found, mut earlier) = (Vec::new(), next(header));
+        while let Some(task) = earlier {
+            let Some(header) = self.read_header(&task).await? else { break };
+            earlier = next(&header);
+            found.push((task, header));
+        }
+        Ok(found)
+    }
+}

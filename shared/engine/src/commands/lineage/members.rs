@@ -1,0 +1,135 @@
+//! Finds all tasks that a step has started: child tasks, detached tasks and successors.
+
+use standfast_domain::ids::{Principal, TaskId};
+use standfast_domain::queries::rewind_plan::RewindPlan;
+use standfast_domain::state::record::{Header, Key, Record};
+use standfast_domain::state::superseded::{ParentStep, ReplacedTasks};
+
+use crate::{Engine, EngineError};
+
+/// The tasks of one step.
+#[derive(Default)]
+pub(super) struct Members {
+    /// The step's own child task, if it has exactly one.
+    pub child: Option<TaskId>,
+    /// Each task precedes those that it has started.
+    pub tasks: Vec<(TaskId, Header)>,
+}
+
+impl Members {
+    /// Returns the last generation of a chain.
+    pub fn last_generation(&self, first: &TaskId) -> Option<&(TaskId, Header)> {
+        let generation = |header: &Header| {
+            let chain = header.lineage().chain.as_ref();
+            chain.filter(|chain| chain.first == *first).map(|chain| chain.generation)
+        };
+        let generations = self.tasks.iter().filter(|(_, header)| generation(header).is_some());
+        generations.max_by_key(|(_, header)| generation(header))
+    }
+}
+
+impl Engine {
+    /// Reads the tasks of a step. It omits those that an earlier rewind has replaced, because their
+    /// effects are in a ledger already.
+    pub(super) async fn members(&self, replaced: &ReplacedTasks) -> Result<Members, EngineError> {
+        let ParentStep { task: parent, step, .. } = &replaced.parent;
+        let header = self.read_header(parent).await?;
+        // A task that inherits from a superseded one also stands for the tasks superseded with it.
+        let inherited = header.as_ref().and_then(|it| it.lineage().superseded.clone());
+        let own = inherited.filter(|_| replaced.round == 0).or(Some((parent.clone(), replaced.round)));
+        if let Some(successor) = &replaced.successor {
+            let mut first = vec![successor.clone()];
+            // The latest generation is found even if one before it was deleted.
+            if let Some(chain) = header.as_ref().and_then(|it| it.lineage().chain.as_ref()) {
+                first.extend(self.indexed_generations(&chain.first).await?);
+                first.retain(|task| task != parent);
+            }
+            return Ok(Members { child: None, tasks: self.with_started(first, own).await? });
+        }
+        let keys = [Key::Definition(step.clone()), Key::Step(step.clone())];
+        let view = self.view(parent, &keys).await?;
+        let (Ok(definition), Ok(state)) = (view.definition(step), view.step(step)) else {
+            return Ok(Members::default());
+        };
+        let places = state.children.as_ref().map_or(0, |children| children.places());
+        let children = self.child_tasks(parent, step, 0..places).await?;
+        let mut tasks = self.with_started(children, own).await?;
+        // A call that was withdrawn before its task existed still stands for the one it replaced.
+        if let Some(earlier) = definition.replaces.as_ref().and_then(|it| it.child.clone())
+            && tasks.is_empty()
+            && let Some(header) = self.read_header(&earlier).await?
+        {
+            tasks = self.with_started(vec![earlier], header.lineage().superseded.clone()).await?;
+        }
+        let child = tasks.first().filter(|_| places <= 1).map(|(task, _)| task.clone());
+        Ok(Members { child, tasks })
+    }
+
+    /// Adds the tasks that these have started, recursively. Superseded tasks count only if
+    /// `superseded` is their rewind.
+    async fn with_started(
+        &self,
+        mut level: Vec<TaskId>,
+        superseded: Option<(TaskId, u32)>,
+    ) -> Result<Vec<(TaskId, Header)>, EngineError> {
+        let (mut found, mut seen) = (Vec::new(), std::collections::BTreeSet::new());
+        while !level.is_empty() {
+            level.retain(|task| seen.insert(task.clone()));
+            let wants = Vec::from_iter(level.drain(..).map(|task| (task, Key::Header)));
+            for (record, (task, _)) in self.read_each(&wants).await?.into_iter().zip(wants) {
+                let Some(Record::Header(header)) = record else { continue };
+                let mark = &header.lineage().superseded;
+                if mark.is_some() && *mark != superseded {
+                    continue;
+                }
+                if header.children > 0 {
+                    level.extend(self.all_child_tasks(&task).await?);
+                }
+                if let Some(continuation) = header.continued() {
+                    self.start_successor(&task).await?;
+                    level.push(continuation.task.clone());
+                }
+                found.push((task, header));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the open tasks that a task has started detached, directly or through other tasks.
+    pub(crate) async fn open_detached_tasks(
+        &self,
+        task: &TaskId,
+        header: &Header,
+    ) -> Result<Vec<TaskId>, EngineError> {
+        if header.children == 0 {
+            return Ok(Vec::new());
+        }
+        let started = self.with_started(self.all_child_tasks(task).await?, None).await?;
+        let open = started.into_iter().filter(|(_, it)| !it.is_child && !it.state.is_final());
+        Ok(open.map(|(task, _)| task).collect())
+    }
+
+    /// Adds what only the other tasks of the job know to the preview of a rewind.
+    pub(crate) async fn add_members(
+        &self,
+        task: &TaskId,
+        plan: &mut RewindPlan,
+    ) -> Result<(), EngineError> {
+        for tasks in &mut plan.tasks {
+            let parent = ParentStep::new(task, &tasks.step);
+            let replaced = ReplacedTasks::in_use(parent, tasks.successor.clone());
+            let members = self.members(&replaced).await?.tasks;
+            let independent = members.iter().filter(|(_, header)| !header.is_child);
+            let open = independent.clone().filter(|(_, header)| !header.state.is_final());
+            tasks.open += open.count() as u32;
+            tasks.total = tasks.total.max(independent.count() as u32).max(tasks.open);
+            tasks.effects = members.iter().map(|(_, header)| header.effects_confirmed).sum();
+            let gates = Vec::from_iter(members.into_iter().map(|(task, _)| (task, Key::Gate)));
+            for gate in self.read_each(&gates).await? {
+                let Some(Record::Gate(gate)) = gate else { continue };
+                tasks.cancelled += u32::from(gate.stop.is_some_and(|it| it.by != Principal::system()));
+            }
+        }
+        Ok(())
+    }
+}
