@@ -158,7 +158,7 @@ async fn answer_one(world: &Simulation, key: Option<&str>, task: &TaskId, ending
         (Some(step), Answer::Respond) => Command::DecideApproval(Box::new(done_by_hand(step))),
         _ => {
             let (note, effect, receipt) = (None, None, None);
-            Command::Answer { step: step.clone(), answer, note, effect, receipt }
+            Command::Answer { step: step.clone(), answer, note, effect, receipt, digest: None }
         }
     };
     if let Some(key) = key.filter(|_| stop) {
@@ -246,7 +246,7 @@ async fn answer_effect(world: &Simulation, place: &HeldEffectEntry<'_>) {
         world.operator_answers.lock().unwrap().push(said);
         let receipt = truth.filter(|_| answer == Answer::Happened).map(Payload::Inline);
         let (step, note, name) = (Some(step.clone()), None, Some(effect.name.clone()));
-        let command = Command::Answer { step, answer, note, effect: name, receipt };
+        let command = Command::Answer { step, answer, note, effect: name, receipt, digest: None };
         execute(api, task.clone(), command)
     })
     .await;

@@ -97,7 +97,8 @@ async fn five_confirmed_effects_are_undone_in_reverse_and_a_failed_undo_waits_fo
     assert_eq!(header.undo_top, 2, "two are left");
     let step = Some(StepId::new("c~undo-3").unwrap());
     let (note, effect, receipt) = (None, None, None);
-    let settled = Command::Answer { step, answer: Answer::Skip, note, effect, receipt };
+    let settled =
+        Command::Answer { step, answer: Answer::Skip, note, effect, receipt, digest: None };
     assert!(world.execute(&task, settled).await.unwrap());
     let header = world.wait_verified(&task, TaskState::Cancelled).await;
     assert_eq!(lines(&world, "undone"), ["e", "d", "b", "a"].map(undone));
@@ -117,7 +118,8 @@ async fn a_failed_undo_that_a_person_retries_is_undone_in_its_turn() {
     std::fs::remove_file(world.directory.join("stuck-b")).unwrap();
     let step = Some(StepId::new("b~undo-2").unwrap());
     let (note, effect, receipt) = (None, None, None);
-    let again = Command::Answer { step, answer: Answer::Retry, note, effect, receipt };
+    let again =
+        Command::Answer { step, answer: Answer::Retry, note, effect, receipt, digest: None };
     assert!(world.execute(&task, again).await.unwrap());
     world.wait_verified(&task, TaskState::Cancelled).await;
     assert_eq!(lines(&world, "undone"), ["b", "a"].map(undone));

@@ -60,7 +60,8 @@ async fn a_task_that_is_started_again_for_a_step_does_not_send_twice() {
     world.wait_for_state(&task, &[TaskState::Blocked]).await;
     std::fs::write(folder.join("repaired"), "").unwrap();
     let (step, answer) = (Some(StepId::new("each").unwrap()), Answer::Retry);
-    let retry = Command::Answer { step, answer, note: None, effect: None, receipt: None };
+    let retry =
+        Command::Answer { step, answer, note: None, effect: None, receipt: None, digest: None };
     world.engine.execute(&task, retry, Principal::local(), Vec::new()).await.unwrap();
     world.wait_verified(&task, TaskState::Completed).await;
     assert_eq!(sent(folder), ["a", "b"]);

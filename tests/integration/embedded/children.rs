@@ -121,6 +121,7 @@ async fn an_answer_runs_only_those_again_that_did_not_complete() {
         note: None,
         effect: None,
         receipt: None,
+        digest: None,
     };
     assert!(world.execute(&task, answer).await.unwrap());
     world.wait_verified(&task, TaskState::Completed).await;

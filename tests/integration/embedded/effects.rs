@@ -51,7 +51,7 @@ async fn hold(world: &TestInstallation, task: &TaskId) -> Option<HoldReason> {
 fn answer(answer: Answer, receipt: Option<Value>) -> Command {
     let step = Some(StepId::new("pay").unwrap());
     let receipt = receipt.map(Payload::Inline);
-    Command::Answer { step, answer, note: None, effect: None, receipt }
+    Command::Answer { step, answer, note: None, effect: None, receipt, digest: None }
 }
 
 /// Ends the claim of `pay` as a scheduler does once its worker was silent for long enough.

@@ -18,7 +18,7 @@ fn failing(id: &str, script: &str, extra: Value) -> Value {
 
 fn answer(step: Option<&str>, answer: Answer) -> Command {
     let step = step.map(|id| StepId::new(id).unwrap());
-    Command::Answer { step, answer, note: None, effect: None, receipt: None }
+    Command::Answer { step, answer, note: None, effect: None, receipt: None, digest: None }
 }
 
 #[tokio::test(flavor = "multi_thread")]

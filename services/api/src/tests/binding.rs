@@ -57,3 +57,18 @@ async fn a_response_that_is_resent_after_a_rewind_is_refused() {
     let unbound = json!({ "answer": "respond", "input": 2 });
     assert!(is_accepted(&task, "steps/a/answers", &unbound).await);
 }
+
+#[tokio::test]
+async fn an_answer_to_a_hold_that_was_replaced_is_refused() {
+    let task = Scenario::start(json!([step("a", &[])])).await;
+    let failure = json!({ "status": "failed", "class": "permanent", "message": "m" });
+    task.run("a", failure.clone()).await;
+    let digest = task.get("steps/a").await["hold"]["digest"].clone();
+    let answer = |answer| json!({ "answer": answer, "digest": digest });
+    assert!(is_accepted(&task, "steps/a/answers", &answer("retry")).await);
+    task.run("a", failure).await;
+    for stale in ["retry", "skip", "stop"] {
+        assert!(!is_accepted(&task, "steps/a/answers", &answer(stale)).await, "{stale}");
+    }
+    task.assert_state("blocked").await;
+}

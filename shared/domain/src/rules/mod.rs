@@ -35,6 +35,7 @@ use std::sync::Arc;
 use self::attempts::claim::ClaimParams;
 use self::attempts::take;
 use self::decision::step_keys;
+use self::steps::answer::HoldAnswer;
 use self::tasks::verify;
 use crate::amounts::Amounts;
 use crate::error::DecideError;
@@ -198,6 +199,8 @@ pub enum Command {
         effect: Option<String>,
         /// For `happened`, the external system's response.
         receipt: Option<Payload>,
+        /// A prefix of the digest of the hold that the operator has seen.
+        digest: Option<String>,
     },
     /// Apply an approver's decision, or the response to an input request.
     DecideApproval(Box<ApprovalDecision>),
@@ -451,9 +454,9 @@ fn decide_command(
         Command::FireTimer { step, kind, why } => {
             steps::timer::fire(view, step.as_ref(), *kind, why.as_deref(), given)
         }
-        Command::Answer { step, answer, note, effect, receipt } => {
-            let (note, effect, receipt) = (note.as_deref(), effect.as_deref(), receipt.as_ref());
-            let said = steps::answer::HoldAnswer { answer: *answer, note, effect, receipt };
+        Command::Answer { step, answer, note, effect, receipt, digest } => {
+            let [note, effect, digest] = [note, effect, digest].map(Option::as_deref);
+            let said = HoldAnswer { answer: *answer, note, effect, receipt, digest };
             steps::answer::decide(view, step.as_ref(), &said, given)
         }
         Command::DecideApproval(decision) => approvals::ask::decide(view, decision, given),

@@ -334,7 +334,7 @@ fn control_command(deed: &RandomAction) -> Command {
 }
 
 fn answered(step: Option<StepId>, answer: Answer) -> Command {
-    Command::Answer { step, answer, note: None, effect: None, receipt: None }
+    Command::Answer { step, answer, note: None, effect: None, receipt: None, digest: None }
 }
 
 fn class_of(world: &mut DomainHarness, at: &Attempt) -> Option<EffectClass> {

@@ -286,7 +286,7 @@ impl ModelScenario {
                     (Some(step), Some(verdict)) => decide_approval(next, step, verdict),
                     (step, _) => {
                         let (note, effect, receipt) = (None, None, None);
-                        Command::Answer { step, answer, note, effect, receipt }
+                        Command::Answer { step, answer, note, effect, receipt, digest: None }
                     }
                 }
             }

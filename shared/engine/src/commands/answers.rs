@@ -98,6 +98,7 @@ pub async fn answer_hold(
             note: request.note,
             effect: request.effect,
             receipt: request.receipt.map(Payload::Inline),
+            digest: request.digest,
         },
     };
     let Some(step) = step else {

@@ -95,7 +95,7 @@ async fn a_result_is_published_each_time_the_task_stops_being_pending() {
     assert_eq!((blocked.status, &*blocked.error.unwrap().message), (ResultStatus::Blocked, "no"));
 
     let (answer, note, effect, receipt) = (Answer::Retry, None, None, None);
-    let retry = Command::Answer { step: Some(step()), answer, note, effect, receipt };
+    let retry = Command::Answer { step: Some(step()), answer, note, effect, receipt, digest: None };
     world.execute(retry).await.unwrap();
     world.attempt(2, success(Payload::Inline(json!(1)))).await;
     let (first_id, first) = world.result("results").await;

@@ -1,5 +1,6 @@
 //! Applies an operator's answer to a hold.
 
+use super::binding;
 use super::transitions::ReadyReason;
 use super::transitions::released;
 use crate::error::{CommandRejection, DecideError};
@@ -26,7 +27,9 @@ pub(crate) struct HoldAnswer<'a> {
     /// The name of the effect that it applies to.
     pub effect: Option<&'a str>,
     /// For `happened`, the external system's response.
-    pub receipt: Option<&'a Payload>,
+    pub receipt: &'a Option<Payload>,
+    /// A prefix of the digest of the hold that the operator has seen.
+    pub digest: Option<&'a str>,
 }
 
 pub(crate) fn decide(
@@ -48,7 +51,8 @@ pub(crate) fn decide(
         return ending(view, answer);
     }
     let note = said.note.map(|note| truncate(note, stop::NOTE_BYTES_MAX));
-    let hold = open_hold(view, step, answer)?;
+    let hold = open_hold(view, step, answer, said.digest)?;
+    binding::require_named(view, step, Some(&hold), answer, said.digest)?;
     if !hold.reason.answers().contains(&answer) {
         return Err(CommandRejection::answer_not_applicable(answer, hold.reason).into());
     }
@@ -153,6 +157,9 @@ fn settle_effect(
             "an attempt of step `{step}` is running and may still determine the outcome"
         ));
     }
+    let state = view.step(step)?;
+    let hold = if let StepStatus::Held { hold } = &state.status { Some(&**hold) } else { None };
+    binding::require_named(view, Some(step), hold, said.answer, said.digest)?;
     let mut effects = view.effects(step)?;
     effects.retain(|_, effect| effect.is_open());
     let name = match (said.effect, effects.len()) {
@@ -174,7 +181,7 @@ fn settle_effect(
         let until = effect.settled_by.rfc3339();
         return refuse(format!("the request may still be in flight; try again after {until}"));
     }
-    let receipt = said.receipt.filter(|_| said.answer == Answer::Happened);
+    let receipt = said.receipt.as_ref().filter(|_| said.answer == Answer::Happened);
     let receipt = receipt.cloned().unwrap_or(Payload::Inline(serde_json::Value::Null));
     let note = said.note.map(|note| truncate(note, stop::NOTE_BYTES_MAX));
     let answered = Change::HoldAnswered {
@@ -292,13 +299,26 @@ fn resolve_changed_request(
 }
 
 /// Finds the hold that an answer is for.
-fn open_hold(view: &View, step: Option<&StepId>, answer: Answer) -> Result<Hold, DecideError> {
+fn open_hold(
+    view: &View,
+    step: Option<&StepId>,
+    answer: Answer,
+    seen: Option<&str>,
+) -> Result<Hold, DecideError> {
     let Some(step) = step else {
         let holds = view.gate()?.holds;
         let takes = |hold: &&Hold| hold.reason.answers().contains(&answer);
         // Prefer the task's own holds. Those that a step caused can also be answered at that step.
         let own = holds.iter().filter(|hold| hold.by.is_none()).find(takes);
-        let hold = own.or_else(|| holds.iter().find(takes)).or(holds.first());
+        let is_seen = |hold: &&Hold| {
+            seen.is_some_and(|seen| binding::is_named(view, None, hold, seen).unwrap_or(false))
+        };
+        let hold = holds
+            .iter()
+            .find(is_seen)
+            .or(own)
+            .or_else(|| holds.iter().find(takes))
+            .or(holds.first());
         return hold.cloned().ok_or_else(|| {
             let why = "the task itself is not held; specify the held step as TASK/STEP";
             CommandRejection::AnswerNotApplicable { answer, why: why.to_owned() }.into()

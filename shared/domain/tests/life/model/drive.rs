@@ -86,7 +86,7 @@ impl DomainHarness {
     pub fn answer(&mut self, step: Option<&str>, answer: Answer) -> CommandResult {
         let (effect, receipt) = (None, None);
         let step = step.map(id);
-        self.run(0, Command::Answer { step, answer, note: None, effect, receipt })
+        self.run(0, Command::Answer { step, answer, note: None, effect, receipt, digest: None })
     }
 
     /// Records that a running attempt is about to send.
@@ -338,6 +338,7 @@ impl DomainHarness {
                     note: None,
                     effect: Some(name.clone()),
                     receipt: None,
+                    digest: None,
                 };
                 assert_eq!(self.run(0, command), Ok(true), "the effect is resolved");
             }
