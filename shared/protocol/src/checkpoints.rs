@@ -21,6 +21,9 @@ pub struct CheckpointView {
     /// The checkpoint's name, if the plan or handler set one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// What comes next, according to the function that named it. Absent once it was rewound.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_action: Option<String>,
     /// The artifacts that the step produced.
     #[serde(default)]
     pub artifacts: Vec<CheckpointArtifact>,

@@ -339,6 +339,7 @@ fn task_status(facts: &ExplainContext<'_>, view: &TaskView) -> TaskOverview {
     text.extend(lease_text(facts, view));
     text.extend(budget::unmetered_lines(facts));
     text.extend(view.checkpoint.as_ref().map(|name| format!("last checkpoint: {name}")));
+    text.extend(view.next_action.as_ref().map(|next| line(&format!("next action: {next}"), 400)));
     text.extend(view.stop.as_ref().map(|stop| {
         let why = stop.reason.as_ref().map_or_else(String::new, |why| format!(": {why}"));
         let (mode, by, at) = (&stop.mode, &stop.by, &stop.at);

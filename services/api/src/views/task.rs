@@ -65,6 +65,7 @@ pub(crate) fn view(summary: &TaskSummary) -> TaskView {
         holds: holds(summary),
         deadline: header.deadline_at.map(Time::rfc3339),
         checkpoint: header.checkpoint.clone(),
+        next_action: header.next_action.clone(),
         pause: pause(summary),
         stop: base.gate.stop.as_ref().map(stop),
         failure: failure(summary),

@@ -33,7 +33,10 @@ pub fn lines(checkpoints: &[CheckpointView], look: &OutputStyle) -> Vec<String> 
             checkpoint.name.clone().unwrap_or_default(),
             checkpoint.effects_landed.to_string(),
             artifacts.collect::<Vec<_>>().join(", "),
-            checkpoint.next.iter().map(next).collect::<Vec<_>>().join(", "),
+            match &checkpoint.next_action {
+                Some(action) => action.clone(),
+                None => checkpoint.next.iter().map(next).collect::<Vec<_>>().join(", "),
+            },
         ]);
     }
     table.lines(look)
@@ -71,6 +74,7 @@ mod tests {
             state: StepState::Succeeded,
             round: 1,
             name: Some("drafted".to_owned()),
+            next_action: None,
             artifacts: vec![CheckpointArtifact {
                 name: "out/notes.md".to_owned(),
                 bytes: 12,

@@ -38,6 +38,7 @@ pub fn task(id: &str, state: TaskState) -> TaskView {
         holds: Vec::new(),
         deadline: None,
         checkpoint: None,
+        next_action: None,
         pause: None,
         stop: None,
         failure: None,

@@ -11,7 +11,7 @@ use standfast_domain::queries::checkpoints::{
     CheckpointSearch, FoundCheckpoint, LogPosition, moves_task, settled,
 };
 use standfast_domain::state::event::{ArtifactSummary, Change, Event, SettledState};
-use standfast_domain::state::record::{Key, Record};
+use standfast_domain::state::record::{Key, Record, StepStatus};
 use standfast_domain::time::Time;
 
 use crate::queries::events::read_events;
@@ -38,6 +38,8 @@ pub struct Checkpoint {
     pub state: SettledState,
     /// The name from the plan or the handler.
     pub name: Option<String>,
+    /// What comes next, according to the function that named it.
+    pub next_action: Option<String>,
     /// The step's artifacts.
     pub artifacts: Vec<ArtifactSummary>,
     /// The first events that followed.
@@ -47,6 +49,33 @@ pub struct Checkpoint {
 /// Returns up to `limit` checkpoints, and the position of the next page.
 #[boxed]
 pub async fn list_checkpoints(
+    engine: &Engine,
+    base: &TaskRecords,
+    from: LogPosition,
+    limit: usize,
+) -> Result<(Vec<Checkpoint>, Option<LogPosition>), RequestError> {
+    let (mut found, next) = scan(engine, base, from, limit).await?;
+    let named = found.iter().filter(|it| it.name.is_some()).map(|it| it.step.clone());
+    let keys: Vec<Key> =
+        named.flat_map(|step| [Key::Definition(step.clone()), Key::Step(step)]).collect();
+    if keys.is_empty() {
+        return Ok((found, next));
+    }
+    let records = read_task_records(engine, &base.task, keys).await?;
+    for checkpoint in &mut found {
+        let step = &checkpoint.step;
+        // After a rewind, the definition belongs to a later checkpoint.
+        if let Some(Record::Step(state)) = records.get(&Key::Step(step.clone()))
+            && state.status == (StepStatus::Succeeded { at: checkpoint.at })
+            && let Some(Record::Definition(defined)) = records.get(&Key::Definition(step.clone()))
+        {
+            checkpoint.next_action = defined.call.as_ref().and_then(|it| it.next_action.clone());
+        }
+    }
+    Ok((found, next))
+}
+
+async fn scan(
     engine: &Engine,
     base: &TaskRecords,
     from: LogPosition,
@@ -80,6 +109,7 @@ pub async fn list_checkpoints(
                     step: settled.step.clone(),
                     state: settled.state,
                     name: settled.name.map(str::to_owned),
+                    next_action: None,
                     artifacts: settled.artifacts.to_vec(),
                     next: Vec::new(),
                 });

@@ -85,7 +85,7 @@ pub(super) fn escalated(view: &mut View, event: &Event) -> Result<(), DecideErro
 pub(super) fn step_answered(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::StepAnswered { step, checkpoint, .. } = &event.change else { return Ok(()) };
     if let Some(name) = checkpoint {
-        view.edit_header(|header| header.checkpoint = Some(name.clone()))?;
+        functions::checkpoint_passed(view, step, name)?;
         if view.definition(step)?.is_call(CallKind::Value) {
             lease::count_idle(view, true)?;
         }

@@ -114,7 +114,7 @@ pub(super) fn step_succeeded(view: &mut View, event: &Event) -> Result<(), Decid
     }
     view.edit_step(step, |state| state.details = None)?;
     if let Some(name) = checkpoint {
-        view.edit_header(|header| header.checkpoint = Some(name.clone()))?;
+        functions::checkpoint_passed(view, step, name)?;
     }
     settle(view, step, StepStatus::Succeeded { at })
 }

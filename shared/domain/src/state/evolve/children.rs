@@ -1,6 +1,6 @@
 //! Updates a parent's records of its child tasks.
 
-use super::{lease, settle};
+use super::{functions, lease, settle};
 use crate::amounts::Amounts;
 use crate::error::DecideError;
 use crate::ids::StepId;
@@ -264,7 +264,7 @@ pub(super) fn joined(view: &mut View, event: &Event) -> Result<(), DecideError> 
     })?;
     lease::count_idle(view, checkpoint.is_some())?;
     if let Some(name) = checkpoint {
-        view.edit_header(|header| header.checkpoint = Some(name.clone()))?;
+        functions::checkpoint_passed(view, step, name)?;
     }
     settle(view, step, StepStatus::Succeeded { at: event.at })
 }

@@ -189,3 +189,16 @@ pub(super) fn journal_changed(
         JournalChange::Woken { step } => wake(view, step, at),
     }
 }
+
+/// Records the task's last named checkpoint, and its next action if a function gave it one.
+pub(super) fn checkpoint_passed(
+    view: &mut View,
+    step: &StepId,
+    name: &str,
+) -> Result<(), DecideError> {
+    let next_action = view.definition(step)?.call.as_ref().and_then(|it| it.next_action.clone());
+    view.edit_header(|header| {
+        header.checkpoint = Some(name.to_owned());
+        header.next_action = next_action;
+    })
+}

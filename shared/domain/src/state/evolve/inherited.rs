@@ -1,6 +1,6 @@
 //! Applies inherited state and records a task's forks.
 
-use super::{effects, settle, sources};
+use super::{effects, functions, settle, sources};
 use crate::error::DecideError;
 use crate::state::event::{Forking, Inheriting};
 use crate::state::record::{FORKS_KEPT_MAX, Fork, Key, Record, StepStatus};
@@ -30,7 +30,7 @@ pub(super) fn step_inherited(
         return Ok(());
     };
     if let Some(name) = &inheriting.checkpoint {
-        view.edit_header(|header| header.checkpoint = Some(name.clone()))?;
+        functions::checkpoint_passed(view, step, name)?;
     }
     for (name, (version, since)) in &result.sources {
         sources::read(view, step, name, version, *since)?;

@@ -277,6 +277,9 @@ pub struct Header {
     /// The last named checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<String>,
+    /// What comes next, according to that checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_action: Option<String>,
     /// When the deadline expires. `None` once it has expired or the task has begun to end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_at: Option<Time>,
@@ -385,6 +388,7 @@ impl Header {
             roots_from: None,
             has_stale_entries: false,
             checkpoint: None,
+            next_action: None,
             deadline_at,
             failure: None,
             has_new_goal: false,

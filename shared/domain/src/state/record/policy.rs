@@ -95,7 +95,7 @@ impl Record {
     /// Returns true if an older program would ignore a changed policy, or what an approval covers.
     pub(super) fn needs_policy_format(&self) -> bool {
         match self {
-            Self::Header(header) => header.policy_changes > 0,
+            Self::Header(header) => header.policy_changes > 0 || header.next_action.is_some(),
             Self::Definition(step) => step.needs_policy_format(),
             Self::Inherited(step) => step.call.as_ref().is_some_and(|it| it.needs_policy_format()),
             _ => false,

@@ -61,6 +61,7 @@ fn view(checkpoint: Checkpoint) -> CheckpointView {
         },
         round: checkpoint.position.round,
         name: checkpoint.name,
+        next_action: checkpoint.next_action,
         artifacts: checkpoint.artifacts.iter().map(artifact).collect(),
         effects_landed: checkpoint.position.effects,
         next: checkpoint.next.iter().map(next_event).collect(),
