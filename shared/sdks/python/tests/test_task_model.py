@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import unittest
 from typing import Any
 
 from typing_extensions import assert_type
 
 import standfast as sf
 from function_harness import FunctionTest
-from standfast import types
+from harness import until
+from standfast import sync, types
+from standfast.testing import NotSimulated, TaskStuck, crash_test, run_task
+
+DRAFT = "checkpoint.drafted-1/draft.md"
 
 
 class Commands(FunctionTest):
@@ -120,3 +125,82 @@ class Policy(FunctionTest):
             handle.signal("go")
             self.finish(handle)
         self.assertIn("without receiving the signal of signal.note-1", logs.output[0])
+
+
+class Definitions(FunctionTest):
+    def test_a_function_has_an_owner_and_operators(self) -> None:
+        @self.app.task(owner="user:ana", operators="group:ops", viewers=["user:eve"])
+        async def owned() -> None: ...
+
+        self.serve()
+        for handle in (owned.start(), self.client.start_function("owned")):
+            task = self.client.get(handle.id)
+            people = task["owner"], task["operators"], task["viewers"]
+            self.assertEqual(people, ("user:ana", ["group:ops"], ["user:eve"]))
+
+    def test_a_task_completes_only_if_its_conditions_hold(self) -> None:
+        report = _report(self.app)
+        self.serve()
+        self.assertEqual(self.finish(report.start("text", 3)), {"pages": 3})
+        self.assertIn("`complete_when` is false", self.blocked(report.start("text", 0)).message)
+        self.assertIn(DRAFT, self.blocked(report.start(None, 3)).message)
+
+    def test_a_checkpoint_has_an_artifact_and_a_next_action(self) -> None:
+        @self.app.task(lease={"tools": ["echo"]})
+        def write() -> None:
+            sync.checkpoint("drafted", artifacts={"draft.md": "text"}, next_action="Ask legal")
+            sync.wait_for_signal("go")
+            sync.checkpoint("reviewed", next_action="Publish")
+            sync.wait_for_signal("go")
+            sync.checkpoint("published")
+
+        self.serve(cache_size=0)
+        self.suspended(handle := write.start(), "signal.go-1")
+        self.assertEqual(self.client.artifact(handle.id, *DRAFT.split("/")), b"text")
+        self.assertIn("next action: Ask legal", self.client.explain(handle.id)["stands"]["text"])
+        handle.signal("go")
+        until("the review", lambda: self.client.get(handle.id).get("next_action") == "Publish")
+        handle.signal("go")
+        self.finish(handle)
+        self.assertNotIn("next_action", self.client.get(handle.id))
+        named = [
+            (it["name"], it.get("next_action"), [file["name"] for file in it["artifacts"]])
+            for it in self.client.checkpoints(handle.id)["checkpoints"]
+            if "name" in it
+        ]
+        expected = [("drafted", "Ask legal", ["draft.md"]), ("reviewed", "Publish", [])]
+        self.assertEqual(named, [*expected, ("published", None, [])])
+
+
+class InKit(unittest.TestCase):
+    def test_checkpoints_and_conditions_apply_as_on_a_server(self) -> None:
+        report = _report(sf.App())
+        run = crash_test(report, {"text": "text", "pages": 3})
+        self.assertEqual((run.checkpoints, run.next_action), (["drafted"], "Ask legal"))
+        self.assertEqual((run.artifacts, run.steps), ({DRAFT: b"text"}, []))
+        with self.assertRaisesRegex(TaskStuck, "`complete_when` is false"):
+            run_task(report, {"text": "text", "pages": 0})
+        with self.assertRaisesRegex(TaskStuck, "draft.md` does not exist"):
+            run_task(report, {"text": None, "pages": 3})
+
+    def test_a_condition_is_evaluated_or_refused(self) -> None:
+        def run(condition: str) -> None:
+            run_task(report.options(complete_when=condition), {"text": "text", "pages": 3})
+
+        report = _report(sf.App())
+        run("!has(steps.main.output.error) && (input.nope == 1 || size(input.text) == 4)")
+        run("steps['main'].status == \"succeeded\"")
+        self.assertRaises(TaskStuck, run, "input.nope != 1")
+        self.assertRaises(NotSimulated, run, "input.text.startsWith('t')")
+
+
+def _report(app: sf.App) -> sf.Task[..., Any]:
+    condition = f'steps.main.output.pages > 0 && artifacts["{DRAFT}"].bytes > 0'
+
+    @app.task(artifacts=DRAFT, complete_when=condition, lease={"tools": []})
+    async def report(text: str | None, pages: int) -> dict[str, int]:
+        files = {"draft.md": text} if text else {}
+        await sf.checkpoint("drafted", artifacts=files, next_action="Ask legal")
+        return {"pages": pages}
+
+    return report

@@ -98,6 +98,7 @@ export class App {
       name,
       options,
       isCleanup,
+      contract: { ...contract, body },
       run: handlerFor(body),
       handlerFor,
       [STEP_FIELDS]: fields,
@@ -129,7 +130,7 @@ export class App {
         throw new TypeError("app.method(): expected an async method");
       this.reserve("step", name);
       return function (this: unknown, ...values: unknown[]) {
-        return callMethod({ name, options }, method.bind(this), values, registry);
+        return callMethod({ name, options }, method as () => unknown, this, values, registry);
       };
     };
     const decorate = (method: unknown, _?: unknown, descriptor?: PropertyDescriptor) =>
@@ -172,7 +173,7 @@ export class App {
     const task: TaskDefinition = {
       name,
       ...splitSchedule(rest),
-      contract,
+      contract: { ...contract, body },
       body: taskBody(contract, body, rest.acceptance),
       registry: this.registry,
     };

@@ -46,6 +46,7 @@ export type {
 export { directly, inTask } from "./functions/direct-calls.js";
 export type { CallInfo, Middleware } from "./functions/middleware.js";
 export {
+  type CheckpointOptions,
   checkpoint,
   type Duration,
   now,

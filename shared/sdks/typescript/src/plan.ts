@@ -55,10 +55,8 @@ export interface LeaseTerms {
   >;
 }
 
-/** Options for calling a handler. Values are written as in a plan; durations look like `30s`. */
-export interface StartOptions extends RootFlow, StepFlow {
-  /** The idempotency key. Repeating a call with the same key returns the same task. */
-  key?: string;
+/** The options that become fields of a step. Keep `STEP_OPTIONS` and `ANNOUNCED` in line with them. */
+export interface StepFieldOptions extends StepFlow {
   queue?: string;
   /** A number is the maximum number of attempts. */
   retry?:
@@ -75,10 +73,14 @@ export interface StartOptions extends RootFlow, StepFlow {
   /** Requires approval before the handler runs. `false` overrides the definition. */
   approval?: boolean | Record<string, unknown>;
   effect?: Schemas["EffectClass"] | { class: Schemas["EffectClass"]; [field: string]: unknown };
-  undo?: { uses: string; [field: string]: unknown };
+  /** The most that one attempt costs. It is charged if the attempt reports no cost. */
   cost?: { estimate: Record<string, number> };
   /** Gives the handler the task's directory as `attempt.workspace`. */
   workspace?: boolean;
+}
+
+/** The options that become fields of a task. */
+export interface PlanOptions extends RootFlow {
   goal?: string;
   labels?: Record<string, string>;
   /** Changes only the terms and limits that it names. The others come from the definition. */
@@ -96,6 +98,13 @@ export interface StartOptions extends RootFlow, StepFlow {
   completeWhen?: string;
   /** The artifacts without which the task cannot complete, as `STEP/NAME`. */
   artifacts?: string | string[];
+}
+
+/** Options for calling a handler. Values are written as in a plan; durations look like `30s`. */
+export interface StartOptions extends StepFieldOptions, PlanOptions {
+  /** The idempotency key. Repeating a call with the same key returns the same task. */
+  key?: string;
+  undo?: { uses: string; [field: string]: unknown };
   /** Accepts a handler that no worker has announced yet. The task waits for such a worker. */
   waitForHandlers?: boolean;
 }
@@ -106,17 +115,9 @@ export type CallArguments<T, Options> =
     ? [input?: InputOf<T>, options?: Options]
     : [input: InputOf<T>, options?: Options];
 
-const STEP_OPTIONS = [
-  "queue",
-  "retry",
-  "timeout",
-  "approval",
-  "effect",
-  "undo",
-  "cost",
-  "workspace",
-  ...STEP_FLOW,
-];
+/** A worker announces these, so that they apply to every use of a step. */
+export const ANNOUNCED = ["approval", "effect", "undo", "workspace", ...STEP_FLOW];
+export const STEP_OPTIONS = ["queue", "retry", "timeout", "cost", ...ANNOUNCED];
 export const PLAN_OPTIONS = [
   "goal",
   "labels",

@@ -1984,6 +1984,8 @@ export interface components {
             name?: string | null;
             /** @description Up to five events that advanced the task before the next checkpoint. */
             next?: components["schemas"]["NextEvent"][];
+            /** @description What comes next, according to the function that named it. Absent once it was rewound. */
+            next_action?: string | null;
             /**
              * Format: int32
              * @description The task's round, which increases whenever steps are rerun.
@@ -2622,6 +2624,11 @@ export interface components {
         FunctionCall: {
             /** @description An earlier call whose arguments this one extends. */
             base?: string | null;
+            /**
+             * @description What an inline call runs besides its arguments: `captured` values by name, and a digest of
+             *     its `code`. An approval shows and covers them. At most 16 KiB.
+             */
+            binds?: unknown;
             /** @description A digest of the target and arguments. */
             fingerprint: string;
             /** @description Up to 128 bytes that help the SDK to recognise the call on replay. It is never compared. */
@@ -2630,6 +2637,8 @@ export interface components {
             interruptible?: boolean;
             /** @description How the call is executed. */
             kind?: components["schemas"]["CallKind"];
+            /** @description The next action of the checkpoint that the call creates. At most 1 KiB. */
+            next_action?: string | null;
             /**
              * Format: int32
              * @description The number of journal entries that had been delivered when the code made the call.
@@ -4654,6 +4663,8 @@ export interface components {
             };
             /** @description The lease's limits and their usage. */
             limits?: components["schemas"]["LimitView"][];
+            /** @description What comes next, according to that checkpoint. */
+            next_action?: string | null;
             /** @description The principals that may control the task, in addition to its owner. */
             operators?: string[];
             /** @description The current owner. Defaults to the submitter unless the plan sets one. */

@@ -1,10 +1,28 @@
 // People, completion conditions, checkpoints and operators' commands, for functions.
 
 import { expect, test } from "vitest";
-import { waitForSignal } from "../src/index.js";
+import { App, checkpoint, waitForSignal } from "../src/index.js";
+import { crashAtEveryBoundary, NotSimulated, runTask } from "../src/testing.js";
 import { FunctionRig } from "./function-rig.js";
+import { until } from "./rig.js";
 
 const rig = new FunctionRig();
+const DRAFT = "checkpoint.drafted-1/draft.md";
+
+function defineReport(
+  app: App,
+  completeWhen = `steps.main.output.pages > 0 && artifacts["${DRAFT}"].bytes > 0`,
+) {
+  return app.task(
+    "report",
+    async ({ text, pages }: { text?: string; pages: number }) => {
+      const artifacts = text ? { "draft.md": text } : {};
+      await checkpoint("drafted", { artifacts, nextAction: "Ask legal" });
+      return { pages };
+    },
+    { artifacts: DRAFT, completeWhen, lease: { tools: [] } },
+  );
+}
 
 test("effects are listed, and a cancellation happens only as previewed", async () => {
   const app = rig.app();
@@ -81,4 +99,62 @@ test("every start changes only the named lease terms", async () => {
   }
   const unchanged = await agent.start({}, { lease: undefined as never }).id;
   expect((await rig.client.lease(unchanged)).effects).toEqual(["idempotent"]);
+});
+
+test("a function has an owner and operators", async () => {
+  const app = rig.app();
+  const owned = app.task("owned", () => null, { owner: "user:ana", operators: "group:ops" });
+  rig.serve(app);
+  await rig.online("owned");
+  for (const task of [owned.start(), rig.client.startFunction("owned")]) {
+    expect(await task.status()).toMatchObject({ owner: "user:ana", operators: ["group:ops"] });
+  }
+});
+
+test("a task completes only if its conditions hold", async () => {
+  const app = rig.app();
+  const report = defineReport(app);
+  rig.serve(app);
+  expect(await rig.result(report.start({ text: "text", pages: 3 }))).toEqual({ pages: 3 });
+  await expect(report.start({ text: "text", pages: 0 }).result()).rejects.toThrow("is false");
+  await expect(report.start({ pages: 3 }).result()).rejects.toThrow(DRAFT);
+});
+
+test("a checkpoint has an artifact and a next action", async () => {
+  const app = rig.app();
+  const write = app.task("write", async () => {
+    await checkpoint("drafted", { artifacts: { "draft.md": "text" }, nextAction: "Ask legal" });
+    await waitForSignal("go");
+    await checkpoint("reviewed", { nextAction: "é".repeat(600) });
+    await waitForSignal("go");
+  });
+  rig.serve(app);
+  const task = await write.start();
+  await rig.suspended(task.id, "signal.go-1");
+  const content = await rig.client.artifact(task.id, "checkpoint.drafted-1", "draft.md");
+  expect(Buffer.from(content).toString()).toBe("text");
+  expect((await rig.client.checkpoints(task.id)).checkpoints).toMatchObject([
+    { name: "drafted", next_action: "Ask legal", artifacts: [{ name: "draft.md" }] },
+  ]);
+  await task.signal("go");
+  await until(async () => (await task.status()).checkpoint === "reviewed");
+  expect(await task.status()).toMatchObject({ next_action: "é".repeat(512) });
+});
+
+test("the test kit applies checkpoints and conditions", async () => {
+  const report = defineReport(new App());
+  const run = await crashAtEveryBoundary(report, { text: "text", pages: 3 });
+  expect(run).toMatchObject({ checkpoints: ["drafted"], nextAction: "Ask legal", calls: [] });
+  expect(Object.keys(run.artifacts)).toEqual([DRAFT]);
+  await expect(runTask(report, { text: "text", pages: 0 })).rejects.toThrow("is false");
+  await expect(runTask(report, { pages: 3 })).rejects.toThrow("draft.md` does not exist");
+});
+
+test("the test kit evaluates a condition or refuses it", async () => {
+  const run = (condition: string) =>
+    runTask(defineReport(new App(), condition), { text: "text", pages: 3 });
+  await run("!has(steps.main.output.error) && (input.nope == 1 || size(input.text) == 4)");
+  await run(`steps['main'].status == "succeeded"`);
+  await expect(run("input.nope != 1")).rejects.toThrow("is false");
+  await expect(run("input.text.startsWith('t')")).rejects.toThrow(NotSimulated);
 });

@@ -129,7 +129,7 @@ class App:
             step: Step[P, R] = (Method if handler.is_method else Step)(self, handler, options)
             if isinstance(step, Method):
                 step._is_class_method = isinstance(function, classmethod)
-            handler.step_defaults = step_defaults(step._fields)
+            handler.step_defaults = step_defaults(step._fields) | handler.announced_defaults()
             self._register(handler, step, options.get("queue"))
             return step
 

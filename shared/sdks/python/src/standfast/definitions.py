@@ -25,6 +25,7 @@ from typing_extensions import Self, Unpack
 
 from ._client.plans import ROOT_OPTIONS, function_fields, merge_fields
 from ._direct import refuse_lost_call, refuse_on_unknown_thread, warn_once
+from ._functions.approvals import Binding, may_need_approval
 from ._functions.binding import NO_INSTANCE, DefinedStep
 from ._functions.calls import Call
 from ._functions.context import make
@@ -163,6 +164,9 @@ class Step(_Definition[P, R]):
         kind = "inline" if is_inline else "step"
         call = Call(self.name, self.name, args, step, self._handler.result, kind)
         call.closure, call.local = (handler, None) if is_inline else (None, handler)
+        if is_inline and may_need_approval(step):
+            supplied = {*args, *handler.signature.parameters}  # Its worker announces the defaults.
+            call.binding = Binding(handler.function, supplied, with_code=False)
         call.is_cleanup = self._handler.is_cleanup
         call.is_interruptible = self._options.get("interruptible", False)
         return call

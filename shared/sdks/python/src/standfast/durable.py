@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from datetime import datetime, timezone
 from random import SystemRandom
@@ -18,21 +19,26 @@ from typing_extensions import TypeVar, Unpack
 
 from ._client.continuations import CONTINUED_AS
 from ._client.plans import NO_INPUT, duration_field
-from ._codec import encode
+from ._codec import clip, encode
 from ._functions.acceptance import proposals
+from ._functions.approvals import Binding, may_need_approval
 from ._functions.calls import Call
 from ._functions.context import dispatch, execution_for, make, scopes
-from ._functions.handlers import ClosureHandler
+from ._functions.handlers import ClosureHandler, InlineHandler
 from ._functions.identity import valid_name
 from ._functions.steps import child_call, step_fields
 from ._functions.values import external_decoder, external_input
-from ._worker.state import Returned, current
+from ._worker.state import AttemptState, Returned, current
+from .attempt import AsyncAttempt
 from .errors import UsageError
 from .feedback import Feedback
 from .types import Duration, Json, StepOptions
 
 T = TypeVar("T", default=Any)
 Pending = Coroutine[Any, Any, T]
+
+NEXT_ACTION_BYTES_MAX = 1 << 10
+"""The server's limit."""
 
 _SCHEMA_TYPES: dict[Any, str] = {str: "string", bool: "boolean", int: "integer", float: "number"}
 
@@ -130,9 +136,34 @@ def propose(result: Any) -> Pending[Feedback | None]:
     return cast(Pending[Feedback | None], dispatch(execution, work))
 
 
-def checkpoint(name: str) -> Pending[None]:
-    """Names this point in the task, as a target for a rewind or a fork."""
-    return _make(_value(f"checkpoint.{name}", name, lambda _: None, checkpoint=name))
+def checkpoint(
+    name: str,
+    *,
+    artifacts: Mapping[str, bytes | str | os.PathLike[str]] | None = None,
+    next_action: str | None = None,
+) -> Pending[None]:
+    """Names this point in the task, as a target for a rewind or a fork.
+
+    `artifacts` stores the work so far, by file name. `next_action` tells whoever picks up the task
+    what comes next. `standfast explain` and `standfast checkpoints` show both.
+    """
+    call = _value(f"checkpoint.{name}", name, lambda _: None, checkpoint=name)
+    if artifacts is not None and not isinstance(artifacts, Mapping):
+        raise UsageError('`artifacts` takes files by name, such as {"draft.md": text}')
+    if artifacts:
+        files = dict(artifacts)
+
+        async def upload() -> None:
+            attempt = AsyncAttempt(cast(AttemptState, current.get()))
+            for file, data in files.items():
+                await attempt.artifact(file, data)
+
+        # Only an attempt can upload. Every lease allows the function's own name.
+        call.step = {"uses": execution_for("checkpoint").definition.name, "checkpoint": name}
+        call.kind, call.closure = "inline", InlineHandler(upload, call.name)
+    if next_action is not None:
+        call.fields["next_action"] = clip(str(next_action), NEXT_ACTION_BYTES_MAX)
+    return _make(call)
 
 
 @overload
@@ -160,8 +191,9 @@ def run_step(
 ) -> Pending[Any]:
     """Runs a closure as a step, in the task's process.
 
-    The result is decoded as `result_type` or the closure's return annotation. Captured variables
-    are not recorded, so use `@app.step` for values that an approver should see.
+    The result is decoded as `result_type` or the closure's return annotation. An approval shows
+    and covers the values that the closure captures, and is requested again if they or its code
+    change. Use `@app.step` for values that an approver should be able to edit.
     """
     if not callable(closure):
         raise UsageError('`run_step` takes a function: run_step("name", lambda: work(…))')
@@ -173,6 +205,8 @@ def run_step(
     step = {"uses": valid_name(name), **step_fields(options)}
     inline = Call(name, f"inline:{name}", None, step, handler.result, "inline")
     inline.closure, inline.is_interruptible = handler, bool(options.get("interruptible"))
+    if may_need_approval(step):
+        inline.binding = Binding(closure, with_code=True)
     return _make(inline)
 
 

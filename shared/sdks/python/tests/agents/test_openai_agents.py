@@ -102,6 +102,16 @@ def test_an_approval_policy_fails_closed(world: World) -> None:
     assert (steps, world.finish(handle)) == (["refund-2", "refund-3"], "5 | 5000 | 5000")
 
 
+def test_an_approval_shows_the_defaults_that_the_model_omits(world: World) -> None:
+    @function_tool(needs_approval=True, strict_mode=False)
+    async def refund(order: str, cents: int = 101010) -> int:
+        return cents
+
+    handle = start(world, build(world, tools=[refund]), [("refund", {"order": "17"})], results)
+    assert "101010" in str(world.answer(handle, "approval", "approve")["question"]["asked"])
+    assert world.finish(handle) == "101010"
+
+
 def test_an_exception_goes_to_the_model_unless_the_tool_has_retries(world: World) -> None:
     runs: list[str] = []
 

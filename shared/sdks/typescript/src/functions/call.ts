@@ -5,6 +5,7 @@ import { decode, type Snapshot } from "../codec.js";
 import { CallCancelled, Expired, Rejected, Skipped, StepFailed } from "../errors.js";
 import type { Handler } from "../handler.js";
 import type { Step } from "../plan.js";
+import type { Binding } from "./approvals.js";
 import { fingerprint } from "./identity.js";
 import type { CallKind, CallMessage, JournalEntry } from "./protocol.js";
 import type { Trace } from "./recorded.js";
@@ -27,12 +28,18 @@ export interface CallSpec {
   args?: Snapshot;
   step: Partial<Step>;
   kind?: CallKind;
+  /** Further fields of its message. */
+  fields?: Pick<CallMessage, "next_action">;
   /** Whether the call runs the handler `target` with `args`. */
   isHandler?: true;
   /** The closure of an inline call. */
   body?: Handler;
   /** The function of `runStep`, whose captured values tell it from its siblings. */
   closure?: (...args: never) => unknown;
+  /** Set if an approval may have to cover what the closure captures. */
+  binding?: Binding | undefined;
+  /** Why the call must not be added. One that is already recorded still replays. */
+  refusal?: string | undefined;
   /** Whether the handler is defined elsewhere, so that only the server knows all its options. */
   isForeign?: boolean;
   /** Whether only the root function of a task may make this call. */
@@ -125,9 +132,10 @@ export class Call {
   /** Returns the call as it is sent, relative to the base that saves the most. */
   message(runtime: number): CallMessage {
     const { id, spec, seen, fingerprint } = this;
-    const message: CallMessage = { step: { id, ...spec.step }, seen, fingerprint };
+    const message: CallMessage = { step: { id, ...spec.step }, seen, fingerprint, ...spec.fields };
     if (spec.kind) message.kind = spec.kind;
     if (spec.isHandler) message.step.args = spec.args;
+    if (spec.binding) message.binds = spec.binding.current();
     if (spec.isInterruptible) message.interruptible = true;
     if (runtime > 1) message.hint = this.trace.hint;
     if (this.shareable === undefined) return message;

@@ -12,10 +12,10 @@ const CHARS_MAX = 4096;
 /** The number of functions to inspect: the closure, and those that it only wraps. */
 const FUNCTIONS_MAX = 3;
 /** The scopes that differ between the calls of a function. */
-const LOCAL_SCOPE = /^(Closure|Block|Catch|Local|With)/;
+export const LOCAL_SCOPE = /^(Closure|Block|Catch|Local|With)/;
 
-type Closure = (...args: never) => unknown;
-interface Scope {
+export type Closure = (...args: never) => unknown;
+export interface Scope {
   description: string;
   object: Record<string, unknown>;
 }
@@ -28,8 +28,6 @@ let reader: ((closure: Closure) => Scope[]) | null | undefined;
  * Returns `undefined` if the variables cannot be read.
  */
 export function digestCaptures(closure: Closure): string[] | undefined {
-  if (reader === undefined) reader = openReader();
-  if (!reader) return undefined;
   const digests: string[] = [];
   const functions = new Set([closure]);
   let source = "";
@@ -39,7 +37,9 @@ export function digestCaptures(closure: Closure): string[] | undefined {
     const text = Function.prototype.toString.call(inner);
     const names = new Set(text.match(/[\p{ID_Start}$_][\p{ID_Continue}$]*/gu));
     source += text;
-    for (const { description, object } of reader(inner)) {
+    const scopes = scopesOf(inner);
+    if (!scopes) return undefined;
+    for (const { description, object } of scopes) {
       if (!LOCAL_SCOPE.test(description)) continue;
       for (const name of names) {
         if (!Object.hasOwn(object, name)) continue;
@@ -51,6 +51,12 @@ export function digestCaptures(closure: Closure): string[] | undefined {
     }
   }
   return [...digests, shortDigest(source)];
+}
+
+/** Returns a function's scopes, innermost first, or `undefined` if they cannot be read. */
+export function scopesOf(closure: Closure): Scope[] | undefined {
+  if (reader === undefined) reader = openReader();
+  return reader?.(closure);
 }
 
 export function shortDigest(text: string): string {

@@ -6,16 +6,20 @@ import { EncodingError, Permanent } from "../errors.js";
 import { type RootFlow, type ScheduleOptions, STEP_FLOW, type StepFlow } from "../flow.js";
 import type { Handler, HandlerDefinition } from "../handler.js";
 import {
+  ANNOUNCED,
   checkOptions,
   expand,
   type FunctionPlan,
   fieldOf,
   mergeOptions,
   PLAN_OPTIONS,
+  type PlanOptions,
   STEP_FIELDS,
+  STEP_OPTIONS,
   type StartOptions,
+  type StepFieldOptions,
 } from "../plan.js";
-import { parametersOf } from "../values/json-schema.js";
+import { parametersOf, schemaDefaults } from "../values/json-schema.js";
 import { packInput } from "../values/pack.js";
 import {
   checkSchema,
@@ -24,14 +28,14 @@ import {
   type SchemaInput,
   type SchemaOutput,
 } from "../values/schema.js";
+import { defaultsOf } from "./approvals.js";
 import type { Middleware } from "./middleware.js";
 import { RUNTIME } from "./protocol.js";
 
 /** The options of a task. Values are written as in a plan; durations look like `30s`. */
-export type TaskOptions = Omit<
-  StartOptions,
-  "key" | "effect" | "undo" | "cost" | "workspace" | "waitForHandlers"
->;
+export type TaskOptions = PlanOptions &
+  StepFlow &
+  Pick<StepFieldOptions, "queue" | "retry" | "timeout" | "approval">;
 
 /** The conditions for a task's result. Set `check`, `review` or both. */
 export interface AcceptanceOptions<Output = never> {
@@ -60,12 +64,7 @@ export type ChildOptions = Omit<TaskOptions, keyof RootFlow>;
 export type TaskStartOptions = TaskOptions & Pick<StartOptions, "key" | "waitForHandlers">;
 
 /** The options of a step. Without `queue`, it runs in the process of its task when possible. */
-export interface StepOptions<Output = never>
-  extends Pick<
-      StartOptions,
-      "queue" | "retry" | "timeout" | "approval" | "effect" | "cost" | "workspace"
-    >,
-    StepFlow {
+export interface StepOptions<Output = never> extends StepFieldOptions {
   /** A step that reverses this step's `effect`. It receives `{ result }`. */
   undo?: HandlerDefinition<{ result: Output }> & { readonly options?: StepOptions };
   /** Throws `StepFailed` when retries are exhausted, instead of waiting for an operator. */
@@ -114,6 +113,8 @@ export interface Contract {
   readonly name: string;
   readonly input?: Schema | undefined;
   readonly output?: OutputOption;
+  /** The application's own function. */
+  readonly body?: (...args: never) => unknown;
 }
 
 export interface Cancellable {
@@ -179,13 +180,8 @@ export interface TaskFunction<Input, Output> extends TaskDefinition<Input, Outpu
   start(...args: Arguments<Input, TaskStartOptions>): StartingTask<Result<Output>>;
 }
 
-const COMMON_OPTIONS = ["queue", "retry", "timeout", "approval", ...STEP_FLOW];
-const TASK_OPTIONS = [...COMMON_OPTIONS, ...PLAN_OPTIONS];
-const STEP_OPTIONS = [
-  ...COMMON_OPTIONS,
-  ...["effect", "cost", "undo", "workspace", "throwOnFailure", "interruptible"],
-];
-const ANNOUNCED = ["approval", "effect", "undo", "workspace", ...STEP_FLOW];
+const TASK_OPTIONS = ["queue", "retry", "timeout", "approval", ...STEP_FLOW, ...PLAN_OPTIONS];
+const CALL_OPTIONS = [...STEP_OPTIONS, "throwOnFailure", "interruptible"];
 const SCHEDULE_OPTIONS = ["cron", "every", "timezone", "overlap", "catch_up", "jitter", "input"];
 
 const VALUE_OPTIONS = ["input", "output"];
@@ -221,7 +217,8 @@ export function taskFields(options: TaskOptions): Record<string, unknown> {
 
 /** Returns the options of a task that its worker announces. */
 export function taskDefaults({ options, contract }: TaskDefinition): object {
-  return { ...taskFields(options), parameters: contract?.input && parametersOf(contract.input) };
+  const parameters = contract?.input && parametersOf(contract.input);
+  return { ...taskFields(options), parameters, ...defaultArguments(contract) };
 }
 
 /** Separates the options that only a step's definition can have from those of its calls. */
@@ -229,7 +226,7 @@ export function splitCleanup(all: StepDefinitionOptions): {
   options: StepOptions;
   isCleanup: boolean;
 } {
-  checkOptions(all, [...STEP_OPTIONS, ...VALUE_OPTIONS, "cleanup"]);
+  checkOptions(all, [...CALL_OPTIONS, ...VALUE_OPTIONS, "cleanup"]);
   const { cleanup = false, ...options } = all;
   checkFlag("cleanup", cleanup);
   if (cleanup) checkCleanup(options);
@@ -254,7 +251,7 @@ export function stepFields(options: StepOptions): Record<string, unknown> {
       "cleanup: only a definition can have it; use app.step(name, body, options)",
     );
   }
-  checkOptions(options, STEP_OPTIONS);
+  checkOptions(options, CALL_OPTIONS);
   const { undo, throwOnFailure, interruptible = false, ...rest } = options;
   checkFlag("interruptible", interruptible);
   const fields = expandAll(rest);
@@ -270,12 +267,20 @@ export function stepFields(options: StepOptions): Record<string, unknown> {
 }
 
 /** Returns the fields of an `app.step` that the server applies to every use of its handler. */
-export function stepDefaults(step: HandlerDefinition & { [STEP_FIELDS]?: object }): object {
+export function stepDefaults(
+  step: HandlerDefinition & { [STEP_FIELDS]?: object; contract?: Contract },
+): object {
   const fields = Object.entries(step[STEP_FIELDS] ?? {});
   const isSet = (value: unknown) => value || value === 0;
-  return Object.fromEntries(
-    fields.filter(([name, value]) => isSet(value) && ANNOUNCED.includes(name)),
-  );
+  const announced = fields.filter(([name, value]) => isSet(value) && ANNOUNCED.includes(name));
+  return { ...Object.fromEntries(announced), ...defaultArguments(step.contract) };
+}
+
+/** Returns the defaults of an input's fields, which an approval shows and covers. */
+function defaultArguments(contract: Contract | undefined): { defaults?: object } {
+  if (!contract?.body) return {};
+  const defaults = defaultsOf(contract.body, contract.input && schemaDefaults(contract.input));
+  return defaults ? { defaults } : {};
 }
 
 /** Rejects a second input in the place of a call's options. */

@@ -425,16 +425,24 @@ export class Driver implements Runner {
       execution.refuse(restricted, message);
       return this.letCodeRun();
     }
+    const refused = calls.find(({ spec, isRecorded }) => spec.refusal && !isRecorded);
+    if (refused) {
+      execution.fail(new Permanent(refused.spec.refusal));
+      return this.letCodeRun();
+    }
     const waiting = take(inline, LOCAL_MAX, (it) => !offered.has(it) && !running.has(it.id));
     const local = calls.filter((call) => this.handlerOf(call) && !cancelled.has(call));
-    const start = [...waiting, ...local].slice(0, LOCAL_MAX - running.size);
+    // A closure's variables may have changed while it waited for its approval, so it is sent again.
+    const room = BATCH_MAX - timers.outbox.length - calls.length;
+    const start = [...waiting.slice(0, room), ...local].slice(0, LOCAL_MAX - running.size);
+    const sent = [...start.filter((it) => it.spec.binding && inline.has(it)), ...calls];
     if (calls.length + start.length === 0) return undefined;
     for (const call of calls) {
       unsent.delete(call);
       if (call.spec.body) inline.add(call);
     }
     for (const call of start) if (call.spec.body) offered.add(call);
-    const messages = [...timers.outbox.splice(0), ...calls.map((it) => it.message(runtime))];
+    const messages = [...timers.outbox.splice(0), ...sent.map((it) => it.message(runtime))];
     this.progress.at = performance.now();
     return this.sync({ calls: messages, start: start.map(({ id }) => id) });
   }
@@ -580,6 +588,7 @@ export class Driver implements Runner {
     void (call.context?.runInAsyncScope(runAsStep) ?? run()).then(({ position, output } = {}) => {
       this.running.delete(id);
       this.offered.delete(call);
+      if (typeof position !== "number") spec.binding?.attemptEnded();
       // Only the journal says whether an operator removed the fingerprint of an older call.
       if (typeof position !== "number" || isRecorded) this.isBehind = true;
       else this.completions.set(position, { step: id, fingerprint, status: "succeeded", output });

@@ -23,6 +23,9 @@ export interface WaitOptions extends Cancellable {
 /** The values of `uses` that the server interprets itself. */
 export const BUILT_IN = new Set(["http", "exec", "timer", "task", "approval", "input", "signal"]);
 
+/** The server's limit. */
+const NEXT_ACTION_BYTES_MAX = 1024;
+
 /** Waits without occupying a worker. */
 export function sleep(duration: Duration, options: Cancellable = {}): Promise<void> {
   return durable("sleep", () => timer({ for: durationOf(duration) }, options));
@@ -89,11 +92,36 @@ export function requestInput(
   });
 }
 
-/** Names this point in the task, as a target for a rewind or fork. */
-export async function checkpoint(name: string): Promise<void> {
-  if (!callingTask("checkpoint")) return;
-  const step = { args: name, checkpoint: name };
-  await durable("checkpoint", () => ({ ...value(`checkpoint.${name}`, name), step }));
+export interface CheckpointOptions {
+  /** The work so far, by file name. */
+  artifacts?: Record<string, string | Uint8Array>;
+  /** Tells whoever picks up the task what comes next. */
+  nextAction?: string;
+}
+
+/**
+ * Names this point in the task, as a target for a rewind or fork.
+ *
+ * @example await checkpoint("drafted", { artifacts: { "draft.md": text }, nextAction: "Ask legal" });
+ */
+export async function checkpoint(name: string, options: CheckpointOptions = {}): Promise<void> {
+  checkOptions(options, ["artifacts", "nextAction"]);
+  const task = callingTask("checkpoint");
+  if (!task) return;
+  const spec = { ...value(`checkpoint.${name}`, name), step: { args: name, checkpoint: name } };
+  const files = Object.entries(options.artifacts ?? {});
+  const upload: Partial<CallSpec> = {
+    kind: "inline",
+    // Only an attempt can upload. Every lease allows the function's own name.
+    step: { uses: task.execution.definition.name, checkpoint: name },
+    body: async (_, attempt) => {
+      for (const [file, data] of files) await attempt.artifact(file, data);
+    },
+  };
+  const { nextAction = "" } = options;
+  const { read } = new TextEncoder().encodeInto(nextAction, new Uint8Array(NEXT_ACTION_BYTES_MAX));
+  const fields = nextAction ? { next_action: nextAction.slice(0, read) } : {};
+  await durable("checkpoint", () => ({ ...spec, ...(files.length > 0 && upload), fields }));
 }
 
 /** Returns the current time, and the same time on replay. */

@@ -18,6 +18,13 @@ export type CallKind = "step" | "inline" | "value";
 /** By JSON Pointer, the length of the prefix to take from the base, or `null` for all of it. */
 export type Shared = Record<string, number | null>;
 
+/** What an approval of a closure covers besides its arguments. */
+export interface Binds {
+  captured?: Record<string, unknown>;
+  /** A digest of its code, and of the values that are not shown. */
+  code: string;
+}
+
 export interface CallMessage {
   step: Partial<Step> & { id: string };
   seen: number;
@@ -26,6 +33,9 @@ export interface CallMessage {
   interruptible?: true;
   /** Returned with the call's entry. It identifies the branch that made the call. */
   hint?: string;
+  binds?: Binds;
+  /** The next action of a checkpoint. */
+  next_action?: string;
   base?: string;
   shared?: Shared;
 }

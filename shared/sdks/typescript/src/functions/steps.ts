@@ -4,11 +4,12 @@ import { randomUUID } from "node:crypto";
 import { copy, Snapshot } from "../codec.js";
 import { Permanent } from "../errors.js";
 import type { Handler, HandlerReference, ResultOf } from "../handler.js";
-import { type CallArguments, STEP_FIELDS } from "../plan.js";
+import { type CallArguments, mergeOptions, STEP_FIELDS } from "../plan.js";
 import { packExact, packInput } from "../values/pack.js";
 import { unpack } from "../values/unpack.js";
 import { Attempt } from "../worker/attempt.js";
 import { MemoryBackend } from "../worker/memory-backend.js";
+import { Binding } from "./approvals.js";
 import { stepHandler } from "./bodies.js";
 import type { CallSpec } from "./call.js";
 import { activeTask, callingTask, requireTask } from "./context.js";
@@ -48,7 +49,7 @@ export function call<T = unknown>(
     const { name, isCleanup } = callee;
     const [input = {}, overrides] = rest;
     checkOneInput(name, overrides);
-    const { signal, ...options } = { ...callee.options, ...overrides };
+    const { signal, ...options } = mergeOptions(callee.options ?? {}, overrides ?? {});
     if (isCleanup) checkCleanup(options);
     const step = { uses: name, ...stepFields(options) };
     // Another handler may be in another language, and expects nothing but its own fields.
@@ -63,7 +64,8 @@ export function call<T = unknown>(
 
 /**
  * Runs a closure as a step, in this process. Replay skips the closure, so return its result rather
- * than assigning it. Captured variables are not recorded, and approvers cannot see them.
+ * than assigning it. An approval shows and covers the values that the closure captures, and is
+ * requested again if they or its code change.
  */
 export function runStep<Output extends Returns<Out>, Out extends OutputOption = undefined>(
   name: string,
@@ -84,7 +86,14 @@ export function runStep<Output extends Returns<Out>, Out extends OutputOption = 
     if ("concurrency" in options || "rate" in options) {
       throw new Permanent("runStep: a closure cannot have `concurrency` or `rate`; use app.step()");
     }
-    return stepCall("runStep", () => ({ ...inline({ name, options }, body), closure, signal }));
+    const binding = mayNeedApproval(options) ? new Binding(closure) : undefined;
+    const unseen = options.approval && binding?.blindSpot;
+    const refusal = unseen
+      ? `runStep("${name}"): its approval cannot cover ${unseen}; copy the value to a local ` +
+        "variable, or pass it to a step that is defined with app.step() or app.method()"
+      : undefined;
+    const spec = { ...inline({ name, options }, body), closure, binding, refusal, signal };
+    return stepCall("runStep", () => spec);
   } catch (error) {
     return Promise.reject(error);
   }
@@ -97,13 +106,14 @@ export function runStep<Output extends Returns<Out>, Out extends OutputOption = 
 export function callMethod(
   callee: Callee,
   method: (...values: unknown[]) => unknown,
+  instance: unknown,
   values: unknown[],
   registry: Registry,
 ): Promise<unknown> {
   const { name } = callee;
   const isSingle = values.length === 1;
   const spread = (input: { arguments: unknown[] }) =>
-    method(...(isSingle ? [input] : input.arguments));
+    method.apply(instance, isSingle ? [input] : input.arguments);
   const body = stepHandler({ name, output: "exact" }, spread, registry);
   let args: Snapshot;
   try {
@@ -114,7 +124,8 @@ export function callMethod(
   if (!activeTask()) return runDirectly(callee, body, args);
   return stepCall(name, () => {
     const spec = inline(callee, body);
-    return { ...spec, args, step: { ...spec.step, args } };
+    const binding = mayNeedApproval(callee.options) ? new Binding(method, { instance }) : undefined;
+    return { ...spec, binding, args, step: { ...spec.step, args } };
   });
 }
 
@@ -139,6 +150,11 @@ export async function runPlain<T>(name: string, run: Handler, input: unknown = {
   );
   const output = await run(copy(packInput(input, `${name}.input`), "input"), attempt);
   return unpack(copy(output, "output"), "output");
+}
+
+/** A lease, which workers cannot see, can require an approval for any effect. */
+function mayNeedApproval({ approval, effect }: StepOptions = {}): boolean {
+  return Boolean(approval || effect);
 }
 
 function inline({ name, options = {} }: Callee, body: Handler): CallSpec {

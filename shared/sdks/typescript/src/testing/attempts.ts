@@ -110,7 +110,7 @@ export class HandlerStep extends Attempted {
     const { id, effect } = this;
     const { lease } = this.task;
     const { uses, queue = this.task.queue, fingerprint = "", approval } = this.fields;
-    const tool = lease.forbiddenTool(uses, queue);
+    const tool = lease.forbiddenTool(uses === this.task.plan.function ? undefined : uses, queue);
     if (this.group !== "undo" && (tool || !lease.allowsEffect(effect))) {
       const reason = `needs ${tool ?? `an effect that is ${effect}`}, which its lease does not allow`;
       if (this.group === "main") throw blocked(`${id} ${reason}`);
@@ -182,7 +182,9 @@ export class HandlerStep extends Attempted {
     });
     this.backend = backend;
     this.started = { at: world.clock.now, realAt: performance.now() };
-    world.record.calls.push({ step: id, name, input: unpack(input, "input") });
+    if (!this.fields.checkpoint) {
+      world.record.calls.push({ step: id, name, input: unpack(input, "input") });
+    }
     this.after(this.attemptMs, () => this.interrupt(failed("timeout", "the attempt timed out")));
     this.watchProgress(backend, -1);
     const key = this.effect === "none" ? undefined : `${task.id}/${id}/main/1`;
@@ -287,7 +289,7 @@ export class HandlerStep extends Attempted {
     excess?.exceed(`step \`${this.id}\` cannot reserve its cost`);
   }
 
-  private complete({ additions }: StepBackend, output: unknown, isEffect: boolean): void {
+  private complete({ additions, recorded }: StepBackend, output: unknown, isEffect: boolean): void {
     const { id, task } = this;
     const { record } = this.world;
     const { uses: name, args: request = null, undo } = this.fields;
@@ -297,9 +299,10 @@ export class HandlerStep extends Attempted {
     if (this.uncertain.size > 0) {
       throw new NotSimulated(`${id} returning although an effect is uncertain`);
     }
-    if (additions.checkpoint) {
-      record.checkpoints.push(copy(additions.checkpoint, "checkpoint"));
-      task.lease.checkpoint();
+    const checkpoint = additions.checkpoint ?? this.fields.checkpoint;
+    if (checkpoint) task.checkpoint(copy(checkpoint, "checkpoint"), this.fields.next_action);
+    for (const [file, content] of Object.entries(recorded.artifacts)) {
+      task.artifacts[`${id}/${file}`] = record.artifacts[`${id}/${file}`] = content;
     }
     if (isEffect)
       record.effects.push({

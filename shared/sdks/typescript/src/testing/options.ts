@@ -42,6 +42,8 @@ interface Options {
 export interface TaskPlan extends Options {
   function: string;
   lease?: Terms;
+  artifacts?: string[];
+  complete_when?: string;
   deadline?: Exclude<When, string>;
   start?: When;
   debounce?: string | { period: string };
@@ -62,6 +64,7 @@ export interface StepFields extends Options {
   /** These are fields of the call. */
   fingerprint?: string;
   kind?: string;
+  next_action?: string;
   interruptible?: boolean;
 }
 

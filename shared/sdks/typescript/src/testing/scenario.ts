@@ -89,6 +89,10 @@ export interface TaskRun<Output> {
   /** The detached tasks. They are not run. */
   started: { name: string; input: unknown }[];
   checkpoints: string[];
+  /** The next action of the last checkpoint. */
+  nextAction?: string | undefined;
+  /** The files that steps and checkpoints stored, by `STEP/NAME`. */
+  artifacts: Record<string, Uint8Array>;
   logs: string[];
   /** The values passed to `attempt.emit`, including those of failed attempts. */
   chunks: unknown[];

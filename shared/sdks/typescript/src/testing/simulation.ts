@@ -1,9 +1,11 @@
 // The life of one task in a test run: its start, its deadline and lease, and how it ends.
 
 import type { TaskDefinition } from "../functions/definitions.js";
+import { continuationOf } from "../functions/protocol.js";
 import { call } from "../functions/steps.js";
 import { HandlerStep } from "./attempts.js";
 import type { Timer } from "./clock.js";
+import { unmetCondition } from "./completion.js";
 import { durationMs } from "./duration.js";
 import { blocked, NotSimulated, notDefined } from "./errors.js";
 import { FunctionStep } from "./function.js";
@@ -23,6 +25,8 @@ export class Simulation {
   readonly lease: Lease;
   readonly function: FunctionStep;
   readonly workspace = new LocalWorkspace();
+  /** The files of its successful steps, by `STEP/NAME`. */
+  readonly artifacts: Record<string, Uint8Array> = {};
   /** The steps with a running attempt. */
   readonly running = new Set<Step>();
   /** The steps that would undo its effects and those of its finished children, oldest first. */
@@ -97,6 +101,12 @@ export class Simulation {
     return child;
   }
 
+  checkpoint(name: string, nextAction: string | undefined): void {
+    this.world.record.checkpoints.push(name);
+    this.world.record.nextAction = nextAction;
+    this.lease.checkpoint();
+  }
+
   fail(step: string, { message, error }: Settlement): void {
     if (!this.status) this.error = error;
     this.stop("failed", `step \`${step}\` failed: ${message}`);
@@ -124,6 +134,11 @@ export class Simulation {
 
   private functionSettled(settlement: Settlement): void {
     const { status, output, message = "" } = settlement;
+    if (status === "succeeded" && !continuationOf(output)) {
+      const entries = [...this.function.journal.entries, { step: "main", status, output }];
+      const reason = unmetCondition(this.plan, this.input, entries, this.artifacts);
+      if (reason) throw blocked(reason);
+    }
     if (status !== "succeeded" && this.parent) this.fail("main", settlement);
     else {
       this.status = status === "succeeded" ? "completed" : "blocked";

@@ -13,13 +13,10 @@ const RANDOM = [fingerprint("value:random", null), fingerprint("value:uuid", nul
 
 export class Value extends Step {
   begin(): void {
-    const { values, record, clock } = this.world;
+    const { values, clock } = this.world;
     const { args, checkpoint, fingerprint = "" } = this.fields;
     const key = `${this.task.id}/${this.id}`;
-    if (checkpoint) {
-      record.checkpoints.push(checkpoint);
-      this.task.lease.checkpoint();
-    }
+    if (checkpoint) this.task.checkpoint(checkpoint, this.fields.next_action);
     if (RANDOM.includes(fingerprint) && !values.has(key)) values.set(key, args);
     this.succeed(fingerprint === NOW ? new Date(clock.now) : (values.get(key) ?? args));
   }

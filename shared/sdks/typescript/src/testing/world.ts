@@ -17,6 +17,7 @@ export class World {
     effects: [],
     started: [],
     checkpoints: [],
+    artifacts: {},
     logs: [],
     chunks: [],
     sources: {},

@@ -11,6 +11,7 @@ interface JsonSchema {
   oneOf?: JsonSchema[];
   enum?: unknown[];
   const?: unknown;
+  default?: unknown;
   $ref?: string;
   $defs?: Record<string, JsonSchema>;
 }
@@ -40,6 +41,14 @@ export function answerSchemaOf(schema: Schema): object {
   const supported = (key: string, value: unknown) =>
     key === "pattern" && typeof value === "string" && BACKTRACKING.test(value) ? undefined : value;
   return JSON.parse(JSON.stringify(jsonSchemaOf(schema) ?? {}, supported));
+}
+
+/** Returns the values that a schema gives to the omitted fields of an object. */
+export function schemaDefaults(schema: Schema): [string, unknown][] {
+  const fields = Object.entries(jsonSchemaOf(schema)?.properties ?? {});
+  return fields.flatMap(([name, node]) =>
+    node.default === undefined ? [] : [[name, node.default]],
+  );
 }
 
 /** Returns the schema by which the server converts the arguments of `standfast start`. */

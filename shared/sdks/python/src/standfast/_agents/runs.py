@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from .._codec import clip, encode
+from .._functions.approvals import Binding, may_need_approval
 from .._functions.calls import Call
 from .._functions.context import execution_for, make, scopes
 from .._functions.execution import Execution
@@ -174,11 +175,16 @@ class Run:
         return await _step(id, FRAMEWORK, id, None, {}, lambda _: work())
 
 
-async def call_tool(call: ToolCall, args: Json, body: Body) -> Any:
-    """Runs a tool as a step. `body` receives `args`, or the approver's version of them."""
+async def call_tool(call: ToolCall, args: Json, body: Body, defaults: Json | None = None) -> Any:
+    """Runs a tool as a step. `body` receives `args`, or the approver's version of them.
+
+    An approval also covers the `defaults` of the arguments that the model omitted.
+    """
     check_step_options(f"tool {call.name}", call.options)
     uses, is_interruptible = _handler_name(call.name), call.options.get("interruptible", False)
-    return await _step(call.id, uses, call.sent, args, call.fields(), body, is_interruptible)
+    return await _step(
+        call.id, uses, call.sent, args, call.fields(), body, is_interruptible, defaults
+    )
 
 
 async def admit(call: ToolCall, args: Json) -> Json:
@@ -245,9 +251,12 @@ async def _step(
     fields: Json,
     body: Body,
     is_interruptible: bool = False,
+    defaults: Json | None = None,
 ) -> Any:
     step = {"uses": uses, **({} if args is None else {"args": args}), **_estimated(fields)}
     call = Call(uses, f"inline:{uses}", identity, step, lambda output: output, "inline")
     call.id, call.closure = id, _BodyHandler(body, uses)
     call.is_interruptible = is_interruptible
+    if defaults and may_need_approval(step):
+        call.binding = Binding(functools.partial(dict, **defaults), with_code=False)
     return await make(call)

@@ -15,25 +15,12 @@ from .._codec import encode, pack
 from .._handlers import Handler
 from ..errors import ApiError
 from ..types import Json, ScheduleDefinition, StartOptions, TaskOptions
+from ..types._options import STEP_FIELDS
 
 NO_INPUT: Any = MappingProxyType({})
 
 KEY_BYTES_MAX = 255
 """The limit on an idempotency key, which must fit an AMQP message ID."""
-
-_STEP_OPTIONS = (
-    "queue",
-    "retry",
-    "timeout",
-    "approval",
-    "effect",
-    "undo",
-    "cost",
-    "workspace",
-    "concurrency",
-    "rate",
-    "priority",
-)
 
 ROOT_OPTIONS = ("fairness", "singleton", "debounce", "start")
 """The options that only a task without a parent can have."""
@@ -67,7 +54,7 @@ class HandlerCall:
                     f"The options are key, result_type, {known}"
                 )
             if value is not None:
-                fields = self._step if name in _STEP_OPTIONS else self._plan
+                fields = self._step if name in STEP_FIELDS else self._plan
                 fields[name] = encode(_expand(name, value), name)
         if "priority" in self._step:  # Steps that the handler adds inherit it from the task.
             self._plan["priority"] = self._step["priority"]
@@ -139,9 +126,9 @@ def step_target(handler: str | Callable[..., Any]) -> Json:
 def expand_step(step: Mapping[str, Any]) -> Json:
     """Converts the short forms of a step's options to their plan fields."""
     return {
-        name: _expand(name, value) if name in _STEP_OPTIONS else value
+        name: _expand(name, value) if name in STEP_FIELDS else value
         for name, value in step.items()
-        if name not in _STEP_OPTIONS or value is not None
+        if name not in STEP_FIELDS or value is not None
     }
 
 

@@ -149,7 +149,7 @@ def handler_for(claim: Json, handler: Handler) -> Handler:
         execution = _callers.get((claim["task"], function))
         call = execution.calls.get(claim["step"]) if execution else None
         # After a rewind on another worker, the same ID can belong to a different call.
-        if call and call.local and call.local.name == handler.name:
+        if call and call.local and getattr(call.local, "_definition_handler", None) is handler:
             if call.step.get("args") == claim.get("input"):
                 return call.local
     return handler

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from .._handlers import Handler
 from ..errors import CallError, ChildFailed, Expired, Rejected, Skipped, StepFailed
 from ..types import Json
+from .approvals import Binding
 from .captures import Captures
 from .identity import canonical, digest
 from .sharing import SHARED_BYTES_MIN, Base, best_base, share
@@ -66,6 +67,12 @@ class Call:
         )
         #: The closure of an inline call.
         self.closure: Handler | None = None
+        #: What an approval of the closure covers besides its arguments.
+        self.binding: Binding | None = None
+        #: Why it must not be added. A call that is already recorded still replays.
+        self.refusal: str | None = None
+        #: Further fields of its message.
+        self.fields: Json = {}
         #: True for the call of `continue_as_new`.
         self.needs_root = False
         #: Whether cancelling the call also ends its running attempt.
@@ -99,9 +106,11 @@ class Call:
     def message(self) -> Json:
         """Returns the call as an item of a sync request."""
         step = {"id": self.id, **self.step}
-        message = {"step": step, "seen": self.seen, "fingerprint": self.fingerprint}
+        message = {"step": step, "seen": self.seen, "fingerprint": self.fingerprint, **self.fields}
         if self.kind != "step":
             message["kind"] = self.kind
+        if self.binding:
+            message["binds"] = self.binding.current()
         if self.hint:
             message["hint"] = self.hint
         if self.is_interruptible:

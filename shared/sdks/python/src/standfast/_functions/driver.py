@@ -239,7 +239,9 @@ class Driver:
         elif batch := self._batch():
             await self._send(batch)
         elif local := self._startable_inline():
-            await self._sync({}, local)
+            # A closure's variables may have changed while it waited for its approval.
+            bound = [call.message() for id in local if (call := code.inline[id]).binding]
+            await self._sync({"calls": bound} if bound else {}, local)
         else:
             return await self._rest()
         return None
@@ -274,6 +276,8 @@ class Driver:
             if id not in code.open:
                 continue
             call = code.calls[id]
+            if call.binding:
+                call.binding.attempt_ended()
             if response.get("position") == code.received:
                 entry = {"step": id, "status": "succeeded", "fingerprint": call.fingerprint}
                 code.receive({**entry, "output": response.get("output")})
@@ -359,6 +363,9 @@ class Driver:
                 "`continue_as_new` is not available in a child task or a step of a plan; "
                 "return a value and let the caller start the next task"
             )
+        for call in batch:
+            if call.refusal and call.id not in self.code.open:
+                raise UsageError(call.refusal)
         local: dict[str, tuple[Handler, Any]] = {}
         room = LOCAL_CALLS_MAX - len(self._running)
         for call in batch:

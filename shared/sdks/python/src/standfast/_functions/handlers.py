@@ -17,6 +17,7 @@ from .._handlers import Handler
 from .._worker.state import AttemptState, current
 from ..errors import Permanent, UsageError
 from ..types import Json
+from .approvals import default_arguments
 from .driver import Driver, Host
 from .execution import Execution
 from .task_middleware import around_task
@@ -48,6 +49,11 @@ class StepHandler(Handler):
 
     def _type(self, name: str) -> Any:
         return self._types.get(name, self._types.get(self._rest, Any))
+
+    def announced_defaults(self) -> Json:
+        """Returns the default arguments, which an approval shows and covers."""
+        defaults = default_arguments(self.signature)
+        return {"defaults": defaults} if defaults else {}
 
     def arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Json:
         """Encodes a call. Defaults are omitted, so adding a parameter does not break replay."""
@@ -156,7 +162,7 @@ class TaskHandler(StepHandler):
             "required": [p.name for p in named if p.default is p.empty],
             "additionalProperties": bool(self._rest),
         }
-        return {**self.defaults, "parameters": schema}
+        return {**self.defaults, "parameters": schema, **self.announced_defaults()}
 
     def output(self, value: Any, claim: Json) -> Any:
         return value  # `_main` has packed it.

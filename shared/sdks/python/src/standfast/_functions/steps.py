@@ -8,6 +8,7 @@ from typing import Any
 from .._client.plans import ROOT_OPTIONS, check_options, expand_step
 from .._codec import encode
 from ..types import Json, StepOptions
+from ..types._options import ANNOUNCED_OPTIONS
 from .calls import Call
 from .values import call_encoding, start_encoding
 
@@ -51,8 +52,7 @@ def check_cleanup(name: str, fields: Json) -> None:
 
 def step_defaults(fields: Json) -> Json:
     """Returns the fields of a step that its worker announces."""
-    names = ("approval", "effect", "undo", "concurrency", "rate", "priority", "workspace")
-    return {k: v for k, v in fields.items() if k in names and v is not False}
+    return {k: v for k, v in fields.items() if k in ANNOUNCED_OPTIONS and v is not False}
 
 
 def needs_approval(fields: Json) -> bool:

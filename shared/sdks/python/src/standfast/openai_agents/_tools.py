@@ -136,7 +136,7 @@ class _Invocation:
                 return await call_definition(call, definition, call.sent)
             if _SUB_AGENT in vars(self._tool):
                 return await self._sub_agent(await admit(call, call.sent))
-            return await call_tool(call, call.sent, self._body)
+            return await call_tool(call, call.sent, self._body, self._defaults())
         except REFUSALS as error:
             if error.step != call.id:
                 raise
@@ -145,6 +145,11 @@ class _Invocation:
             if failure.step != call.id or failure.type != _INVALID_ARGUMENTS:
                 raise
             return await self._for_model(ModelBehaviorError(failure.message))
+
+    def _defaults(self) -> Json:
+        fields = self._tool.params_json_schema.get("properties", {}).items()
+        omitted = ((name, field) for name, field in fields if name not in self._call.sent)
+        return {name: field["default"] for name, field in omitted if "default" in field}
 
     async def _needs_approval(self) -> bool:
         policy, args = self._tool.needs_approval, self._call.sent

@@ -128,7 +128,8 @@ class HandlerStep(Attempted):
 
     def begin(self) -> None:
         lease, fields = self.task.lease, self.fields
-        needed = lease.forbidden_tool(fields["uses"], fields.get("queue", self.task.queue))
+        tool = None if fields["uses"] == self.task.handler.name else fields["uses"]
+        needed = lease.forbidden_tool(tool, fields.get("queue", self.task.queue))
         if not needed and not lease.allows_effect(self.effect):
             needed = f"an effect that is {self.effect}"
         if needed and self.group != "undo":
@@ -180,7 +181,8 @@ class HandlerStep(Attempted):
         attempt = self._attempt = StepAttempt(self, self._attempt)
         self._started_at, self._real_start = self.world.clock.now, time.monotonic()
         self._interruption = None
-        self.world.run.steps.append(recorded(name, args))
+        if "checkpoint" not in self.fields:
+            self.world.run.steps.append(recorded(name, args))
         if self.fields.get("workspace"):
             attempt.workspace = self.task.workspace.open()
         timed_out = failed("timeout", "the attempt timed out")
@@ -284,9 +286,11 @@ class HandlerStep(Attempted):
             raise NotSimulated(f"`add_step` and `set_result` in step {self.id}")
         if attempt.uncertain:
             raise NotSimulated(f"step {self.id} returning although an effect is uncertain")
-        if checkpoint := attempt.on_success.get("checkpoint"):
-            self.world.run.checkpoints.append(checkpoint)
-            self.task.lease.checkpoint()
+        if checkpoint := attempt.on_success.get("checkpoint", self.fields.get("checkpoint")):
+            self.task.checkpoint(checkpoint, self.fields.get("next_action"))
+        files = {f"{self.id}/{name}": content for name, content in attempt.run.artifacts.items()}
+        self.task.artifacts |= files
+        self.world.run.artifacts |= files
         if undo := self.fields.get("undo"):
             args = dict.fromkeys(undo["with"], output)
             self.task.undos.append(

@@ -96,6 +96,10 @@ class TaskRun:
     #: The detached tasks that were started. They are not run.
     started: list[StepRun] = field(default_factory=list)
     checkpoints: list[str] = field(default_factory=list)
+    #: The next action of the last checkpoint.
+    next_action: str | None = None
+    #: The files that steps and checkpoints stored, by `STEP/NAME`.
+    artifacts: dict[str, bytes] = field(default_factory=dict)
     logs: list[str] = field(default_factory=list)
     #: The values passed to `attempt.emit`, including those of failed attempts.
     chunks: list[Any] = field(default_factory=list)

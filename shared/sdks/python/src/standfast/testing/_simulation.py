@@ -6,10 +6,12 @@ from collections.abc import Callable
 from datetime import datetime, timedelta
 from typing import Any, Literal
 
+from .._client.continuations import successor
 from .._handlers import Handler
 from ..types import Json
 from ._attempts import HandlerStep
 from ._clock import Action, Timer
+from ._completion import unmet_condition
 from ._durations import parse_duration, parse_time
 from ._function import FunctionStep
 from ._lease import Exceeded, Lease
@@ -49,6 +51,8 @@ class Simulation:
             plan.get("lease", {}), parent.lease if parent else None, self._at_limit
         )
         self.workspace = LocalWorkspace()
+        #: The files of its successful steps, by `STEP/NAME`.
+        self.artifacts: dict[str, bytes] = {}
         #: Set once its outcome is decided.
         self.status: Status | None = None
         self.output: Any = None
@@ -104,6 +108,11 @@ class Simulation:
         child.begin(delay)
         return child
 
+    def checkpoint(self, name: str, next_action: str | None) -> None:
+        self.world.run.checkpoints.append(name)
+        self.world.run.next_action = next_action
+        self.lease.checkpoint()
+
     def fail(self, step: str, entry: Json, exception: BaseException | None) -> None:
         if not self.status:
             self.error, self.exception = entry.get("error"), exception
@@ -134,6 +143,7 @@ class Simulation:
     def _function_settled(self, entry: Json) -> None:
         exception = self.function.exception
         if entry["status"] == "succeeded":
+            self._verify(entry)
             self.status, self.output = "completed", entry["output"]
             self._end()
         elif self._plan.get("on_failure", "fail" if self.parent else "pause") == "fail":
@@ -145,6 +155,13 @@ class Simulation:
             raise TaskStuck(
                 f"task {self.handler.name} is blocked: {entry['message']}"
             ) from exception
+
+    def _verify(self, entry: Json) -> None:
+        if successor(entry["output"]):
+            return
+        entries = [*self.function.journal["entries"], {"step": "main", **entry}]
+        if reason := unmet_condition(self._plan, self.input, entries, self.artifacts):
+            self._act("pause", reason)
 
     def _wind_down(self) -> None:
         """Once nothing runs any more, undoes the effects, runs the cleanup and ends the task."""

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 class Value(Step):
     def begin(self) -> None:
         if "checkpoint" in self.fields:
-            self.task.lease.checkpoint()
+            self.task.checkpoint(self.fields["checkpoint"], self.fields.get("next_action"))
         self.settle("succeeded", output=self.world.value(self.fields))
 
 

@@ -122,7 +122,6 @@ class World:
     def value(self, step: Json) -> Any:
         """Replaces the time and random values with repeatable ones."""
         if "checkpoint" in step:
-            self.run.checkpoints.append(step["checkpoint"])
             return step["args"]
         match step["id"].rpartition("-")[0].rpartition(".")[2], step["args"]:
             case "now", str():

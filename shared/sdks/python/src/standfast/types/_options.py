@@ -123,21 +123,36 @@ class _PlanOptions(_TaskFlow, total=False):
     artifacts: str | Sequence[str]
 
 
-class StartOptions(_PlanOptions, total=False):
-    """Options of `start`. A mapping has the same form as the plan field of that name."""
+class _AnnouncedOptions(_StepFlow, total=False):
+    """A worker announces these, so that they apply to every use of a step."""
 
+    approval: bool | Mapping[str, Any]
+    #: A string is the effect's class, such as `irreversible`.
+    effect: str | Mapping[str, Any]
+    #: Gives the step the task's directory as `attempt.workspace`.
+    workspace: bool
+
+
+class _StepFields(_AnnouncedOptions, total=False):
+    #: By default, a task's step runs in the process of that task.
     queue: str
     #: A number is the maximum number of attempts.
     retry: int | Mapping[str, Any]
     #: A duration limits each attempt.
     timeout: Duration | Mapping[str, Any]
-    approval: bool | Mapping[str, Any]
-    #: A string is the effect's class, such as `irreversible`.
-    effect: str | Mapping[str, Any]
-    undo: Mapping[str, Any]
+    #: The most that one attempt costs, such as `{"usd": 0.4}`. It is charged if none is reported.
     cost: Mapping[str, Any]
-    #: Gives the handler the task's directory as `attempt.workspace`.
-    workspace: bool
+
+
+ANNOUNCED_OPTIONS = (*_AnnouncedOptions.__annotations__, "undo")
+STEP_FIELDS = (*_StepFields.__annotations__, "undo")
+"""The options that become fields of a plan's step."""
+
+
+class StartOptions(_PlanOptions, _StepFields, total=False):
+    """Options of `start`. A mapping has the same form as the plan field of that name."""
+
+    undo: Mapping[str, Any]
     #: Accept the task even if no worker has announced the handler yet.
     wait_for_handlers: bool
 
@@ -157,26 +172,13 @@ class TaskOptions(_PlanOptions, total=False):
     wait_for_handlers: bool
 
 
-class StepOptions(_StepFlow, total=False):
+class StepOptions(_StepFields, total=False):
     """Options of a step. A mapping has the same form as the plan field of that name."""
 
-    #: By default, a step runs in the process of the task that calls it.
-    queue: str
-    #: A number is the maximum number of attempts.
-    retry: int | Mapping[str, Any]
-    #: A duration limits each attempt.
-    timeout: Duration | Mapping[str, Any]
-    approval: bool | Mapping[str, Any]
-    #: A string is the effect's class, such as `irreversible`.
-    effect: str | Mapping[str, Any]
-    #: The most that one attempt costs, such as `{"usd": 0.4}`.
-    cost: Mapping[str, Any]
     #: A step that reverses the effect. It receives this step's result.
     undo: Callable[[Any], Any]
     #: Raise `StepFailed` in the task when no retries are left, instead of blocking the task.
     raise_on_failure: bool
-    #: Gives the step the task's directory as `attempt.workspace`.
-    workspace: bool
     #: Stop the running step when its caller cancels it. A step with an effect still finishes.
     interruptible: bool
 
