@@ -232,7 +232,8 @@ impl From<CommandRejection> for ApiError {
             | CommandRejection::ForkRefused(_)
             | CommandRejection::NothingFailed
             | CommandRejection::OwnerChanged(_)
-            | CommandRejection::TaskEnded(_) | CommandRejection::Continued(_)
+            | CommandRejection::TaskEnded(_)
+            | CommandRejection::Continued(_)
             | CommandRejection::AlreadyStopped
             | CommandRejection::NotStopped
             | CommandRejection::TaskEnding(_)

@@ -24,7 +24,7 @@ use standfast_protocol::tasks::{
     PauseRequest, PauseResponse, SubmitRequest, SubmitResponse, TaskView,
 };
 
-use crate::middleware::auth::{AuthorizedJob, Authorized, AuthorizedTask, Caller, required};
+use crate::middleware::auth::{Authorized, AuthorizedJob, AuthorizedTask, Caller, required};
 use crate::middleware::extract::{self, check_note};
 use crate::middleware::problems::ApiError;
 use crate::{Api, views};

@@ -66,10 +66,7 @@ pub(crate) fn view(base: &TaskRecords, now: Time, step: Option<&StepId>, hold: &
         deadline,
         ends_by,
         answers: answers(base, step, hold),
-        effect: hold
-            .effect
-            .as_ref()
-            .map(|effect| HeldEffectView {
+        effect: hold.effect.as_ref().map(|effect| HeldEffectView {
             name: effect.name.clone(),
             key: effect.key.clone(),
             earlier_request: effect.requests.as_ref().and_then(|it| it.earlier.clone()),
@@ -270,7 +267,8 @@ mod tests {
         let (base, step) = (base(), StepId::new("pay").unwrap());
         for (name, named) in [(MAIN_EFFECT, ""), ("mail", " --effect mail")] {
             let key = format!("K/pay/{name}/1");
-            let effect = HeldEffect { name: name.to_owned(), key, request_sha256: None, requests: None };
+            let effect =
+                HeldEffect { name: name.to_owned(), key, request_sha256: None, requests: None };
             let hold = Hold::new(HoldReason::UncertainEffect, "sent or not", Time(0));
             let view = view(&base, Time(1), Some(&step), &Hold { effect: Some(effect), ..hold });
             let effect = view.effect.unwrap();

@@ -4,14 +4,14 @@ use standfast_domain::ids::Principal;
 use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::record::{ForkOrigin, Phase, StepGroup, Stop, TaskState as State};
 use standfast_domain::time::Time;
-use standfast_engine::queries::step_status::open_hold;
 use standfast_engine::queries::records::TaskRecords;
+use standfast_engine::queries::step_status::open_hold;
 use standfast_engine::queries::summary::{ActiveStep, TaskSummary};
 use standfast_protocol::children::ParentView;
 use standfast_protocol::forks::ForkOriginView;
 use standfast_protocol::steps::StepState;
-use standfast_protocol::tasks::{LineageView, 
-    FailureView, PauseView, StepCounts, StopView, TaskState, TaskView,
+use standfast_protocol::tasks::{
+    FailureView, LineageView, PauseView, StepCounts, StopView, TaskState, TaskView,
 };
 
 use super::{error_details, hold, lease, step};

@@ -115,7 +115,12 @@ pub fn uncertain(step: &str) -> HoldView {
         deadline: None,
         then: None,
         answers: effect(step, EffectState::Uncertain).answers,
-        effect: Some(HeldEffectView { name: "main".to_owned(), key, earlier_request: None, request: None }),
+        effect: Some(HeldEffectView {
+            name: "main".to_owned(),
+            key,
+            earlier_request: None,
+            request: None,
+        }),
         suggested: None,
         ..hold(step, "uncertain_effect")
     }

@@ -58,7 +58,8 @@ pub(super) fn refusal_problem(refusal: &CommandRejection) -> IntakeError {
         | CommandRejection::AnswerNotApplicable { .. }
         | CommandRejection::EffectRejected { .. }
         | CommandRejection::OwnerChanged(_)
-        | CommandRejection::TaskEnded(_) | CommandRejection::Continued(_)
+        | CommandRejection::TaskEnded(_)
+        | CommandRejection::Continued(_)
         | CommandRejection::TaskEnding(_)
         | CommandRejection::ParentNotOpen(..)
         | CommandRejection::AlreadyStopped

@@ -231,7 +231,11 @@ fn child_plan(
         ("idempotency_key", "it is already started only once", true),
         ("retention", "it is retained as long as its parent", !is_start && join != Join::None),
         ("start", "begin its plan with a `timer` step instead", !is_start && join != Join::None),
-        ("singleton", "use a `concurrency` limit on its steps instead", !is_start && join != Join::None),
+        (
+            "singleton",
+            "use a `concurrency` limit on its steps instead",
+            !is_start && join != Join::None,
+        ),
         ("debounce", "its parent waits for it", !is_start && join != Join::None),
         ("fairness", "it inherits its parent's key", !is_start),
     ];
@@ -243,7 +247,10 @@ fn child_plan(
     }
     let mut plan = read::read_at(value, at, definitions, faults);
     if is_start {
-        plan.flow = TaskFlow { priority: plan.flow.priority, ..TaskFlow::default() };
+        plan.flow = match join {
+            Join::None => TaskFlow { fairness: None, ..plan.flow },
+            _ => TaskFlow { priority: plan.flow.priority, ..TaskFlow::default() },
+        };
         plan.retention = plan.retention.filter(|_| join == Join::None);
     }
     plan

@@ -109,7 +109,9 @@ pub fn can_undo_ended(view: &View) -> Result<bool, DecideError> {
         return Ok(false);
     }
     let has_children = header.children > 0 && header.children_undone_after.is_none();
-    Ok(has_children || header.undo_open > 0 || view.next_to_undo()?.is_some())
+    let chain = header.lineage().chain.as_ref().filter(|_| header.is_current_generation());
+    let has_earlier = chain.is_some_and(|chain| chain.awaited().is_some());
+    Ok(has_children || has_earlier || header.undo_open > 0 || view.next_to_undo()?.is_some())
 }
 
 fn affected_steps(view: &View) -> Result<AffectedSteps<'_>, DecideError> {

@@ -18,6 +18,7 @@ pub use agent::{SourceChange, StandingChange, WorkspaceSaved};
 pub use change::Change;
 pub use flow::Throttling;
 pub use function::{JournalChange, PolicyChange, Suspension};
+pub use lineage::{Collected, LineageChange};
 pub use parts::AddedApprover;
 pub use parts::AmendedInput;
 pub use parts::Amendment;
@@ -39,7 +40,6 @@ pub use parts::StepsRewound;
 pub use parts::{
     EffectsSuperseded, InputChange, Remainder, RepeatDecided, StepsRevised, TakenSignal,
 };
-pub use lineage::{Collected, LineageChange};
 pub use tree::TreeChange;
 
 pub use crate::state::outcome::ArtifactSummary;

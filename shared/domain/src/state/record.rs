@@ -76,8 +76,11 @@ pub use inherited::InheritedDefinition;
 pub use inherited::InheritedJournal;
 pub use inherited::InheritedResult;
 pub use inherited::InheritedStep;
-pub use lineage::{CONTINUED_AS, CarriedState, Chain, Continuation, ContinuationStage, ContinueOptions, Lineage, Restart, Undone};
 pub use key::Key;
+pub use lineage::{
+    CONTINUED_AS, CarriedState, Chain, Continuation, ContinuationStage, ContinueOptions, Lineage,
+    Restart, Undone,
+};
 pub use outgoing::Outgoing;
 pub use outgoing::RESULT_QUEUES_MAX;
 pub use outgoing::ResultDelivery;

@@ -113,7 +113,8 @@ pub(crate) async fn move_before_undone(
             break;
         }
         for bytes in &page {
-            let stored = decode_event(next, bytes).map_err(|it| StoreError::Corrupt(it.to_string()))?;
+            let stored =
+                decode_event(next, bytes).map_err(|it| StoreError::Corrupt(it.to_string()))?;
             if next < origin.checkpoint && undone.begins_with(&stored.event.change) {
                 (origin.checkpoint, origin.step) = (next, None);
             }

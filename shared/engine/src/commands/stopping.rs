@@ -7,7 +7,9 @@ use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::Scope;
 use standfast_domain::error::{CommandRejection, DecideError};
 use standfast_domain::ids::{Principal, TaskId};
-use standfast_domain::queries::stop_plan::{self, ChildEffects, Settlement, StopPlan, StopPlanBasis};
+use standfast_domain::queries::stop_plan::{
+    self, ChildEffects, Settlement, StopPlan, StopPlanBasis,
+};
 use standfast_domain::rules::Command;
 use standfast_domain::state::record::{Header, Key, Record, StopMode};
 use standfast_domain::state::view::View;

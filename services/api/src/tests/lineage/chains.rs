@@ -15,7 +15,10 @@ async fn a_successor_keeps_the_lease_people_and_deadline() {
     first.task.assert_state("completed").await;
     let (view, id) = (second.task.get("").await, first.task.id());
     assert_eq!((&view["owner"], &view["labels"]["shop"]), (&json!("user:ben"), &json!("a")));
-    assert_eq!((&view["lineage"]["first"], &view["lineage"]["generation"]), (&json!(id), &json!(2)));
+    assert_eq!(
+        (&view["lineage"]["first"], &view["lineage"]["generation"]),
+        (&json!(id), &json!(2))
+    );
     assert!(view["deadline"].is_string() || view["deadline_at"].is_string(), "{view}");
     assert!(second.spend("think", 0.4).await);
     assert!(!second.spend("more", 0.4).await);
@@ -53,7 +56,10 @@ async fn commands_and_results_follow_the_chain_from_any_generation() {
     first.task.ok("own", "stop", json!({})).await;
     third.task.assert_state("cancelled").await;
     let result = second.task.get("result?follow=true").await;
-    assert_eq!((&result["status"], &result["task"]), (&json!("cancelled"), &json!(third.task.id())));
+    assert_eq!(
+        (&result["status"], &result["task"]),
+        (&json!("cancelled"), &json!(third.task.id()))
+    );
     let rewind = first.task.send("own", "POST", "rewind/plan", json!({ "to": "main" })).await;
     assert!(rewind.json()["detail"].to_string().contains("was cancelled"), "{}", rewind.json());
 }
@@ -107,7 +113,10 @@ async fn a_rewind_replaces_the_successors_and_reuses_their_payments() {
     assert_eq!(second.task.get("effects").await["effects"][0]["key"], key);
     assert_eq!(second.pay("changed", 31).await["do"], "ended");
     let effect = &second.task.get("steps/changed").await["hold"]["effect"];
-    assert_eq!([&effect["earlier_request"], &effect["request"]], [r#"{"usd":30}"#, r#"{"usd":31}"#]);
+    assert_eq!(
+        [&effect["earlier_request"], &effect["request"]],
+        [r#"{"usd":30}"#, r#"{"usd":31}"#]
+    );
     assert!(!second.spend("think", 0.7).await, "the replaced tasks have spent it");
     first.task.assert_state("completed").await;
 }

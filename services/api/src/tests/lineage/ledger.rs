@@ -75,7 +75,10 @@ async fn a_renamed_payment_is_held() {
             first.task.report(&first.claim, "sync", json!({ "missing": "pay" })).await;
         }
         let mut again = first.restart().await;
-        assert_eq!(again.pay_with("pay_card", usd, json!({ "uses": "other" })).await["do"], "ended");
+        assert_eq!(
+            again.pay_with("pay_card", usd, json!({ "uses": "other" })).await["do"],
+            "ended"
+        );
         assert_eq!(again.task.status("pay_card").await, "effect_changed");
     }
 }

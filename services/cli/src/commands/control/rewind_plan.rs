@@ -212,7 +212,10 @@ pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
         let (step, RewoundTasks { total, open, .. }) = (text::plain(&tasks.step), tasks);
         lines.push(match tasks.choice {
             _ if let Some(successor) = &tasks.successor => {
-                format!("replace     its continuation {} and all later ones", text::plain(successor))
+                format!(
+                    "replace     its continuation {} and all later ones",
+                    text::plain(successor)
+                )
             }
             TasksChoice::Adopt => {
                 format!("adopt       child tasks of `{step}` ({total}); unsuccessful ones rerun")
@@ -241,7 +244,8 @@ pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
 fn consequences(tasks: &RewoundTasks) -> impl Iterator<Item = String> {
     let (step, RewoundTasks { effects, cancelled, .. }) = (text::plain(&tasks.step), tasks);
     let kept = format!("keep        their side effects ({effects}): will not be repeated");
-    let stopped = format!("cancelled   {cancelled} of them; only a rewind to `{step}` reruns those");
+    let stopped =
+        format!("cancelled   {cancelled} of them; only a rewind to `{step}` reruns those");
     (*effects > 0).then_some(kept).into_iter().chain((*cancelled > 0).then_some(stopped))
 }
 

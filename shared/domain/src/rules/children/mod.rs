@@ -29,8 +29,8 @@ use crate::state::event::{Change, ChildCount, EndedChildren};
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::outcome::{ErrorDetails, Failure, FailureClass, MESSAGE_BYTES_MAX, truncate};
 use crate::state::record::{
-    CHILDREN_CHUNK, CHILDREN_STARTED_MAX, CallKind, ChildPosition, ChildrenState, Definition, JoinStatus,
-    Key, Payload, Phase, Record, RewoundChildren, StepState, StepStatus, TaskOutcome,
+    CHILDREN_CHUNK, CHILDREN_STARTED_MAX, CallKind, ChildPosition, ChildrenState, Definition,
+    JoinStatus, Key, Payload, Phase, Record, RewoundChildren, StepState, StepStatus, TaskOutcome,
 };
 use crate::state::view::View;
 

@@ -24,7 +24,8 @@ pub(crate) fn changed_hold(
          automatically"
     );
     let key = effect.key(view.task(), step, name);
-    let effect = HeldEffect { name: name.to_owned(), key, request_sha256: Some(sha256), requests: None };
+    let effect =
+        HeldEffect { name: name.to_owned(), key, request_sha256: Some(sha256), requests: None };
     Hold { effect: Some(effect), ..Hold::new(HoldReason::EffectChanged, message, now) }
 }
 

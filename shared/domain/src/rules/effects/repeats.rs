@@ -150,7 +150,11 @@ fn will_reuse(view: &View, earlier: &SupersededEffect) -> bool {
 
 /// Gives a call the receipt of an identical effect instead of a hold, unless the step that sent it
 /// may still use that receipt. Then there may be two intended effects.
-pub(crate) fn reuse(view: &View, step: &StepId, hold: &Hold) -> Result<Option<Decision>, DecideError> {
+pub(crate) fn reuse(
+    view: &View,
+    step: &StepId,
+    hold: &Hold,
+) -> Result<Option<Decision>, DecideError> {
     let (Some(held), Some(earlier)) = (&hold.effect, hold.repeats.as_deref()) else {
         return Ok(None);
     };
@@ -162,8 +166,9 @@ pub(crate) fn reuse(view: &View, step: &StepId, hold: &Hold) -> Result<Option<De
     }
     let is_unused = match (&earlier.sender, &earlier.ledger) {
         // Without a rewind, the sender is in use unless this task is a fork or a restart of it.
-        (Some(sender), None) if sender.round == 0 => view.step(&earlier.step).is_err()
-            || view.step(&earlier.step)?.children.is_none(),
+        (Some(sender), None) if sender.round == 0 => {
+            view.step(&earlier.step).is_err() || view.step(&earlier.step)?.children.is_none()
+        }
         (Some(sender), _) => sender.round > 0,
         (None, Some(_)) => false,
         (None, None) if view.step(&earlier.step).is_err() => true,

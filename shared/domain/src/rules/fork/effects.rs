@@ -6,7 +6,9 @@ use super::{Inheritance, definitions};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::rules::effects::requests;
-use crate::state::record::{Continuation, Definition, Effect, EffectStatus, Effects, Key, Record, StepStatus};
+use crate::state::record::{
+    Continuation, Definition, Effect, EffectStatus, Effects, Key, Record, StepStatus,
+};
 use crate::state::superseded::{ParentStep, ReceiptLocation, ReplacedTasks, SupersededChildren};
 use crate::state::view::{View, receipt_key};
 

@@ -30,8 +30,10 @@ impl Inheritance {
             let causes = causes(task, function)?;
             let first = journal.iter().position(|call| causes.contains(*call));
             let first = first.map_or(u32::MAX, |position| position as u32);
-            let seen = |call| task.definition(call).ok().and_then(|it| Some(it.call.as_ref()?.seen));
-            journal.retain(|call| !causes.contains(*call) && seen(call).is_some_and(|it| it <= first));
+            let seen =
+                |call| task.definition(call).ok().and_then(|it| Some(it.call.as_ref()?.seen));
+            journal
+                .retain(|call| !causes.contains(*call) && seen(call).is_some_and(|it| it <= first));
         }
         // Forking with a new input means keeping the results that the old input produced.
         let kept_until = if *task.input()? == plan.input { state.kept_until } else { state.length };

@@ -22,8 +22,9 @@ use crate::state::event::{Change, LineageChange};
 use crate::state::lease::Lease;
 use crate::state::outcome::{Artifact, ArtifactSummary, Payload};
 use crate::state::record::{
-    CarriedState, Lineage, Definition, Dependent, Effects, ForkOrigin, GivenInput, InheritedDefinition, InheritedResult,
-    InheritedStep, Key, Meta, Record, SkipReason, StepState, StepStatus, WorkspaceHead,
+    CarriedState, Definition, Dependent, Effects, ForkOrigin, GivenInput, InheritedDefinition,
+    InheritedResult, InheritedStep, Key, Lineage, Meta, Record, SkipReason, StepState, StepStatus,
+    WorkspaceHead,
 };
 use crate::state::superseded::Superseded;
 use crate::state::view::View;

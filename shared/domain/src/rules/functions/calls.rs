@@ -218,6 +218,13 @@ fn define(
     if is_first && sdk.cleanup != view.function(&function.plan.id)?.cleanup {
         call.cleanup.clone_from(&sdk.cleanup);
     }
+    if let Uses::Task(started) = &mut plan.uses
+        && call.runtime.is_default()
+        && started.plan.steps.iter().any(|step| step.uses == function.plan.uses)
+    {
+        // Older SDKs continue as new by starting their own function, which still has its key.
+        started.plan.flow = started.plan.flow.inherited();
+    }
     let state = view.step(&function.plan.id)?;
     if let Some(delta) = &new.delta {
         let base = view.definition(&delta.base)?;

@@ -18,8 +18,8 @@ use crate::state::ceiling::Ceiling;
 use crate::state::event::{Change, LeaseChange, LineageChange};
 use crate::state::hold::{Answer, HeldLimit, Hold, HoldReason};
 use crate::state::lease::{
-    Allowance, DeferredStart, Excess, Lease, LeaseState, Limit, LimitAction, Shortfall, WaitingStep,
-    is_shared,
+    Allowance, DeferredStart, Excess, Lease, LeaseState, Limit, LimitAction, Shortfall,
+    WaitingStep, is_shared,
 };
 use crate::state::outcome::truncate;
 use crate::state::record::{Definition, Key, Phase, StepGroup, StepState, StopMode};

@@ -63,7 +63,7 @@ pub fn awaited_generation(view: &View) -> Result<Option<TaskId>, DecideError> {
     let header = view.header()?;
     let is_own_done = matches!(header.phase, Phase::Undoing { .. })
         && header.undo_open == 0
-        && undo::next_confirmation(view, header.undo_top)?.is_none()
+        && view.next_to_undo()?.is_none()
         && undo::awaited_children(view)?.is_none();
     let next = header.lineage().chain.as_ref().and_then(|chain| chain.awaited().cloned());
     Ok(if is_own_done && has_generations_to_undo(view)? { next } else { None })

@@ -59,10 +59,7 @@ pub struct Collection {
     pub carried: Option<CarriedState>,
 }
 
-pub(crate) fn decide(
-    view: &View,
-    command: &LineageCommand,
-) -> Result<Decision, DecideError> {
+pub(crate) fn decide(view: &View, command: &LineageCommand) -> Result<Decision, DecideError> {
     let header = view.header()?;
     let lineage = header.lineage();
     let change = match command {
@@ -74,9 +71,10 @@ pub(crate) fn decide(
         LineageCommand::FinishCollection => (lineage.is_collecting
             && replaced_tasks(view)?.is_empty())
         .then_some(LineageChange::CollectionFinished),
-        LineageCommand::Supersede(by, round) => {
-            lineage.superseded.is_none().then(|| LineageChange::Superseded { by: by.clone(), round: *round })
-        }
+        LineageCommand::Supersede(by, round) => lineage
+            .superseded
+            .is_none()
+            .then(|| LineageChange::Superseded { by: by.clone(), round: *round }),
         LineageCommand::UndoGeneration => return continuation::undo_generation(view),
         LineageCommand::GenerationUndone(task, next) => (awaited_generation(view)?.as_ref()
             == Some(task))

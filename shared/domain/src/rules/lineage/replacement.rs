@@ -7,9 +7,7 @@ use super::successor::{Records, numbered};
 use crate::error::DecideError;
 use crate::ids::{Principal, StepId, TaskId};
 use crate::rules::fork::Inheritance;
-use crate::state::record::{
-    CarriedState, Key, Phase, Restart, Signals, Stop, TaskOutcome,
-};
+use crate::state::record::{CarriedState, Key, Phase, Restart, Signals, Stop, TaskOutcome};
 use crate::state::superseded::{ReceiptLocation, ReplacedTasks, Sender, SupersededEffect};
 use crate::state::view::{View, receipt_key};
 
@@ -52,10 +50,7 @@ pub fn collect_effects(
 }
 
 /// Returns what the last replaced generation has spent and received since `rewound` continued.
-pub fn carried_back(
-    last: &View,
-    rewound: &View,
-) -> Result<(CarriedState, Records), DecideError> {
+pub fn carried_back(last: &View, rewound: &View) -> Result<(CarriedState, Records), DecideError> {
     let mut spent = last.lease()?.map(|lease| lease.all_spent()).unwrap_or_default();
     spent.subtract(&rewound.lease()?.map(|lease| lease.all_spent()).unwrap_or_default());
     let costs = (last.header()?.chain_cost_usd_micros(), rewound.header()?.chain_cost_usd_micros());

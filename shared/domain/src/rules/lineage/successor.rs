@@ -114,7 +114,9 @@ fn plan(
     }
     let due = header.continued().and_then(|it| it.deadline_at);
     let deadline = meta.deadline.zip(due).map(|(deadline, due)| match deadline.when {
-        TimeSpec::In(_) => Deadline { when: TimeSpec::In(due.since(header.changed_at)), ..deadline },
+        TimeSpec::In(_) => {
+            Deadline { when: TimeSpec::In(due.since(header.changed_at)), ..deadline }
+        }
         TimeSpec::At(_) => Deadline { when: TimeSpec::At(due), ..deadline },
     });
     inherit!(
@@ -180,7 +182,9 @@ fn unread_signals(
     view.require_steps(waits.iter().copied())?;
     let (buffer, mut unread) = (view.signals()?, Vec::new());
     for wait in waits {
-        let (Ok(definition), Ok(state)) = (view.definition(wait), view.step(wait)) else { continue };
+        let (Ok(definition), Ok(state)) = (view.definition(wait), view.step(wait)) else {
+            continue;
+        };
         if let (Uses::Signal(plan), StepStatus::Succeeded { at }) =
             (&definition.plan.uses, &state.status)
         {

@@ -70,7 +70,8 @@ pub(super) fn changes(
         let is_mismatched = matches!(&state.status,
             StepStatus::Held { hold } if hold.reason == HoldReason::ReplayMismatch);
         let call = state.function.as_ref().and_then(|it| it.mismatch.clone());
-        changes.extend(call.filter(|_| is_mismatched).map(|call| LineageChange::CallRemoved { call }));
+        changes
+            .extend(call.filter(|_| is_mismatched).map(|call| LineageChange::CallRemoved { call }));
     }
     Ok(changes.into_iter().map(Change::from).collect())
 }

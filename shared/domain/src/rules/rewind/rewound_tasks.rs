@@ -36,7 +36,10 @@ pub(crate) fn plan(
     for step in scope.affected() {
         if let Some(continuation) = view.header()?.continued().filter(|it| it.step == *step) {
             let successor = Some(continuation.task.clone());
-            found.push(RewoundTasks { successor, ..RewoundTasks::new(step, TasksChoice::Stop, 1, 0) });
+            found.push(RewoundTasks {
+                successor,
+                ..RewoundTasks::new(step, TasksChoice::Stop, 1, 0)
+            });
             continue;
         }
         if let Some(children) = &view.step(step)?.children {

@@ -66,7 +66,9 @@ fn advance_stage(
     if let Some(undo) = undo::next_undo(view, ending, given)? {
         return Ok(undo);
     }
-    if continuation::has_generations_to_undo(view)? && !matches!(view.header()?.phase, Phase::Finally { .. }) {
+    if continuation::has_generations_to_undo(view)?
+        && !matches!(view.header()?.phase, Phase::Finally { .. })
+    {
         return Ok(match view.header()?.phase {
             Phase::Undoing { .. } => Decision::unchanged(),
             _ => undo::start_allowance(given.now).into(),

@@ -4,7 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cascade, LIST_CHUNK, Lineage, StepGroup, WorkspaceHead, is_one, is_zero, is_zero_u64, one};
+use super::{
+    Cascade, LIST_CHUNK, Lineage, StepGroup, WorkspaceHead, is_one, is_zero, is_zero_u64, one,
+};
 use crate::flow::Rank;
 use crate::ids::StepId;
 use crate::time::Time;

@@ -9,7 +9,7 @@ impl Record {
     pub(super) fn needs_lineage_format(&self) -> bool {
         match self {
             Self::Matched(_) => true,
-            Self::Header(header) => header.lineage.is_some(),
+            Self::Header(header) => header.lineage.is_some() || header.next_action.is_some(),
             Self::Definition(step) => definition_needs_format(step),
             Self::Effects(effects) => effects_need_format(effects),
             Self::Superseded(list) => {
@@ -31,7 +31,7 @@ fn definition_needs_format(step: &Definition) -> bool {
 }
 
 fn effects_need_format(effects: &Effects) -> bool {
-    effects.values().any(|effect| effect.reused_key.is_some())
+    effects.values().any(|effect| effect.reused_key.is_some() || effect.is_running)
 }
 
 impl SupersededEffect {

@@ -57,5 +57,8 @@ impl View {
 }
 
 pub(super) fn is_announcement(key: &Key) -> bool {
-    matches!(key, Key::Announcement(_) | Key::AncestorSources(_) | Key::Foreign(..) | Key::Matched(_))
+    matches!(
+        key,
+        Key::Announcement(_) | Key::AncestorSources(_) | Key::Foreign(..) | Key::Matched(_)
+    )
 }

@@ -8,11 +8,11 @@ use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::plan::flow::TaskFlow;
 use standfast_domain::plan::{ChildrenInput, ChildrenPlan, Fault, Join, OnStop, Plan, Uses};
+use standfast_domain::rules::fork::Inheritance;
+use standfast_domain::rules::lineage::child_lineage;
 use standfast_domain::rules::{
     ChildrenCommand, Submission, TreeCommand, child_guards, child_lease,
 };
-use standfast_domain::rules::fork::Inheritance;
-use standfast_domain::rules::lineage::child_lineage;
 use standfast_domain::state::lease::Lease;
 use standfast_domain::state::record::{
     ApprovalGuard, CHILDREN_STARTED_MAX, ChildPosition, Definition, Key, Lineage, Meta, Ownership,
@@ -83,7 +83,8 @@ pub(super) async fn start_children(
             let item = submission.parent.as_ref().and_then(|parent| parent.item.as_ref());
             let earlier = family.earlier.as_ref();
             let is_call = definition.call.is_some();
-            let mut before = Vec::from_iter(definition.replaces.iter().flat_map(|it| it.child.clone()));
+            let mut before =
+                Vec::from_iter(definition.replaces.iter().flat_map(|it| it.child.clone()));
             before.extend(predecessors(engine, task, &position, item, earlier, is_call).await?);
             let restart = own.header.lineage().restart.as_ref();
             let actor = inherit(engine, &child, &mut submission, &before, restart).await?;
@@ -244,7 +245,10 @@ impl Family {
             templated: self.plan.templated.clone(),
             named_in_if: self.plan.named_in_if.clone(),
             traceparent: meta.traceparent.clone(),
-            inherited: self.lineage.clone().map(|it| Box::new(Inheritance::of_lineage(it, Vec::new()))),
+            inherited: self
+                .lineage
+                .clone()
+                .map(|it| Box::new(Inheritance::of_lineage(it, Vec::new()))),
             outgoing: BTreeMap::new(),
             result_to: None,
             prewritten: false,

@@ -7,13 +7,13 @@ use standfast_domain::commit::{IndexChange, IndexScope, Scope};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::results::{self, ResultStatus};
+use standfast_domain::rules::lineage::LineageCommand;
 use standfast_domain::rules::{
     ChildrenCommand, EndedChild, TreeCommand, has_replaced_approved_output, is_guard,
 };
-use standfast_domain::rules::lineage::LineageCommand;
-use standfast_domain::time::Time;
 use standfast_domain::state::index::{INBOX, notice_member, parse_notice_member, task_range};
 use standfast_domain::state::record::{Key, Record, TaskOutcome};
+use standfast_domain::time::Time;
 
 use super::buffered;
 use crate::ports::{BATCH_MAX, IndexRange};

@@ -8,12 +8,12 @@ use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::plan::Plan;
 use standfast_domain::rules::Submission;
-use standfast_domain::rules::lineage::{ChildRestart, cancelled_again, child_restart};
-use standfast_domain::state::view::View;
 use standfast_domain::rules::fork::Inheritance;
 use standfast_domain::rules::fork::predecessors::{EarlierChild, earlier_children};
+use standfast_domain::rules::lineage::{ChildRestart, cancelled_again, child_restart};
 use standfast_domain::state::record::{ChildPosition, Definition, Key, Restart};
 use standfast_domain::state::superseded::ParentStep;
+use standfast_domain::state::view::View;
 
 use super::ChildrenStep;
 use crate::commands::fork::with_effects_of;
@@ -123,7 +123,9 @@ pub(super) async fn inherit(
     let mut actor = Principal::system();
     match how {
         ChildRestart::Afresh => {}
-        ChildRestart::Resume => inherited = with_results_of(engine, nearest, child, plan, inherited).await?,
+        ChildRestart::Resume => {
+            inherited = with_results_of(engine, nearest, child, plan, inherited).await?
+        }
         ChildRestart::Cancelled(stop) => {
             inherited.cancelled = Some(cancelled_again(nearest, link.parent(), step, &stop));
             actor = stop.by;

@@ -36,7 +36,8 @@ impl Engine {
         let header = self.read_header(parent).await?;
         // A task that inherits from a superseded one also stands for the tasks superseded with it.
         let inherited = header.as_ref().and_then(|it| it.lineage().superseded.clone());
-        let own = inherited.filter(|_| replaced.round == 0).or(Some((parent.clone(), replaced.round)));
+        let own =
+            inherited.filter(|_| replaced.round == 0).or(Some((parent.clone(), replaced.round)));
         if let Some(successor) = &replaced.successor {
             let mut first = vec![successor.clone()];
             // The latest generation is found even if one before it was deleted.
@@ -127,7 +128,8 @@ impl Engine {
             let gates = Vec::from_iter(members.into_iter().map(|(task, _)| (task, Key::Gate)));
             for gate in self.read_each(&gates).await? {
                 let Some(Record::Gate(gate)) = gate else { continue };
-                tasks.cancelled += u32::from(gate.stop.is_some_and(|it| it.by != Principal::system()));
+                tasks.cancelled +=
+                    u32::from(gate.stop.is_some_and(|it| it.by != Principal::system()));
             }
         }
         Ok(())

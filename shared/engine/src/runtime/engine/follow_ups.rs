@@ -68,7 +68,9 @@ impl Engine {
                     return Ok(done.changed);
                 }
                 Err(DecideError::Rejected(refusal)) => return Err(refusal.into()),
-                Err(DecideError::MissingRecords(keys)) => self.load_missing(&mut view, keys).await?,
+                Err(DecideError::MissingRecords(keys)) => {
+                    self.load_missing(&mut view, keys).await?
+                }
             }
         }
     }

@@ -13,7 +13,7 @@ use standfast_protocol::problem::ProblemKind;
 use standfast_protocol::signals::{SignalRequest, SignalResponse, SignalTaskResponse};
 
 use crate::Api;
-use crate::middleware::auth::{AuthorizedJob, Authorized, AuthorizedTask, required};
+use crate::middleware::auth::{Authorized, AuthorizedJob, AuthorizedTask, required};
 use crate::middleware::extract::{self, bad_parameter};
 use crate::middleware::problems::ApiError;
 

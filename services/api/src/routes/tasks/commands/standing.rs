@@ -16,7 +16,9 @@ use crate::middleware::problems::ApiError;
 #[utoipa::path(get, path = paths::STANDING_APPROVALS, tag = "answers",
     params(("id" = String, Path, description = "The task ID")),
     responses((status = 200, body = StandingApprovalList, description = "The approvals")))]
-pub(crate) async fn list(AuthorizedJob(task): AuthorizedJob<required::View>) -> Json<StandingApprovalList> {
+pub(crate) async fn list(
+    AuthorizedJob(task): AuthorizedJob<required::View>,
+) -> Json<StandingApprovalList> {
     render(&task.records.gate.standing)
 }
 

@@ -179,7 +179,11 @@ impl Wait {
 
     /// Returns the task whose result replaces this one. Older SDKs name their successor only in
     /// their output.
-    async fn later_generation(&self, task: &TaskId, read: &Read) -> Result<Option<TaskId>, ApiError> {
+    async fn later_generation(
+        &self,
+        task: &TaskId,
+        read: &Read,
+    ) -> Result<Option<TaskId>, ApiError> {
         let Some(result) = read.as_ref().ok().filter(|_| self.follows) else { return Ok(None) };
         let fields = result.output.as_object().filter(|fields| fields.len() == 1);
         let named = fields.and_then(|it| TaskId::parse(it.get(CONTINUED_AS)?.as_str()?).ok());
