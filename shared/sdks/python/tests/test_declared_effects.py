@@ -162,6 +162,6 @@ class DeclaredEffects(ServerTest):
 
         self.work(think)
         for report, micros in (({"tokens": 5}, 400_000), ({"usd": 0}, 0), ({"usd": 0.1}, 100_000)):
-            handle = self.client.start("think", report, cost={"usd": 0.4})
+            handle = self.client.start("think", report, cost={"estimate": {"usd": 0.4}})
             handle.result(PATIENCE_SECONDS)
             self.assertEqual(self.client.step(handle.id, "main")["cost_usd_micros"], micros)
