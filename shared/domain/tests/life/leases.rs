@@ -58,7 +58,8 @@ fn held_for(world: &mut DomainHarness) -> Vec<HoldReason> {
 
 fn complete(world: &mut DomainHarness, at: Attempt, usd_micros: u64) -> CommandResult {
     let (outcome, added) = (Box::new(done()), Vec::new());
-    let cost = Amounts::of(USD, usd_micros);
+    let mut cost = Amounts::default();
+    cost.report(standfast_domain::ids::Meter::new(USD).expect("a valid meter"), usd_micros);
     world.run(1, Command::CompleteAttempt { at, outcome, added, cost })
 }
 

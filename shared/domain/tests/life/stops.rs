@@ -388,11 +388,13 @@ fn a_stronger_stop_is_rejected_once_the_outcome_is_decided() {
     assert_eq!(world.stop_as(StopMode::Drain), Ok(false));
     world.work("f", done());
     assert_eq!(
-        world.stop_as(StopMode::Undo),
+        world.stop_as(StopMode::Halt),
         Err(CommandRejection::TaskEnded(TaskState::Cancelled))
     );
     assert_eq!(world.stop_as(StopMode::Drain), Ok(false));
+    assert_eq!(world.stop_as(StopMode::Undo), Ok(true), "an ended task can still be undone");
     world.drive();
+    assert_eq!(world.status_name("a~undo-1"), "succeeded");
 }
 
 #[test]

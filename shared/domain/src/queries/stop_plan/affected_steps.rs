@@ -150,8 +150,7 @@ impl AffectedSteps<'_> {
         items.extend(self.holds(moment));
         items.extend(self.deadline(moment));
         items.extend(self.steps.iter().filter_map(|seen| seen.finally_item(self.header)));
-        let has_ended = moment == AsOf::Now && matches!(self.header.phase, Phase::Ended { .. });
-        if has_ended || self.gate.reopened_for_undo {
+        if moment == AsOf::Now && matches!(self.header.phase, Phase::Ended { .. }) {
             // Undoing a task that has ended changes nothing but its effects.
             items.retain(|item| matches!(item.subject, StopSubject::Effect { .. }));
         }

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use standfast_domain::error::DecideError;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::rules::Submission;
-use standfast_domain::state::event::{Change, Event, Inheriting, decode_event, verify_event};
+use standfast_domain::state::event::{
+    Change, Event, Inheriting, TreeChange, decode_event, verify_event,
+};
 use standfast_domain::state::evolve::evolve;
 use standfast_domain::state::index::entries;
 use standfast_domain::state::invariants::{Records, violations};
@@ -127,6 +129,9 @@ impl HistoryChecker {
         }
         match &event.change {
             Change::StopRequested { mode, .. } => self.stop = Some(*mode),
+            Change::TreeChanged(TreeChange::ReopenedForUndo { .. }) => {
+                self.stop = Some(StopMode::Undo);
+            }
             Change::StopStrengthened { mode, .. } => {
                 assert!(self.stop < Some(*mode) && !self.raised, "a stop is weakened: {trail:#?}");
                 self.stop = Some(*mode);
