@@ -513,3 +513,22 @@ fn tasks_continue_from_a_data_directory_in_format_13() {
     assert_eq!(run(&["result", waiting]).trim(), "13");
     assert!(run(&["verify", waiting]).contains("the hash chain is intact"));
 }
+
+#[test]
+fn a_chain_continues_from_a_data_directory_in_format_14() {
+    let run = runner("format-14/embedded");
+    let page: Value =
+        serde_json::from_str(&run(&["list", "--state", "blocked", "--json"])).unwrap();
+    let lineage = &page["tasks"][0]["lineage"];
+    let [first, latest] = ["first", "latest"].map(|field| lineage[field].as_str().unwrap());
+    assert_eq!(lineage["generation"], 2);
+    let explanation = run(&["explain", latest]);
+    assert!(explanation.contains(r#"{"cents":20}"#), "the request of a replaced generation");
+    run(&["answer", &format!("{latest}/pay-1"), "keep"]);
+    assert!(run(&["steps", latest, "--json"]).contains("succeeded"));
+    run(&["pause", first]);
+    assert!(run(&["status", latest]).contains("paused"));
+    for task in [first, latest] {
+        assert!(run(&["verify", task]).contains("the hash chain is intact"));
+    }
+}

@@ -197,7 +197,10 @@ pub(crate) fn decide(
     };
     // A step that already existed beside the earlier one may not be its replacement.
     let remains = match held.request_sha256.as_ref() == Some(&earlier.request_sha256) {
-        false if is_local(earlier) && earlier.step == *step => None,
+        false if is_local(earlier) && earlier.step == *step => {
+            let is_kept_call = receipt.is_some() && view.definition(step)?.call.is_some();
+            is_kept_call.then_some(Remainder::Identical)
+        }
         false if view.step(step)?.round > 1 => Some(Remainder::Similar),
         false if receipt.is_some() => Some(Remainder::Identical),
         true | false => None,
