@@ -79,11 +79,17 @@ async fn only_a_rewind_that_names_it_revives_a_cancelled_child() {
 
 #[tokio::test]
 async fn a_retry_resumes_a_failed_child_at_its_failed_call() {
+    for class in ["permanent", "retryable"] {
+        retry_failed_child(class).await;
+    }
+}
+
+async fn retry_failed_child(class: &str) {
     let mut parent = Function::start(json!({})).await;
     let mut child = parent.child("chapter", json!({}), "all").await;
     child.pay("research", 5).await;
-    child.call("upload", json!(0), json!({}), json!({})).await;
-    let failed = json!({ "status": "failed", "class": "permanent", "message": "down" });
+    child.call("upload", json!(0), json!({ "retry": { "max_attempts": 1 } }), json!({})).await;
+    let failed = json!({ "status": "failed", "class": class, "message": "down" });
     child.task.run("upload", failed.clone()).await;
     child.task.complete(&child.claim, failed).await;
     let mut parent = fail_and_retry(&parent).await;

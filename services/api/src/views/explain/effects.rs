@@ -1,6 +1,7 @@
 //! The sections on confirmed and pending side effects.
 
 use standfast_domain::plan::Uses;
+use standfast_domain::state::hold::ComparedRequests;
 use standfast_domain::state::outcome::FailureClass;
 use standfast_domain::state::record::HANDLER_EFFECT;
 use standfast_domain::state::record::{
@@ -96,10 +97,9 @@ pub(super) fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Option<
                     hold.step.as_deref().unwrap_or_default(),
                     clock(since, facts.now())
                 ),
-                format!(
-                    "Earlier request: {}. Nothing is sent automatically. No deadline.",
-                    seen.request_text()
-                ),
+                requests(hold)
+                    .unwrap_or_else(|| format!("Earlier request: {}.", seen.request_text())),
+                "Nothing is sent automatically. No deadline.".to_owned(),
                 format!(
                     "To see the earlier request: standfast effects {}",
                     facts.summary.records.task
@@ -131,7 +131,7 @@ fn repeat_lines(facts: &ExplainContext<'_>, view: &HoldView) -> Option<Vec<Strin
     let sent = format!(
         "{} sent as `{}` at {} with key {}",
         if earlier.receipt.is_some() { "was already" } else { "may have been" },
-        earlier.step,
+        earlier.sender.as_ref().map_or(&earlier.step, |sender| &sender.step),
         clock(earlier.at, facts.now()),
         earlier.key
     );
@@ -144,8 +144,16 @@ fn repeat_lines(facts: &ExplainContext<'_>, view: &HoldView) -> Option<Vec<Strin
         format!("To see the earlier request: standfast effects {sender}"),
         format!("{} can resolve this with one of:", view.ends_by.join(" or ")),
     ];
+    lines.splice(1..1, requests(view));
     lines.extend(command_lines(&view.answers));
     Some(lines)
+}
+
+/// Shows the two requests of a hold. One that an earlier version created has neither.
+fn requests(view: &HoldView) -> Option<String> {
+    let effect = view.effect.as_ref()?;
+    let (earlier, new) = (effect.earlier_request.clone(), effect.request.clone()?);
+    Some(format!("{}.", plain(&ComparedRequests { earlier, new }.describe())))
 }
 
 /// Describes an uncertain request and how its attempt ended.

@@ -279,7 +279,7 @@ pub(crate) fn finish_holds(
             continue;
         }
         let compared = compare(view, &step, &hold, &decision.payloads, sent)?;
-        hold.message = format!("{}. {}", hold.message, requests::describe(&compared));
+        hold.message = format!("{}. {}", hold.message, compared.describe());
         hold.effect.iter_mut().for_each(|held| held.requests = Some(Box::new(compared.clone())));
         decision.changes.insert(index, Change::StepHeld { step, hold });
     }

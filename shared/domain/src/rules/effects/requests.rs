@@ -94,15 +94,18 @@ pub(crate) fn show(request: &Payload) -> String {
     }
 }
 
-/// Describes two requests, starting shortly before their first difference.
-pub(crate) fn describe(ComparedRequests { earlier, new }: &ComparedRequests) -> String {
-    let earlier = earlier.as_deref().unwrap_or("(no longer stored)");
-    let equal = earlier.bytes().zip(new.bytes()).take_while(|(old, new)| old == new).count();
-    let is_hidden = earlier != new && equal + CONTEXT_BYTES > SHOWN_BYTES_MAX;
-    let start = if is_hidden { new.floor_char_boundary(equal - CONTEXT_BYTES) } else { 0 };
-    let cut = if start > 0 { "…" } else { "" };
-    let [earlier, new] = [earlier, new].map(|it| truncate(&it[start..], SHOWN_BYTES_MAX));
-    format!("Earlier request: {cut}{earlier}. New request: {cut}{new}")
+impl ComparedRequests {
+    /// Describes two requests, starting shortly before their first difference.
+    pub fn describe(&self) -> String {
+        let Self { earlier, new } = self;
+        let earlier = earlier.as_deref().unwrap_or("(no longer stored)");
+        let equal = earlier.bytes().zip(new.bytes()).take_while(|(old, new)| old == new).count();
+        let is_hidden = earlier != new && equal + CONTEXT_BYTES > SHOWN_BYTES_MAX;
+        let start = if is_hidden { new.floor_char_boundary(equal - CONTEXT_BYTES) } else { 0 };
+        let cut = if start > 0 { "…" } else { "" };
+        let [earlier, new] = [earlier, new].map(|it| truncate(&it[start..], SHOWN_BYTES_MAX));
+        format!("Earlier request: {cut}{earlier}. New request: {cut}{new}")
+    }
 }
 
 #[cfg(test)]
@@ -112,7 +115,7 @@ mod tests {
     #[test]
     fn long_requests_are_shown_from_their_difference() {
         let request = |cents| format!(r#"{{"a":"{}","cents":{cents}}}"#, "é".repeat(300));
-        let text = describe(&ComparedRequests { earlier: Some(request(10)), new: request(9000) });
+        let text = ComparedRequests { earlier: Some(request(10)), new: request(9000) }.describe();
         assert!(text.contains(r#""cents":10}"#) && text.contains(r#""cents":9000}"#), "{text}");
     }
 }

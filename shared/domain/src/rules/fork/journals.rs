@@ -27,7 +27,13 @@ impl Inheritance {
         let mut journal = task.journal(function, 0..state.length)?;
         if self.retries_failures {
             // As in a rewind, the calls that had seen a failure are made again too.
-            let causes = causes(task, function)?;
+            let mut causes = causes(task, function)?;
+            // A call that has used up its retries fails a child task without reaching the code.
+            task.require_steps(journal.iter().copied())?;
+            let has_failed =
+                |call: &&&StepId| task.step(call).is_ok_and(|it| super::has_failed(&it.status));
+            let last = journal.iter().rfind(has_failed).filter(|_| causes.is_empty());
+            causes.extend(last.map(|call| (*call).clone()));
             let first = journal.iter().position(|call| causes.contains(*call));
             let first = first.map_or(u32::MAX, |position| position as u32);
             let seen =

@@ -273,7 +273,10 @@ fn resolve_changed_request(
     let request_sha256 = held.request_sha256.clone().unwrap_or_default();
     // The ID of a call may have shifted, so a later call may still make the earlier request.
     let listed = match own.as_ref().filter(|_| keeps_own && definition.call.is_some()) {
-        Some(own) => view.outstanding_effects(|it| it.is(&step, &name, own.generation))?.into_iter().find(|it| it.ledger.is_none()),
+        Some(own) => view
+            .outstanding_effects(|it| it.is(&step, &name, own.generation))?
+            .into_iter()
+            .find(|it| it.ledger.is_none()),
         None => None,
     };
     let mut decision = match hold.repeats.as_deref().or(listed.as_ref()) {

@@ -19,7 +19,8 @@ impl Record {
             }
             Self::Inherited(step) => effects_need_format(&step.effects),
             Self::Step(state) => {
-                matches!(&state.status, StepStatus::Held { hold } if hold.needs_lineage_format())
+                state.ask.as_ref().is_some_and(|request| request.id.is_some())
+                    || matches!(&state.status, StepStatus::Held { hold } if hold.needs_lineage_format())
             }
             _ => false,
         }
