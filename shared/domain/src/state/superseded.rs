@@ -125,6 +125,9 @@ pub struct SupersededEffect {
     /// Its request as JSON that may be truncated, if this task's records do not have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
+    /// Whether a named step with a declared effect sent it, if this task's records do not say.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_named: bool,
     /// In a hold or an event: the task that lists it, if that is another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ledger: Option<TaskId>,

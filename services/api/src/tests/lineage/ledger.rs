@@ -110,3 +110,21 @@ async fn keep_completes_an_idempotent_call_without_running_it() {
     assert_eq!(again.task.get("steps/charge").await["output"], "receipt");
     again.finish().await;
 }
+
+#[tokio::test]
+async fn a_new_payment_is_held_only_if_the_step_of_an_outstanding_one_is_gone() {
+    for (steps, instruction) in [(vec!["echo", "other"], "send"), (vec!["other"], "ended")] {
+        let mut first = Function::begin().await;
+        first.pay_with("pay", 5, json!({ "effect": "irreversible" })).await;
+        first.task.rewind(json!({ "to": "start" })).await;
+        let defined =
+            steps.contains(&"echo").then(|| json!({ "echo": { "effect": "irreversible" } }));
+        let handlers = Vec::from_iter(steps.iter().map(|name| json!({ "name": name })));
+        let worker = json!({ "worker": "w", "queues": ["default"], "handlers": handlers,
+            "functions": { "other": {} }, "steps": defined.unwrap_or(json!({})) });
+        first.task.ok("worker", "/v1/workers", worker).await;
+        let mut again = Function::claim(&first.task).await;
+        let step = json!({ "uses": "other", "function": false, "effect": "irreversible" });
+        assert_eq!(again.pay_with("pay_card", 6, step).await["do"], instruction, "{steps:?}");
+    }
+}

@@ -3,7 +3,7 @@
 //! | The new effect has | Result |
 //! | --- | --- |
 //! | the handler and request of an outstanding one | a call takes its receipt and key |
-//! | the same handler or the same request, or replaces a removed call | held for a decision |
+//! | the same handler or the same request, or replaces a removed call or handler | held for a decision |
 //! | nothing in common | sent |
 
 use serde_json::Value;
@@ -17,7 +17,7 @@ use crate::rules::steps::transitions;
 use crate::state::event::{Change, Remainder, RepeatDecided};
 use crate::state::hold::{Answer, ComparedRequests, HeldEffect, Hold, HoldReason};
 use crate::state::record::{
-    Definition, EffectStatus, Key, MAIN_EFFECT, Payload, Record, StepGroup, StepState,
+    Call, Definition, EffectStatus, Key, MAIN_EFFECT, Payload, Record, StepGroup, StepState,
 };
 use crate::state::superseded::SupersededEffect;
 use crate::state::view::{View, receipt_key};
@@ -106,7 +106,11 @@ fn closest(
     only_identical: bool,
 ) -> Result<Option<SupersededEffect>, DecideError> {
     let (is_call, removed) = (new.step.call.is_some(), &view.header()?.lineage().removed_call);
-    let is_removed = |it: &SupersededEffect| is_call && Some(&it.step) == removed.as_ref();
+    let is_removed = |it: &SupersededEffect| {
+        let replaces = |call: &Call| call.may_replace.contains(&it.handler);
+        (is_call && Some(&it.step) == removed.as_ref())
+            || new.step.call.as_ref().is_some_and(replaces)
+    };
     let mut similar = view.outstanding_effects(|it| {
         new.is_comparable(it)
             && (new.has_handler_of(it) || (is_call && new.has_request_of(it)) || is_removed(it))

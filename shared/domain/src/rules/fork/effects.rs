@@ -143,6 +143,7 @@ impl Inheritance {
         for (number, effect) in (self.superseded.effects.len()..).zip(&mut work.effects) {
             let from = receipt_key(effect);
             effect.request = requests::of_entry(task, effect)?;
+            effect.is_named = task.is_of_named_step(effect)?;
             effect.ledger = None;
             // No effect name contains `~`, so the new task's own receipts cannot replace the copy.
             let copy = ReceiptLocation::Record(format!("{}~{number}", effect.name));

@@ -72,6 +72,30 @@ impl Caller<'_> {
         let own = self.definition(&call.plan).filter(|own| !own.is_function());
         policy::strengthen(view, call, own, self.definition(&function.plan))
     }
+
+    /// Returns the handlers of outstanding effects that the worker no longer defines.
+    fn removed_handlers(
+        &self,
+        view: &View,
+        function: &Definition,
+        call: &StepPlan,
+    ) -> Result<BTreeSet<String>, DecideError> {
+        let mut removed = BTreeSet::new();
+        let has_definitions = self.definition(&function.plan).is_some();
+        let (Some(handlers), true) =
+            (self.handlers, has_definitions && call.effect_class() != EffectClass::None)
+        else {
+            return Ok(removed);
+        };
+        let is_missing =
+            |name: &str| handlers.definitions().on(name, &function.plan.queue).is_none();
+        for effect in view.outstanding_effects(|it| is_missing(&it.handler))? {
+            if view.is_of_named_step(&effect)? {
+                removed.insert(effect.handler);
+            }
+        }
+        Ok(removed)
+    }
 }
 
 pub(super) fn add(
@@ -213,6 +237,7 @@ fn define(
     let Definition { mut plan, approve, .. } = governed;
     let mut call = new.call.clone();
     call.runtime = sdk.runtime_of(view, &function.plan.id)?;
+    call.may_replace = caller.removed_handlers(view, function, &plan)?;
     call.is_cleanup = call.kind != CallKind::Value
         && sdk.cleanup.iter().flatten().any(|name| name.as_str() == plan.uses.as_str());
     if is_first && sdk.cleanup != view.function(&function.plan.id)?.cleanup {

@@ -1,6 +1,6 @@
 //! The stored state of durable functions and their calls.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -129,6 +129,10 @@ pub struct Call {
     /// The next action of the checkpoint that it creates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_action: Option<String>,
+    /// The handlers of outstanding effects that the code no longer has. It may be one of them under
+    /// a new name.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub may_replace: BTreeSet<String>,
     /// The options of a [`CallKind::Continue`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub continuation: Option<Box<super::ContinueOptions>>,

@@ -28,7 +28,8 @@ impl Record {
 }
 
 fn definition_needs_format(step: &Definition) -> bool {
-    step.is_call(CallKind::Continue) || step.replaces.as_ref().is_some_and(|it| it.child.is_some())
+    step.call.as_ref().is_some_and(|it| it.kind == CallKind::Continue || !it.may_replace.is_empty())
+        || step.replaces.as_ref().is_some_and(|it| it.child.is_some())
 }
 
 fn effects_need_format(effects: &Effects) -> bool {
@@ -37,7 +38,7 @@ fn effects_need_format(effects: &Effects) -> bool {
 
 impl SupersededEffect {
     pub(crate) fn needs_lineage_format(&self) -> bool {
-        self.sender.is_some() || self.ledger.is_some() || self.request.is_some()
+        self.sender.is_some() || self.is_named || self.ledger.is_some() || self.request.is_some()
     }
 }
 

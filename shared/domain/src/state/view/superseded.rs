@@ -5,7 +5,7 @@ use crate::canonical::digest_of;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::plan::StepPlan;
-use crate::state::record::{EffectStatus, Key, Lineage, Record};
+use crate::state::record::{CallKind, EffectStatus, Key, Lineage, Record};
 use crate::state::superseded::{
     Match, ParentStep, ReceiptLocation, SHARDS, Superseded, SupersededChildren, SupersededEffect,
     shard_of,
@@ -77,6 +77,17 @@ impl View {
             }
         }
         Ok(outstanding)
+    }
+
+    /// Returns true if a function's call of a named step declared the effect. Workers announce such
+    /// steps, unlike closures.
+    pub(crate) fn is_of_named_step(&self, effect: &SupersededEffect) -> Result<bool, DecideError> {
+        if effect.is_named || effect.sender.is_some() {
+            return Ok(effect.is_named);
+        }
+        let key = key_in(effect.ledger.as_ref(), Key::Definition(effect.step.clone()));
+        Ok(matches!(self.get(&key)?, Some(Record::Definition(step))
+            if step.is_call(CallKind::Step) && step.plan.effect.is_some()))
     }
 
     /// Returns how any task of the job has matched an entry.
@@ -169,6 +180,7 @@ impl View {
                     exact_only: false,
                     sender: None,
                     request: None,
+                    is_named: false,
                     ledger: None,
                 });
             }
