@@ -14,6 +14,7 @@ use standfast_protocol::tasks::{FailureView, StepCounts, TaskState, TaskView};
 /// A task that changed twelve minutes ago.
 pub fn task(id: &str, state: TaskState) -> TaskView {
     TaskView {
+        lineage: None,
         id: id.to_owned(),
         kind: "release-notes".to_owned(),
         goal: "Release notes of the last 20 commits, published after a person has read them"
