@@ -36,6 +36,7 @@ from ._functions.steps import (
     check_cleanup,
     child_call,
     guards,
+    ignored_options,
     needs_approval,
     remote_option,
     step_fields,
@@ -249,7 +250,7 @@ class Task(_Definition[P, R]):
     """Inside a task, a call runs as a child task. Elsewhere it is a plain function call."""
 
     _key: str | None = None
-    #: The options given to `options` that a call inside a task would have to ignore.
+    #: The options given to `options` that a call inside a task may have to ignore.
     _root_options: frozenset[str] = frozenset()
 
     def options(self, *, key: str | None = None, **options: Unpack[TaskOptions]) -> Self:
@@ -329,9 +330,16 @@ class Task(_Definition[P, R]):
     def _child(self, args: Json, convert: Callable[[Any], Any], *, detached: bool) -> Call:
         if self._key:
             raise UsageError("remove `key`: a call inside a task already starts only one task")
-        if self._root_options:
+        if ignored := self._root_options.intersection(ignored_options(detached)):
+            advice = "start the task from a step" if "fairness" in ignored else "use `start`"
             raise UsageError(
-                f"`{min(self._root_options)}` does not apply to a task that another task starts; "
-                "remove it, or start the task from a step"
+                f"`{min(ignored)}` does not apply to this call inside a task; "
+                f"remove it, or {advice}"
             )
-        return child_call(self.name, self._fields, args, convert, detached=detached)
+        call = child_call(self.name, self._fields, args, convert, detached=detached)
+        if self._fields.get("singleton") and not detached:
+            call.refusal = (
+                f"task {self.name} is a singleton, but every call as a child task would run; "
+                "use `start`, or call it with `.options(singleton=False)`"
+            )
+        return call

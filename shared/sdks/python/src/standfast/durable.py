@@ -18,7 +18,7 @@ from uuid import UUID, uuid4
 from typing_extensions import TypeVar, Unpack
 
 from ._client.continuations import CONTINUED_AS
-from ._client.plans import NO_INPUT, duration_field
+from ._client.plans import FUNCTION_OPTIONS, NO_INPUT, duration_field
 from ._codec import clip, encode
 from ._functions.acceptance import proposals
 from ._functions.approvals import Binding, may_need_approval
@@ -278,16 +278,19 @@ def scope(name: str) -> Iterator[None]:
 def continue_as_new(*args: Any, **kwargs: Any) -> Pending[NoReturn]:
     """Ends this task and starts its function again with these arguments and an empty journal.
 
-    Handles follow the new task. It inherits this task's queue, labels and lease.
+    The new task is the same job: it keeps the lease with its spending, the people, the deadline and
+    the unread signals. Handles follow it.
     """
     execution = execution_for("continue_as_new")
     task = execution.definition
-    fields = {k: v for k, v in task.defaults.items() if k not in ("queue", "labels", "lease")}
+    fields = {k: v for k, v in task.defaults.items() if k in FUNCTION_OPTIONS}
     start = child_call(task.name, fields, task.arguments(args, kwargs), str, detached=True)
-    start.needs_root = True
+    start.kind = "continue"
     execution.identify(start, (*scopes.get(), task.name))
 
     async def restart() -> None:
+        if unread := execution.signals.pass_on():
+            start.fields["unread"] = unread
         execution.finish(Returned({CONTINUED_AS: await execution.perform(start)}))
         await execution.halt()
 

@@ -7,15 +7,17 @@ from datetime import timedelta
 from typing import Any, Generic, TypeVar, cast
 
 from ._client.blocking import iterate
-from ._client.continuations import Chain
+from ._client.continuations import GENERATIONS_MAX, Chain
 from ._client.operations import Operations
 from ._client.plans import task_id
 from ._client.results import output_of, seconds
 from ._transport.loops import block_on
 from .errors import UsageError
 from .types import (
+    Answered,
     Effect,
     HandedOver,
+    InboxItem,
     Signaled,
     StepChange,
     StopPlan,
@@ -43,9 +45,6 @@ class _Handle:
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.id}>"
 
-    async def _effects(self) -> list[Effect]:
-        return [effect async for effect in self._operations.effects(await self._chain.latest())]
-
     async def _preview_cancel(self, mode: str) -> StopPlan:
         return await self._operations.stop_plan(await self._chain.latest(), mode=mode)
 
@@ -59,8 +58,10 @@ class _Handle:
             if not (digest := preview.get("digest")):
                 raise UsageError("the task changed during the preview; preview it again")
             mode = preview["mode"]
+        # With `undo`, a task that an earlier SDK has continued would accept the command itself.
+        task = await self._chain.latest() if mode == "undo" else self.id
         stop = self._operations.stop
-        return await self._chain.send(stop, mode=mode or "halt", reason=reason, digest=digest)
+        return await self._chain.send(stop, task, mode=mode or "halt", reason=reason, digest=digest)
 
     async def _take(self, step: str, reason: str | None) -> StepChange:
         return await self._operations.take(await self._chain.latest(), step, reason=reason)
@@ -78,24 +79,36 @@ class TaskHandle(_Handle, Generic[R]):
         Raises `TaskFailed` (or its subclass `TaskBlocked`), `TaskCancelled` or `ResultTimeout`.
         A timeout does not cancel the task.
         """
-        result = block_on(self._chain.result(seconds(timeout)))
+        result = block_on(self._operations._result(self.id, seconds(timeout)))
         return cast(R, output_of(result, self._result_type))
 
     def status(self) -> TaskResult:
         """Returns the task's status, with its output or error if it has one. Does not wait."""
-        return block_on(self._chain.status())
+        return block_on(self._operations.status(self.id))
 
     def stream(self, after: int | None = None) -> Iterator[StreamEvent]:
         """Yields the chunks that the task's steps emit, past and future, and then an `end` event.
 
         `after` is the `id` of the last event that you have. The stream reconnects automatically,
-        and stays open while the task waits or is blocked.
+        and stays open while the task waits or is blocked. A `gap` event stands for the generations
+        that were deleted, or that are far behind the latest.
         """
         return iterate(self._chain.stream(after))
 
-    def effects(self) -> list[Effect]:
-        """Lists the task's side effects, with their requests and receipts."""
-        return block_on(self._effects())
+    def effects(self, *, generations: int = GENERATIONS_MAX) -> list[Effect]:
+        """Lists the task's side effects, with their requests and receipts.
+
+        Reads the last `generations` tasks of a chain, and logs a warning if that omits any.
+        """
+        return block_on(self._chain.effects(generations))
+
+    def holds(self) -> list[InboxItem]:
+        """Lists what the task waits for, with the requests for approval or input."""
+        return block_on(self._chain.holds())
+
+    def answer(self, hold: InboxItem, answer: str, **fields: Any) -> Answered:
+        """Answers an item of `holds`. Raises `ApiError` if another request has replaced it."""
+        return block_on(self._operations.answer(hold, answer, **fields))
 
     def preview_cancel(self, *, mode: str = "halt") -> StopPlan:
         """Returns what a cancellation would stop, undo and leave in place."""
@@ -113,7 +126,7 @@ class TaskHandle(_Handle, Generic[R]):
 
     def hand_over(self, to: str, reason: str | None = None) -> HandedOver:
         """Makes a principal such as `user:ben` the task's owner. Idempotent."""
-        return block_on(self._chain.send(self._operations.hand_over, to=to, reason=reason))
+        return block_on(self._chain.send(self._operations.hand_over, self.id, to=to, reason=reason))
 
     def take(self, step: str, reason: str | None = None) -> StepChange:
         """Takes a call over from the workers. It is held until you answer with its result."""
@@ -128,16 +141,18 @@ class TaskHandle(_Handle, Generic[R]):
     ) -> Signaled:
         """Sends a signal to the task. `id` deduplicates it."""
         return block_on(
-            self._chain.send(self._operations.signal, name=name, payload=payload, key=key, id=id)
+            self._chain.send(
+                self._operations.signal, self.id, name=name, payload=payload, key=key, id=id
+            )
         )
 
     def pause(self, reason: str | None = None) -> TaskChange:
         """Pauses the task: running attempts finish, and no new ones start."""
-        return block_on(self._chain.send(self._operations.pause, reason=reason))
+        return block_on(self._chain.send(self._operations.pause, self.id, reason=reason))
 
     def resume(self, reason: str | None = None) -> TaskChange:
         """Resumes a paused task."""
-        return block_on(self._chain.send(self._operations.resume, reason=reason))
+        return block_on(self._chain.send(self._operations.resume, self.id, reason=reason))
 
 
 class AsyncTaskHandle(_Handle, Generic[R]):
@@ -145,20 +160,28 @@ class AsyncTaskHandle(_Handle, Generic[R]):
 
     async def result(self, timeout: float | timedelta | None = None) -> R:
         """Waits for the task's result. See `TaskHandle.result`."""
-        result = await self._chain.result(seconds(timeout))
+        result = await self._operations._result(self.id, seconds(timeout))
         return cast(R, output_of(result, self._result_type))
 
     async def status(self) -> TaskResult:
         """Returns the task's status, with its output or error if it has one. Does not wait."""
-        return await self._chain.status()
+        return await self._operations.status(self.id)
 
     def stream(self, after: int | None = None) -> AsyncGenerator[StreamEvent, None]:
         """Yields the chunks that the task's steps emit. See `TaskHandle.stream`."""
         return self._chain.stream(after)
 
-    async def effects(self) -> list[Effect]:
-        """Lists the task's side effects, with their requests and receipts."""
-        return await self._effects()
+    async def effects(self, *, generations: int = GENERATIONS_MAX) -> list[Effect]:
+        """Lists the task's side effects. See `TaskHandle.effects`."""
+        return await self._chain.effects(generations)
+
+    async def holds(self) -> list[InboxItem]:
+        """Lists what the task waits for, with the requests for approval or input."""
+        return await self._chain.holds()
+
+    async def answer(self, hold: InboxItem, answer: str, **fields: Any) -> Answered:
+        """Answers an item of `holds`. Raises `ApiError` if another request has replaced it."""
+        return await self._operations.answer(hold, answer, **fields)
 
     async def preview_cancel(self, *, mode: str = "halt") -> StopPlan:
         """Returns what a cancellation would stop, undo and leave in place."""
@@ -172,7 +195,7 @@ class AsyncTaskHandle(_Handle, Generic[R]):
 
     async def hand_over(self, to: str, reason: str | None = None) -> HandedOver:
         """Makes a principal such as `user:ben` the task's owner. Idempotent."""
-        return await self._chain.send(self._operations.hand_over, to=to, reason=reason)
+        return await self._chain.send(self._operations.hand_over, self.id, to=to, reason=reason)
 
     async def take(self, step: str, reason: str | None = None) -> StepChange:
         """Takes a call over from the workers. It is held until you answer with its result."""
@@ -187,13 +210,13 @@ class AsyncTaskHandle(_Handle, Generic[R]):
     ) -> Signaled:
         """Sends a signal to the task. `id` deduplicates it."""
         return await self._chain.send(
-            self._operations.signal, name=name, payload=payload, key=key, id=id
+            self._operations.signal, self.id, name=name, payload=payload, key=key, id=id
         )
 
     async def pause(self, reason: str | None = None) -> TaskChange:
         """Pauses the task: running attempts finish, and no new ones start."""
-        return await self._chain.send(self._operations.pause, reason=reason)
+        return await self._chain.send(self._operations.pause, self.id, reason=reason)
 
     async def resume(self, reason: str | None = None) -> TaskChange:
         """Resumes a paused task."""
-        return await self._chain.send(self._operations.resume, reason=reason)
+        return await self._chain.send(self._operations.resume, self.id, reason=reason)

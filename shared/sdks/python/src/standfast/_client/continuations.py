@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import contextlib
-import time
+import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from typing import Any, TypeVar
 
-from ..errors import ApiError, ResultTimeout
-from ..types import StreamEvent, TaskResult
+from ..errors import ApiError
+from ..types import Effect, InboxItem, StreamEvent, Task
 from .operations import Operations
-from .results import timed_out
 
 CONTINUED_AS = "$continued_as"
 
+GENERATIONS_MAX = 100
+"""Chunks and effects are read task by task, so a handle looks back no further than this."""
+
 T = TypeVar("T", bound=Mapping[str, Any])
+
+log = logging.getLogger("standfast")
 
 
 def successor(output: Any) -> str | None:
@@ -24,62 +28,123 @@ def successor(output: Any) -> str | None:
 
 
 class Chain:
-    """A task and its successors. A task that has none costs no extra request."""
+    """A task and its successors.
+
+    It remembers no later task, because retention may delete that and a rewind may replace it.
+    """
 
     def __init__(self, operations: Operations, task: str) -> None:
-        self._operations, self._first, self._latest = operations, task, task
-
-    def _advance(self, result: TaskResult) -> bool:
-        if following := successor(result.get("output")):
-            self._latest = following
-        return bool(following)
-
-    async def status(self) -> TaskResult:
-        while self._advance(result := await self._operations.status(self._latest)):
-            pass
-        return result
+        self._operations, self._first = operations, task
 
     async def latest(self) -> str:
-        return (await self.status())["task"]
+        return (await self._operations.status(self._first))["task"]
 
-    async def result(self, timeout: float | None) -> TaskResult:
-        started, left = time.monotonic(), timeout
-        try:
-            while self._advance(result := await self._operations._result(self._latest, left)):
-                left = None if timeout is None else timeout - (time.monotonic() - started)
-        except ResultTimeout:
-            raise timed_out(self._latest, timeout) from None
-        return result
-
-    async def stream(self, after: int | None) -> AsyncGenerator[StreamEvent, None]:
-        """Joins the tasks' streams. Only the last one's `end` event is passed on."""
-        task: str | None = self._first
-        while current := task:
-            async with contextlib.aclosing(self._operations.stream(current, after)) as events:
-                task = after = None
-                async for event in events:
-                    if event["type"] == "end" and event["state"] == "completed":
-                        task = successor((await self._operations.status(current)).get("output"))
-                    if current != self._first:
-                        event["task"] = current
-                    if not task:
-                        yield event
-
-    async def send(self, command: Callable[..., Awaitable[T]], **fields: Any) -> T:
-        """Sends a command to the latest task."""
+    async def send(self, command: Callable[..., Awaitable[T]], task: str, **fields: Any) -> T:
+        """The server forwards a command to the latest task, unless an earlier SDK started that."""
         while True:
-            task = self._latest
             try:
                 response = await command(task=task, **fields)
             except ApiError as error:
-                if error.status != 409 or not await self._has_continued(task):
+                if error.status != 409 or not (later := await self._later_than(task)):
                     raise
             else:
-                if response.get("state") != "completed" or not await self._has_continued(task):
+                has_ended = response.get("state") == "completed"
+                if not has_ended or not (later := await self._later_than(task)):
                     return response
+            task = later
 
-    async def _has_continued(self, task: str) -> bool:
+    async def _later_than(self, task: str) -> str | None:
         try:
-            return (await self.status())["task"] != task
+            latest = await self.latest()
         except ApiError:  # A caller may be allowed to signal a task but not to read it.
-            return False
+            return None
+        return None if latest == task else latest
+
+    async def holds(self) -> list[InboxItem]:
+        task = await self._operations.get(await self.latest())
+        items: list[InboxItem] = []
+        for hold in task["holds"]:
+            item = InboxItem(
+                task=task["id"],
+                kind=task["kind"],
+                goal=task["goal"],
+                owner=task["owner"],
+                hold=hold,
+            )
+            if hold["reason"] in ("approval", "input"):
+                if not (
+                    question := await _found(self._operations.question(task["id"], hold["step"]))
+                ):
+                    continue  # It has just been answered.
+                item["question"] = question
+            items.append(item)
+        return items
+
+    async def effects(self, generations: int) -> list[Effect]:
+        effects: list[Effect] = []
+        id: str | None = await self.latest()
+        for _ in range(generations):
+            if not id or not (task := await _found(self._operations.get(id))):
+                break
+            effects[:0] = [{**it, "task": id} async for it in self._operations.effects(id)]
+            id = task["lineage"].get("previous") if "lineage" in task else None
+        if id:
+            log.warning(
+                "the effects of task %s omit those of %s and earlier generations, "
+                "which were deleted or exceed `generations`",
+                self._first,
+                id,
+            )
+        return effects
+
+    async def stream(self, after: int | None) -> AsyncGenerator[StreamEvent, None]:
+        """Joins the tasks' streams. Only the last one's `end` event is passed on."""
+        task = self._first
+        # A rewind returns to an earlier task, whose chunks must not be repeated.
+        positions = {task: after}
+        while True:
+            try:
+                events = self._operations.stream(task, positions.get(task))
+                async with contextlib.aclosing(events):
+                    async for event in events:
+                        positions[task] = event["id"]
+                        if task != self._first:
+                            event["task"] = task
+                        if event["type"] != "end":
+                            yield event
+                following, has_gap = await self._following(await self._operations.get(task))
+            except ApiError as error:
+                if error.status != 404 or (following := await self.latest()) == task:
+                    raise
+                has_gap = True
+            if not following:
+                yield event
+                return
+            task = following
+            if has_gap and task not in positions:
+                yield {"type": "gap", "id": 0, "task": task}
+            if len(positions) > GENERATIONS_MAX:
+                del positions[next(it for it in positions if it != self._first)]
+
+    async def _following(self, ended: Task) -> tuple[str | None, bool]:
+        """Returns the task to stream next, and whether that may skip any."""
+        lineage = ended.get("lineage")
+        if not lineage or (latest := lineage.get("latest", ended["id"])) == ended["id"]:
+            result = await self._operations.status(ended["id"], follow=False)
+            return successor(result.get("output")), False
+        if not (following := lineage.get("next")):  # A rewind has replaced it.
+            return latest, True
+        if following != latest:
+            newest = await self._operations.get(latest)
+            if newest["lineage"]["generation"] - lineage["generation"] > GENERATIONS_MAX:
+                return latest, True
+        return following, False
+
+
+async def _found(request: Awaitable[T]) -> T | None:
+    try:
+        return await request
+    except ApiError as error:
+        if error.status != 404:
+            raise
+        return None

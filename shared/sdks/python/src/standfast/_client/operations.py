@@ -129,9 +129,12 @@ class Operations:
         """Returns a task."""
         return await self._send(types.Task, _get("tasks", task))
 
-    async def status(self, task: str) -> types.TaskResult:
-        """Returns a task's status, with its output or error if it has one. Does not wait."""
-        return await self._send(types.TaskResult, _get("tasks", task, "result"))
+    async def status(self, task: str, *, follow: bool = True) -> types.TaskResult:
+        """Returns a task's status, with its output or error if it has one. Does not wait.
+
+        After `continue_as_new`, it is the status of the latest task, unless `follow` is false.
+        """
+        return await self._send(types.TaskResult, _get("tasks", task, "result", follow=follow))
 
     async def events(self, task: str, after: str | None = None) -> AsyncIterator[types.Event]:
         """Yields a task's past and future events until it ends."""
@@ -158,22 +161,17 @@ class Operations:
                 yield event
 
     async def wait(self, task: str) -> types.Task:
-        """Waits until a task ends, and returns it.
+        """Waits until a task ends, and returns it, or its last continuation.
 
         Unlike a handle's `result`, this keeps waiting while the task is blocked and does not raise
         if it fails.
         """
-        try:
-            state = (await self._result(task, None))["state"]
-            ended = state in ("completed", "failed", "cancelled")
-        except ApiError as error:
-            if error.type != "not_found":
-                raise
-            ended = False  # An older server has no result route.
-        if not ended:
-            async for _ in self.events(task):
+        while True:
+            result = await self._result(task, None)
+            if result["state"] in ("completed", "failed", "cancelled"):
+                return await self.get(result["task"])
+            async for _ in self.events(result["task"]):
                 pass
-        return await self.get(task)
 
     async def explain(self, task: str) -> types.Explanation:
         """Explains a task's state, what happens next, and what stopping it would do."""
@@ -403,13 +401,20 @@ class Operations:
         return await self._send(types.Lease, call)
 
     async def answer(
-        self, /, task: str, answer: str, step: str | None = None, **fields: Any
+        self, /, task: str | types.InboxItem, answer: str, step: str | None = None, **fields: Any
     ) -> types.Answered:
         """Answers a hold. The fields are `note`, `digest`, `input`, `effect` and `receipt`.
+
+        Pass an item of `inbox` as `task` to answer exactly that request. The answer is then refused
+        if another one has replaced it.
 
         With `always=True`, `approve` also covers the task's later calls of the same tool, if
         `lease.standing` lists it.
         """
+        if isinstance(task, Mapping):
+            hold, question = task["hold"], task.get("question")
+            fields.setdefault("digest", question["digest"] if question else hold.get("digest"))
+            task, step = task["task"], step or hold.get("step")
         held = ("tasks", task, "steps", step) if step else ("tasks", task)
         call = _post(*held, "answers", answer=answer, **fields)
         call.idempotent = False

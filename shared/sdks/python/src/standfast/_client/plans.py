@@ -25,6 +25,9 @@ KEY_BYTES_MAX = 255
 ROOT_OPTIONS = ("fairness", "singleton", "debounce", "start")
 """The options that only a task without a parent can have."""
 
+FUNCTION_OPTIONS = ("retry", "timeout", "approval", "on_failure", "concurrency", "rate")
+"""The options of a function's own step. A continuation inherits all others from its task."""
+
 _DURATION_FIELDS = {
     "rate": ("per",),
     "debounce": ("period", "max"),

@@ -81,7 +81,7 @@ class Results:
         self._readers = TaskSet()
 
     async def wait(self, task: str, timeout: float | None) -> TaskResult:
-        """Waits until a task is no longer pending."""
+        """Waits until a task, or its latest continuation, is no longer pending."""
         future: asyncio.Future[TaskResult] = self._loop.create_future()
         timer = None
         if timeout is not None:
@@ -160,7 +160,7 @@ class Results:
         return True
 
     async def _poll(self, stream: _Stream) -> None:
-        body = dumps({"tasks": list(stream.tasks), "wait_ms": WAIT_SECONDS * 1000})
+        body = dumps({"tasks": list(stream.tasks), "wait_ms": WAIT_SECONDS * 1000, "follow": True})
         call = Call("POST", "/v1/results", body, timeout=WAIT_SECONDS + RESPONSE_SECONDS)
         await self._session.stream(call, lambda line: self._receive(stream, line))
         error, stream.error = stream.error, None

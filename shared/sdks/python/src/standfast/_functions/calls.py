@@ -73,8 +73,6 @@ class Call:
         self.refusal: str | None = None
         #: Further fields of its message.
         self.fields: Json = {}
-        #: True for the call of `continue_as_new`.
-        self.needs_root = False
         #: Whether cancelling the call also ends its running attempt.
         self.is_interruptible = False
         #: Whether the call can be made after the task was cancelled or has failed.

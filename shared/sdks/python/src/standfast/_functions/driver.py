@@ -355,7 +355,7 @@ class Driver:
         return batch
 
     async def _send(self, batch: list[Call]) -> None:
-        if not self._is_root and any(call.needs_root for call in batch):
+        if not self._is_root and any(call.kind == "continue" for call in batch):
             await self._sync({})
             if self._is_root:
                 return

@@ -375,7 +375,7 @@ class Execution(Scheduler):
             returned.error = UsageError(
                 f"call {id} was never awaited; in an async task, await every durable call"
             )
-        if not returned.error and not self.cleanup:
+        if not returned.error and not self.cleanup and not self.signals.is_passed_on:
             self._warn_of_unread_signals()
         if not returned.error:
             for call in self.pending_calls():

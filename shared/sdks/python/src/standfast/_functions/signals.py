@@ -119,6 +119,8 @@ class Signals:
         #: When the signals of undelivered entries were sent, by the positions of their calls.
         self._coming: dict[str, int] = {}
         self._handed = 0
+        #: True once the signals belong to the function's continuation.
+        self.is_passed_on = False
 
     @property
     def moment(self) -> object:
@@ -133,6 +135,11 @@ class Signals:
             )
         signals.sort(key=lambda it: (it.sent_at or 0, it.position))
         return [signal.entry["step"] for signal in signals]
+
+    def pass_on(self) -> list[str]:
+        """Returns `unreceived`, and withholds those and all later signals from the code."""
+        self.is_passed_on = True
+        return self.unreceived()
 
     async def receive(self, call: Call, task: FunctionTask) -> Any:
         """Waits for the result of a call that has been made."""
@@ -174,7 +181,7 @@ class Signals:
 
     def offers(self) -> list[Offer]:
         """Returns the signals that a wait could receive, oldest first. The code must be idle."""
-        if not self._waits or not (self._buffered or self.unread):
+        if self.is_passed_on or not self._waits or not (self._buffered or self.unread):
             return []
         names = (self._waits.keys() & self._buffered) | (self._waits.keys() & self.unread)
         offers = [offer for name in names for offer in self._offers(name)]

@@ -70,6 +70,11 @@ def remote_option(fields: Json) -> str | None:
     return next((name for name in ("queue", "concurrency", "rate") if name in fields), None)
 
 
+def ignored_options(detached: bool) -> tuple[str, ...]:
+    """Returns the options that do not apply to a task which another task starts."""
+    return ("fairness",) if detached else ROOT_OPTIONS
+
+
 def child_call(
     name: str, fields: Json, args: Json, convert: Callable[[Any], Any], *, detached: bool = False
 ) -> Call:
@@ -79,7 +84,7 @@ def child_call(
         child = output["results"][0]
         return convert(child["task"] if detached else child.get("output"))
 
-    fields = {k: v for k, v in fields.items() if k not in ROOT_OPTIONS}
+    fields = {k: v for k, v in fields.items() if k not in ignored_options(detached)}
     plan = {"function": name, "wait_for_handlers": True, **fields}
     plan |= start_encoding(args) if detached else call_encoding()
     if not detached:

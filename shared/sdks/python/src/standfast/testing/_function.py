@@ -21,7 +21,7 @@ from ._handlers import invoke
 from ._journal import MemoryHost, MemoryJournal
 from ._script import ReplayMismatch
 from ._steps import Attempted, Step
-from ._waits import WAITS, Value
+from ._waits import KINDS, WAITS
 
 if TYPE_CHECKING:
     from ._simulation import Simulation
@@ -211,7 +211,7 @@ class FunctionStep(Attempted):
 
     def _create(self, fields: Json) -> Step:
         settled = functools.partial(self._call_settled, fields["id"])
-        if wait := Value if fields.get("kind") == "value" else WAITS.get(fields["uses"]):
+        if wait := KINDS.get(fields.get("kind", "")) or WAITS.get(fields["uses"]):
             return wait(self.task, fields, self.group, settled)
         wake = self._wake if fields.get("kind") == "inline" else None
         return HandlerStep(self.task, fields, self.group, settled, wake)

@@ -43,20 +43,6 @@ class Lease:
         self._reserved: Counter[str] = Counter()
         self._calls: Counter[str] = Counter()
 
-    def give_share(self, terms: Json) -> Json:
-        """Sets aside the budget of a detached task: its own limits, or else all that is left."""
-        limits, share = terms.get("limits", {}), dict[str, int]()
-        for lease, meter in self._meters():
-            if meter not in _UNSHARED:
-                left = max(lease._left(meter), 0)
-                wanted = (_bound(limits.get(meter, {})) or (left,))[0]
-                if lease is self and not 0 < wanted <= left:
-                    raise Exceeded(lease, meter)
-                share[meter] = min(wanted, left, share.get(meter, left))
-        self.charge({meter: amount / ONE for meter, amount in share.items()})
-        own = self.terms.get("limits", {}) | {meter: it / ONE for meter, it in share.items()}
-        return self.terms | terms | {"limits": own | limits}
-
     def requires_approval(self, effect: str) -> bool:
         return any(effect in names for names in self._lists("approve"))
 

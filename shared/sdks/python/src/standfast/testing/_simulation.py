@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 from typing import Any, Literal
 
 from .._client.continuations import successor
+from .._client.plans import FUNCTION_OPTIONS, ROOT_OPTIONS
 from .._handlers import Handler
 from ..types import Json
 from ._attempts import HandlerStep
@@ -25,7 +26,8 @@ CLEANUP_ALLOWANCE = timedelta(minutes=10)
 LEVELS_MAX = 8
 """The server's limits."""
 
-_FUNCTION_OPTIONS = ("retry", "timeout", "approval", "concurrency", "rate", "encoding")
+_OWN_OPTIONS = (*FUNCTION_OPTIONS, "encoding")
+"""The options of the function's step."""
 
 Status = Literal["completed", "blocked", "failed", "cancelled"]
 
@@ -65,22 +67,28 @@ class Simulation:
         #: The steps that would undo its effects and those of its finished children, oldest first.
         self.undos: list[Json] = []
         self.must_undo = False
+        self.generation = 1
+        #: The call of `continue_as_new`.
+        self.continuation: Json = {}
+        #: The names that its signal waits are for, by ID.
+        self.signal_names: dict[str, str] = {}
+        #: When the first generation began. The deadline and the lease count from then.
+        self._since = world.clock.now
         self._level: int = parent._level + 1 if parent else 0
         self._timers: list[Timer] = []
-        options = {name: plan[name] for name in _FUNCTION_OPTIONS if name in plan}
+        options = {name: plan[name] for name in _OWN_OPTIONS if name in plan}
         fields = {"id": "main", "uses": handler.name, "args": input, **options}
         self.function = FunctionStep(self, fields, self._function_settled)
         self._cleanup: FunctionStep | None = None
         self._undo: HandlerStep | None = None
 
-    def begin(self, delay: timedelta = timedelta(), since: datetime | None = None) -> None:
-        """`since` is the start of its lease, if it continues an earlier task."""
+    def begin(self, delay: timedelta = timedelta()) -> None:
         self.world.tasks.append(self)
         plan, now = self._plan, self.world.clock.now
         if deadline := plan.get("deadline"):
             self._after(self._until(deadline), lambda: self._at_deadline(deadline.get("then")))
         if span := self.lease.terms.get("for"):
-            self._after((since or now) + parse_duration(span) - now, self._at_lease_end)
+            self._after(self._since + parse_duration(span) - now, self._at_lease_end)
         if forbidden := self.lease.forbidden_tool(None, self.queue):
             raise TaskStuck(
                 f"{self.handler.name} needs {forbidden}, which its lease does not allow"
@@ -92,6 +100,24 @@ class Simulation:
         if debounce := plan.get("debounce"):
             delay = parse_duration(debounce["period"] if isinstance(debounce, dict) else debounce)
         self._after(self._until(plan["start"]) if "start" in plan else delay, self.function.begin)
+
+    def continue_as(self, id: str) -> Simulation:
+        """Begins the next generation, which takes over everything but the journal."""
+        call, entries = self.continuation, self.function.journal["entries"]
+        kept = {k: v for k, v in self._plan.items() if k not in (*_OWN_OPTIONS, *ROOT_OPTIONS)}
+        plan, input = kept | call["with"]["plan"], call["args"]["input"]
+        task = Simulation(self.world, id, self.handler, plan, input, self._on_end)
+        task.generation, task._since = self.generation + 1, self._since
+        task.lease, task.workspace, task.undos = self.lease, self.workspace, self.undos
+        task.lease.on_limit = task._at_limit
+        by_id = {entry["step"]: entry for entry in entries}
+        unread = (*(by_id[it] for it in call.get("unread", ())), *entries[call["seen"] :])
+        signals = (it for it in unread if it["step"] in self.signal_names)
+        self.world.carry_signals(
+            [(self.signal_names[it["step"]], it) for it in signals if it["status"] == "succeeded"]
+        )
+        task.begin()
+        return task
 
     def start_child(
         self, call: str, plan: Json, input: Any, on_end: Callable[[Simulation], None]
@@ -136,7 +162,8 @@ class Simulation:
 
     def close(self) -> None:
         self._clear_timers()
-        self.workspace.close()
+        if not successor(self.output):
+            self.workspace.close()
         for function in filter(None, (self.function, self._cleanup)):
             function.discard()
 
@@ -214,7 +241,7 @@ class Simulation:
         """Reads a delay or a time, in its short or long form."""
         text: Any = when.get("in", when.get("at", 0)) if isinstance(when, dict) else when
         if ":" not in str(text):
-            return parse_duration(text)
+            return self._since + parse_duration(text) - self.world.clock.now
         offset = timedelta() if self.parent else self.world.offset
         return parse_time(text) + offset - self.world.clock.now
 

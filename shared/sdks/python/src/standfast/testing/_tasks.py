@@ -162,20 +162,14 @@ async def _run_chain(
     world: World, task: Task[..., Any], args: Json, cancel: Duration | Cancel | None
 ) -> Simulation:
     """Runs a task and its continuations, and returns the last of them."""
-    last: Simulation
-
-    def start(id: str, plan: Json, args: Json) -> None:
-        nonlocal last
-        last = Simulation(world, id, task._handler, plan, args, ended)
-        last.begin(since=world.start)
 
     def ended(_: Simulation) -> None:
+        nonlocal last
         if id := successor(last.output):
-            world.drop_unread_signals()
-            world.run.started.pop()
-            plan, input = world.last_started
-            start(id, {"queue": last.queue} | plan, input)
+            last = last.continue_as(id)
 
+    plan = task._fields | start_encoding(args)
+    last = Simulation(world, "test", task._handler, plan, encode(args, "input"), ended)
     if cancel is not None:
         cancel = cancel if isinstance(cancel, Cancel) else Cancel(cancel)
         if cancel.mode not in ("halt", "undo"):
@@ -185,7 +179,7 @@ async def _run_chain(
             parse_duration(cancel.after), lambda: last.stop("cancelled", _CANCEL, undo=undo)
         )
     try:
-        start("test", task._fields | start_encoding(args), encode(args, "input"))
+        last.begin()
         if not await world.clock.run_until(lambda: not world.tasks or last.status == "blocked"):
             raise TaskStuck(
                 f"the task waits for {', '.join(id for it in world.tasks for id in it.waits())}; "

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 from .._worker.outcomes import failed
 from ..types import Json
 from ._durations import parse_duration, parse_time
-from ._lease import Exceeded
 from ._script import EXPIRE
 from ._steps import Step
 from ._values import external, recorded
@@ -34,6 +33,7 @@ class Sleep(Step):
 
 class SignalWait(Step):
     def begin(self) -> None:
+        self.task.signal_names[self.id] = self.fields["with"]["name"]
         self.ask(self.fields["with"], EXPIRE, lambda _: None)
         self.world.await_signal(self.fields["with"]["name"], self)
 
@@ -47,6 +47,13 @@ class InputRequest(Step):
         )
 
 
+class Continuation(Step):
+    def begin(self) -> None:
+        self.task.continuation = self.fields
+        id = f"test-generation-{self.task.generation + 1}"
+        self.settle("succeeded", output={"results": [{"task": id}]})
+
+
 class ChildCall(Step):
     _child: Simulation | None = None
 
@@ -54,15 +61,8 @@ class ChildCall(Step):
         plan, input = self.fields["with"]["plan"], self.fields["args"]["input"]
         self.world.called |= {self.id, plan["function"]}
         if self.fields["join"] == "none":
-            real = self.world.handlers.get(plan["function"])
-            terms = plan.get("lease", ((real and real.defaults) or {}).get("lease", {}))
-            try:
-                plan = plan | {"lease": self.task.lease.give_share(terms)}
-            except Exceeded as excess:
-                return excess.lease.on_limit(excess, f"step `{self.id}` cannot start")
             started = self.world.run.started
             started.append(recorded(plan["function"], input))
-            self.world.last_started = plan, input
             self.settle("succeeded", output={"results": [{"task": f"test-{len(started)}"}]})
         else:
             self._child = self.task.start_child(self.id, plan, input, self._ended)
@@ -83,6 +83,8 @@ class ChildCall(Step):
         entry = failed("permanent", f"task {child.id}, 1 of 1, {how}: {child.reason}")
         self.settle(**entry, error=child.error)
 
+
+KINDS: dict[str, type[Step]] = {"value": Value, "continue": Continuation}
 
 WAITS: dict[str, type[Step]] = {
     "timer": Sleep,

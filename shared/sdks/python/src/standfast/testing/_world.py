@@ -47,10 +47,8 @@ class World:
         self.called: set[str] = set()
         #: Those of them that needed no approval.
         self.unasked: set[str] = set()
-        #: Describes the signals and the cancellation that had no effect.
+        #: Describes the cancellation if it had no effect.
         self.missed: list[str] = []
-        #: The options and input of the detached task that was started last.
-        self.last_started: tuple[Json, Json] = {}, {}
         self._crash_at = crash_at
         self._tables: dict[str, Json] = {
             "fakes": _by_name(script.get("fakes", {})),
@@ -61,6 +59,8 @@ class World:
         self._used: Counter[tuple[str, str]] = Counter()
         self._random = random.Random(0)
         self._waits: defaultdict[str, deque[Step]] = defaultdict(deque)
+        #: The journal entries of the signals that earlier generations did not receive.
+        self._carried: defaultdict[str, deque[Json]] = defaultdict(deque)
         for key in self._tables["approvals"]:
             _check_approvals(key, self._unused("approvals", key))
         for name in self._tables["signals"]:
@@ -86,7 +86,7 @@ class World:
 
     def check_unused(self) -> None:
         """Only warns if the outcome is right regardless, because tests often share a script."""
-        unused = list(self.missed)
+        unused = self.missed + [f"a signal {name!r}" for name, it in self._carried.items() if it]
         for table in ("approvals", "signals", "inputs"):
             for key in self._tables[table]:
                 items = [it for it in self._unused(table, key) if it is not EXPIRE]
@@ -112,12 +112,11 @@ class World:
         self._waits[name].append(wait)
         self._deliver(name)
 
-    def drop_unread_signals(self) -> None:
-        """Signals that were sent to a task do not carry over to its continuation."""
-        for name in self._tables["signals"]:
-            while self._unused("signals", name) and self._is_sent(self._next("signals", name)):
-                self.answer("signals", name)
-                self.missed.append(f"a signal {name!r} that was sent before `continue_as_new`")
+    def carry_signals(self, unread: list[tuple[str, Json]]) -> None:
+        """Puts signals, given by name and entry and oldest first, ahead of all others."""
+        for name, entry in reversed(unread):
+            fields = {k: entry[k] for k in ("output", "signal_at_ms") if k in entry}
+            self._carried[name].appendleft(fields)
 
     def value(self, step: Json) -> Any:
         """Replaces the time and random values with repeatable ones."""
@@ -160,7 +159,10 @@ class World:
 
     def _deliver(self, name: str) -> None:
         """Passes signals to the oldest waits. One without a time is sent once the code waits."""
-        waits = self._waits[name]
+        waits, carried = self._waits[name], self._carried[name]
+        while waits and carried:
+            if not (wait := waits.popleft()).is_over:
+                wait.settle("succeeded", **carried.popleft())
         while waits:
             if isinstance(signal := self._next("signals", name), After):
                 if not (self._is_sent(signal) and self._unused("signals", name)):

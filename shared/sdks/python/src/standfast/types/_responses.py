@@ -89,9 +89,10 @@ Hold = TypedDict(
         "then": NotRequired[str],
         "effect": NotRequired[dict[str, str]],
         "suggested": NotRequired[str],
+        "digest": NotRequired[str],
     },
 )
-"""What a task or step waits for, and the possible answers."""
+"""What a task or step waits for, and the possible answers. `digest` binds an answer to it."""
 
 
 class Limit(TypedDict):
@@ -153,6 +154,19 @@ class TaskChange(TypedDict):
     stop: NotRequired[Json]
 
 
+class Lineage(TypedDict):
+    """A task's position in a chain of tasks that continued as new."""
+
+    #: The job's ID, which is retained as long as the chain.
+    first: str
+    #: Counts from 1.
+    generation: int
+    previous: NotRequired[str]
+    next: NotRequired[str]
+    #: Lists omit it for an earlier generation.
+    latest: NotRequired[str]
+
+
 class Task(TypedDict):
     """A task. `steps` counts its steps by state."""
 
@@ -176,6 +190,7 @@ class Task(TypedDict):
     viewers: NotRequired[list[str]]
     parent: NotRequired[Json]
     forked_from: NotRequired[Json]
+    lineage: NotRequired[Lineage]
     limits: NotRequired[list[Limit]]
     deadline: NotRequired[str]
     checkpoint: NotRequired[str]
@@ -206,10 +221,14 @@ Effect = TypedDict(
         "how": NotRequired[str],
         "undone_at": NotRequired[str],
         "sent_by": NotRequired[str],
+        "task": NotRequired[str],
         "answers": NotRequired[list[dict[str, str]]],
     },
 )
-"""A side effect. `request` and `receipt` have a `value`, or a `blob` if they are large."""
+"""A side effect. `request` and `receipt` have a `value`, or a `blob` if they are large.
+
+A handle adds `task`, the generation that `step` belongs to.
+"""
 
 
 class StopItem(TypedDict):
@@ -219,6 +238,8 @@ class StopItem(TypedDict):
     id: str
     now: str
     fate: str
+    #: The child task or earlier generation that `step` belongs to.
+    task: NotRequired[str]
     step: NotRequired[str]
     says: NotRequired[str]
     target: NotRequired[str]
@@ -239,6 +260,8 @@ class StopPlan(TypedDict):
     #: The number of items of each kind. `items` has up to 200 of each.
     counts: dict[str, int]
     items: list[StopItem]
+    #: The open tasks that it has started detached. They keep running.
+    detached: NotRequired[list[str]]
     text: list[str]
 
 
@@ -313,46 +336,6 @@ class Event(TypedDict):
     actor: str
     data: Any
     step: NotRequired[str]
-
-
-class _StreamEvent(TypedDict):
-    #: Pass it as `after` to resume the stream.
-    id: int
-    #: After `continue_as_new`, the task that `id` and `step` belong to.
-    task: NotRequired[str]
-
-
-class ChunkEvent(_StreamEvent):
-    """A value that a step emitted."""
-
-    type: Literal["chunk"]
-    step: str
-    attempt: int
-    data: Any
-
-
-class RetryEvent(_StreamEvent):
-    """A step runs again. Discard its earlier chunks."""
-
-    type: Literal["retry"]
-    step: str
-    attempt: int
-
-
-class GapEvent(_StreamEvent):
-    """Some chunks were dropped."""
-
-    type: Literal["gap"]
-
-
-class EndEvent(_StreamEvent):
-    """The task has ended."""
-
-    type: Literal["end"]
-    state: TaskState
-
-
-StreamEvent = ChunkEvent | RetryEvent | GapEvent | EndEvent
 
 
 class Explanation(TypedDict):
