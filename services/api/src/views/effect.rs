@@ -103,7 +103,7 @@ pub(crate) fn view(base: &TaskRecords, now: Time, recorded: RecordedEffect) -> E
         attempt: effect.attempt,
         target: effect.target.as_deref().map(plain),
         says: effect.says.as_deref().map(plain),
-        request_sha256: effect.request_sha256.clone(),
+        request_sha256: effect.sent_sha256().to_owned(),
         request: payloads.request.map(exchange),
         receipt: payloads.receipt.map(exchange),
         answers: answers(source, base, now, name, effect),

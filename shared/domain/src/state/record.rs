@@ -59,6 +59,7 @@ pub use effect::Effect;
 pub use effect::EffectCounts;
 pub use effect::EffectStatus;
 pub use effect::Effects;
+pub use effect::SentRequest;
 pub use effect::effect_key;
 pub use effect::{HANDLER_EFFECT, MAIN_EFFECT};
 pub use flow::StepFlow;

@@ -324,7 +324,7 @@ async fn read_payloads(
     let receipt = take(receipt);
     let request = match stored {
         Some(stored) => take(Some(stored)),
-        None => input(engine, base, step, &effect.request_sha256).await?.map(Payload::Inline),
+        None => input(engine, base, step, effect.sent_sha256()).await?.map(Payload::Inline),
     };
     Ok(EffectPayloads { request, receipt })
 }

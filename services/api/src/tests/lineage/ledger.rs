@@ -128,3 +128,34 @@ async fn a_new_payment_is_held_only_if_the_step_of_an_outstanding_one_is_gone() 
         assert_eq!(again.pay_with("pay_card", 6, step).await["do"], instruction, "{steps:?}");
     }
 }
+
+#[tokio::test]
+async fn a_hold_shows_the_request_that_was_sent_however_often_its_receipt_was_reused() {
+    let mut run = Function::begin().await;
+    run.pay("a", 5).await;
+    run = run.restart().await;
+    assert_eq!(run.pay("b", 5).await["do"], "kept");
+    for (id, usd) in [("b", 6), ("b", 7), ("c", 8)] {
+        run = run.restart().await;
+        assert_eq!(run.pay(id, usd).await["do"], "ended");
+        let hold = &run.task.get(&format!("steps/{id}")).await["hold"];
+        assert_eq!(hold["effect"]["earlier_request"], r#"{"usd":5}"#, "{usd}");
+        run.task.answer("own", id, "keep").await;
+        assert_eq!(run.task.pay(id, usd).await["do"], "kept");
+    }
+    run.finish().await;
+}
+
+#[tokio::test]
+async fn a_payment_that_was_kept_for_another_request_is_not_sent_after_a_second_rewind() {
+    let mut first = Function::begin().await;
+    first.pay("pay-1", 5).await;
+    let mut second = first.restart().await;
+    second.pay("pay-1", 1).await;
+    second.task.answer("own", "pay-1", "keep").await;
+    second.task.pay("pay-1", 1).await;
+    let mut third = second.restart().await;
+    assert_eq!(third.pay("pay-1", 1).await["do"], "kept");
+    assert_eq!(third.pay("pay-2", 5).await["do"], "ended");
+    assert_eq!(third.task.status("pay-2").await, "effect_changed");
+}

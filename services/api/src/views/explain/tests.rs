@@ -47,6 +47,7 @@ fn effect(step: &str, edit: impl FnOnce(&mut Effect)) -> EffectDetails {
         generation: 1,
         status: EffectStatus::InFlight,
         request_sha256: String::new(),
+        sent_request: None,
         request_attempt: None,
         attempt: 1,
         principal: None,

@@ -414,7 +414,7 @@ impl StepRecords<'_> {
             since,
             worker: Some(effect.worker.clone()),
             attempt: Some(effect.attempt),
-            request_sha256: Some(effect.request_sha256.clone()),
+            request_sha256: Some(effect.sent_sha256().to_owned()),
             receipt_sha256: match &effect.status {
                 EffectStatus::Confirmed { receipt_sha256, .. } => Some(receipt_sha256.clone()),
                 EffectStatus::InFlight

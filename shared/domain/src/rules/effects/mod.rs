@@ -113,8 +113,11 @@ fn record_intent(
     match &effect.status {
         EffectStatus::Confirmed { .. } if same => {
             let (step, name) = (at.step.clone(), intent.name.clone());
-            Ok(match superseded::is_listed(view, &step, &name, effect.generation)? {
-                true => Change::ReceiptReused { step, name, request_sha256: sha256 }.into(),
+            Ok(match superseded::is_listed(view, &step, &name, effect)? {
+                true => {
+                    Change::ReceiptReused { step, name, request_sha256: sha256, sent_request: None }
+                        .into()
+                }
                 false => Decision::unchanged(),
             })
         }

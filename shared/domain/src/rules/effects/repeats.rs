@@ -17,7 +17,8 @@ use crate::rules::steps::transitions;
 use crate::state::event::{Change, Remainder, RepeatDecided};
 use crate::state::hold::{Answer, ComparedRequests, HeldEffect, Hold, HoldReason};
 use crate::state::record::{
-    Call, Definition, EffectStatus, Key, MAIN_EFFECT, Payload, Record, StepGroup, StepState,
+    Call, Definition, EffectStatus, Key, MAIN_EFFECT, Payload, Record, SentRequest, StepGroup,
+    StepState,
 };
 use crate::state::superseded::SupersededEffect;
 use crate::state::view::{View, receipt_key};
@@ -209,6 +210,14 @@ pub(crate) fn decide(
         false if receipt.is_some() => Some(Remainder::Identical),
         true | false => None,
     };
+    let sent_request = match receipt {
+        Some(_) => {
+            let (sha256, shown) =
+                (earlier.request_sha256.clone(), requests::of_entry(view, earlier)?);
+            Some(Box::new(SentRequest { sha256, shown }))
+        }
+        None => None,
+    };
     let mut decision = Decision::from(Change::RepeatDecided(RepeatDecided {
         step: step.clone(),
         name: held.name.clone(),
@@ -218,6 +227,7 @@ pub(crate) fn decide(
         receipt_sha256: receipt.as_ref().map(digest),
         remains,
         takes_key: receipt.is_some(),
+        sent_request,
     }));
     let key = Key::Receipt(step.clone(), held.name.clone(), generation);
     decision.payloads.extend(receipt.map(|receipt| (key, Record::Payload(receipt))));
@@ -306,7 +316,7 @@ fn compare(
     };
     let mut earlier = match (&hold.repeats, view.effects(step)?.get(&held.name)) {
         (Some(earlier), _) => requests::of_entry(view, earlier)?,
-        (None, Some(own)) => requests::find(view, None, step, &held.name, &own.request_sha256)?,
+        (None, Some(own)) => requests::of_effect(view, step, &held.name, own)?,
         (None, None) => None,
     };
     if earlier.is_none() {

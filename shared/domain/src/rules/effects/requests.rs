@@ -7,7 +7,7 @@ use crate::ids::{StepId, TaskId};
 use crate::rules::decision::digest;
 use crate::state::hold::ComparedRequests;
 use crate::state::outcome::truncate;
-use crate::state::record::{Key, Payload, Record};
+use crate::state::record::{Effect, Key, Payload, Record};
 use crate::state::superseded::SupersededEffect;
 use crate::state::view::{View, key_in};
 
@@ -29,6 +29,19 @@ pub(crate) fn of_entry(
         return Ok(entry.request.clone());
     }
     find(view, entry.ledger.as_ref(), &entry.step, &entry.name, &entry.request_sha256)
+}
+
+/// Returns the request that a step's own effect was sent with, if it is still stored.
+pub(crate) fn of_effect(
+    view: &View,
+    step: &StepId,
+    name: &str,
+    effect: &Effect,
+) -> Result<Option<String>, DecideError> {
+    match effect.sent_request.as_ref().and_then(|sent| sent.shown.clone()) {
+        Some(shown) => Ok(Some(shown)),
+        None => find(view, None, step, name, effect.sent_sha256()),
+    }
 }
 
 /// Searches the records of a step, in this task or another, for the request with a digest.

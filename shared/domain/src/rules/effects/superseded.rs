@@ -7,7 +7,7 @@ use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::rules::steps::step_tree::AddedStep;
 use crate::state::event::{Change, EffectsSuperseded, LineageChange};
-use crate::state::record::{CallKind, Definition, Key};
+use crate::state::record::{CallKind, Definition, Effect, Key};
 use crate::state::superseded::{Match, ParentStep, ReplacedTasks, SupersededChildren, shard_of};
 use crate::state::view::{View, call_digest};
 
@@ -46,15 +46,16 @@ pub(crate) fn keep_call(view: &View, call: Option<&StepId>) -> Result<Vec<Change
     Ok(changes)
 }
 
-/// Returns true if a step's own effect is listed as superseded.
+/// Returns true if a step's own effect is listed as superseded, and reusing it changes the entry.
 pub(crate) fn is_listed(
     view: &View,
     step: &StepId,
     name: &str,
-    generation: u32,
+    effect: &Effect,
 ) -> Result<bool, DecideError> {
-    let list = view.superseded_shard(shard_of(step))?;
-    Ok(list.is_some_and(|list| list.effects.iter().any(|it| it.is(step, name, generation))))
+    let is_sent = effect.sent_sha256() == effect.request_sha256;
+    let mut entries = view.superseded_shard(shard_of(step))?.into_iter().flat_map(|it| &it.effects);
+    Ok(entries.any(|it| it.is(step, name, effect.generation) && (is_sent || !it.exact_only)))
 }
 
 /// Links added steps to the work that they inherit: that of the same step in the source task, and

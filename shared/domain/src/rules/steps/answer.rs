@@ -12,12 +12,13 @@ use crate::rules::steps::transitions;
 use crate::rules::tasks::verify;
 use crate::rules::{approvals, children, effects, leases, rewind, sources, stop};
 use crate::state::event::{Change, EffectsSuperseded, JournalChange};
-use crate::state::hold::{Answer, Hold, HoldReason};
+use crate::state::hold::{Answer, HeldEffect, Hold, HoldReason};
 use crate::state::outcome::truncate;
 use crate::state::record::{
-    Effect, Key, NotAppliedReason, Payload, Phase, Record, SkipReason, StepGroup, StepStatus,
-    StopMode, TaskOutcome,
+    Effect, Key, NotAppliedReason, Payload, Phase, Record, SentRequest, SkipReason, StepGroup,
+    StepStatus, StopMode, TaskOutcome,
 };
+use crate::state::superseded::SupersededEffect;
 use crate::state::view::View;
 
 /// An operator's answer to a hold.
@@ -94,6 +95,9 @@ fn apply(
             changes.extend(children::leave(view, step, children::LeaveReason::Skipped)?);
             changes.push(skipped(step, hold.reason));
             changes.extend(transitions::unpause(view, step)?);
+        }
+        (Some(step), Answer::Keep) if hold.reason == HoldReason::ReplayMismatch => {
+            changes.extend(keep_journal(view, step, given)?);
         }
         (Some(step), Answer::Keep | Answer::SendAlso) => {
             return resolve_changed_request(view, step, &hold, answer, changes, given);
@@ -237,7 +241,21 @@ fn effect_finding(
     }
 }
 
-/// Applies the answer to a changed effect request or function call.
+/// Continues a function with the recorded result of a call that has changed.
+fn keep_journal(
+    view: &View,
+    step: &StepId,
+    given: &DecisionContext,
+) -> Result<Vec<Change>, DecideError> {
+    // The code may make the kept call again later, with its original arguments.
+    let call = view.function(step)?.mismatch.clone();
+    let mut changes = superseded::keep_call(view, call.as_ref())?;
+    changes.push(Change::JournalChanged(JournalChange::Kept { step: step.clone() }));
+    changes.extend(retry(view, step, given)?);
+    Ok(changes)
+}
+
+/// Applies the answer to a changed effect request.
 fn resolve_changed_request(
     view: &View,
     step: &StepId,
@@ -246,19 +264,19 @@ fn resolve_changed_request(
     mut changes: Vec<Change>,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    if hold.reason == HoldReason::ReplayMismatch {
-        // The code may make the kept call again later, with its original arguments.
-        let call = view.function(step)?.mismatch.clone();
-        changes.extend(superseded::keep_call(view, call.as_ref())?);
-        changes.push(Change::JournalChanged(JournalChange::Kept { step: step.clone() }));
-        return Ok([changes, retry(view, step, given)?].concat().into());
-    }
     view.require([Key::Effects(step.clone())])?;
     let Some(held) = &hold.effect else { return Ok(changes.into()) };
     let own = view.effects(step)?.remove(&held.name);
     let (definition, state) = (view.definition(step)?, view.step(step)?);
     let (step, name) = (step.clone(), held.name.clone());
-    let keeps_own = hold.repeats.is_none() && answer == Answer::Keep;
+    let is_own = |it: &SupersededEffect| {
+        it.ledger.is_none()
+            && own
+                .as_ref()
+                .is_some_and(|own| own.is_confirmed() && it.is(&step, &name, own.generation))
+    };
+    let repeated = hold.repeats.as_deref().filter(|it| answer != Answer::Keep || !is_own(it));
+    let keeps_own = repeated.is_none() && answer == Answer::Keep;
     if let Some(own) = own.as_ref().filter(|own| own.is_confirmed() && !keeps_own) {
         // The ledger forgets the earlier generation, and the new one may never be sent.
         let earlier = EffectsSuperseded { steps: vec![step.clone()], inherited_sha256: None };
@@ -272,16 +290,20 @@ fn resolve_changed_request(
     }
     let request_sha256 = held.request_sha256.clone().unwrap_or_default();
     // The ID of a call may have shifted, so a later call may still make the earlier request.
-    let listed = match own.as_ref().filter(|_| keeps_own && definition.call.is_some()) {
+    let may_shift = keeps_own && hold.repeats.is_none() && definition.call.is_some();
+    let listed = match own.as_ref().filter(|_| may_shift) {
         Some(own) => view
             .outstanding_effects(|it| it.is(&step, &name, own.generation))?
             .into_iter()
             .find(|it| it.ledger.is_none()),
         None => None,
     };
-    let mut decision = match hold.repeats.as_deref().or(listed.as_ref()) {
+    let mut decision = match repeated.or(listed.as_ref()) {
         Some(earlier) => repeats::decide(view, &step, held, earlier, answer)?,
-        None if keeps_own => Change::ReceiptReused { step, name, request_sha256 }.into(),
+        None if keeps_own => {
+            let sent_request = own.as_ref().map(|own| sent_request(own, held));
+            Change::ReceiptReused { step, name, request_sha256, sent_request }.into()
+        }
         None => Decision::unchanged(),
     };
     changes.append(&mut decision.changes);
@@ -291,19 +313,20 @@ fn resolve_changed_request(
     {
         changes.extend(ask::renew(view, definition, &state, renewal, given)?);
     } else {
-        changes.push(transitions::ready(
-            view,
-            definition,
-            &state,
-            given.now,
-            ReadyReason::Restarted,
-        )?);
+        let reason = ReadyReason::Restarted;
+        changes.push(transitions::ready(view, definition, &state, given.now, reason)?);
     }
     let mut decision = Decision { changes, ..decision };
     if answer == Answer::Keep {
         repeats::complete_from_receipt(view, &definition.plan.id, hold, &mut decision)?;
     }
     Ok(decision)
+}
+
+/// Returns the request that a step's own receipt confirms, as its hold has shown it.
+fn sent_request(own: &Effect, held: &HeldEffect) -> Box<SentRequest> {
+    let shown = held.requests.as_ref().and_then(|it| it.earlier.clone());
+    Box::new(SentRequest { sha256: own.sent_sha256().to_owned(), shown })
 }
 
 /// Finds the hold that an answer is for.

@@ -17,8 +17,8 @@ use crate::state::lease::DeferredStart;
 use crate::state::outcome::{ErrorDetails, FailureClass};
 use crate::state::record::is_zero_u64 as is_zero;
 use crate::state::record::{
-    ApprovalRequestState, ChildPosition, Claim, NotAppliedReason, ResultQueue, SkipReason,
-    StopMode, TaskOutcome,
+    ApprovalRequestState, ChildPosition, Claim, NotAppliedReason, ResultQueue, SentRequest,
+    SkipReason, StopMode, TaskOutcome,
 };
 use crate::time::{Span, Time};
 
@@ -237,6 +237,9 @@ pub enum Change {
         name: String,
         /// Digest of that request.
         request_sha256: String,
+        /// The request that the receipt confirms, if an operator has kept it for another one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        sent_request: Option<Box<SentRequest>>,
     },
     /// An operator allowed a confirmed effect to be sent again, as a new generation.
     EffectReopened {

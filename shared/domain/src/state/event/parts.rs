@@ -7,7 +7,8 @@ use crate::ids::{Principal, StepId, TaskId, WorkerId};
 use crate::state::lease::Lease;
 use crate::state::outcome::{ArtifactSummary, FailureClass};
 use crate::state::record::{
-    AddedStepsReset, EffectClass, KeptSignal, StepStatus, TaskOutcome, is_zero, is_zero_u64,
+    AddedStepsReset, EffectClass, KeptSignal, SentRequest, StepStatus, TaskOutcome, is_zero,
+    is_zero_u64,
 };
 use crate::state::superseded::SupersededEffect;
 use crate::time::Time;
@@ -321,6 +322,9 @@ pub struct RepeatDecided {
     /// Whether the step takes the earlier effect's idempotency key with its receipt.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_key: bool,
+    /// The request that the reused receipt confirms.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sent_request: Option<Box<SentRequest>>,
 }
 
 /// The requests that still count as repeats of a superseded effect after a decision about it.

@@ -93,9 +93,16 @@ pub(super) fn effect_not_applied(view: &mut View, event: &Event) -> Result<(), D
 
 /// Reuses an effect's receipt for a different request.
 pub(super) fn receipt_reused(view: &mut View, event: &Event) -> Result<(), DecideError> {
-    let Change::ReceiptReused { step, name, request_sha256 } = &event.change else { return Ok(()) };
-    superseded::reused(view, step, name)?;
-    edit(view, step, name, |effect| effect.request_sha256.clone_from(request_sha256))
+    let Change::ReceiptReused { step, name, request_sha256, sent_request } = &event.change else {
+        return Ok(());
+    };
+    edit(view, step, name, |effect| {
+        effect.request_sha256.clone_from(request_sha256);
+        if sent_request.is_some() {
+            effect.sent_request.clone_from(sent_request);
+        }
+    })?;
+    superseded::reused(view, step, name)
 }
 
 /// Starts a new generation of a confirmed effect, so that it can be sent again under a new key.
@@ -175,7 +182,9 @@ pub(super) fn adopt(
     update(view, step, |effects| {
         let inherited = effects.get(name).map_or(0, |was| was.inherited) + 1;
         let effect = intended(earlier.at, *generation, &intent, [earlier.at; 2]);
-        effects.insert(name.clone(), Effect { status, origin, reused_key, inherited, ..effect });
+        let sent_request = event.sent_request.clone();
+        let effect = Effect { status, sent_request, origin, reused_key, inherited, ..effect };
+        effects.insert(name.clone(), effect);
     })
 }
 
@@ -213,6 +222,7 @@ pub(crate) fn intended(
         generation,
         status: EffectStatus::InFlight,
         request_sha256: intent.request_sha256.clone(),
+        sent_request: None,
         request_attempt: intent.stored.then_some(intent.attempt),
         attempt: intent.attempt,
         worker: intent.worker.clone(),

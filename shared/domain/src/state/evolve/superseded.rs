@@ -94,15 +94,21 @@ pub(super) fn remove(
     edit(view, shard_of(step), |list| list.effects.retain(|it| !it.is(step, name, generation)))
 }
 
-/// Removes a step's current effect, because the step has reused its receipt.
+/// Removes a step's current effect, because the step has reused its receipt. If it did so for
+/// another request, the one that was sent remains outstanding.
 pub(super) fn reused(view: &mut View, step: &StepId, name: &str) -> Result<(), DecideError> {
     if !view.header()?.has_superseded || view.step(step)?.effects == 0 {
         return Ok(());
     }
-    match view.effects(step)?.get(name) {
-        Some(effect) => remove(view, step, name, effect.generation),
-        None => Ok(()),
+    let Some(effect) = view.effects(step)?.remove(name) else { return Ok(()) };
+    if effect.sent_sha256() != effect.request_sha256 {
+        return edit(view, shard_of(step), |list| {
+            for entry in &mut list.effects {
+                entry.exact_only |= entry.is(step, name, effect.generation);
+            }
+        });
     }
+    remove(view, step, name, effect.generation)
 }
 
 /// Records that a step may send an effect in addition to an earlier one with another request.

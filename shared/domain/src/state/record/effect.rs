@@ -58,8 +58,11 @@ pub struct Effect {
     pub generation: u32,
     #[serde(flatten)]
     pub status: EffectStatus,
-    /// Digest of the exact request.
+    /// Digest of the exact request that its step has made.
     pub request_sha256: String,
+    /// The request that was sent, if the step has taken the receipt of an earlier one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sent_request: Option<Box<SentRequest>>,
     /// The attempt number under which the request is stored; `None` if the request is the step's
     /// resolved input.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -113,7 +116,21 @@ pub struct Effect {
     pub inherited: u32,
 }
 
+/// The request that a reused receipt confirms.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SentRequest {
+    pub sha256: String,
+    /// Its JSON, which may be truncated; `None` if it was no longer stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shown: Option<String>,
+}
+
 impl Effect {
+    /// Returns the digest of the request that the external system has received.
+    pub fn sent_sha256(&self) -> &str {
+        self.sent_request.as_ref().map_or(&self.request_sha256, |sent| &sent.sha256)
+    }
+
     /// Returns the idempotency key, which is the same on every resend.
     pub fn key(&self, task: &TaskId, step: &StepId, name: &str) -> String {
         let own = || effect_key(self.origin.as_ref().unwrap_or(task), step, name, self.generation);

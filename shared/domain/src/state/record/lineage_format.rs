@@ -33,7 +33,9 @@ fn definition_needs_format(step: &Definition) -> bool {
 }
 
 fn effects_need_format(effects: &Effects) -> bool {
-    effects.values().any(|effect| effect.reused_key.is_some() || effect.is_running)
+    effects.values().any(|effect| {
+        effect.reused_key.is_some() || effect.sent_request.is_some() || effect.is_running
+    })
 }
 
 impl SupersededEffect {
