@@ -288,3 +288,42 @@ async fn every_generation_is_listed_with_its_request() {
     let all = json!([[1, 10, "a", true], [2, 20, "b", true], [3, 20, "c", false]]);
     assert_eq!(listed(&task).await, all);
 }
+
+fn undoable(id: &str) -> Value {
+    json!([with(step(id, &[]), json!({ "undo": { "uses": "echo", "with": {} } }))])
+}
+
+/// `pay2` has taken the receipt of `pay1`, and the task is still open.
+async fn renamed() -> Scenario {
+    let wait = json!({ "id": "wait", "uses": "timer", "with": { "for": "1h" } });
+    let task = Scenario::start(json!([step("think", &[]), wait])).await;
+    task.add("think", undoable("pay1")).await;
+    task.pay("pay1", 10).await;
+    task.rewind(json!({ "to": "think" })).await;
+    task.add("think", undoable("pay2")).await;
+    assert_keeps_receipt(&task, "pay2").await;
+    task
+}
+
+#[tokio::test]
+async fn a_reused_receipt_ends_when_a_rewind_undoes_its_effect() {
+    let task = renamed().await;
+    task.rewind(json!({ "to": "think" })).await;
+    task.add("think", undoable("pay1")).await;
+    task.rewind(json!({ "to": "think", "undo": ["pay1"] })).await;
+    task.run("pay1~undo-1", json!({})).await;
+    task.add("think", undoable("pay2")).await;
+    assert_eq!(task.pay("pay2", 10).await["do"], "send");
+    task.assert_state("waiting").await;
+}
+
+#[tokio::test]
+async fn a_fork_does_not_inherit_a_reused_receipt_that_a_cancellation_has_undone() {
+    let task = renamed().await;
+    task.ok("own", "stop", json!({ "mode": "undo" })).await;
+    task.run("pay1~undo-1", json!({})).await;
+    task.assert_state("cancelled").await;
+    let fork = task.fork(json!({ "from": "0" })).await;
+    fork.add("think", undoable("pay2")).await;
+    assert_eq!(fork.pay("pay2", 10).await["do"], "send");
+}

@@ -61,6 +61,7 @@ pub use effect::EffectStatus;
 pub use effect::Effects;
 pub use effect::SentRequest;
 pub use effect::effect_key;
+pub(crate) use effect::sender_of;
 pub use effect::{HANDLER_EFFECT, MAIN_EFFECT};
 pub use flow::StepFlow;
 pub use function::{Call, CallKind, Delta, FunctionState, JOURNAL_CHUNK, Rejection, Runtime};

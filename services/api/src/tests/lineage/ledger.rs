@@ -159,3 +159,22 @@ async fn a_payment_that_was_kept_for_another_request_is_not_sent_after_a_second_
     assert_eq!(third.pay("pay-2", 5).await["do"], "ended");
     assert_eq!(third.task.status("pay-2").await, "effect_changed");
 }
+
+#[tokio::test]
+async fn a_receipt_that_a_child_had_taken_ends_when_its_effect_is_undone() {
+    let undo = || json!({ "undo": { "uses": "echo" } });
+    let mut parent = Function::begin().await;
+    parent.pay_with("own", 1, undo()).await;
+    let mut parent = parent.restart().await;
+    let mut child = parent.child("sub", json!({}), "all").await;
+    child.pay("moved", 1).await;
+    child.task.answer("own", "moved", "keep").await;
+    child.task.pay("moved", 1).await;
+    child.finish().await;
+    parent.pay_with("own", 1, undo()).await;
+    parent.task.rewind(json!({ "to": "start", "undo": ["own"] })).await;
+    parent.task.run("own~undo-1", json!({})).await;
+    let mut parent = Function::claim(&parent.task).await;
+    assert_eq!(parent.pay("again", 1).await["do"], "send");
+    parent.finish().await;
+}

@@ -120,7 +120,21 @@ fn closest(
     similar.retain(|it| new.has_request_of(it) || (!only_identical && may_replace(view, new, it)));
     similar.retain(|it| !is_local(it) || it.step == new.step.plan.id || !will_reuse(view, it));
     let rank = |it: &SupersededEffect| (!new.has_request_of(it), !new.has_handler_of(it), it.at);
-    Ok(similar.into_iter().min_by_key(rank))
+    similar.sort_by_key(rank);
+    first_standing(view, similar)
+}
+
+/// Returns the first entry whose effect has not been undone.
+fn first_standing(
+    view: &View,
+    entries: Vec<SupersededEffect>,
+) -> Result<Option<SupersededEffect>, DecideError> {
+    // The entries may come from thousands of tasks, and the first one nearly always stands.
+    let mut undone = view.undone_keys(entries.first().map(|it| &it.key))?;
+    if entries.first().is_some_and(|it| undone.contains(&it.key)) {
+        undone = view.undone_keys(entries.iter().map(|it| &it.key))?;
+    }
+    Ok(entries.into_iter().find(|it| !undone.contains(&it.key)))
 }
 
 /// Returns true for an entry that a step of this task has sent.

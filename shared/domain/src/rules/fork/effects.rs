@@ -6,9 +6,7 @@ use super::{Inheritance, definitions};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::rules::effects::requests;
-use crate::state::record::{
-    Continuation, Definition, Effect, EffectStatus, Effects, Key, Record, StepStatus,
-};
+use crate::state::record::{Continuation, Definition, Effect, EffectStatus, Effects, Key};
 use crate::state::superseded::{ParentStep, ReceiptLocation, ReplacedTasks, SupersededChildren};
 use crate::state::view::{View, receipt_key};
 
@@ -18,24 +16,13 @@ fn records_of(step: &StepId, name: &str, effect: &Effect) -> Vec<Key> {
     if let Some(attempt) = effect.request_attempt {
         keys.push(Key::Request(step.clone(), name.to_owned(), attempt));
     }
-    if let EffectStatus::Confirmed { output_round, confirmation, .. } = effect.status {
+    if let EffectStatus::Confirmed { output_round, .. } = effect.status {
         keys.push(match output_round {
             Some(round) => Key::Output(step.clone(), round),
             None => Key::Receipt(step.clone(), name.to_owned(), effect.generation),
         });
-        keys.extend(confirmation.map(|number| Key::Step(step.undo_run(number))));
     }
     keys
-}
-
-fn was_undone(task: &View, step: &StepId, effect: &Effect) -> Result<bool, DecideError> {
-    let EffectStatus::Confirmed { confirmation: Some(number), .. } = effect.status else {
-        return Ok(false);
-    };
-    Ok(match task.get(&Key::Step(step.undo_run(number)))? {
-        Some(Record::Step(run)) => matches!(run.status, StepStatus::Succeeded { .. }),
-        _ => false,
-    })
 }
 
 /// Returns the ledgers of all steps with effects or child tasks, including inherited ledgers of
@@ -91,18 +78,20 @@ impl Inheritance {
         task.require(ledgers.iter().flat_map(|(step, effects)| {
             effects.iter().flat_map(|(name, effect)| records_of(step, name, effect))
         }))?;
-        let mut undone = BTreeSet::new();
+        let keys = Vec::from_iter(ledgers.iter().flat_map(|(step, effects)| {
+            effects.iter().map(|(name, effect)| effect.key(task.task(), step, name))
+        }));
+        let undone = task.undone_keys(&keys)?;
         for (step, effects) in ledgers {
             self.step(step, task.task()).task.clone_from(task.task());
             for (name, effect) in effects {
-                if was_undone(task, step, &effect)? {
-                    undone.insert(effect.key(task.task(), step, &name));
-                } else if effect.is_open() || effect.is_confirmed() {
+                let is_undone = undone.contains(&effect.key(task.task(), step, &name));
+                if !is_undone && (effect.is_open() || effect.is_confirmed()) {
                     self.add_effect(task, step, name, effect)?;
                 }
             }
         }
-        self.add_superseded(task, &steps, undone, with_shared)
+        self.add_superseded(task, &steps, with_shared)
     }
 
     /// Lists the work as superseded too, since the new task may use other step IDs.
@@ -110,7 +99,6 @@ impl Inheritance {
         &mut self,
         task: &View,
         steps: &[&Definition],
-        mut excluded: BTreeSet<String>,
         with_shared: bool,
     ) -> Result<(), DecideError> {
         let mut sources = Vec::new();
@@ -137,6 +125,7 @@ impl Inheritance {
             work.children.extend_from_slice(&listed.children);
             work.replaced.extend_from_slice(&listed.replaced);
         }
+        let mut excluded = task.undone_keys(work.effects.iter().map(|effect| &effect.key))?;
         excluded.extend(self.superseded.effects.iter().map(|effect| effect.key.clone()));
         work.effects.retain(|effect| excluded.insert(effect.key.clone()));
         task.require(work.effects.iter().filter_map(receipt_key))?;

@@ -6,7 +6,7 @@ use crate::ids::StepId;
 use crate::state::event::{Change, Event, IntentRecord, RepeatDecided};
 use crate::state::record::{
     Confirmation, Effect, EffectCounts, EffectStatus, Effects, Key, MAIN_EFFECT, NotAppliedReason,
-    Record, UndoOf,
+    Record, UndoOf, effect_key,
 };
 use crate::state::superseded::SupersededEffect;
 use crate::state::view::View;
@@ -120,6 +120,14 @@ pub(super) fn effect_reopened(view: &mut View, event: &Event) -> Result<(), Deci
 /// Marks a confirmed effect as undone, so that its step sends it again under a new key.
 pub(super) fn effect_undone(view: &mut View, of: &UndoOf, at: Time) -> Result<(), DecideError> {
     superseded::remove(view, &of.step, &of.name, of.generation)?;
+    // Rewound steps that had taken its receipt must not use it again.
+    let key = effect_key(view.task(), &of.step, &of.name, of.generation);
+    let listed = view.superseded()?.into_iter().flat_map(|list| &list.effects);
+    let holders = Vec::from_iter(listed.filter(|it| it.key == key && it.sender.is_none()).cloned());
+    for holder in holders {
+        superseded::remove(view, &holder.step, &holder.name, holder.generation)?;
+        give_up_receipt(view, &holder, at)?;
+    }
     edit(view, &of.step, &of.name, |effect| {
         if effect.is_confirmed() && effect.generation == of.generation {
             effect.generation += 1;
@@ -141,8 +149,8 @@ pub(super) fn retire(view: &mut View, step: &StepId, at: Time) -> Result<(), Dec
     })
 }
 
-/// Starts a new generation of an effect whose receipt another step has taken, so that its own step
-/// does not use the receipt too.
+/// Starts a new generation of an effect whose receipt another step has taken or undone, so that its
+/// own step does not use the receipt.
 pub(super) fn give_up_receipt(
     view: &mut View,
     earlier: &SupersededEffect,

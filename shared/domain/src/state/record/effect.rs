@@ -210,6 +210,12 @@ pub fn effect_key(task: &TaskId, step: &StepId, name: &str, generation: u32) -> 
     format!("{task}/{step}/{name}/{generation}")
 }
 
+/// Returns the task and the step that have sent an effect under an idempotency key.
+pub(crate) fn sender_of(key: &str) -> Option<(TaskId, &str)> {
+    let mut parts = key.split('/');
+    Some((TaskId::parse(parts.next()?).ok()?, parts.next()?))
+}
+
 /// The counts of a step's effects that the step and the header store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EffectCounts {

@@ -1,9 +1,14 @@
 //! Reads the stack of confirmed effects that can be undone.
 
+use std::collections::BTreeSet;
+
 use super::View;
+use super::superseded::key_in;
 use crate::error::DecideError;
-use crate::ids::StepId;
-use crate::state::record::{Definition, EffectClass, Key, StopMode};
+use crate::ids::{StepId, TaskId};
+use crate::state::record::{
+    Definition, EffectClass, Key, Record, StepStatus, StopMode, effect_key, sender_of,
+};
 
 /// Returns true if a cancellation with `undo` lets a running attempt of this step finish. An
 /// interrupted one would leave no receipt, without which its effect cannot be undone.
@@ -17,6 +22,52 @@ impl View {
         Ok(self.gate()?.stop.is_some_and(|stop| stop.mode == StopMode::Undo)
             && self.claim(step)?.is_some()
             && finishes_before_undo(self.definition(step)?))
+    }
+
+    /// Returns a set that contains those of some idempotency keys whose effects were undone. Only
+    /// the task that sent an effect records its undo, whichever tasks have the receipt.
+    pub(crate) fn undone_keys<'k>(
+        &self,
+        keys: impl IntoIterator<Item = &'k String>,
+    ) -> Result<BTreeSet<String>, DecideError> {
+        let senders = keys.into_iter().filter_map(|key| sender_of(key));
+        let tasks: BTreeSet<TaskId> = senders.map(|(task, _)| task).collect();
+        self.require(tasks.iter().map(|task| self.key_of(task, Key::Header)))?;
+        let mut confirmations = Vec::new();
+        for task in &tasks {
+            if let Some(Record::Header(header)) = self.get(&self.key_of(task, Key::Header))?
+                && header.undos > 0
+            {
+                confirmations.extend((1..=header.confirmations).map(|number| (task, number)));
+            }
+        }
+        self.require(
+            confirmations.iter().map(|(task, n)| self.key_of(task, Key::Confirmation(*n))),
+        )?;
+        let mut runs = Vec::new();
+        for (task, number) in confirmations {
+            if let Some(Record::Confirmation(it)) =
+                self.get(&self.key_of(task, Key::Confirmation(number)))?
+            {
+                let run = self.key_of(task, Key::Step(it.step.undo_run(number)));
+                runs.push((run, effect_key(task, &it.step, &it.name, it.generation)));
+            }
+        }
+        self.require(runs.iter().map(|(run, _)| run.clone()))?;
+        let mut undone = BTreeSet::new();
+        for (run, key) in runs {
+            if let Some(Record::Step(run)) = self.get(&run)?
+                && matches!(run.status, StepStatus::Succeeded { .. })
+            {
+                undone.insert(key);
+            }
+        }
+        Ok(undone)
+    }
+
+    /// Returns the key under which this view has a record of any task.
+    pub(crate) fn key_of(&self, task: &TaskId, key: Key) -> Key {
+        key_in((task != self.task()).then_some(task), key)
     }
 
     /// Finds the latest confirmation that has no undo step yet.
