@@ -178,3 +178,33 @@ async fn a_receipt_that_a_child_had_taken_ends_when_its_effect_is_undone() {
     assert_eq!(parent.pay("again", 1).await["do"], "send");
     parent.finish().await;
 }
+
+#[tokio::test]
+async fn a_decision_in_a_child_does_not_outlast_the_next_rewind() {
+    let mut parent = Function::begin().await;
+    parent.pay("own", 1).await;
+    let mut parent = parent.restart().await;
+    let mut child = parent.child("sub", json!({}), "all").await;
+    child.pay("fee", 2).await;
+    child.task.answer("own", "fee", "send_also").await;
+    child.task.pay("fee", 2).await;
+    child.finish().await;
+    assert_eq!(parent.pay("own", 1).await["do"], "kept");
+    let mut parent = parent.restart().await;
+    assert_eq!(parent.pay("fee", 2).await["do"], "kept");
+    assert_eq!(parent.pay("renamed", 3).await["do"], "ended");
+}
+
+#[tokio::test]
+async fn a_fork_tells_apart_the_effects_of_two_generations_with_one_step_id() {
+    let mut first = Function::begin().await;
+    first.pay("pay", 5).await;
+    let mut second = first.restart().await.continue_as_new(json!({})).await;
+    second.pay("pay", 6).await;
+    second.task.answer("own", "pay", "send_also").await;
+    second.task.pay("pay", 6).await;
+    let mut fork = Function::claim(&second.task.fork(json!({ "from": "0" })).await).await;
+    assert_eq!(fork.pay("pay", 6).await["receipt"], 6);
+    assert_eq!(fork.pay("later", 5).await["receipt"], 5);
+    fork.finish().await;
+}

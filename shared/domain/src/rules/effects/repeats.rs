@@ -183,6 +183,7 @@ pub(crate) fn reuse(
     if !is_identical || definition.call.is_none() || earlier.receipt.is_none() {
         return Ok(None);
     }
+    view.require_steps([&earlier.step])?; // below, an error means that there is no such step
     let is_unused = match (&earlier.sender, &earlier.ledger) {
         // Without a rewind, the sender is in use unless this task is a fork or a restart of it.
         (Some(sender), None) if sender.round == 0 => {

@@ -7,7 +7,9 @@ use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::rules::effects::requests;
 use crate::state::record::{Continuation, Definition, Effect, EffectStatus, Effects, Key};
-use crate::state::superseded::{ParentStep, ReceiptLocation, ReplacedTasks, SupersededChildren};
+use crate::state::superseded::{
+    ParentStep, ReceiptLocation, ReplacedTasks, Sender, SupersededChildren,
+};
 use crate::state::view::{View, receipt_key};
 
 /// Returns the keys of the records that hold an effect's request and outcome.
@@ -133,7 +135,11 @@ impl Inheritance {
             let from = receipt_key(effect);
             effect.request = requests::of_entry(task, effect)?;
             effect.is_named = task.is_of_named_step(effect)?;
-            effect.ledger = None;
+            if let Some(task) = effect.ledger.take().filter(|_| effect.sender.is_none()) {
+                // Its step ID belongs to that task, and may name another effect in the new one.
+                let step = effect.step.clone();
+                effect.sender = Some(Box::new(Sender { task, step, child: None, round: 0 }));
+            }
             // No effect name contains `~`, so the new task's own receipts cannot replace the copy.
             let copy = ReceiptLocation::Record(format!("{}~{number}", effect.name));
             (effect.receipt, effect.revised) = (from.as_ref().map(|_| copy), 0);

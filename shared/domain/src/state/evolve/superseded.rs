@@ -43,6 +43,7 @@ fn add(view: &mut View, work: Superseded) -> Result<(), DecideError> {
     if !work.replaced.is_empty() {
         view.edit_lineage(|it| (it.is_collecting, it.has_collected) = (true, true))?;
     }
+    view.forget_matches(&work.effects)?;
     let mut shards: BTreeMap<u32, Superseded> = BTreeMap::new();
     for tasks in work.replaced {
         shards.entry(shard_of(&tasks.parent.step)).or_default().replaced.push(tasks);

@@ -115,6 +115,28 @@ impl View {
         self.put(key, Some(Record::Matched(matched)))
     }
 
+    /// Forgets the earlier matches of effects that are listed again. The entries of a task that was
+    /// replaced have new IDs in each round, and need no reset.
+    pub(crate) fn forget_matches(
+        &mut self,
+        effects: &[SupersededEffect],
+    ) -> Result<(), DecideError> {
+        let may_recur = |it: &&SupersededEffect| it.sender.as_ref().is_none_or(|it| it.round == 0);
+        if !self.header()?.has_superseded {
+            return Ok(());
+        }
+        self.require(effects.iter().filter(may_recur).map(matched_key))?;
+        for effect in effects.iter().filter(may_recur) {
+            let key = matched_key(effect);
+            let Some(Record::Matched(matched)) = self.get(&key)? else { continue };
+            let mut matched = matched.clone();
+            if matched.remove(&effect.id()).is_some() {
+                self.put(key, Some(Record::Matched(matched)))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns all shards of the task's superseded work.
     pub fn superseded(&self) -> Result<Vec<&Superseded>, DecideError> {
         let shards = if self.header()?.has_superseded { SHARDS } else { 0 };
