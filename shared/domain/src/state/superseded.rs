@@ -47,6 +47,9 @@ pub type Matched = BTreeMap<String, Match>;
 pub enum Match {
     /// An operator has decided about a different request. The identical one is still a repeat.
     Different,
+    /// A new child task has inherited it and has yet to use it. Other tasks cannot take it without
+    /// a decision, and only the identical request is a repeat.
+    Inherited,
     /// It is no longer outstanding.
     Taken,
 }

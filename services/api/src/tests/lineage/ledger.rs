@@ -208,3 +208,24 @@ async fn a_fork_tells_apart_the_effects_of_two_generations_with_one_step_id() {
     assert_eq!(fork.pay("later", 5).await["receipt"], 5);
     fork.finish().await;
 }
+
+#[tokio::test]
+async fn a_payment_that_moves_out_of_an_unchanged_child_is_held() {
+    for is_moved_up in [true, false] {
+        let mut parent = Function::begin().await;
+        let mut child = parent.child("order", json!({ "n": 1 }), "all").await;
+        child.pay("pay", 5).await;
+        child.finish().await;
+        let mut parent = parent.restart().await;
+        parent.child("order", json!({ "n": 1 }), "all").await.finish().await;
+        let mut payer = match is_moved_up {
+            true => parent,
+            false => parent.child("billing", json!({ "n": 2 }), "all").await,
+        };
+        assert_eq!(payer.pay("moved", 5).await["do"], "ended");
+        payer.task.answer("own", "moved", "keep").await;
+        assert_eq!(payer.task.pay("moved", 5).await["receipt"], 5);
+        assert_eq!(payer.pay("twin", 5).await["do"], "send");
+        payer.finish().await;
+    }
+}

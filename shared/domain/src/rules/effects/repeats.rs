@@ -20,7 +20,7 @@ use crate::state::record::{
     Call, Definition, EffectStatus, Key, MAIN_EFFECT, Payload, Record, SentRequest, StepGroup,
     StepState,
 };
-use crate::state::superseded::SupersededEffect;
+use crate::state::superseded::{Match, SupersededEffect};
 use crate::state::view::{View, receipt_key};
 use crate::time::Time;
 
@@ -120,6 +120,11 @@ fn closest(
     similar.retain(|it| new.has_request_of(it) || (!only_identical && may_replace(view, new, it)));
     similar.retain(|it| !is_local(it) || it.step == new.step.plan.id || !will_reuse(view, it));
     let rank = |it: &SupersededEffect| (!new.has_request_of(it), !new.has_handler_of(it), it.at);
+    if !similar.iter().any(|it| new.has_request_of(it)) {
+        similar.extend(view.inherited_effects(|it| {
+            new.is_comparable(it) && new.has_request_of(it) && (is_call || new.has_handler_of(it))
+        })?);
+    }
     similar.sort_by_key(rank);
     first_standing(view, similar)
 }
@@ -181,6 +186,9 @@ pub(crate) fn reuse(
     let is_identical = held.request_sha256.as_ref() == Some(&earlier.request_sha256)
         && earlier.handler == definition.plan.uses.as_str();
     if !is_identical || definition.call.is_none() || earlier.receipt.is_none() {
+        return Ok(None);
+    }
+    if view.match_of(earlier)? == Some(Match::Inherited) {
         return Ok(None);
     }
     view.require_steps([&earlier.step])?; // below, an error means that there is no such step

@@ -238,6 +238,7 @@ pub(super) fn renumber_signals(
 /// Returns the ledgers, including the task's own, that still have outstanding effects.
 fn open_ledgers(view: &View) -> Result<Vec<TaskId>, DecideError> {
     let outstanding = view.outstanding_effects(|_| true)?.into_iter();
+    let outstanding = outstanding.chain(view.inherited_effects(|_| true)?);
     let ledgers = outstanding.map(|it| it.ledger.unwrap_or_else(|| view.task().clone()));
     Ok(Vec::from_iter(BTreeSet::from_iter(ledgers)))
 }

@@ -29,6 +29,10 @@ pub(super) fn step_inherited(
         view.follow_ups.push_back(FollowUp::Release(step.clone()));
         return Ok(());
     };
+    for (name, effect) in &inherited.effects {
+        let key = effect.key(view.task(), step, name);
+        view.take_inherited(&key)?;
+    }
     if let Some(name) = &inheriting.checkpoint {
         functions::checkpoint_passed(view, step, name)?;
     }

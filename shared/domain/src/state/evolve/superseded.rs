@@ -109,6 +109,10 @@ pub(super) fn reused(view: &mut View, step: &StepId, name: &str) -> Result<(), D
             }
         });
     }
+    if effect.origin.is_some() {
+        let key = effect.key(view.task(), step, name);
+        view.take_inherited(&key)?;
+    }
     remove(view, step, name, effect.generation)
 }
 
@@ -136,6 +140,9 @@ pub(super) fn decided(view: &mut View, at: Time, event: &RepeatDecided) -> Resul
     let RepeatDecided { step, name, earlier, .. } = event;
     let is_replaced =
         event.receipt_sha256.is_some() || event.request_sha256 == earlier.request_sha256;
+    if event.request_sha256 == earlier.request_sha256 {
+        view.take_inherited(&earlier.key)?;
+    }
     if earlier.sender.is_some() || earlier.ledger.is_some() {
         let is_taken = is_replaced && event.remains.is_none();
         view.record_match(earlier, if is_taken { Match::Taken } else { Match::Different })?;
@@ -181,11 +188,11 @@ pub(super) fn children_replaced(view: &mut View, step: &StepId) -> Result<(), De
     let collected = definition.replaces.clone().filter(|it| it.child.is_some());
     let step = definition.replaces.as_ref().map_or(step, |parent| &parent.step).clone();
     if let Some(parent) = &collected {
-        // The new child task inherits these effects, so no other task may take them.
+        // The new child task inherits these effects, but the code may have moved them elsewhere.
         let listed = view.superseded_shard(shard_of(&step))?.into_iter().flat_map(|it| &it.effects);
         let inherited = listed.filter(|it| it.is_below(parent));
         for effect in Vec::from_iter(inherited.cloned()) {
-            view.record_match(&effect, Match::Taken)?;
+            view.record_match(&effect, Match::Inherited)?;
         }
     }
     // Collected tasks are matched only by their call, whichever step has their ID now.

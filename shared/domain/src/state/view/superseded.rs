@@ -53,6 +53,40 @@ impl View {
         &self,
         is_wanted: impl Fn(&SupersededEffect) -> bool,
     ) -> Result<Vec<SupersededEffect>, DecideError> {
+        let entries = self.ledger_entries(is_wanted)?.into_iter();
+        let outstanding = entries.filter_map(|(effect, how)| match how {
+            Some(Match::Inherited | Match::Taken) => None,
+            Some(Match::Different) => Some(SupersededEffect { exact_only: true, ..effect }),
+            None => Some(effect),
+        });
+        Ok(outstanding.collect())
+    }
+
+    /// Like [`Self::outstanding_effects`], for those that a child task has inherited and not used.
+    pub(crate) fn inherited_effects(
+        &self,
+        is_wanted: impl Fn(&SupersededEffect) -> bool,
+    ) -> Result<Vec<SupersededEffect>, DecideError> {
+        let lineage = self.header()?.lineage();
+        if !lineage.has_collected && lineage.ledgers.is_empty() {
+            return Ok(Vec::new());
+        }
+        let entries = self.ledger_entries(is_wanted)?.into_iter();
+        Ok(entries.filter(|(_, how)| *how == Some(Match::Inherited)).map(|(it, _)| it).collect())
+    }
+
+    /// Records that a step uses the receipt of an effect, in the ledgers that have passed it on.
+    pub(crate) fn take_inherited(&mut self, key: &str) -> Result<(), DecideError> {
+        for effect in self.inherited_effects(|it| it.key == key)? {
+            self.record_match(&effect, Match::Taken)?;
+        }
+        Ok(())
+    }
+
+    fn ledger_entries(
+        &self,
+        is_wanted: impl Fn(&SupersededEffect) -> bool,
+    ) -> Result<Vec<(SupersededEffect, Option<Match>)>, DecideError> {
         let own = self.superseded()?.into_iter().flat_map(|list| &list.effects);
         let mut found = Vec::from_iter(own.filter(|it| is_wanted(it)).cloned());
         for task in &self.header()?.lineage().ledgers {
@@ -66,17 +100,7 @@ impl View {
             }
         }
         self.require(found.iter().map(matched_key))?;
-        let mut outstanding = Vec::with_capacity(found.len());
-        for effect in found {
-            match self.match_of(&effect)? {
-                Some(Match::Taken) => {}
-                Some(Match::Different) => {
-                    outstanding.push(SupersededEffect { exact_only: true, ..effect });
-                }
-                None => outstanding.push(effect),
-            }
-        }
-        Ok(outstanding)
+        found.into_iter().map(|it| self.match_of(&it).map(|how| (it, how))).collect()
     }
 
     /// Returns true if a function's call of a named step declared the effect. Workers announce such
