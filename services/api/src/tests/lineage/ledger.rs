@@ -229,3 +229,21 @@ async fn a_payment_that_moves_out_of_an_unchanged_child_is_held() {
         payer.finish().await;
     }
 }
+
+#[tokio::test]
+async fn a_rewind_collects_what_a_replaced_child_was_still_collecting() {
+    let mut parent = Function::begin().await;
+    let mut child = parent.child("order", json!({}), "all").await;
+    child.mark("start").await;
+    let mut detached = child.child("notify", json!({}), "none").await;
+    detached.pay("pay", 5).await;
+    for function in [&child, &parent] {
+        function.task.rewind(json!({ "to": "start" })).await;
+    }
+    assert!(parent.task.claims_nothing().await, "the detached task is still running");
+    detached.task.complete(&detached.claim, json!({})).await;
+    detached.task.assert_state("cancelled").await;
+    let mut parent = Function::claim(&parent.task).await;
+    assert_eq!(parent.pay("moved", 5).await["do"], "kept");
+    parent.finish().await;
+}

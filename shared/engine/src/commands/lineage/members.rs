@@ -2,6 +2,7 @@
 
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::queries::rewind_plan::RewindPlan;
+use standfast_domain::rules::lineage::replaced_tasks;
 use standfast_domain::state::record::{Header, Key, Record};
 use standfast_domain::state::superseded::{ParentStep, ReplacedTasks};
 
@@ -29,9 +30,30 @@ impl Members {
 }
 
 impl Engine {
-    /// Reads the tasks of a step. It omits those that an earlier rewind has replaced, because their
-    /// effects are in a ledger already.
+    /// Reads the tasks of a step. It omits those that an earlier rewind has replaced, once their
+    /// effects are in a ledger.
     pub(super) async fn members(&self, replaced: &ReplacedTasks) -> Result<Members, EngineError> {
+        let mut members = self.direct_members(replaced).await?;
+        let mut next = 0;
+        while let Some((task, header)) = members.tasks.get(next) {
+            next += 1;
+            if !header.lineage().is_collecting {
+                continue;
+            }
+            // A task that is stopped while it collects never finishes its own ledger.
+            let task = task.clone();
+            let (pending, _) = self.read_consistent(&task, replaced_tasks).await?;
+            for tasks in pending.iter().filter(|it| it.is_stopped && it.parent.task == task) {
+                let mut more = self.direct_members(tasks).await?.tasks;
+                more.retain(|(new, _)| members.tasks.iter().all(|(known, _)| known != new));
+                members.tasks.extend(more);
+            }
+        }
+        Ok(members)
+    }
+
+    /// Like [`Self::members`], without any task that another rewind has replaced.
+    async fn direct_members(&self, replaced: &ReplacedTasks) -> Result<Members, EngineError> {
         let ParentStep { task: parent, step, .. } = &replaced.parent;
         let header = self.read_header(parent).await?;
         // A task that inherits from a superseded one also stands for the tasks superseded with it.
@@ -42,8 +64,13 @@ impl Engine {
             let mut first = vec![successor.clone()];
             // The latest generation is found even if one before it was deleted.
             if let Some(chain) = header.as_ref().and_then(|it| it.lineage().chain.as_ref()) {
-                first.extend(self.indexed_generations(&chain.first).await?);
-                first.retain(|task| task != parent);
+                for task in self.indexed_generations(&chain.first).await? {
+                    let other = self.read_header(&task).await?;
+                    let other = other.as_ref().and_then(|it| it.lineage().chain.as_ref());
+                    if other.is_some_and(|it| it.generation > chain.generation) {
+                        first.push(task);
+                    }
+                }
             }
             return Ok(Members { child: None, tasks: self.with_started(first, own).await? });
         }
