@@ -83,7 +83,8 @@ async fn a_redo_holds_a_declared_effect_under_a_new_id() {
     task.run("check", json!({ "status": "failed", "class": "permanent", "message": "no" })).await;
     task.add("think", mail("mail2")).await;
     task.answer("own", "mail2", "keep").await;
-    assert_eq!(task.claim("mail2").await["effect"]["kept"], "sent");
+    assert_eq!(task.get("steps/mail2").await["output"], "sent");
+    task.claim("check").await;
 }
 
 #[tokio::test]
@@ -326,4 +327,37 @@ async fn a_fork_does_not_inherit_a_reused_receipt_that_a_cancellation_has_undone
     let fork = task.fork(json!({ "from": "0" })).await;
     fork.add("think", undoable("pay2")).await;
     assert_eq!(fork.pay("pay2", 10).await["do"], "send");
+}
+
+/// Runs an idempotent step of a plan, and then corrects its input.
+async fn corrected_charge(outcome: Value) -> Scenario {
+    let charge = json!({ "effect": { "class": "idempotent" }, "args": "${{ input.usd }}" });
+    let task = Scenario::start(json!([with(step("charge", &[]), charge)])).await;
+    task.run("charge", outcome).await;
+    task.rewind(json!({ "input": { "usd": 9 } })).await;
+    task.idle().await;
+    assert_eq!(task.status("charge").await, "effect_changed");
+    task
+}
+
+#[tokio::test]
+async fn keep_completes_an_idempotent_step_without_running_it() {
+    let task = corrected_charge(json!({ "output": "receipt" })).await;
+    task.answer("own", "charge", "keep").await;
+    task.assert_state("completed").await;
+    assert_eq!(task.get("steps/charge").await["output"], "receipt");
+}
+
+#[tokio::test]
+async fn keep_is_neither_offered_nor_accepted_for_an_idempotent_step_that_had_added_steps() {
+    let task = corrected_charge(json!({ "then": only("ship") })).await;
+    let hold = &task.get("steps/charge").await["hold"];
+    assert_eq!(
+        json!([hold["suggested"], hold["answers"][0]["answer"]]),
+        json!([null, "send_also"])
+    );
+    let refused = task.try_answer("own", "charge", json!({ "answer": "keep" })).await;
+    assert!(refused.json()["detail"].to_string().contains("added steps"), "{}", refused.json());
+    task.answer("own", "charge", "send_also").await;
+    task.claim("charge").await;
 }

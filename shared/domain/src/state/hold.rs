@@ -452,6 +452,9 @@ pub struct Hold {
     /// Whether the step is an approval that was not granted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unapproved: bool,
+    /// True if `keep` is refused, because the receipt lacks the steps that its sender had added.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub loses_steps: bool,
     /// The data source that the lease does not allow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
@@ -521,6 +524,7 @@ impl Hold {
             limit: None,
             repeats: None,
             unapproved: false,
+            loses_steps: false,
             source: None,
             stale: Vec::new(),
         }

@@ -501,13 +501,17 @@ fn a_changed_request_after_a_confirmed_effect_is_held() {
         world.work("test", failure(FailureClass::Permanent));
         assert_eq!(world.held(), [(id("pay"), HoldReason::EffectChanged)]);
         assert_eq!(world.answer(Some("pay"), answer), Ok(true));
-        world.claim(0, "pay", "w1").expect("the step is ready");
-        let at = world.attempt_of("pay");
-        if first {
-            let sends = answer == Answer::SendAlso;
-            assert_eq!(world.intend(0, &at, MAIN, class), Ok(sends), "{class} {answer}");
+        let sends = answer == Answer::SendAlso;
+        if first || sends {
+            world.claim(0, "pay", "w1").expect("the step is ready");
+            let at = world.attempt_of("pay");
+            if first {
+                assert_eq!(world.intend(0, &at, MAIN, class), Ok(sends), "{class} {answer}");
+            }
+            world.complete(0, at, success(Vec::new())).expect("the effect is confirmed");
+        } else {
+            assert_eq!(world.status_name("pay"), "succeeded", "its handler would send");
         }
-        world.complete(0, at, success(Vec::new())).expect("the effect is confirmed");
         assert_eq!(world.header().effects_confirmed, landed, "{class} {answer}");
         world.drive();
     }

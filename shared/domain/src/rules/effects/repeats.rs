@@ -9,7 +9,7 @@
 use serde_json::Value;
 
 use super::requests;
-use crate::error::DecideError;
+use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::plan::EffectClass;
 use crate::rules::decision::{Decision, digest};
@@ -18,7 +18,7 @@ use crate::state::event::{Change, Remainder, RepeatDecided};
 use crate::state::hold::{Answer, ComparedRequests, HeldEffect, Hold, HoldReason};
 use crate::state::record::{
     Call, Definition, EffectStatus, Key, MAIN_EFFECT, Payload, Record, SentRequest, StepGroup,
-    StepState,
+    StepState, sender_of,
 };
 use crate::state::superseded::{Match, SupersededEffect};
 use crate::state::view::{View, receipt_key};
@@ -264,8 +264,36 @@ fn stored_receipt(view: &View, key: Option<Key>) -> Result<Payload, DecideError>
     })
 }
 
-/// Completes an idempotent call with the receipt that it keeps. Its handler records no intent, so
-/// running it would send the request.
+/// Returns true if a step's handler records no intent for a held effect, so that running it would
+/// send the request. The calls of a function are matched one by one instead.
+fn sends_when_run(definition: &Definition, hold: &Hold) -> bool {
+    hold.effect.as_ref().is_some_and(|held| held.name == MAIN_EFFECT)
+        && definition.plan.effect_class() == EffectClass::Idempotent
+        && (definition.call.is_some() || !definition.plan.function)
+}
+
+/// Returns true if `keep` would complete a step without the steps that its earlier run had added.
+fn loses_steps(view: &View, step: &StepId, hold: &Hold) -> Result<bool, DecideError> {
+    let definition = view.definition(step)?;
+    let sender = hold.effect.as_ref().and_then(|held| sender_of(&held.key));
+    let is_completed = definition.call.is_none() && sends_when_run(definition, hold);
+    let Some((task, sender)) = sender.filter(|_| is_completed) else { return Ok(false) };
+    let key = |key: Key| view.key_of(&task, key);
+    let Some(Record::Header(header)) = view.get(&key(Key::Header))? else { return Ok(false) };
+    let chunks = Vec::from_iter((0..header.order_chunks).map(|chunk| key(Key::Order(chunk))));
+    view.require(chunks.iter().cloned())?;
+    let mut steps = Vec::new();
+    for chunk in &chunks {
+        steps.extend(view.names(chunk)?.iter().map(|it| key(Key::Definition(it.clone()))));
+    }
+    view.require(steps.iter().cloned())?;
+    Ok(steps.iter().any(|step| {
+        matches!(view.get(step), Ok(Some(Record::Definition(it)))
+            if it.added_by.as_ref().is_some_and(|by| by.as_str() == sender))
+    }))
+}
+
+/// Completes an idempotent step with the receipt that it keeps, without running its handler.
 pub(crate) fn complete_from_receipt(
     view: &View,
     step: &StepId,
@@ -273,12 +301,14 @@ pub(crate) fn complete_from_receipt(
     decision: &mut Decision,
 ) -> Result<(), DecideError> {
     let definition = view.definition(step)?;
-    let is_declared = hold.effect.as_ref().is_some_and(|held| held.name == MAIN_EFFECT);
-    if !is_declared
-        || definition.call.is_none()
-        || definition.plan.effect_class() != EffectClass::Idempotent
-    {
+    if !sends_when_run(definition, hold) {
         return Ok(());
+    }
+    if loses_steps(view, step, hold)? {
+        let why = "the earlier run added steps, which its receipt does not contain; rewind with \
+                   the earlier input, or answer `send_also`"
+            .to_owned();
+        return Err(CommandRejection::AnswerNotApplicable { answer: Answer::Keep, why }.into());
     }
     let key = match (&hold.repeats, view.effects(step)?.get(MAIN_EFFECT)) {
         (Some(earlier), _) => receipt_key(earlier),
@@ -318,6 +348,7 @@ pub(crate) fn finish_holds(
         let compared = compare(view, &step, &hold, &decision.payloads, sent)?;
         hold.message = format!("{}. {}", hold.message, compared.describe());
         hold.effect.iter_mut().for_each(|held| held.requests = Some(Box::new(compared.clone())));
+        hold.loses_steps = loses_steps(view, &step, &hold)?;
         decision.changes.insert(index, Change::StepHeld { step, hold });
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! Predicts what an answer does to a held step.
 
 use crate::ids::StepId;
-use crate::plan::{OnFailure, Uses};
+use crate::plan::{EffectClass, OnFailure, Uses};
 use crate::rules::steps::transitions;
 use crate::rules::steps::transitions::is_unapproved;
 use crate::rules::steps::transitions::usual_failure_policy;
@@ -53,6 +53,9 @@ pub fn forecast(
             Forecast::RequestsApprovalAgain
         }
         Answer::Keep if definition.plan.function => Forecast::Runs,
+        Answer::Keep if definition.plan.effect_class() == EffectClass::Idempotent => {
+            Forecast::Continues
+        }
         Answer::Skip => without_step,
         Answer::Approve | Answer::Modify if is_approval => Forecast::Continues,
         _ if answer.runs_again()? => Forecast::Runs,
