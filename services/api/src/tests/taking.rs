@@ -30,6 +30,7 @@ async fn a_person_takes_a_step_from_its_worker_and_settles_it() {
     let hold = &people.step(&task).await["hold"];
     assert_eq!((&hold["reason"], &hold["ends_by"]), (&json!("taken"), &json!(["user:own"])));
     assert_eq!(hold["message"], "taken by user:own: the shop asked me");
+    assert_eq!(hold["suggested"], Value::Null, "the fenced worker may have done the work");
     let beat = json!({ "worker": "w", "attempt": 1, "epoch": 1 });
     let path = format!("/v1/claims/{task}/pay/heartbeat");
     let beaten = people.send("own", "POST", &path, &beat).await;

@@ -172,6 +172,7 @@ hold_reasons! {
     Taken => HoldFacts {
         word: "taken",
         answers: &[Answer::Respond, Answer::Retry, Answer::Skip, Answer::Stop],
+        suggests_first: false, // only the operator knows what has been done by hand
         effects: &[(Answer::Retry, "returns `{}` to the workers")],
         ..BLOCKED_STEP
     },
