@@ -3,6 +3,7 @@
 mod chains;
 mod children;
 mod ledger;
+mod retention;
 
 use serde_json::{Value, json};
 

@@ -9,7 +9,7 @@ use crate::state::evolve::header_follow_up;
 use crate::state::hold::{Hold, HoldReason, SignalName};
 use crate::state::record::{
     ChildrenState, ClaimRequestId, Header, Key, Meta, Ownership, Phase, Record, StepState,
-    StepStatus,
+    StepStatus, TaskOutcome,
 };
 use crate::time::{Span, Time};
 
@@ -43,6 +43,8 @@ pub const OPERATOR_HOLDS: &str = "asked-operators";
 pub const GROUP_HOLDS: &str = "asked-groups";
 /// The index of the current generation of each chain of continuations, by its first task.
 pub const CHAINS: &str = "chains";
+/// The index of open and failed tasks by the other tasks whose budgets and ledgers they use.
+pub const DEPENDENTS: &str = "dependents";
 /// The index of all tasks by age.
 pub const TASKS: &str = "tasks";
 /// How long prewritten records are kept if their submission never creates the task.
@@ -226,8 +228,8 @@ pub fn task_range(task: &TaskId) -> (String, String) {
     (format!("{task}{SEPARATOR}"), format!("{task}{next}"))
 }
 
-/// Parses the task from a member of [`CHAINS`].
-pub fn parse_chain_member(member: &str) -> Option<TaskId> {
+/// Parses the linked task, which is the last part, from a member of an index such as [`CHAINS`].
+pub fn parse_linked_task(member: &str) -> Option<TaskId> {
     TaskId::parse(member.rsplit(SEPARATOR).next()?).ok()
 }
 
@@ -428,12 +430,26 @@ fn deadline_due(header: &Header) -> Option<Time> {
     header.deadline_at.filter(|_| !header.paused)
 }
 
-fn header_entries(task: &TaskId, header: &Header, entries: &mut Vec<IndexEntry>) {
-    if let Some(chain) = header.lineage().chain.as_ref().filter(|_| header.is_current_generation())
-    {
+fn lineage_entries(task: &TaskId, header: &Header, entries: &mut Vec<IndexEntry>) {
+    let lineage = header.lineage();
+    if let Some(chain) = lineage.chain.as_ref().filter(|_| header.is_current_generation()) {
         let member = format!("{}{SEPARATOR}{:020}{SEPARATOR}{task}", chain.first, chain.generation);
         entries.push((CHAINS.to_owned(), member));
     }
+    if header.is_child {
+        return; // its root has the same links
+    }
+    let link =
+        |index: &str, other: &TaskId| (index.to_owned(), format!("{other}{SEPARATOR}{task}"));
+    let has_failed = matches!(header.phase, Phase::Ended { ending: TaskOutcome::Failed, .. });
+    if has_failed || !header.state.is_final() {
+        let ledgers = lineage.ledgers.iter().filter(|it| !lineage.budgets.contains(it));
+        entries.extend(lineage.budgets.iter().chain(ledgers).map(|it| link(DEPENDENTS, it)));
+    }
+}
+
+fn header_entries(task: &TaskId, header: &Header, entries: &mut Vec<IndexEntry>) {
+    lineage_entries(task, header, entries);
     if !header.is_child && header.is_current_generation() {
         let state = format!("state:{}", header.state);
         entries.push((state, task_member(header.created_at, task)));
@@ -554,40 +570,4 @@ fn step_entries(task: &TaskId, step: &StepId, state: &StepState, entries: &mut V
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn time_keys_sort_chronologically() {
-        for (time, right) in [
-            (-5, "000000000000000"),
-            (0, "000000000000000"),
-            (7, "000000000000007"),
-            (1_796_051_408_703, "001796051408703"),
-            (999_999_999_999_999, "999999999999999"),
-            (1_000_000_000_000_000, "1000000000000000"),
-        ] {
-            assert_eq!(time_key(Time(time)), right);
-        }
-    }
-
-    #[test]
-    fn members_round_trip() {
-        let task = TaskId::random([7; 16]);
-        let step = StepId::new("a.b-c").unwrap();
-        let entry =
-            TimerEntry { due: Time(12), task: task.clone(), step: None, kind: TimerKind::Deadline };
-        assert_eq!(TimerEntry::parse(&entry.member()), Some(entry));
-        let entry = ClaimEntry { task: task.clone(), step: step.clone(), expires_at: Time(30) };
-        assert_eq!(ClaimEntry::parse(&entry.member()), Some(entry));
-        let ready = ready_member(Time(3), &task, &step);
-        assert_eq!(parse_ready_member(&ready), Some((Time(3), task.clone(), step.clone())));
-        let member = step_member(&task, Some(&step));
-        assert_eq!(parse_step_member(&member), Some((task.clone(), Some(step))));
-        let member = outbox_member(Time(4), &task, "a1");
-        assert_eq!(parse_outbox_member(&member), Some((Time(4), task.clone(), "a1".to_owned())));
-        let member = held_member(Time(5), &task, None);
-        assert_eq!(parse_held_member(&member), Some((Time(5), task.clone(), None)));
-        assert_eq!(parse_task_member(&task_member(Time(9), &task)), Some((Time(9), task)));
-    }
-}
+mod tests;

@@ -10,8 +10,10 @@ mod retention;
 use standfast_domain::ids::TaskId;
 use standfast_domain::rules::TreeCommand;
 use standfast_domain::rules::lineage::LineageCommand;
+use standfast_domain::state::index::{parse_linked_task, task_range};
 use standfast_domain::state::record::{Header, Key, Record};
 
+use crate::ports::{BATCH_MAX, IndexRange};
 use crate::{Engine, EngineError};
 
 impl Engine {
@@ -21,6 +23,21 @@ impl Engine {
         command: LineageCommand,
     ) -> Result<bool, EngineError> {
         Ok(self.command_tree(task, TreeCommand::Lineage(command)).await?.changed)
+    }
+
+    /// Returns a page of the tasks that an index links to `task`, and the cursor of the next page.
+    pub(crate) async fn linked_tasks(
+        &self,
+        index: &str,
+        task: &TaskId,
+        cursor: Option<String>,
+    ) -> Result<(Vec<TaskId>, Option<String>), EngineError> {
+        let (start, before) = task_range(task);
+        let all = IndexRange::first_page(task.partition(), index);
+        let range = IndexRange { after: cursor.unwrap_or(start), before: Some(before), ..all };
+        let page = self.store().read_ranges(&[range]).await?.pop().unwrap_or_default();
+        let next = page.last().filter(|_| page.len() == BATCH_MAX).cloned();
+        Ok((page.iter().filter_map(|member| parse_linked_task(member)).collect(), next))
     }
 
     pub(crate) async fn read_header(&self, task: &TaskId) -> Result<Option<Header>, EngineError> {

@@ -97,6 +97,12 @@ impl Purge<'_> {
                 return last.ok_or_else(|| CommandRejection::TaskNotFound(task.clone()).into());
             };
             self.require_purgeable(task, &header)?;
+            if let Some((other, _)) = self.engine.find_dependent(task, &header, None).await? {
+                return Err(RequestError::NotApplicable(format!(
+                    "cannot purge task {task}: task {other} still needs its budget or its record \
+                     of side effects; wait for that task to finish, or cancel it first"
+                )));
+            }
             if header.has_stale_entries {
                 self.engine.continue_task(task).await?;
                 continue;

@@ -4,10 +4,10 @@ use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::rules::Submission;
 use standfast_domain::rules::lineage::{LineageCommand, Successor, awaited_generation, successor};
-use standfast_domain::state::index::{CHAINS, parse_chain_member, task_range};
+use standfast_domain::state::index::CHAINS;
 use standfast_domain::state::record::{ContinuationStage, Header};
 
-use crate::ports::{IndexRange, StoreError};
+use crate::ports::StoreError;
 use crate::runtime::creation::prewrite_records;
 use crate::{Engine, EngineError};
 
@@ -90,11 +90,7 @@ impl Engine {
         &self,
         first: &TaskId,
     ) -> Result<Vec<TaskId>, EngineError> {
-        let (after, before) = task_range(first);
-        let all = IndexRange::first_page(first.partition(), CHAINS);
-        let range = IndexRange { after, before: Some(before), ..all };
-        let page = self.store().read_ranges(&[range]).await?.pop().unwrap_or_default();
-        Ok(page.iter().filter_map(|member| parse_chain_member(member)).collect())
+        Ok(self.linked_tasks(CHAINS, first, None).await?.0)
     }
 
     async fn indexed_generation(

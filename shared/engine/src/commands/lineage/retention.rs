@@ -3,8 +3,9 @@
 use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::TaskId;
 use standfast_domain::rules::lineage::LineageCommand;
+use standfast_domain::state::index::DEPENDENTS;
 use standfast_domain::state::record::Header;
-use standfast_domain::time::Span;
+use standfast_domain::time::{Span, Time};
 
 use crate::{Engine, EngineError};
 
@@ -28,13 +29,69 @@ impl Engine {
             let is_needed = latest != *task && header.lineage().superseded.is_none();
             until = latest_header.remove_at.or(Some(later)).filter(|at| is_needed && *at > now);
         }
-        let is_shared = header.lineage().shares_budget || header.has_superseded;
-        if until.is_none() && is_shared && !self.open_detached_tasks(task, header).await?.is_empty()
-        {
-            until = Some(later);
+        if until.is_none() {
+            let dependent = self.find_dependent(task, header, Some(now)).await?;
+            until = dependent.map(|(_, header)| header.remove_at.unwrap_or(later));
         }
         let Some(until) = until else { return Ok(false) };
         self.command_lineage(task, LineageCommand::Retain(until)).await?;
         Ok(true)
+    }
+
+    /// Returns an open task that needs the records of a task or of its child tasks. With
+    /// `retained_at`, a failed one also counts if it can still be retried at that time.
+    #[boxed]
+    pub async fn find_dependent(
+        &self,
+        task: &TaskId,
+        header: &Header,
+        retained_at: Option<Time>,
+    ) -> Result<Option<(TaskId, Header)>, EngineError> {
+        if let Some((by, _)) = &header.lineage().superseded
+            && let Some(rewound) = self.read_header(by).await?
+            && rewound.lineage().is_collecting
+            && !rewound.state.is_final()
+        {
+            return Ok(Some((by.clone(), rewound)));
+        }
+        if header.children == 0 && header.lineage().chain.is_none() {
+            return Ok(None);
+        }
+        let below = match self.descendants(task, header).await {
+            Err(error) if error.is_outage() => return Err(error),
+            // A task whose archive is lost must remain deletable.
+            found => found.unwrap_or_default(),
+        };
+        let mut owners = vec![task.clone()];
+        owners.extend(below.into_iter().filter(|(_, it)| it.children > 0).map(|(task, _)| task));
+        for owner in owners {
+            if let Some(found) = self.indexed_dependent(&owner, retained_at).await? {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) async fn indexed_dependent(
+        &self,
+        owner: &TaskId,
+        retained_at: Option<Time>,
+    ) -> Result<Option<(TaskId, Header)>, EngineError> {
+        let mut cursor = None;
+        loop {
+            let (tasks, next) = self.linked_tasks(DEPENDENTS, owner, cursor).await?;
+            for task in tasks {
+                let Some(header) = self.read_header(&task).await? else { continue };
+                let is_retained =
+                    header.remove_at.zip(retained_at).is_some_and(|(at, now)| at > now);
+                if is_retained || !header.state.is_final() {
+                    return Ok(Some((task, header)));
+                }
+            }
+            if next.is_none() {
+                return Ok(None);
+            }
+            cursor = next;
+        }
     }
 }

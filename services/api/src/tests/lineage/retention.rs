@@ -1,0 +1,43 @@
+//! Deletion of the tasks of a job.
+
+use serde_json::{Value, json};
+use standfast_engine::commands::removal::TaskRemover;
+
+use super::Function;
+
+impl Function {
+    fn remover(&self) -> TaskRemover<'_> {
+        let api = &self.task.world.api;
+        TaskRemover { engine: api.engine(), blobs: api.blobs(), artifacts: None }
+    }
+
+    /// Returns true if retention would keep the task although its time is up.
+    async fn is_retained(&self) -> bool {
+        self.task.idle().await;
+        let (remover, id) = (self.remover(), self.task.id());
+        let (header, _) = remover.read_header(&id).await.unwrap().unwrap();
+        remover.engine.retain_for_lineage(&id, &header).await.unwrap()
+    }
+
+    /// Returns false if the purge is refused.
+    async fn purge(&self) -> bool {
+        self.task.idle().await;
+        let response = self.task.send("own", "DELETE", "", Value::Null).await;
+        assert!(response.status == 200 || response.status == 409, "{}", response.json());
+        response.status == 200
+    }
+}
+
+#[tokio::test]
+async fn a_budget_is_kept_while_a_detached_task_draws_on_it() {
+    let mut root = Function::start(json!({ "lease": { "limits": { "usd": 1 } } })).await;
+    let mut child = root.child("child", json!({}), "all").await;
+    let detached = child.child("notify", json!({}), "none").await;
+    child.finish().await;
+    root.finish().await;
+    assert!(root.is_retained().await);
+    assert!(!root.purge().await);
+    detached.finish().await;
+    assert!(!root.is_retained().await);
+    assert!(root.purge().await);
+}
