@@ -122,3 +122,14 @@ async fn a_fork_does_undone_work_again() {
     assert_eq!(fork.seen, 1);
     assert_eq!(fork.pay("book", 5).await["do"], "send");
 }
+
+#[tokio::test]
+async fn a_successor_shares_the_budget_with_a_task_that_a_child_has_detached() {
+    let mut first = Function::start(json!({ "lease": { "limits": { "usd": 1 } } })).await;
+    let mut child = first.child("child", json!({}), "all").await;
+    let mut detached = child.child("notify", json!({}), "none").await;
+    child.finish().await;
+    let mut second = first.continue_as_new(json!({})).await;
+    assert!(detached.spend("a", 0.6).await);
+    assert!(!second.spend("a", 0.6).await);
+}

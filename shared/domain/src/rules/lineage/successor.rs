@@ -31,8 +31,13 @@ pub struct Successor {
 }
 
 /// Returns the successor that a sealed task is waiting for. `has_undo_below` says whether one of
-/// its descendants has an effect that can be undone.
-pub fn successor(view: &View, has_undo_below: bool) -> Result<Option<Successor>, DecideError> {
+/// its descendants has an effect that can be undone, and `has_dependents` whether detached tasks
+/// use its records.
+pub fn successor(
+    view: &View,
+    has_undo_below: bool,
+    has_dependents: bool,
+) -> Result<Option<Successor>, DecideError> {
     view.require([Key::Header, Key::Gate, Key::Meta, Key::Owner, Key::Signals, Key::Lease])?;
     let (header, meta) = (view.header()?, view.meta()?);
     let continuation = header.continued().filter(|it| it.stage == ContinuationStage::Sealed);
@@ -58,7 +63,10 @@ pub fn successor(view: &View, has_undo_below: bool) -> Result<Option<Successor>,
         ledgers: open_ledgers(view)?,
         ..Lineage::default()
     };
-    if lineage.budgets.is_empty() && header.lineage().shares_budget {
+    // The task is not told when one of its child tasks starts a detached task.
+    let is_shared = header.lineage().shares_budget
+        || (has_dependents && view.lease()?.is_some_and(LeaseState::has_budget));
+    if lineage.budgets.is_empty() && is_shared {
         lineage.budgets.push(view.task().clone());
     }
     let is_needed = |tasks: &[TaskId]| tasks.contains(view.task());

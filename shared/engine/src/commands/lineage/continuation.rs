@@ -24,8 +24,10 @@ impl Engine {
         }
         let below = self.descendants(task, &header).await?;
         let has_undo = below.iter().any(|(_, header)| header.undo_top > 0);
+        let has_dependents = header.children > 0
+            && self.indexed_dependent(task, Some(header.changed_at)).await?.is_some();
         let Some(Successor { task: next, submission, is_pinned }) =
-            self.query(task, |view| successor(view, has_undo)).await?
+            self.query(task, |view| successor(view, has_undo, has_dependents)).await?
         else {
             return Ok(());
         };
