@@ -43,6 +43,9 @@ pub const OPERATOR_HOLDS: &str = "asked-operators";
 pub const GROUP_HOLDS: &str = "asked-groups";
 /// The index of the current generation of each chain of continuations, by its first task.
 pub const CHAINS: &str = "chains";
+/// The index of all generations of each chain, including replaced ones. Members are as in
+/// [`CHAINS`].
+pub const GENERATIONS: &str = "generations";
 /// The index of open and failed tasks by the other tasks whose budgets and ledgers they use.
 pub const DEPENDENTS: &str = "dependents";
 /// The index of all tasks by age.
@@ -432,9 +435,10 @@ fn deadline_due(header: &Header) -> Option<Time> {
 
 fn lineage_entries(task: &TaskId, header: &Header, entries: &mut Vec<IndexEntry>) {
     let lineage = header.lineage();
-    if let Some(chain) = lineage.chain.as_ref().filter(|_| header.is_current_generation()) {
+    if let Some(chain) = &lineage.chain {
         let member = format!("{}{SEPARATOR}{:020}{SEPARATOR}{task}", chain.first, chain.generation);
-        entries.push((CHAINS.to_owned(), member));
+        entries.extend(header.is_current_generation().then(|| (CHAINS.to_owned(), member.clone())));
+        entries.push((GENERATIONS.to_owned(), member));
     }
     if header.is_child {
         return; // its root has the same links

@@ -9,8 +9,8 @@ use standfast_domain::commit::IndexChange;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::rules::TimerKind;
-use standfast_domain::state::index::{TIMERS, TimerEntry};
-use standfast_domain::state::record::{Header, Phase};
+use standfast_domain::state::index::{GENERATIONS, TIMERS, TimerEntry};
+use standfast_domain::state::record::{Chain, Header, Phase};
 use standfast_domain::time::{Span, Time};
 
 use crate::blobs::BlobStore;
@@ -59,9 +59,73 @@ pub struct PurgePreview {
 }
 
 impl Purge<'_> {
-    /// Deletes a finished task and its child tasks.
+    /// Deletes a finished task and its child tasks, with all other generations of its chain. The
+    /// named task goes last, so that an interrupted request can be repeated.
     #[boxed]
     pub async fn task(&self, task: &TaskId) -> Result<Purged, RequestError> {
+        let remover = TaskRemover { engine: self.engine, blobs: self.blobs, artifacts: None };
+        let mut is_pending = false;
+        if let Some((header, _)) = remover.read_header(task).await?
+            && let Some(chain) = &header.lineage().chain
+        {
+            self.require_purgeable(task, &header)?;
+            let (latest, latest_header) = self.engine.latest_generation(task, &header).await?;
+            self.require_purgeable(&latest, &latest_header)?;
+            // A refusal must not leave half a chain.
+            self.other_generations(task, chain, false).await?;
+            self.require_unused(task, &header).await?;
+            is_pending = self.other_generations(task, chain, true).await?;
+        }
+        let purged = self.single(task).await?;
+        Ok(if is_pending { Purged::Pending } else { purged })
+    }
+
+    /// Checks or deletes the rest of a chain. Returns true if a deletion is pending.
+    async fn other_generations(
+        &self,
+        task: &TaskId,
+        chain: &Chain,
+        deletes: bool,
+    ) -> Result<bool, RequestError> {
+        let (mut cursor, mut is_pending) = (None, false);
+        loop {
+            let (page, next) = self.engine.linked_tasks(GENERATIONS, &chain.first, cursor).await?;
+            for other in page {
+                let Some(header) = self.engine.read_header(&other).await? else { continue };
+                // A reused idempotency key gives another chain the same first ID.
+                let began_at = header.lineage().chain.as_ref().map(|it| it.created_at);
+                if other == *task || header.is_child || began_at != Some(chain.created_at) {
+                    continue;
+                }
+                if !deletes {
+                    self.require_purgeable(&other, &header)?;
+                    self.require_unused(&other, &header).await?;
+                    continue;
+                }
+                match self.single(&other).await {
+                    Err(RequestError::Engine(error)) if error.is_not_found() => {}
+                    purged => is_pending |= purged? == Purged::Pending,
+                }
+            }
+            if next.is_none() {
+                return Ok(is_pending);
+            }
+            cursor = next;
+        }
+    }
+
+    /// Deletes a task that a filter has matched. Only the latest generation stands for its chain.
+    async fn matched(&self, task: &TaskId) -> Result<Purged, RequestError> {
+        let remover = TaskRemover { engine: self.engine, blobs: self.blobs, artifacts: None };
+        match remover.read_header(task).await? {
+            Some((header, _)) if header.is_current_generation() => self.task(task).await,
+            _ => self.single(task).await,
+        }
+    }
+
+    /// Deletes one finished task and its child tasks.
+    #[boxed]
+    async fn single(&self, task: &TaskId) -> Result<Purged, RequestError> {
         let remover = TaskRemover { engine: self.engine, blobs: self.blobs, artifacts: None };
         let (header, deleted_at) = self.remove_header(remover, task).await?;
         tracing::info!(%task, by = %self.by, "task purged");
@@ -97,12 +161,7 @@ impl Purge<'_> {
                 return last.ok_or_else(|| CommandRejection::TaskNotFound(task.clone()).into());
             };
             self.require_purgeable(task, &header)?;
-            if let Some((other, _)) = self.engine.find_dependent(task, &header, None).await? {
-                return Err(RequestError::NotApplicable(format!(
-                    "cannot purge task {task}: task {other} still needs its budget or its record \
-                     of side effects; wait for that task to finish, or cancel it first"
-                )));
-            }
+            self.require_unused(task, &header).await?;
             if header.has_stale_entries {
                 self.engine.continue_task(task).await?;
                 continue;
@@ -121,6 +180,16 @@ impl Purge<'_> {
             last = Some((header, now));
         }
         Err(StoreError::Unavailable(format!("task {task} keeps changing; try again")).into())
+    }
+
+    async fn require_unused(&self, task: &TaskId, header: &Header) -> Result<(), RequestError> {
+        if let Some((other, _)) = self.engine.find_dependent(task, header, None).await? {
+            return Err(RequestError::NotApplicable(format!(
+                "cannot purge task {task}: task {other} still needs its budget or its record \
+                 of side effects; wait for that task to finish, or cancel it first"
+            )));
+        }
+        Ok(())
     }
 
     fn require_purgeable(&self, task: &TaskId, header: &Header) -> Result<(), RequestError> {
@@ -148,6 +217,13 @@ impl Purge<'_> {
         let mut preview = PurgePreview { next, ..PurgePreview::default() };
         for records in found.into_records() {
             preview.unfinished += u64::from(!records.header.state.is_final());
+            if records.header.continued().is_some_and(|it| it.is_pinned) {
+                let (_, latest) =
+                    self.engine.latest_generation(&records.task, &records.header).await?;
+                if latest.is_current_generation() {
+                    continue; // it is deleted with that generation, which needs it
+                }
+            }
             if self.has_ended_in_time(&records.header) {
                 preview.tasks.push(records.task);
             }
@@ -169,7 +245,7 @@ impl Purge<'_> {
                 quota.expected
             )));
         }
-        let purges = tasks.into_iter().map(|task| async move { (self.task(&task).await, task) });
+        let purges = tasks.into_iter().map(|task| async move { (self.matched(&task).await, task) });
         let results: Vec<_> = futures::stream::iter(purges).buffered(CONCURRENCY).collect().await;
         let (mut outcome, mut pending) = (BulkOutcome { next, ..BulkOutcome::default() }, 0);
         for (result, task) in results {

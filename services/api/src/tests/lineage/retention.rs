@@ -41,3 +41,19 @@ async fn a_budget_is_kept_while_a_detached_task_draws_on_it() {
     assert!(!root.is_retained().await);
     assert!(root.purge().await);
 }
+
+#[tokio::test]
+async fn a_purge_deletes_a_finished_chain_with_its_replaced_generations() {
+    let mut first = Function::start(json!({})).await;
+    first.mark("start").await;
+    let mut replaced = first.continue_as_new(json!({})).await;
+    replaced.suspend().await;
+    first.task.rewind(json!({ "to": "start" })).await;
+    let last = Function::claim(&first.task).await.continue_as_new(json!({})).await;
+    assert!(!first.purge().await, "the chain is still running");
+    last.finish().await;
+    assert!(first.purge().await);
+    for generation in [first, replaced, last] {
+        assert_eq!(generation.task.send("own", "GET", "", Value::Null).await.status, 404);
+    }
+}
