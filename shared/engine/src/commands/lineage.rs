@@ -4,6 +4,7 @@
 
 mod collection;
 mod continuation;
+mod gaps;
 mod members;
 mod retention;
 

@@ -96,6 +96,23 @@ pub(crate) async fn execute_rewind(
     task: &TaskId,
     request: RewindRequest,
 ) -> Result<RewindOutcome, EngineError> {
+    if let Some(header) = engine.read_header(task).await?
+        && (header.children > 0 || header.lineage.is_some())
+    {
+        let preview = Command::Rewind(Box::new(RewindRequest { digest: None, ..request.clone() }));
+        let refusal = change_task(engine, caller, task, preview).await.err();
+        match refusal {
+            Some(EngineError::Refused(CommandRejection::RewindNotConfirmed(plan))) => {
+                engine.check_rewound_tasks(task, &header, &plan).await?;
+                if request.digest.is_none() {
+                    return Ok(RewindOutcome::Preview(plan));
+                }
+            }
+            // The request may repeat a rewind that has been applied.
+            None | Some(EngineError::Refused(_)) => {}
+            Some(error) => return Err(error),
+        }
+    }
     match change_task(engine, caller, task, Command::Rewind(Box::new(request))).await {
         Err(EngineError::Refused(CommandRejection::RewindNotConfirmed(preview))) => {
             Ok(RewindOutcome::Preview(preview))

@@ -19,6 +19,25 @@ impl Function {
         remover.engine.retain_for_lineage(&id, &header).await.unwrap()
     }
 
+    /// Deletes this generation alone, as retention does.
+    async fn expire(&self) {
+        self.task.idle().await;
+        let (remover, id) = (self.remover(), self.task.id());
+        let (header, version) = remover.read_header(&id).await.unwrap().unwrap();
+        assert!(remover.remove_header(&id, header, version, Vec::new()).await.unwrap());
+    }
+
+    async fn assert_cannot_rerun_without(&self, deleted: &Self) {
+        for (path, body) in
+            [("rewind/plan", json!({ "to": "start" })), ("forks", json!({ "from": "0" }))]
+        {
+            let response = self.task.send("own", "POST", path, body).await;
+            let detail = response.json()["detail"].to_string();
+            assert!(detail.contains(&deleted.task.task), "{path}: {detail}");
+            assert!(detail.contains("has been deleted"), "{path}: {detail}");
+        }
+    }
+
     /// Returns false if the purge is refused.
     async fn purge(&self) -> bool {
         self.task.idle().await;
@@ -56,4 +75,27 @@ async fn a_purge_deletes_a_finished_chain_with_its_replaced_generations() {
     for generation in [first, replaced, last] {
         assert_eq!(generation.task.send("own", "GET", "", Value::Null).await.status, 404);
     }
+}
+
+#[tokio::test]
+async fn a_rerun_across_a_deleted_generation_is_refused() {
+    let mut first = Function::start(json!({})).await;
+    first.mark("start").await;
+    let mut second = first.continue_as_new(json!({})).await;
+    second.pay("pay", 5).await;
+    second.continue_as_new(json!({})).await.suspend().await;
+    second.expire().await;
+    first.assert_cannot_rerun_without(&second).await;
+}
+
+#[tokio::test]
+async fn a_rerun_of_a_deleted_detached_task_is_refused() {
+    let mut parent = Function::start(json!({})).await;
+    parent.mark("start").await;
+    let mut detached = parent.child("notify", json!({}), "none").await;
+    detached.pay("pay", 5).await;
+    detached.finish().await;
+    parent.suspend().await;
+    assert!(detached.purge().await);
+    parent.assert_cannot_rerun_without(&detached).await;
 }

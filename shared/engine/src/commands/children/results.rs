@@ -140,7 +140,7 @@ impl Engine {
         Ok(results)
     }
 
-    async fn child_places(
+    pub(crate) async fn child_places(
         &self,
         task: &TaskId,
         step: &StepId,

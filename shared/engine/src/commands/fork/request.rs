@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::TaskId;
 use standfast_domain::rules::fork::PlanOfTask;
 use standfast_domain::rules::permissions::Identity;
@@ -100,6 +101,10 @@ pub async fn prepare_fork(
     }
     let new = engine.new_task(&caller.principal, key.as_deref());
     let inherited = point.inheritance(&new, &submission.plan, &submission.ceiling).await?;
+    let replaced = inherited.superseded().map(|it| it.replaced.as_slice()).unwrap_or_default();
+    if let Some(why) = engine.find_gap(&of.header.lineage().ledgers, replaced).await? {
+        return Err(EngineError::Refused(CommandRejection::ForkRefused(why)).into());
+    }
     let faults = inherited.ceiling_violations(&submission.ceiling);
     if !faults.is_empty() {
         return Err(RequestError::Plan(PlanRejection { faults, forbidden: true }));

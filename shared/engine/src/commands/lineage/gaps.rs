@@ -1,0 +1,126 @@
+//! Refuses a rewind or fork that could repeat the effects of tasks which no longer exist.
+
+use async_recursion::async_recursion as boxed;
+use standfast_domain::error::CommandRejection;
+use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::queries::rewind_plan::{RewindPlan, TasksChoice};
+use standfast_domain::state::record::{Header, Key, Record};
+use standfast_domain::state::superseded::{ParentStep, ReplacedTasks};
+
+use crate::{Engine, EngineError};
+
+/// The most generations that one rewind or fork replaces. It holds all their headers in memory.
+const REPLACED_GENERATIONS_MAX: usize = 10_000;
+
+/// A task to visit, and whether it is known to have been created.
+type Started = (TaskId, bool);
+
+impl Engine {
+    /// Rejects a rewind unless all tasks that it replaces or depends on exist.
+    #[boxed]
+    pub(crate) async fn check_rewound_tasks(
+        &self,
+        task: &TaskId,
+        header: &Header,
+        plan: &RewindPlan,
+    ) -> Result<(), EngineError> {
+        let mut replaced = Vec::new();
+        for tasks in plan.tasks.iter().filter(|it| it.choice != TasksChoice::Adopt) {
+            let parent = ParentStep::new(task, &tasks.step);
+            replaced.push(ReplacedTasks::in_use(parent, tasks.successor.clone()));
+        }
+        let owners = [header.lineage().budgets.as_slice(), &header.lineage().ledgers].concat();
+        match self.find_gap(&owners, &replaced).await? {
+            Some(why) => Err(CommandRejection::RewindRefused(why).into()),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns why the records of `owners`, or the effects of replaced tasks, cannot all be read.
+    #[boxed]
+    pub(crate) async fn find_gap(
+        &self,
+        owners: &[TaskId],
+        replaced: &[ReplacedTasks],
+    ) -> Result<Option<String>, EngineError> {
+        for owner in owners {
+            if self.read_header(owner).await?.is_none() {
+                return Ok(Some(format!(
+                    "it depends on the budget or the side effects of task {owner}, which has been \
+                     deleted; submit a new task"
+                )));
+            }
+        }
+        let (mut level, mut generations) = (Vec::<Started>::new(), 0);
+        for ReplacedTasks { parent, successor, .. } in replaced {
+            if let Some(successor) = successor {
+                self.start_successor(&parent.task).await?;
+                level.push((successor.clone(), true));
+            } else {
+                level.extend(self.started_by(&parent.task, vec![parent.step.clone()]).await?);
+            }
+        }
+        while !level.is_empty() {
+            let wants = Vec::from_iter(level.iter().map(|(task, _)| (task.clone(), Key::Header)));
+            let records = self.read_each(&wants).await?;
+            for (record, (task, was_created)) in records.into_iter().zip(std::mem::take(&mut level))
+            {
+                let Some(Record::Header(header)) = record else {
+                    if was_created {
+                        return Ok(Some(format!(
+                            "task {task}, which it had started, has been deleted, so its side \
+                             effects are unknown and could be repeated; submit a new task"
+                        )));
+                    }
+                    continue;
+                };
+                if header.children > 0 {
+                    level.extend(self.started_by_any_step(&task).await?);
+                }
+                if let Some(continuation) = header.continued() {
+                    self.start_successor(&task).await?;
+                    level.push((continuation.task.clone(), true));
+                    generations += 1;
+                }
+            }
+            if generations >= REPLACED_GENERATIONS_MAX {
+                return Ok(Some(format!(
+                    "more than {REPLACED_GENERATIONS_MAX} generations follow it; use a later one"
+                )));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn started_by_any_step(&self, task: &TaskId) -> Result<Vec<Started>, EngineError> {
+        let mut found = Vec::new();
+        for chunk in 0.. {
+            let order = self.read(task, &[Key::Order(chunk)]).await?;
+            let Some(Record::Names(steps)) = order.into_values().flatten().next() else { break };
+            found.extend(self.started_by(task, steps).await?);
+        }
+        Ok(found)
+    }
+
+    /// Returns the current tasks of these steps. Withdrawn calls are in a ledger already.
+    async fn started_by(
+        &self,
+        task: &TaskId,
+        steps: Vec<StepId>,
+    ) -> Result<Vec<Started>, EngineError> {
+        let keys = Vec::from_iter(steps.into_iter().map(Key::Step));
+        let mut found = Vec::new();
+        for (key, record) in self.read(task, &keys).await? {
+            let (Key::Step(step), Some(Record::Step(state))) = (key, record) else { continue };
+            let Some(children) = state.children.as_ref().filter(|_| !state.is_withdrawn()) else {
+                continue;
+            };
+            // Other child tasks are deleted only with their parent.
+            let has_detached = children.detached > 0;
+            for child in self.child_places(task, &step, 0..children.started).await? {
+                found.push((child.task, has_detached && child.outcome.is_none()));
+            }
+        }
+        Ok(found)
+    }
+}
