@@ -46,6 +46,8 @@ pub const CHAINS: &str = "chains";
 /// The index of all generations of each chain, including replaced ones. Members are as in
 /// [`CHAINS`].
 pub const GENERATIONS: &str = "generations";
+/// The index of open detached tasks by the chains whose later generations have started them.
+pub const DETACHED: &str = "detached";
 /// The index of open and failed tasks by the other tasks whose budgets and ledgers they use.
 pub const DEPENDENTS: &str = "dependents";
 /// The index of all tasks by age.
@@ -445,6 +447,9 @@ fn lineage_entries(task: &TaskId, header: &Header, entries: &mut Vec<IndexEntry>
     }
     let link =
         |index: &str, other: &TaskId| (index.to_owned(), format!("{other}{SEPARATOR}{task}"));
+    if !header.state.is_final() {
+        entries.extend(lineage.starters.iter().map(|it| link(DETACHED, it)));
+    }
     let has_failed = matches!(header.phase, Phase::Ended { ending: TaskOutcome::Failed, .. });
     if has_failed || !header.state.is_final() {
         let ledgers = lineage.ledgers.iter().filter(|it| !lineage.budgets.contains(it));

@@ -106,6 +106,7 @@ impl Engine {
         let read = |view: &View| Ok((stop_plan::settlement(view)?, view.header()?.clone()));
         let ((mut settlement, header), _) = self.read_consistent(task, read).await?;
         settlement.add_children(&self.job_effects(task, &header).await?);
+        settlement.detached = self.open_detached_tasks(task, &header).await?;
         Ok(settlement)
     }
 

@@ -99,3 +99,23 @@ async fn a_rerun_of_a_deleted_detached_task_is_refused() {
     assert!(detached.purge().await);
     parent.assert_cannot_rerun_without(&detached).await;
 }
+
+#[tokio::test]
+async fn a_cancellation_lists_the_detached_tasks_of_earlier_generations() {
+    let mut first = Function::start(json!({})).await;
+    let early = first.child("notify", json!({}), "none").await;
+    let mut second = first.continue_as_new(json!({})).await;
+    let late = second.child("notify", json!({}), "none").await;
+    let mut third = second.continue_as_new(json!({})).await;
+    third.suspend().await;
+    second.expire().await;
+    let mut expected = [early.task.id(), late.task.id()];
+    expected.sort();
+    assert_eq!(third.task.get("stop-plan").await["detached"], json!(expected));
+    early.finish().await;
+    third.task.ok("own", "stop", json!({})).await;
+    third.task.assert_state("cancelled").await;
+    let report = third.task.get("settlement").await["text"].to_string();
+    assert!(report.contains("keep running") && report.contains(&late.task.task), "{report}");
+    assert!(!report.contains(&early.task.task), "{report}");
+}

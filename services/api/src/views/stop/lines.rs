@@ -1,5 +1,6 @@
 //! The text of stop previews and reports.
 
+use standfast_domain::ids::TaskId;
 use standfast_domain::plan::OnStop;
 use standfast_domain::queries::stop_plan::{
     self as domain, ItemOutcome, ItemState, PlanItem, PlannedAction, SettledItem, StopSubject,
@@ -127,16 +128,18 @@ pub(super) fn plan(base: &TaskRecords, now: Time, planned: &StopPlanSnapshot) ->
         lines.push(named("To resolve", &format!("{unresolved} by {}", by.join(" or "))));
     }
     lines.extend(forks_warning(plan).map(|warning| named("Warning", &warning)));
-    if !plan.detached.is_empty() {
-        let tasks = Vec::from_iter(plan.detached.iter().map(|task| task.as_str()));
-        lines.push(named("Detached", &format!("keep running: {}", names(&tasks))));
-    }
+    lines.extend(detached_line(&plan.detached));
     if !plan.covers_claims {
         let why = "the digest does not cover running attempts, because too many steps are active";
         lines.push(named("", why));
     }
     lines.push(named("To confirm", &command(base, planned)));
     lines
+}
+
+fn detached_line(tasks: &[TaskId]) -> Option<String> {
+    let tasks = Vec::from_iter(tasks.iter().map(TaskId::as_str));
+    (!tasks.is_empty()).then(|| named("Detached", &format!("keep running: {}", names(&tasks))))
 }
 
 /// Sums up the tasks below the one that is stopped.
@@ -443,6 +446,7 @@ pub(super) fn settlement(
             settlement.items.iter().filter(|one| wanted(&one.item)).collect();
         section(name, &found, |settled| settled_line(settled, now), &mut lines);
     }
+    lines.extend(detached_line(&settlement.detached));
     let waits = waits_for(base, settlement);
     section("Awaiting", &waits, |wait| wait.to_string(), &mut lines);
     let unresolved = unresolved_lines(base, settlement);

@@ -3,7 +3,7 @@
 use super::affected_steps::{AffectedSteps, AsOf, StepRecords};
 use super::item::{ItemState, PlanItem, PlannedAction, StopSubject};
 use crate::error::{CommandRejection, DecideError};
-use crate::ids::StepId;
+use crate::ids::{StepId, TaskId};
 use crate::state::hold::Hold;
 use crate::state::outcome::FailureClass;
 use crate::state::record::{
@@ -104,6 +104,8 @@ pub struct Settlement {
     pub items: Vec<SettledItem>,
     /// When the task ended. `None` while the cancellation is in progress.
     pub ended_at: Option<Time>,
+    /// The open tasks that it has started detached. They keep running.
+    pub detached: Vec<TaskId>,
 }
 
 impl Settlement {
@@ -125,7 +127,7 @@ pub fn settlement(view: &View) -> Result<Settlement, DecideError> {
         Phase::Ended { at, .. } => Some(at),
         Phase::Main | Phase::Closing { .. } | Phase::Undoing { .. } | Phase::Finally { .. } => None,
     };
-    Ok(Settlement { items: settled.collect(), stop, ended_at })
+    Ok(Settlement { items: settled.collect(), stop, ended_at, detached: Vec::new() })
 }
 
 impl AffectedSteps<'_> {

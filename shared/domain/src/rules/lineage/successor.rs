@@ -60,6 +60,7 @@ pub fn successor(
             ..chain.clone()
         }),
         budgets: header.lineage().budgets.clone(),
+        starters: header.lineage().starters.clone(),
         ledgers: open_ledgers(view)?,
         ..Lineage::default()
     };
@@ -257,10 +258,13 @@ pub fn child_lineage(parent: &View, step: &StepId) -> Result<Option<Lineage>, De
     let own = header.lineage();
     let mut lineage = Lineage {
         budgets: own.budgets.clone(),
+        starters: own.starters.clone(),
         ledgers: own.ledgers.clone(),
         restart: own.restart.as_ref().map(|it| Restart { step: None, at: it.at }),
         ..Lineage::default()
     };
+    lineage.starters.extend(own.chain.as_ref().map(|chain| chain.first.clone()));
+    lineage.starters.truncate(TREE_DEPTH_MAX);
     if header.has_superseded && definition.call.is_some() {
         lineage.ledgers = open_ledgers(parent)?;
     }

@@ -26,6 +26,9 @@ pub struct Lineage {
     /// The tasks other than its ancestors whose limits it draws on, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub budgets: Vec<TaskId>,
+    /// The first tasks of the chains whose later generations have started it, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub starters: Vec<TaskId>,
     /// Whether detached tasks draw on its own limits.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub shares_budget: bool,
@@ -166,6 +169,7 @@ static ALONE: Lineage = Lineage {
     chain: None,
     continuation: None,
     budgets: Vec::new(),
+    starters: Vec::new(),
     shares_budget: false,
     ledgers: Vec::new(),
     is_collecting: false,

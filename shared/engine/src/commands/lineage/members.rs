@@ -1,8 +1,11 @@
 //! Finds all tasks that a step has started: child tasks, detached tasks and successors.
 
+use std::collections::BTreeSet;
+
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::queries::rewind_plan::RewindPlan;
 use standfast_domain::rules::lineage::replaced_tasks;
+use standfast_domain::state::index::DETACHED;
 use standfast_domain::state::record::{Header, Key, Record};
 use standfast_domain::state::superseded::{ParentStep, ReplacedTasks};
 
@@ -100,7 +103,7 @@ impl Engine {
         mut level: Vec<TaskId>,
         superseded: Option<(TaskId, u32)>,
     ) -> Result<Vec<(TaskId, Header)>, EngineError> {
-        let (mut found, mut seen) = (Vec::new(), std::collections::BTreeSet::new());
+        let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
         while !level.is_empty() {
             level.retain(|task| seen.insert(task.clone()));
             let wants = Vec::from_iter(level.drain(..).map(|task| (task, Key::Header)));
@@ -123,18 +126,45 @@ impl Engine {
         Ok(found)
     }
 
-    /// Returns the open tasks that a task has started detached, directly or through other tasks.
+    /// Returns the open tasks that a task or its chain has started detached, directly or through
+    /// other tasks.
     pub(crate) async fn open_detached_tasks(
         &self,
         task: &TaskId,
         header: &Header,
     ) -> Result<Vec<TaskId>, EngineError> {
-        if header.children == 0 {
-            return Ok(Vec::new());
+        let chain = header.lineage().chain.as_ref();
+        let (mut open, mut level) = (BTreeSet::new(), Vec::new());
+        if header.children > 0 {
+            level = self.all_child_tasks(task).await?;
         }
-        let started = self.with_started(self.all_child_tasks(task).await?, None).await?;
-        let open = started.into_iter().filter(|(_, it)| !it.is_child && !it.state.is_final());
-        Ok(open.map(|(task, _)| task).collect())
+        // The first generation is retained with its chain. The others are covered by the index.
+        if let Some(chain) = chain {
+            open.extend(self.linked_tasks(DETACHED, &chain.first, None).await?.0);
+            if chain.first != *task {
+                level.extend(self.all_child_tasks(&chain.first).await?);
+            }
+        }
+        while !level.is_empty() {
+            let wants = Vec::from_iter(level.drain(..).map(|task| (task, Key::Header)));
+            for (record, (task, _)) in self.read_each(&wants).await?.into_iter().zip(wants) {
+                let Some(Record::Header(header)) = record else { continue };
+                if header.children > 0 {
+                    level.extend(self.all_child_tasks(&task).await?);
+                }
+                if header.lineage().chain.is_some() {
+                    open.extend(self.linked_tasks(DETACHED, &task, None).await?.0);
+                }
+                let (latest, header) = match header.continued() {
+                    Some(_) => self.latest_generation(&task, &header).await?,
+                    None => (task, header),
+                };
+                if !header.is_child && !header.state.is_final() {
+                    open.insert(latest);
+                }
+            }
+        }
+        Ok(Vec::from_iter(open))
     }
 
     /// Adds what only the other tasks of the job know to the preview of a rewind.
