@@ -51,6 +51,8 @@ pub struct StopPlan {
     pub forks: Vec<TaskId>,
     /// The open tasks that it has started detached. They keep running.
     pub detached: Vec<TaskId>,
+    /// Whether the oldest generations of its chain have effects to undo that are not listed.
+    pub omits_generations: bool,
 }
 
 impl StopPlan {
@@ -99,7 +101,15 @@ fn of(walk: &AffectedSteps<'_>, task: &TaskId, mode: StopMode) -> StopPlan {
     }
     let covers_claims = basis::covers_claims(walk);
     let digest = digest::digest(task, mode, &items, covers_claims);
-    StopPlan { mode, items, digest, covers_claims, forks: Vec::new(), detached: Vec::new() }
+    StopPlan {
+        mode,
+        items,
+        digest,
+        covers_claims,
+        forks: Vec::new(),
+        detached: Vec::new(),
+        omits_generations: false,
+    }
 }
 
 /// Returns true for a task that has ended and has something left to undo, or whose child tasks may.

@@ -72,12 +72,14 @@ impl Engine {
             Ok((stop_plan::plans(view, modes)?, view.header()?.clone(), view.forks()?.to_vec()))
         };
         let ((own, header, forks), of_one_moment) = self.read_consistent(task, read).await?;
-        let (children, mut plans) = (self.job_effects(task, &header).await?, Vec::new());
+        let (children, omits_generations) = self.job_effects(task, &header).await?;
+        let mut plans = Vec::new();
         let detached = self.open_detached_tasks(task, &header).await?;
         for (mut plan, basis) in own {
             plan.add_children(task, &children);
             plan.add_forks(&forks);
             plan.detached.clone_from(&detached);
+            plan.omits_generations = omits_generations;
             let with_digest = |basis| StopPlanBasis { digest: plan.digest.clone(), ..basis };
             let basis = basis.filter(|_| of_one_moment).map(with_digest);
             plans.push(StopPlanSnapshot { plan, basis });
@@ -86,18 +88,20 @@ impl Engine {
     }
 
     /// Reads the effects of a task's descendants, and of the earlier generations that it can undo.
+    /// Also returns whether it omits some of those.
     async fn job_effects(
         &self,
         task: &TaskId,
         header: &Header,
-    ) -> Result<Vec<ChildEffects>, EngineError> {
+    ) -> Result<(Vec<ChildEffects>, bool), EngineError> {
         let mut effects = self.descendant_effects(task, header).await?;
-        for (earlier, header) in self.generations_to_undo(header).await? {
+        let (generations, has_more) = self.generations_to_undo(header).await?;
+        for (earlier, header) in generations {
             let below = self.descendant_effects(&earlier, &header).await?;
             let read = |view: &View| stop_plan::child_effects(view, header.created_at, &below);
             effects.push(self.read_consistent(&earlier, read).await?.0);
         }
-        Ok(effects)
+        Ok((effects, has_more))
     }
 
     /// Returns the outcome of a stop so far.
@@ -105,7 +109,9 @@ impl Engine {
     pub async fn settlement(&self, task: &TaskId) -> Result<Settlement, EngineError> {
         let read = |view: &View| Ok((stop_plan::settlement(view)?, view.header()?.clone()));
         let ((mut settlement, header), _) = self.read_consistent(task, read).await?;
-        settlement.add_children(&self.job_effects(task, &header).await?);
+        let (children, omits_generations) = self.job_effects(task, &header).await?;
+        settlement.add_children(&children);
+        settlement.omits_generations = omits_generations;
         settlement.detached = self.open_detached_tasks(task, &header).await?;
         Ok(settlement)
     }

@@ -165,3 +165,16 @@ impl Function {
         assert_eq!(self.task.get("").await["holds"][0]["reason"], "stale_data");
     }
 }
+
+#[tokio::test]
+async fn a_preview_lists_a_bounded_number_of_generations() {
+    let mut latest = Function::start(json!({})).await;
+    for usd in 0..101 {
+        latest.pay_with("pay", usd, json!({ "undo": { "uses": "echo" } })).await;
+        latest = latest.continue_as_new(json!({})).await;
+    }
+    let preview = latest.task.get("stop-plan?mode=undo").await;
+    let items = preview["items"].as_array().unwrap().iter();
+    assert_eq!(items.filter(|item| item["task"].is_string()).count(), 100);
+    assert!(preview["text"].to_string().contains("older generations"), "{}", preview["text"]);
+}

@@ -129,12 +129,17 @@ pub(super) fn plan(base: &TaskRecords, now: Time, planned: &StopPlanSnapshot) ->
     }
     lines.extend(forks_warning(plan).map(|warning| named("Warning", &warning)));
     lines.extend(detached_line(&plan.detached));
+    lines.extend(plan.omits_generations.then(omitted_generations_line));
     if !plan.covers_claims {
         let why = "the digest does not cover running attempts, because too many steps are active";
         lines.push(named("", why));
     }
     lines.push(named("To confirm", &command(base, planned)));
     lines
+}
+
+fn omitted_generations_line() -> String {
+    named("Warning", "older generations have effects that are not listed; `undo` includes them")
 }
 
 fn detached_line(tasks: &[TaskId]) -> Option<String> {
@@ -447,6 +452,7 @@ pub(super) fn settlement(
         section(name, &found, |settled| settled_line(settled, now), &mut lines);
     }
     lines.extend(detached_line(&settlement.detached));
+    lines.extend(settlement.omits_generations.then(omitted_generations_line));
     let waits = waits_for(base, settlement);
     section("Awaiting", &waits, |wait| wait.to_string(), &mut lines);
     let unresolved = unresolved_lines(base, settlement);

@@ -106,6 +106,8 @@ pub struct Settlement {
     pub ended_at: Option<Time>,
     /// The open tasks that it has started detached. They keep running.
     pub detached: Vec<TaskId>,
+    /// Whether the oldest generations of its chain have effects to undo that are not listed.
+    pub omits_generations: bool,
 }
 
 impl Settlement {
@@ -127,7 +129,13 @@ pub fn settlement(view: &View) -> Result<Settlement, DecideError> {
         Phase::Ended { at, .. } => Some(at),
         Phase::Main | Phase::Closing { .. } | Phase::Undoing { .. } | Phase::Finally { .. } => None,
     };
-    Ok(Settlement { items: settled.collect(), stop, ended_at, detached: Vec::new() })
+    Ok(Settlement {
+        items: settled.collect(),
+        stop,
+        ended_at,
+        detached: Vec::new(),
+        omits_generations: false,
+    })
 }
 
 impl AffectedSteps<'_> {

@@ -13,6 +13,8 @@ use crate::{Engine, EngineError};
 
 /// The number of carried signals above which they are written before the successor is created.
 const SIGNALS_PER_COMMIT_MAX: usize = 8;
+/// The most earlier generations whose effects a cancellation's preview or report reads.
+const GENERATIONS_LISTED_MAX: usize = 100;
 
 impl Engine {
     /// Creates the successor of a sealed task, unless it exists.
@@ -125,18 +127,22 @@ impl Engine {
         Ok(())
     }
 
-    /// Returns the earlier generations that a cancellation with `undo` reopens, latest first.
+    /// Returns the latest of the earlier generations that a cancellation with `undo` reopens, and
+    /// whether there are more.
     pub(crate) async fn generations_to_undo(
         &self,
         header: &Header,
-    ) -> Result<Vec<(TaskId, Header)>, EngineError> {
+    ) -> Result<(Vec<(TaskId, Header)>, bool), EngineError> {
         let next = |header: &Header| header.lineage().chain.as_ref()?.undo_next.clone();
         let (mut found, mut earlier) = (Vec::new(), next(header));
         while let Some(task) = earlier {
             let Some(header) = self.read_header(&task).await? else { break };
+            if found.len() == GENERATIONS_LISTED_MAX {
+                return Ok((found, true));
+            }
             earlier = next(&header);
             found.push((task, header));
         }
-        Ok(found)
+        Ok((found, false))
     }
 }
