@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use standfast_protocol::results::TaskResult;
+use standfast_protocol::results::{ResultStatus, TaskResult};
 use standfast_protocol::signals::{SignalRequest, SignalTaskResponse};
 use standfast_protocol::tasks::{
     PauseRequest, PauseResponse, StopMode, StopRequest, StopResponse, TaskState, TaskView,
@@ -116,7 +116,7 @@ impl<O> TaskHandle<O> {
                 true => self.client.wait_for_result(&self.latest()).await?,
                 false => self.client.result(&self.latest()).await?,
             };
-            if !self.follow(&result) {
+            if !self.follow(&result).await {
                 return Ok(result);
             }
         }
@@ -139,17 +139,25 @@ impl<O> TaskHandle<O> {
 
     async fn follow_task(&self, id: &str) -> Result<bool, Error> {
         match self.client.result(id).await {
-            Ok(result) => Ok(self.follow(&result)),
+            Ok(result) => Ok(self.follow(&result).await),
             Err(error) if error.is_passing() => Err(error),
             // The caller may be allowed to send signals, but not to read results.
             Err(_) => Ok(false),
         }
     }
 
-    /// Moves the handle to a result's continuation, and returns whether there is one.
-    fn follow(&self, result: &TaskResult) -> bool {
-        let Some(next) = continuation(&result.output) else { return false };
-        *lock(&self.latest) = next.to_owned();
+    /// Moves the handle to the latest generation, and returns whether that is another task. The
+    /// generations in between may be many, or deleted.
+    async fn follow(&self, result: &TaskResult) -> bool {
+        let next = continuation(&result.output).map(str::to_owned);
+        let may_be_replaced = result.status == ResultStatus::Cancelled && result.task != self.id;
+        if next.is_none() && !may_be_replaced {
+            return false;
+        }
+        let lineage = self.client.get(&result.task).await.ok().and_then(|view| view.lineage);
+        let latest = lineage.and_then(|it| it.latest).filter(|latest| *latest != result.task);
+        let Some(next) = latest.or(next) else { return false };
+        *lock(&self.latest) = next;
         true
     }
 }

@@ -31,6 +31,13 @@ pub async fn name_successor<T>(
     })
 }
 
+/// Returns the latest generation of a task's chain, or else the task. The caller's own request
+/// reports any error.
+pub async fn latest_generation(client: &Client, task: &str) -> String {
+    let lineage = client.get(task).await.ok().and_then(|view| view.lineage);
+    lineage.and_then(|it| it.latest).unwrap_or_else(|| task.to_owned())
+}
+
 /// Returns the ID of the next task, if a task with this output continued as new.
 pub fn successor(output: &Value) -> Option<&str> {
     output.as_object().filter(|fields| fields.len() == 1)?.get("$continued_as")?.as_str()

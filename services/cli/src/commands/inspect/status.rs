@@ -39,8 +39,12 @@ pub struct StatusArgs {
 /// Prints the summary.
 pub async fn execute(args: StatusArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
-    let task = connection.client.get(&args.task).await?;
-    let result = task_result(&connection.client, &args.task).await?;
+    let mut task = connection.client.get(&args.task).await?;
+    let latest = task.lineage.as_ref().and_then(|it| it.latest.clone());
+    if let Some(latest) = latest.filter(|latest| *latest != task.id) {
+        task = connection.client.get(&latest).await?;
+    }
+    let result = task_result(&connection.client, &task.id).await?;
     let is_idle = connection.embedded.is_some();
     connection.close().await;
     if args.json {

@@ -12,7 +12,6 @@ use standfast_sdk::{Client, Error};
 use tokio::time::Instant;
 
 use super::submitted::{self, WaitOptions};
-use crate::commands::control::continuation::successor;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -82,10 +81,7 @@ pub async fn execute(args: StartArgs) -> Result<Exit, CliError> {
     }
     let options =
         WaitOptions { server: &args.server, json: args.json, for_people: args.wait_for_people };
-    let mut ended = submitted::follow(&mut client, &started.id, started.created, &options).await?;
-    while let Some(next) = ended.result.as_ref().and_then(|result| successor(&result.output)) {
-        ended = submitted::follow(&mut client, next, started.created, &options).await?;
-    }
+    let ended = submitted::follow(&mut client, &started.id, started.created, &options).await?;
     submitted::print_outcome(&ended, &options)
 }
 

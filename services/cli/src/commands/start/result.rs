@@ -6,7 +6,9 @@ use clap::Args;
 use standfast_domain::time::Span;
 use standfast_protocol::results::{ResultStatus, TaskResult};
 use standfast_protocol::tasks::TaskState;
+use standfast_sdk::Client;
 
+use crate::commands::control::continuation::{latest_generation, successor};
 use crate::connect::{ApiConnection, IfMissing, ServerArgs, WAIT_RETRY_TIMEOUT, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -76,7 +78,7 @@ pub async fn execute(args: ResultArgs) -> Result<Exit, CliError> {
 
 async fn wait(connection: &ApiConnection, args: &ResultArgs) -> Result<TaskResult, CliError> {
     let (client, timeout) = (&connection.client, args.timeout.unwrap_or(Duration::MAX));
-    let current = client.result(&args.task).await?;
+    let current = latest_result(client, &args.task).await?;
     if current.status != ResultStatus::Pending || timeout.is_zero() {
         return Ok(current);
     }
@@ -94,9 +96,21 @@ async fn wait(connection: &ApiConnection, args: &ResultArgs) -> Result<TaskResul
         Ok(result) => Ok(result?),
         Err(_) => {
             let without_retries = client.clone().retry_timeout(Duration::ZERO);
-            Ok(without_retries.result(&args.task).await.unwrap_or(current))
+            Ok(latest_result(&without_retries, &args.task).await.unwrap_or(current))
         }
     }
+}
+
+/// Returns the result of the latest generation, without waiting.
+async fn latest_result(client: &Client, task: &str) -> Result<TaskResult, CliError> {
+    let mut result = client.result(task).await?;
+    while successor(&result.output).is_some() || result.status == ResultStatus::Cancelled {
+        let latest = latest_generation(client, &result.task).await;
+        let next = Some(latest.as_str()).filter(|latest| *latest != result.task);
+        let Some(next) = next.or(successor(&result.output)).map(str::to_owned) else { break };
+        result = client.result(&next).await?;
+    }
+    Ok(result)
 }
 
 /// Describes what a task is waiting for. Returns nothing if the server does not respond promptly.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use standfast_protocol::tasks::SubmitResponse;
 use standfast_sdk::Client;
 
+use crate::commands::control::continuation::{latest_generation, successor};
 use crate::connect::{ServerArgs, WAIT_RETRY_TIMEOUT, connect_to};
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -36,9 +37,27 @@ pub fn print(submitted: &SubmitResponse, server: &ServerArgs, json: bool) -> Res
     Ok(())
 }
 
-/// Shows a task's progress until it ends or needs outside action. Survives a restart of the server,
-/// after which `client` is connected to the new one.
+/// Shows the progress of a task and its continuations until they end or need outside action.
 pub async fn follow(
+    client: &mut Client,
+    task: &str,
+    is_new: bool,
+    options: &WaitOptions<'_>,
+) -> Result<FollowResult, CliError> {
+    let mut task = task.to_owned();
+    loop {
+        let ended = follow_generation(client, &task, is_new, options).await?;
+        let Some(next) = ended.result.as_ref().and_then(|result| successor(&result.output)) else {
+            return Ok(ended);
+        };
+        // An idempotency key may name a long chain, whose earlier generations have expired.
+        let latest = latest_generation(client, &task).await;
+        task = if latest == task { next.to_owned() } else { latest };
+    }
+}
+
+/// Survives a restart of the server, after which `client` is connected to the new one.
+async fn follow_generation(
     client: &mut Client,
     task: &str,
     mut is_new: bool,
