@@ -282,3 +282,18 @@ async fn a_changed_default_argument_needs_a_new_approval() {
     task.claim("pay").await;
     task.assert_state("running").await;
 }
+
+#[tokio::test]
+async fn a_plan_that_only_runs_a_function_gets_its_options() {
+    let world = installation().await;
+    world
+        .deploy(json!({ "owner": "user:ana", "goal": "Sync", "singleton": true }), json!({}))
+        .await;
+    let plan =
+        json!({ "kind": "other", "goal": "Own", "steps": [{ "id": "main", "uses": "other" }] });
+    let view = world.submit(plan.clone()).await.get("").await;
+    assert_eq!((&view["owner"], &view["goal"]), (&json!("user:ana"), &json!("Own")));
+    for again in [plan, json!({ "function": "other" })] {
+        assert_eq!(world.send("own", "POST", "/v1/tasks", again).await.status, 409);
+    }
+}

@@ -246,13 +246,11 @@ fn child_plan(
         }
     }
     let mut plan = read::read_at(value, at, definitions, faults);
-    if is_start {
-        plan.flow = match join {
-            Join::None => TaskFlow { fairness: None, ..plan.flow },
-            _ => TaskFlow { priority: plan.flow.priority, ..TaskFlow::default() },
-        };
-        plan.retention = plan.retention.filter(|_| join == Join::None);
-    }
+    plan.flow = match join {
+        Join::None => TaskFlow { fairness: None, ..plan.flow },
+        _ => TaskFlow { priority: plan.flow.priority, ..TaskFlow::default() },
+    };
+    plan.retention = plan.retention.filter(|_| join == Join::None);
     plan
 }
 

@@ -93,18 +93,14 @@ impl HandlerDefinition {
         step.defaults.clone_from(&own.defaults);
     }
 
-    /// Applies the definition to a task that starts it, and has set the options for which `is_set`.
+    /// Applies the definition to a task that runs nothing else, and has set the options for which
+    /// `is_set`.
     pub(super) fn apply_to_task(&self, task: &mut Plan, is_set: impl Fn(&str) -> bool) {
         for field in PLAN.fields.iter().filter(|it| self.options.contains(it.name)) {
             if let (Some(Inherited::Task(copy)), false) = (field.inherited, is_set(field.name)) {
                 copy(task, &self.plan);
             }
         }
-        self.apply_lease(task);
-    }
-
-    /// Merges a function's lease into that of a task which runs nothing else.
-    pub(super) fn apply_lease(&self, task: &mut Plan) {
         for (meter, limit) in &mut task.lease.limits {
             *limit = self.lease().limits.get(meter).map_or(*limit, |own| own.changed_by(*limit));
         }

@@ -107,9 +107,10 @@ pub(super) fn read_at(
     let finally = read_steps(&fields, "finally", steps.len(), definitions, faults);
     let mut plan = plan(&fields, steps, finally, faults);
     if let [step] = &plan.steps[..]
+        && step.function
         && let Some(definition) = definitions.of(step)
     {
-        definition.apply_lease(&mut plan);
+        definition.apply_to_task(&mut plan, |option| fields.has(option));
     }
     super::flow::check(&plan.flow, &fields, faults);
     plan
