@@ -297,3 +297,44 @@ async fn a_plan_that_only_runs_a_function_gets_its_options() {
         assert_eq!(world.send("own", "POST", "/v1/tasks", again).await.status, 409);
     }
 }
+
+/// Returns a step that starts the function `other` in another task.
+fn start_other(join: &str) -> Value {
+    let plan = json!({ "function": "other", "wait_for_handlers": true });
+    json!({ "id": "child", "uses": "task", "join": join, "with": { "plan": plan } })
+}
+
+#[tokio::test]
+async fn an_awaited_child_task_competes_for_the_singleton_key() {
+    let world = installation().await;
+    world.deploy(json!({ "singleton": true }), json!({})).await;
+    let start = with(start_other("all"), json!({ "on_failure": "fail" }));
+    let plan = json!({ "kind": "k", "steps": [start] });
+    let first = world.submit(plan.clone()).await;
+    let child = world.claim("main").await;
+    let start = world.send("own", "POST", "/v1/tasks", json!({ "function": "other" })).await;
+    assert_eq!(start.status, 409);
+    world.submit(plan.clone()).await.assert_state("failed").await;
+    world.complete(&child, json!({})).await;
+    first.assert_state("completed").await;
+    let later = world.submit(plan).await;
+    world.run("main", json!({})).await;
+    later.assert_state("completed").await;
+}
+
+#[tokio::test]
+async fn a_singleton_function_can_call_itself() {
+    for mode in ["skip", "join", "replace"] {
+        let world = installation().await;
+        world.deploy(json!({ "singleton": mode }), json!({})).await;
+        let task = world.submit(json!({ "function": "other" })).await;
+        let main = task.claim("main").await;
+        task.make(&main, with(call("child", 0, json!({})), json!({ "step": start_other("all") })))
+            .await;
+        task.run("main", json!({})).await;
+        task.idle().await;
+        assert_eq!(task.status("child").await, "succeeded", "{mode}");
+        task.complete(&main, json!({})).await;
+        task.assert_state("completed").await;
+    }
+}

@@ -225,7 +225,7 @@ fn child_plan(
     definitions: &Definitions,
     faults: &mut FaultCollector,
 ) -> Plan {
-    // A function has the same options wherever it is started, so they are ignored, not refused.
+    // A function has the same options wherever it is started, so none of them is refused.
     let is_start = read::started_handler(value).is_some();
     let refused = [
         ("idempotency_key", "it is already started only once", true),
@@ -248,7 +248,11 @@ fn child_plan(
     let mut plan = read::read_at(value, at, definitions, faults);
     plan.flow = match join {
         Join::None => TaskFlow { fairness: None, ..plan.flow },
-        _ => TaskFlow { priority: plan.flow.priority, ..TaskFlow::default() },
+        _ => TaskFlow {
+            priority: plan.flow.priority,
+            singleton: plan.flow.singleton.filter(|it| !it.exclusion.is_debounce()),
+            ..TaskFlow::default()
+        },
     };
     plan.retention = plan.retention.filter(|_| join == Join::None);
     plan

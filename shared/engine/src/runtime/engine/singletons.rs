@@ -9,7 +9,7 @@ use standfast_domain::flow::{
 use standfast_domain::ids::{PARTITIONS, Principal, TaskId, TaskKind};
 use standfast_domain::rules::flow::FlowCommand;
 use standfast_domain::rules::{Command, Submission};
-use standfast_domain::state::record::{FLOW_FORMAT, Header, Key, Record, StopMode};
+use standfast_domain::state::record::{FLOW_FORMAT, Header, Key, Meta, Record, StopMode};
 
 use super::Engine;
 use crate::ports::crash;
@@ -108,8 +108,10 @@ impl Engine {
         if header.pending_start().is_none() {
             return Ok(None);
         }
-        if let Some(key) = &meta.flow.singleton {
-            let key = KeyRecord::new(&meta.submitted_by, &meta.kind, key);
+        let key = meta.flow.singleton.as_ref();
+        if let Some(key) = key.map(|key| KeyRecord::new(&meta.submitted_by, &meta.kind, key))
+            && !self.is_held_by_ancestor(&key, meta).await?
+        {
             let own = Contender { task: task.clone(), created_at: header.created_at };
             match self.acquire_key(&key, &own).await? {
                 Admission::Lost(owner) => {
@@ -125,6 +127,20 @@ impl Engine {
         }
         self.execute_flow(task, FlowCommand::Start, Vec::new()).await?;
         Ok(None)
+    }
+
+    /// Returns true if a task that waits for this one holds its key. The child task is part of that
+    /// run, and must neither yield to it nor replace it.
+    async fn is_held_by_ancestor(&self, key: &KeyRecord, meta: &Meta) -> Result<bool, EngineError> {
+        let Some(parent) = meta.parent.as_ref().filter(|it| !it.detached) else { return Ok(false) };
+        for (holder, liveness) in self.read_key(key).await?.tasks {
+            if liveness != Liveness::Closed
+                && parent.ancestors.contains(&self.latest_task(&holder.task).await?)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the owner of a task's key, if the task was withdrawn in its favour.
