@@ -50,6 +50,19 @@ impl Scenario {
         self.of(&self.ok("own", "/v1/tasks", body).await["id"])
     }
 
+    /// Submits a plan with a token that has a ceiling.
+    async fn submit_within(&self, ceiling: Value, plan: Value) -> Self {
+        let grant = TokenGrant::new(Principal::new("service:shop").unwrap(), Role::Publisher);
+        let grant = TokenGrant { ceiling: serde_json::from_value(ceiling).unwrap(), ..grant };
+        let token =
+            format!("Bearer {}", self.world.api.tokens().issue(grant).await.unwrap().secret);
+        let headers = [JSON, ("authorization", token.as_str())];
+        let response =
+            self.world.send(request("POST", "/v1/tasks", &headers, plan.to_string())).await;
+        assert!(response.status.is_success(), "{}", response.json());
+        self.of(&response.json()["id"])
+    }
+
     /// Makes a call and asks to run it here. Returns true if it started.
     async fn starts(&self, main: &Value, call: &Value) -> bool {
         let body = json!({ "calls": [call], "start": [call["step"]["id"]] });
@@ -337,4 +350,31 @@ async fn a_singleton_function_can_call_itself() {
         task.complete(&main, json!({})).await;
         task.assert_state("completed").await;
     }
+}
+
+#[tokio::test]
+async fn the_lease_of_a_called_function_stays_within_the_ceiling() {
+    let (own, most) = (json!({ "limits": { "usd": 100 } }), json!({ "limits": { "usd": 1 } }));
+    for (join, is_deployed) in [("all", true), ("all", false), ("none", true), ("none", false)] {
+        let world = installation().await;
+        if is_deployed {
+            world.deploy(json!({ "lease": own }), json!({})).await;
+        }
+        let plan = json!({ "kind": "k", "lease": most, "steps": [start_other(join)] });
+        world.submit_within(json!({ "lease": most }), plan).await.idle().await;
+        world.deploy(json!({ "lease": own }), json!({})).await;
+        let child = world.of(&world.claim("main").await["task"]);
+        let limit = child.usd_limit().await;
+        assert!(limit.as_u64().is_none_or(|it| it <= 1_000_000), "{join} {is_deployed}: {limit}");
+    }
+}
+
+#[tokio::test]
+async fn a_definition_cannot_add_an_undo_that_the_ceiling_forbids() {
+    let plan = json!({ "kind": "k", "wait_for_handlers": true,
+        "steps": [with(step("pay", &[]), json!({ "on_failure": "fail" }))] });
+    let task = installation().await.submit_within(json!({ "handlers": ["echo"] }), plan).await;
+    task.deploy(json!({}), json!({ "effect": "idempotent", "undo": { "uses": "other" } })).await;
+    assert!(task.claims_nothing().await);
+    task.assert_state("failed").await;
 }

@@ -11,6 +11,7 @@ use crate::rules::attempts::end_attempt;
 use crate::rules::decision::{Decision, DecisionContext};
 use crate::rules::leases;
 use crate::rules::steps::transitions;
+use crate::state::ceiling::Ceiling;
 use crate::state::event::{Change, PolicyChange};
 use crate::state::hold::HoldReason;
 use crate::state::lease::Lease;
@@ -41,7 +42,7 @@ pub(super) fn at_claim(
     if caller.is_some() || own.is_some_and(|own| may_add_to(&step.plan, own.step())) {
         let mut next = step.clone();
         strengthen(view, &mut next, own, caller)?;
-        if let Some(why) = objection(step, &next) {
+        if let Some(why) = objection(step, &next, &view.meta()?.ceiling) {
             let class = FailureClass::Permanent;
             return end_attempt::fail_permanently(view, step, state, class, &why, given).map(Some);
         }
@@ -120,16 +121,15 @@ pub(super) fn strengthen(
 }
 
 /// Returns why a step cannot run under its worker's policy, if it cannot.
-fn objection(step: &Definition, next: &Definition) -> Option<String> {
-    let (handler, class) = (step.plan.uses.as_str(), next.plan.effect_class());
+fn objection(step: &Definition, next: &Definition, ceiling: &Ceiling) -> Option<String> {
+    let handler = step.plan.uses.as_str();
     if step.finally && next.plan.approval.is_some() {
         return Some(format!(
             "`{handler}` requires approval, which a cleanup step cannot wait for"
         ));
     }
-    let is_forbidden = step.effects_allowed.as_ref().is_some_and(|it| !it.contains(&class));
-    (is_forbidden && class != step.plan.effect_class())
-        .then(|| format!("`{handler}` is {class}, which the submitter's ceiling does not allow"))
+    let why = ceiling.tool_violation(&next.plan)?;
+    Some(format!("the definition of `{handler}` exceeds the submitter's ceiling: {why}"))
 }
 
 /// Returns the changes for an open call that the function has made again as `sent`.
@@ -200,6 +200,7 @@ fn complete_lease(
     if own.is_empty() {
         return Ok(None);
     }
+    let own = &view.meta()?.ceiling.cap(own.clone());
     let current = view.lease()?.map(|lease| lease.terms.clone()).unwrap_or_default();
     let (mut terms, is_child) = (current.clone().or(own), view.header()?.is_child);
     if is_child {

@@ -228,7 +228,7 @@ impl Ceiling {
         let plans = plan.with_nested().into_iter();
         let mut faults: Vec<Fault> =
             plans.flat_map(|(at, plan)| self.own_violations(plan, &at)).collect();
-        // Child tasks are bounded by this lease, so theirs need no check.
+        // The leases of child tasks are capped instead, when those are created.
         faults.extend(self.lease_violations(&plan.lease));
         faults
     }
@@ -248,6 +248,19 @@ impl Ceiling {
             }
         }
         faults
+    }
+
+    /// Lowers the terms that a lease sets to the ceiling. It is for leases that come from code
+    /// after the submission, which the submitter could not have asked for.
+    pub fn cap(&self, mut lease: Lease) -> Lease {
+        lease.span = lease.span.map(|own| self.lease.span.map_or(own, |most| own.min(most)));
+        for (meter, CeilingAmount(most)) in &self.lease.limits {
+            if let Some(own) = lease.limits.get_mut(meter) {
+                own.limit = own.limit.map(|limit| limit.min(*most));
+                own.grants = own.grants.min(*most);
+            }
+        }
+        lease
     }
 
     /// Returns true if it restricts handlers, queues or effect classes.

@@ -562,8 +562,8 @@ pub fn child_lease(
 ) -> Result<(Lease, Option<u32>), DecideError> {
     let share = (!share.is_empty()).then_some(share);
     let above = parent.leases()?;
-    let mut lease =
-        above.iter().fold(plan.plan.lease.clone(), |own, it| own.within(&it.1.terms, share));
+    let planned = parent.meta()?.ceiling.cap(plan.plan.lease.clone());
+    let mut lease = above.iter().fold(planned, |own, it| own.within(&it.1.terms, share));
     if plan.join == Join::None {
         let ends = above.iter().filter_map(|(_, lease)| lease.terms.ends_at);
         lease.ends_at = ends.chain(lease.ends_at).min();

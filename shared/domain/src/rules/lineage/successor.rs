@@ -157,7 +157,7 @@ fn narrowed(wanted: &Lease, current: Lease) -> Lease {
         own.limit = own.limit.into_iter().chain(limit.limit).min();
         own.ask = own.ask.into_iter().chain(limit.ask).min();
     }
-    let (span, ends_at) = (wanted.span.or(current.span), current.ends_at);
+    let (span, ends_at) = (wanted.span.into_iter().chain(current.span).min(), current.ends_at);
     Lease { limits, span, ends_at, ..wanted.clone().within(&current, None) }
 }
 
