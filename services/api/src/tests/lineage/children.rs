@@ -133,3 +133,21 @@ async fn a_successor_shares_the_budget_with_a_task_that_a_child_has_detached() {
     assert!(detached.spend("a", 0.6).await);
     assert!(!second.spend("a", 0.6).await);
 }
+
+#[tokio::test]
+async fn a_grant_keeps_a_detached_task_within_every_limit_of_its_starter() {
+    let limits = json!({ "usd": 1, "tokens": 50 });
+    let mut starter = Function::start(json!({ "lease": { "limits": limits } })).await;
+    let own = json!({ "lease": { "limits": { "usd": 100 } } });
+    starter.start_task("notify", json!({}), "none", own, json!({})).await;
+    let mut detached = Function::claim(&starter.task).await;
+    assert!(detached.spend("a", 0.75).await);
+    assert!(!detached.spend("b", 0.75).await);
+    detached.task.ok("own", "answers", json!({ "answer": "grant" })).await;
+    let lease = detached.task.get("lease").await;
+    let limit = |meter: &str| {
+        let mut limits = lease["limits"].as_array().unwrap().iter();
+        limits.find(|it| it["meter"] == meter).unwrap()["limit_micros"].clone()
+    };
+    assert_eq!([limit("usd"), limit("tokens")], [json!(1_750_000), json!(50_000_000)]);
+}

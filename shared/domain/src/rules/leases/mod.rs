@@ -374,11 +374,8 @@ pub(super) fn grant(
     match (&hold.limit, step) {
         (Some(held), _) => {
             let limit = terms.limits.get(&held.meter).copied().unwrap_or_default();
-            let granted = match shared_limit(view, &held.meter)? {
-                Some(own) if limit.ask.or(limit.limit).is_none() => own,
-                _ => limit.granted(held.needed),
-            };
-            terms.limits.insert(held.meter.clone(), granted);
+            terms.limits.insert(held.meter.clone(), limit.granted(held.needed));
+            adopt_shared_limits(view, &mut terms)?;
         }
         (None, Some(step)) => {
             let plan = &view.definition(step)?.plan;
@@ -410,14 +407,21 @@ pub(super) fn grant(
     changed(view, terms, None)
 }
 
-/// Returns the limit with which a task leaves a budget that it shares: what it has spent, and what
-/// a `grant` would add to that budget.
-fn shared_limit(view: &View, meter: &Meter) -> Result<Option<Limit>, DecideError> {
-    let spent = view.lease()?.map_or(0, |lease| lease.total_spent(meter.as_str()));
+/// Bounds every meter of the shared budgets that a task leaves: by what it has spent, and what a
+/// `grant` would add to that budget.
+fn adopt_shared_limits(view: &View, terms: &mut Lease) -> Result<(), DecideError> {
     let others = &view.header()?.lineage().budgets;
-    let mut shared = view.shared_budgets()?.into_iter().filter(|(task, _)| others.contains(task));
-    let limit = shared.find_map(|(_, lease)| lease.terms.limits.get(meter));
-    Ok(limit.map(|it| Limit { limit: Some(spent + it.grants.max(ONE)), ask: None, ..*it }))
+    let shared = view.shared_budgets()?.into_iter().filter(|(task, _)| others.contains(task));
+    let limits = shared.flat_map(|(_, lease)| &lease.terms.limits);
+    for (meter, it) in limits.filter(|(_, it)| it.limit.or(it.ask).is_some()) {
+        let spent = view.lease()?.map_or(0, |lease| lease.total_spent(meter.as_str()));
+        let (most, own) = (spent + it.grants.max(ONE), terms.limits.get(meter).copied());
+        let own = own.unwrap_or_default();
+        if is_shared(meter.as_str()) && own.limit.is_none_or(|own| own > most) {
+            terms.limits.insert(meter.clone(), Limit { limit: Some(most), ask: own.ask, ..*it });
+        }
+    }
+    Ok(())
 }
 
 /// Stops drawing on the budgets of other tasks, because an operator has set the task's own limits.
