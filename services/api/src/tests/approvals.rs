@@ -285,9 +285,40 @@ async fn a_final_added_approval_guards_the_steps_after_its_adder() {
 async fn a_modification_by_other_approvers_needs_the_guard_too() {
     let own = json!({ "approval": { "by": "user:ben" } });
     let task = approved(&[with(pay("ask", "10"), own)]).await;
+    modify_as_ben(&task).await;
+    assert_asks_again(&task, 9000).await;
+}
+
+/// Changes the amount of `pay` to 9000, as its own approver.
+async fn modify_as_ben(task: &Scenario) {
+    task.idle().await;
     let digest = task.question("pay").await["digest"].clone();
     let modify = json!({ "answer": "modify", "digest": digest, "input": { "usd": 9000 } });
     task.ok("ben", "steps/pay/answers", modify).await;
+}
+
+#[tokio::test]
+async fn a_modification_needs_a_guard_that_was_added_too() {
+    let own = json!({ "approval": { "by": "user:ben" } });
+    let task = Scenario::start(json!([step("think", &[]), with(pay("think", "10"), own)])).await;
+    task.add("think", json!([ask(json!({}))])).await;
+    task.answer("ana", "ask", "approve").await;
+    modify_as_ben(&task).await;
+    assert_asks_again(&task, 9000).await;
+}
+
+#[tokio::test]
+async fn a_resent_approval_does_not_decide_for_the_next_guard() {
+    let second = ask(json!({ "by": ["user:ana", "user:ben"] }));
+    let second = with(second, json!({ "id": "second", "needs": ["ask"] }));
+    let own = json!({ "approval": { "by": "user:ben" } });
+    let task = approved(&[second, with(pay("second", "10"), own)]).await;
+    task.answer("ana", "second", "approve").await;
+    modify_as_ben(&task).await;
+    let approval = json!({ "answer": "approve", "digest": task.question("pay").await["digest"] });
+    for status in [200, 409] {
+        assert_eq!(task.try_answer("ana", "pay", approval.clone()).await.status, status);
+    }
     assert_asks_again(&task, 9000).await;
 }
 

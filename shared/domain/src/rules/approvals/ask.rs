@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 pub use self::request::approval_request_content;
 use self::request::description;
 pub(crate) use self::request::{ResolvedApprovalRequest, check_at_claim, renew, request};
-use self::request::{address, request_changes, with_all_guards};
+use self::request::{next_request, request_changes};
 use super::audience::{is_approver, matches_actor};
 use super::standing;
 use crate::canonical::approval_digest;
@@ -291,11 +291,7 @@ fn approved(
     input: &Value,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    let request = with_all_guards(view, definition, state, request, input)?;
-    if let Some(renewal) = &request.renewal
-        && renewal.current as usize + 1 < renewal.guards.len()
-    {
-        let (next, hold) = address(view, definition, request.clone(), renewal.current + 1, given)?;
+    if let Some((next, hold)) = next_request(view, definition, state, request, input, given)? {
         return Ok(request_changes(definition, state, next, hold, None).into());
     }
     if let Uses::Task(_) = definition.plan.uses {

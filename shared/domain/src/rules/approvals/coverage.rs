@@ -142,7 +142,7 @@ fn renewal_after_undo(
 }
 
 /// Returns the guards in a step's definition and those added later, and requests their records.
-fn all_guards(
+pub(super) fn all_guards(
     view: &View,
     definition: &Definition,
     state: &StepState,

@@ -7,6 +7,7 @@ use crate::error::{CommandRejection, DecideError};
 use crate::ids::Principal;
 use crate::plan::{ApprovalRequestPlan, EFFECT_LABELS_FIELD, EffectClass, Uses};
 use crate::rules::approvals::audience::{hold, step_approvers};
+use crate::rules::approvals::coverage::all_guards;
 use crate::rules::approvals::standing;
 use crate::rules::decision::{Decision, DecisionContext, digest};
 use crate::rules::effects::holds;
@@ -190,17 +191,38 @@ pub(crate) fn renew(
     Ok(request(view, definition, state, Some(renewal), &stored, given)?.changes)
 }
 
-/// Extends a request to all guards of a step whose input an approver has modified.
-pub(super) fn with_all_guards(
+/// Returns the request to the next approvers, if an approved request has not passed all its guards.
+/// It has a digest of its own, so that a resent answer cannot decide for a second guard.
+pub(super) fn next_request(
     view: &View,
     definition: &Definition,
     state: &StepState,
     request: &ApprovalRequestState,
     input: &Value,
-) -> Result<ApprovalRequestState, DecideError> {
-    let mut request = request.clone();
+    given: &DecisionContext,
+) -> Result<Option<(ApprovalRequestState, Hold)>, DecideError> {
+    let renewal = with_all_guards(view, definition, state, request)?;
+    let Some(renewal) = renewal.filter(|it| it.current as usize + 1 < it.guards.len()) else {
+        return Ok(None);
+    };
+    let (guard, id) = (renewal.current + 1, request_id(view, definition, state)?);
+    let mut next = ApprovalRequestState { id, renewal: Some(renewal), ..request.clone() };
+    let described = description(view, definition, state)?;
+    let by = request.modified_by.as_ref().or(state.input_modified_by());
+    next.digest =
+        approval_digest(&approval_request_content(definition, &next, input, &described, by));
+    address(view, definition, next, guard, given).map(Some)
+}
+
+/// Returns a request's renewal, extended to all guards if an approver has modified the input.
+fn with_all_guards(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+    request: &ApprovalRequestState,
+) -> Result<Option<Renewal>, DecideError> {
     if request.modified_by.is_none() || !matches!(definition.plan.uses, Uses::Handler(_)) {
-        return Ok(request);
+        return Ok(request.renewal.clone());
     }
     let mut renewal = request.renewal.clone().unwrap_or_else(|| Renewal {
         reason: "another approver modified the input".to_owned(),
@@ -212,21 +234,10 @@ pub(super) fn with_all_guards(
             .collect(),
         current: 0,
     });
-    let mut missing = definition.guards.clone();
+    let mut missing = all_guards(view, definition, state)?;
     missing.retain(|guard| !renewal.guards.iter().any(|it| it.has_same_approvers(guard)));
-    if !missing.is_empty() {
-        renewal.guards.extend(missing);
-        request.renewal = Some(renewal);
-        let described = description(view, definition, state)?;
-        request.digest = approval_digest(&approval_request_content(
-            definition,
-            &request,
-            input,
-            &described,
-            request.modified_by.as_ref(),
-        ));
-    }
-    Ok(request)
+    renewal.guards.extend(missing);
+    Ok(Some(renewal))
 }
 
 fn hold_reason(definition: &Definition) -> HoldReason {
@@ -238,7 +249,7 @@ fn hold_reason(definition: &Definition) -> HoldReason {
 }
 
 /// Addresses a request to the step's approvers, or to those of one guard of its renewal.
-pub(super) fn address(
+fn address(
     view: &View,
     definition: &Definition,
     mut request: ApprovalRequestState,
