@@ -165,9 +165,10 @@ async fn an_uncertain_effect_ends_a_run_and_its_answer_lets_it_complete() {
     write(directory, "plan.json", plan);
     let text = run(directory, &["run", "plan.json"], 4);
     let task = newest(directory);
-    let happened = format!("standfast answer {task}/only happened --receipt '{{…}}'");
+    let happened = format!("standfast answer {task}/only happened --digest ");
     let not_happened = format!("standfast answer {task}/only not_happened");
     assert!(text.contains(&happened) && text.contains(&not_happened), "{text}");
+    assert!(text.contains(" --receipt '{…}'"), "{text}");
     assert!(text.contains(&format!("key {task}/only/main/1")), "{text}");
 
     let text = run(directory, &["effects", &task], 0);

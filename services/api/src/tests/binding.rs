@@ -72,3 +72,18 @@ async fn an_answer_to_a_hold_that_was_replaced_is_refused() {
     }
     task.assert_state("blocked").await;
 }
+
+#[tokio::test]
+async fn a_suggested_command_answers_only_the_hold_that_it_was_shown_for() {
+    let task = Scenario::start(json!([guarded("pay", &[])])).await;
+    let failure = json!({ "status": "failed", "class": "permanent", "message": "m" });
+    for word in ["approve", "retry"] {
+        task.idle().await;
+        let text = task.get("explain").await["why"]["text"].to_string();
+        let (_, rest) = text.split_once(&format!("/pay {word} --digest ")).expect(&text);
+        let answer = json!({ "answer": word, "digest": rest.split(' ').next() });
+        assert!(is_accepted(&task, "steps/pay/answers", &answer).await, "{answer}");
+        task.run("pay", failure.clone()).await;
+        assert!(!is_accepted(&task, "steps/pay/answers", &answer).await, "{answer}");
+    }
+}

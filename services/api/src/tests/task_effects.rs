@@ -103,9 +103,10 @@ async fn an_uncertain_effect_is_listed_explained_and_settled() {
     assert_eq!(listed[0]["request"]["value"], json!({"amount": 120}));
     assert_eq!(listed[0]["says"], "120.00 EUR to \\u{1b}bob");
     let start = format!("standfast answer {task}/pay");
+    let bound = digest_flag(&world, &task).await;
     let command = |n: usize| listed[0]["answers"][n]["command"].as_str().unwrap();
-    assert_eq!(command(0), format!("{start} happened --receipt '{{…}}'"));
-    assert_eq!(command(1), format!("{start} not_happened"));
+    assert_eq!(command(0), format!("{start} happened {bound} --receipt '{{…}}'"));
+    assert_eq!(command(1), format!("{start} not_happened {bound}"));
     let not_yet = listed[0]["answers"][1]["effect"].as_str().unwrap();
     assert!(not_yet.contains("; accepted after "), "the request may be under way: {not_yet}");
 
@@ -120,7 +121,7 @@ async fn an_uncertain_effect_is_listed_explained_and_settled() {
     let line = |n: usize| why[n + 1].as_str().unwrap().to_owned();
     assert!(line(1).starts_with("The attempt ended") && line(1).contains("no answer"), "{why:?}");
     assert!(line(3).contains(&format!("Look up key {key}")), "{why:?}");
-    assert!(line(4).contains(&format!("{start} happened --receipt '{{…}}'")), "{why:?}");
+    assert!(line(4).contains(&format!("{start} happened {bound} --receipt '{{…}}'")), "{why:?}");
 
     let path = format!("/v1/tasks/{task}/steps/pay/answers");
     let answer = json!({"answer": "happened", "receipt": {"id": "ch_5"}});
@@ -215,10 +216,18 @@ async fn several_uncertain_effects_of_a_step_are_told_apart_in_the_commands() {
     }
     world.complete(&claim, json!({"status": "failed", "class": "timeout", "message": "m"})).await;
     let listed = effects(&world, &task).await;
+    let start =
+        format!("standfast answer {task}/pay not_happened {}", digest_flag(&world, &task).await);
     for (n, name) in ["mail", "main"].into_iter().enumerate() {
         let command = listed[n]["answers"][1]["command"].as_str().unwrap();
-        assert_eq!(command, format!("standfast answer {task}/pay not_happened --effect {name}"));
+        assert_eq!(command, format!("{start} --effect {name}"));
     }
+}
+
+/// Returns the flag that binds a command to the hold of the step `pay`.
+async fn digest_flag(world: &TestApi, task: &str) -> String {
+    let step = world.get(&format!("/v1/tasks/{task}/steps/pay")).await.json();
+    format!("--digest {}", &step["hold"]["digest"].as_str().unwrap()[..16])
 }
 
 #[tokio::test]

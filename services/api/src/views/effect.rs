@@ -30,7 +30,8 @@ pub(crate) fn answers(
     let named = (open > 1 || name != MAIN_EFFECT).then_some(name);
     let reason = HoldReason::UncertainEffect;
     let answers = [Answer::Happened, Answer::NotHappened];
-    let about = hold::AnswerTarget { step: Some(&source.step), effect: named };
+    let digest = source.hold_digest.as_deref();
+    let about = hold::AnswerTarget { step: Some(&source.step), effect: named, digest };
     let views = answers.map(|answer| hold::answer_view(base, about, reason, answer));
     let [happened, mut not_happened] = match source.is_final {
         true => views.map(hold::without_effect),

@@ -17,6 +17,9 @@ use crate::views::text::{plain, span};
 /// The message of a relative timer in a paused task.
 const PAUSED_CLOCK: &str = "the timer is suspended while the task is paused";
 
+/// Hex digits of a digest that are shown, enough to pass with an answer.
+const DIGEST_CHARS: usize = 16;
+
 /// The subject of an answer.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct AnswerTarget<'a> {
@@ -24,10 +27,23 @@ pub(crate) struct AnswerTarget<'a> {
     pub step: Option<&'a StepId>,
     /// The effect, where it must be named.
     pub effect: Option<&'a str>,
+    /// The digest of the open hold or request. It keeps a command from answering a later one.
+    pub digest: Option<&'a str>,
 }
 
-/// Renders a hold of a step or task.
-pub(crate) fn view(base: &TaskRecords, now: Time, step: Option<&StepId>, hold: &Hold) -> HoldView {
+/// Shortens a digest for display.
+pub(crate) fn short_digest(digest: &str) -> &str {
+    digest.get(..DIGEST_CHARS).unwrap_or(digest)
+}
+
+/// Renders a hold of a step or task. `request` is the digest of the step's latest request.
+pub(crate) fn view(
+    base: &TaskRecords,
+    now: Time,
+    step: Option<&StepId>,
+    hold: &Hold,
+    request: Option<&str>,
+) -> HoldView {
     let class = match hold.reason.class() {
         Class::Waiting => HoldClass::Waiting,
         Class::Blocked => HoldClass::Blocked,
@@ -65,7 +81,7 @@ pub(crate) fn view(base: &TaskRecords, now: Time, step: Option<&StepId>, hold: &
         }),
         deadline,
         ends_by,
-        answers: answers(base, step, hold),
+        answers: answers(base, step, hold, request),
         effect: hold.effect.as_ref().map(|effect| HeldEffectView {
             name: effect.name.clone(),
             key: effect.key.clone(),
@@ -125,7 +141,8 @@ pub(crate) fn child_question(
     found: &BlockedChildren,
 ) -> Option<HoldView> {
     let first = found.approval_requests.first()?;
-    let mut view = view(&first.records, now, Some(&first.step), &first.hold);
+    let request = first.state.ask.as_ref().map(|it| it.digest.as_str());
+    let mut view = view(&first.records, now, Some(&first.step), &first.hold, request);
     let more =
         if found.approval_requests.len() > 1 { " (`standfast inbox` lists more)" } else { "" };
     view.message =
@@ -138,9 +155,16 @@ pub(crate) fn child_question(
 }
 
 /// Renders the possible answers to a hold.
-pub(crate) fn answers(base: &TaskRecords, step: Option<&StepId>, hold: &Hold) -> Vec<AnswerView> {
+pub(crate) fn answers(
+    base: &TaskRecords,
+    step: Option<&StepId>,
+    hold: &Hold,
+    request: Option<&str>,
+) -> Vec<AnswerView> {
+    let own = hold_digest(&base.task, step, hold);
+    let digest = own.as_deref().or(request);
     let effect = hold.effect.as_ref().map(|effect| effect.name.as_str());
-    let about = AnswerTarget { step, effect: effect.filter(|name| *name != MAIN_EFFECT) };
+    let about = AnswerTarget { step, effect: effect.filter(|name| *name != MAIN_EFFECT), digest };
     let name = step.map_or("the task", StepId::as_str);
     let view = |answer: &Answer| AnswerView {
         effect: hold.effect_of(*answer).replace("{}", name),
@@ -213,9 +237,11 @@ fn command(base: &TaskRecords, about: AnswerTarget<'_>, answer: Answer) -> Strin
         | Answer::Grant
         | Answer::Stop => String::new(),
     };
+    let bound =
+        about.digest.map_or_else(String::new, |it| format!(" --digest {}", short_digest(it)));
     match about.step {
-        Some(step) => format!("standfast answer {}/{step} {answer}{rest}", base.task),
-        None => format!("standfast answer {} {answer}", base.task),
+        Some(step) => format!("standfast answer {}/{step} {answer}{bound}{rest}", base.task),
+        None => format!("standfast answer {} {answer}{bound}", base.task),
     }
 }
 
@@ -231,13 +257,14 @@ mod tests {
         let base = base();
         let step = StepId::new("pay").unwrap();
         let hold = Hold::new(HoldReason::Failures, "it\u{1b}broke", Time(0));
-        let view = view(&base, Time(1), Some(&step), &hold);
+        let view = view(&base, Time(1), Some(&step), &hold, None);
         assert_eq!(view.ends_by, ["user:ana", "group:finance"]);
         assert_eq!(view.suggested.as_deref(), Some("retry"));
         assert_eq!(view.message, "it\\u{1b}broke");
         let commands: Vec<_> = view.answers.iter().map(|a| a.command.as_str()).collect();
         let task = &base.task;
-        assert_eq!(commands[0], format!("standfast answer {task}/pay retry"));
+        let digest = short_digest(view.digest.as_deref().unwrap());
+        assert_eq!(commands[0], format!("standfast answer {task}/pay retry --digest {digest}"));
         assert_eq!(commands.len(), 4);
     }
 
@@ -245,7 +272,7 @@ mod tests {
     fn a_wait_for_tasks_says_how_many_have_ended_and_who_needs_a_person() {
         let (base, step) = (base(), StepId::new("all").unwrap());
         let hold = Hold::new(HoldReason::Task, "waits for 9 child tasks", Time(0));
-        let mut view = view(&base, Time(1), Some(&step), &hold);
+        let mut view = view(&base, Time(1), Some(&step), &hold, None);
         add_children_counts(&mut view, &ChildrenState::new(9));
         assert_eq!(view.message, "waits for 9 child tasks");
         let some = ChildrenState { completed: 4, cancelled: 1, ..ChildrenState::new(9) };
@@ -271,16 +298,18 @@ mod tests {
             let effect =
                 HeldEffect { name: name.to_owned(), key, request_sha256: None, requests: None };
             let hold = Hold::new(HoldReason::UncertainEffect, "sent or not", Time(0));
-            let view = view(&base, Time(1), Some(&step), &Hold { effect: Some(effect), ..hold });
+            let view =
+                view(&base, Time(1), Some(&step), &Hold { effect: Some(effect), ..hold }, None);
             let effect = view.effect.unwrap();
             assert_eq!((effect.name.as_str(), view.suggested), (name, None));
             assert_eq!(effect.key, format!("K/pay/{name}/1"));
             let commands = view.answers.iter().map(|answer| answer.command.as_str());
             let start = format!("standfast answer {}/pay", base.task);
+            let bound = format!("--digest {}", short_digest(view.digest.as_deref().unwrap()));
             let expected = [
-                format!("{start} happened{named} --receipt '{{…}}'"),
-                format!("{start} not_happened{named}"),
-                format!("{start} stop"),
+                format!("{start} happened {bound}{named} --receipt '{{…}}'"),
+                format!("{start} not_happened {bound}{named}"),
+                format!("{start} stop {bound}"),
             ];
             assert_eq!(commands.collect::<Vec<_>>(), expected);
         }
@@ -289,7 +318,7 @@ mod tests {
     #[test]
     fn a_timer_ends_by_itself_and_suggests_nothing() {
         let hold = Hold { due: Some(Time(1)), ..Hold::new(HoldReason::Timer, "", Time(0)) };
-        let view = view(&base(), Time(0), None, &hold);
+        let view = view(&base(), Time(0), None, &hold, None);
         assert_eq!(view.ends_by[0], "the timer");
         assert_eq!((view.suggested, view.then.as_deref()), (None, Some("go_on")));
     }
@@ -304,15 +333,15 @@ mod tests {
         };
         let until = Hold { paused_ms: None, ..for_a_span.clone() };
         base.gate.paused_at = Some(Time(20_000));
-        let paused = view(&base, Time(30_000), Some(&step), &for_a_span);
+        let paused = view(&base, Time(30_000), Some(&step), &for_a_span, None);
         assert_eq!((paused.deadline, paused.then), (None, None));
         assert_eq!(paused.message, format!("{PAUSED_CLOCK}; 40 s remaining"));
         assert_eq!(paused.ends_by[0], "the timer, once the task is resumed");
-        let fixed = view(&base, Time(30_000), Some(&step), &until);
+        let fixed = view(&base, Time(30_000), Some(&step), &until, None);
         assert_eq!(fixed.deadline.as_deref(), Some("1970-01-01T00:01:00.000Z"));
 
         (base.gate.paused_at, base.gate.paused_ms) = (None, 15_000);
-        let resumed = view(&base, Time(40_000), Some(&step), &for_a_span);
+        let resumed = view(&base, Time(40_000), Some(&step), &for_a_span, None);
         assert_eq!(resumed.deadline.as_deref(), Some("1970-01-01T00:01:15.000Z"));
         assert_eq!(resumed.message, "waiting until 1970-01-01T00:01:15.000Z");
     }

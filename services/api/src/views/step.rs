@@ -152,8 +152,10 @@ pub(crate) fn view(parts: StepDetails<'_>) -> StepView {
             None => record.details.as_deref().map(plain),
         },
         failure: record.failure.as_deref().map(failure),
-        hold: open_hold(phase, definition.step_group(), &record)
-            .map(|open| hold::view(base, now, Some(&plan.id), open)),
+        hold: open_hold(phase, definition.step_group(), &record).map(|open| {
+            let request = record.ask.as_ref().map(|it| it.digest.as_str());
+            hold::view(base, now, Some(&plan.id), open, request)
+        }),
         artifacts: artifacts.iter().map(|found| artifact(base, &plan.id, found)).collect(),
         cost_usd_micros: record.cost_usd_micros,
         children: record.children.as_deref().map(child_counts),

@@ -135,10 +135,11 @@ pub(crate) fn holds(summary: &TaskSummary) -> Vec<standfast_protocol::holds::Hol
     if base.header.state.is_final() {
         return Vec::new();
     }
-    let own = base.gate.holds.iter().map(|open| hold::view(base, summary.now, None, open));
+    let own = base.gate.holds.iter().map(|open| hold::view(base, summary.now, None, open, None));
     let of_steps = summary.active_steps.iter().filter_map(|live| {
         let open = open_hold(&base.header.phase, live.step_group, &live.state)?;
-        let mut view = hold::view(base, summary.now, Some(&live.step), open);
+        let request = live.state.ask.as_ref().map(|it| it.digest.as_str());
+        let mut view = hold::view(base, summary.now, Some(&live.step), open, request);
         if let Some(children) = &live.state.children
             && open.reason == HoldReason::Task
         {

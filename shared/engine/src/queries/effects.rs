@@ -10,7 +10,10 @@ use std::sync::Arc;
 use async_recursion::async_recursion as boxed;
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::StepId;
-use standfast_domain::state::record::{Effect, EffectStatus, Effects, Key, Payload, Record};
+use standfast_domain::rules::hold_digest;
+use standfast_domain::state::record::{
+    Effect, EffectStatus, Effects, Key, Payload, Record, StepStatus,
+};
 use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
 
@@ -91,6 +94,8 @@ pub struct StepEffects {
     pub running: bool,
     /// Whether the step will never run again.
     pub is_final: bool,
+    /// The digest of the step's hold, if it is held.
+    pub hold_digest: Option<String>,
 }
 
 /// The data exchanged by a side effect.
@@ -287,9 +292,13 @@ async fn read_steps(
         let Some(Record::Effects(effects)) = found.remove(&effects) else { continue };
         let past = base.header.phase.is_past(base.meta.step_group(step));
         let is_final = past || state.is_settled();
+        let hold_digest = match &state.status {
+            StepStatus::Held { hold } if !past => hold_digest(&base.task, Some(step), hold),
+            _ => None,
+        };
         steps.push((
             position,
-            Arc::new(StepEffects { step: step.clone(), effects, running, is_final }),
+            Arc::new(StepEffects { step: step.clone(), effects, running, is_final, hold_digest }),
         ));
     }
     Ok(steps)

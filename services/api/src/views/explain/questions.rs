@@ -2,12 +2,11 @@
 
 use standfast_protocol::questions::Question;
 
+use crate::views::hold::short_digest;
 use crate::views::text::{line, plain};
 
 /// Characters of a text of the plan, or of an input, within a line.
 const TEXT_CHARS_MAX: usize = 160;
-/// Hex digits of a digest that are shown, enough to pass with an answer.
-const DIGEST_CHARS: usize = 16;
 
 /// Summarises a request, ending with the command that shows it in full.
 pub(super) fn lines(question: &Question) -> Vec<String> {
@@ -31,7 +30,7 @@ pub(super) fn lines(question: &Question) -> Vec<String> {
         };
         lines.push(format!("  requires {} approvals; approved by {so_far}", question.quorum));
     }
-    let digest = question.digest.get(..DIGEST_CHARS).unwrap_or(&question.digest);
+    let digest = short_digest(&question.digest);
     lines.push(format!("  digest {digest}; full request: standfast inbox --json"));
     lines
 }

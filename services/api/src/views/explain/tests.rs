@@ -91,7 +91,14 @@ fn hold_for(reason: HoldReason) -> Hold {
 /// The answers that are open while it is not known whether `seen` has happened.
 fn uncertain(seen: EffectDetails, over: bool) -> EffectDetails {
     let effects = BTreeMap::from([(seen.name.clone(), seen.effect.clone())]);
-    let touched = StepEffects { step: seen.step.clone(), effects, running: false, is_final: over };
+    let hold_digest = (!over).then(|| "0".repeat(64));
+    let touched = StepEffects {
+        step: seen.step.clone(),
+        effects,
+        running: false,
+        is_final: over,
+        hold_digest,
+    };
     EffectDetails {
         answers: super::super::effect::answers(
             &touched,
@@ -153,7 +160,15 @@ fn with_effects(
 }
 
 fn text(explanation: &TaskExplanation) -> String {
-    explanation.lines().join("\n").replace(&explanation.task.id, "TASK")
+    let text = explanation.lines().join("\n").replace(&explanation.task.id, "TASK");
+    let masked = |line: &str| match line.split_once("--digest ") {
+        Some((command, rest)) if command.contains("standfast answer ") => {
+            let rest = rest.trim_start_matches(|it: char| it.is_ascii_hexdigit());
+            format!("{command}--digest DIGEST{rest}")
+        }
+        _ => line.to_owned(),
+    };
+    Vec::from_iter(text.lines().map(masked)).join("\n")
 }
 
 fn explanation(

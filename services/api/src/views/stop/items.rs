@@ -59,7 +59,7 @@ pub(super) fn to_settle(
     }
     let base = &*task_of(base, &settled.item);
     if let Some((step, held)) = &settled.hold {
-        return (hold::ends_by(base, held.reason), hold::answers(base, Some(step), held));
+        return (hold::ends_by(base, held.reason), hold::answers(base, Some(step), held, None));
     }
     match (&settled.outcome, &settled.item.subject) {
         (ItemOutcome::NeedsAnswer, StopSubject::Effect { step, name, .. }) => {
@@ -74,7 +74,7 @@ pub(super) fn to_settle(
 /// Returns the answers that resolve an uncertain side effect.
 fn settling(base: &TaskRecords, step: &StepId, name: &str) -> [AnswerView; 2] {
     let effect = (name != MAIN_EFFECT).then_some(name);
-    let about = hold::AnswerTarget { step: Some(step), effect };
+    let about = hold::AnswerTarget { step: Some(step), effect, digest: None };
     let reason = HoldReason::UncertainEffect;
     let answers = [Answer::Happened, Answer::NotHappened];
     answers.map(|answer| hold::answer_view(base, about, reason, answer))

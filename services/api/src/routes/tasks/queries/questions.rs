@@ -73,13 +73,16 @@ pub(crate) async fn inbox(
     for (base, entries) in tasks {
         for entry in entries {
             let asked = entry.approval_request.map(|it| views::question::view(now, it)).transpose();
+            let question = asked.map_err(|error| ApiError::internal(&error))?;
+            let request = question.as_ref().map(|it| it.digest.as_str());
+            let hold = views::hold::view(&base, now, entry.step.as_ref(), &entry.hold, request);
             items.push(InboxItem {
                 task: base.task.to_string(),
                 kind: base.meta.kind.to_string(),
                 goal: plain(&base.meta.goal),
                 owner: base.meta.owner.to_string(),
-                hold: views::hold::view(&base, now, entry.step.as_ref(), &entry.hold),
-                question: asked.map_err(|error| ApiError::internal(&error))?,
+                hold,
+                question,
             });
         }
     }
