@@ -28,7 +28,7 @@ from ._direct import refuse_lost_call, refuse_on_unknown_thread, warn_once
 from ._functions.approvals import Binding, may_need_approval
 from ._functions.binding import NO_INSTANCE, DefinedStep
 from ._functions.calls import Call
-from ._functions.context import make
+from ._functions.context import execution_for, make
 from ._functions.decorators import wrapper_frame
 from ._functions.execution import Execution
 from ._functions.handlers import StepHandler
@@ -166,8 +166,10 @@ class Step(_Definition[P, R]):
         call = Call(self.name, self.name, args, step, self._handler.result, kind)
         call.closure, call.local = (handler, None) if is_inline else (None, handler)
         if is_inline and may_need_approval(step):
+            given = functools.partial(handler.function, **dependencies or {})
+            task = execution_for(self.name).definition.function
             supplied = {*args, *handler.signature.parameters}  # Its worker announces the defaults.
-            call.binding = Binding(handler.function, supplied, with_code=False)
+            call.binding = Binding(given, supplied, with_code=False, task=task)
         call.is_cleanup = self._handler.is_cleanup
         call.is_interruptible = self._options.get("interruptible", False)
         return call

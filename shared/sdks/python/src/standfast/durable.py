@@ -206,7 +206,8 @@ def run_step(
     inline = Call(name, f"inline:{name}", None, step, handler.result, "inline")
     inline.closure, inline.is_interruptible = handler, bool(options.get("interruptible"))
     if may_need_approval(step):
-        inline.binding = Binding(closure, with_code=True)
+        task = execution_for(name).definition.function
+        inline.binding = Binding(closure, with_code=True, task=task)
     return _make(inline)
 
 

@@ -52,7 +52,7 @@ class StepHandler(Handler):
 
     def announced_defaults(self) -> Json:
         """Returns the default arguments, which an approval shows and covers."""
-        defaults = default_arguments(self.signature)
+        defaults = default_arguments(self.function, self.signature)
         return {"defaults": defaults} if defaults else {}
 
     def arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Json:

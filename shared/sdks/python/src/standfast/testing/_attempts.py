@@ -144,6 +144,17 @@ class HandlerStep(Attempted):
             return lease.on_limit(excess, f"step `{self.id}` cannot start")
         super().begin()
 
+    def rebind(self, binds: Json | None) -> None:
+        """Asks again if an approved closure is about to run with other values."""
+        if self.is_over or self.is_running or binds == self.fields.get("binds"):
+            return
+        if not needs_approval(self.fields):
+            self.fields["binds"] = binds
+        elif self.is_ready:
+            self.fields["binds"], self.is_ready, self.is_released = binds, False, False
+            self.clear_timers()
+            super().begin()
+
     def dispatch(self) -> None:
         if self._wake:
             self._wake()

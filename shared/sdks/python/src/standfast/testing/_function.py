@@ -200,9 +200,12 @@ class FunctionStep(Attempted):
         self._cleanup_steps = request.get("cleanup", [])
         for fields in self._memory.add(request):
             self._boundaries.append(f"before {fields['id']}")
-            call = self.calls[fields["id"]] = self._create(fields)
+            added = self.calls[fields["id"]] = self._create(fields)
             if not self.is_over:
-                call.begin()
+                added.begin()
+        for sent in request.get("calls", ()):
+            if isinstance(call := self.calls.get(sent["step"]["id"]), HandlerStep):
+                call.rebind(sent.get("binds"))
         for id in request.get("cancel", ()):
             if id in self.calls:
                 self.calls[id].cancel()
