@@ -1783,8 +1783,8 @@ export interface components {
              */
             answer: string;
             /**
-             * @description For `approve` and `modify`: the reviewed request's digest, or at least its first 8
-             *     characters.
+             * @description The digest of the reviewed request or hold, or at least its first 8 characters. The answer
+             *     is refused if another one is open by now. Required for `approve` and `modify`.
              */
             digest?: string | null;
             /** @description For `happened` and `not_happened`: the effect's name, if several effects are uncertain. */
@@ -1844,7 +1844,7 @@ export interface components {
              * @description Context for the approver. `says`, `scope`, `evidence`, `uncertain` and `consequences` come
              *     from the plan, if set. `modified_by` identifies who edited the input. `artifacts` has the
              *     digests of the step's input files. `reason` explains why an upstream approval does not cover
-             *     the step.
+             *     the step. `request` distinguishes the request from earlier ones with the same content.
              */
             card: unknown;
             /** @description The effect that the step declares: its `class`, and its `target` if the plan names one. */
@@ -1930,7 +1930,7 @@ export interface components {
          * @description How a call is executed.
          * @enum {string}
          */
-        CallKind: "step" | "inline" | "value";
+        CallKind: "step" | "inline" | "value" | "continue";
         /**
          * @description How a call settled.
          * @enum {string}
@@ -2650,6 +2650,8 @@ export interface components {
             };
             /** @description The step, written as in a plan. */
             step: unknown;
+            /** @description For `continue`: the waits whose signals the code has not received, oldest first. */
+            unread?: string[];
         };
         /** @description The function that a cleanup step replays and then cancels. */
         FunctionCleanup: {
@@ -2743,10 +2745,14 @@ export interface components {
         };
         /** @description The side effect that caused the hold. */
         HeldEffectView: {
+            /** @description For `effect_changed`: the request that was sent, as JSON of up to 1 KiB. */
+            earlier_request?: string | null;
             /** @description The idempotency key for the external system. It is stable across retries. */
             key: string;
             /** @description The effect's name within the step. */
             name: string;
+            /** @description For `effect_changed`: the request that the step would send, in the same form. */
+            request?: string | null;
         };
         /**
          * @description Whether the hold is an expected wait or needs intervention.
@@ -3106,6 +3112,22 @@ export interface components {
             spent_micros: number;
             /** @description The action taken at the limit: `pause`, `fail` or `stop`. */
             then: string;
+        };
+        /** @description A task's position in a chain of tasks that continued as new. */
+        LineageView: {
+            /** @description The ID of the first task. It is retained as long as the chain. */
+            first: string;
+            /**
+             * Format: int64
+             * @description The task's number in the chain, from 1.
+             */
+            generation: number;
+            /** @description The current generation. Lists and responses to commands omit it for an earlier one. */
+            latest?: string | null;
+            /** @description The task that this one continued as. */
+            next?: string | null;
+            /** @description The task that continued as this one. */
+            previous?: string | null;
         };
         /** @description The response to a log append. */
         LogAppended: {
@@ -3570,6 +3592,8 @@ export interface components {
         ResultStatus: "pending" | "completed" | "failed" | "cancelled" | "blocked";
         /** @description Waits for the results of several tasks. */
         ResultsRequest: {
+            /** @description Whether to return the results of the latest tasks, for those that have continued as new. */
+            follow?: boolean;
             /** @description The task IDs. */
             tasks: string[];
             /**
@@ -3710,17 +3734,30 @@ export interface components {
         /** @description The child tasks of a rewound step. */
         RewoundTasks: {
             /**
+             * Format: int32
+             * @description The number of these tasks that a person has cancelled. They run again only if the rewind
+             *     names this step.
+             */
+            cancelled?: number;
+            /**
              * @description How the child tasks are handled. A restarted task does not repeat its predecessor's side
              *     effects.
              */
             choice: components["schemas"]["TasksChoice"];
             /**
              * Format: int32
-             * @description The number of unfinished child tasks.
+             * @description The number of side effects that these tasks and their descendants have confirmed.
+             */
+            effects?: number;
+            /**
+             * Format: int32
+             * @description The number of unfinished child tasks, detached tasks and successors.
              */
             open: number;
             /** @description The step's ID. */
             step: string;
+            /** @description The task that the step continued as. It is cancelled with all later generations. */
+            successor?: string | null;
             /**
              * Format: int32
              * @description The number of child tasks.
@@ -4313,6 +4350,8 @@ export interface components {
             };
             /** @description Whether the digest covers which steps are running. False above 400 runnable steps. */
             covers_claims: boolean;
+            /** @description The open tasks that it has started detached, up to 200. They keep running. */
+            detached?: string[];
             /**
              * @description The hex SHA-256 digest of all items, to pass in the cancellation request. Absent if the task
              *     changed too quickly for a consistent snapshot.
@@ -4663,6 +4702,7 @@ export interface components {
             };
             /** @description The lease's limits and their usage. */
             limits?: components["schemas"]["LimitView"][];
+            lineage?: components["schemas"]["LineageView"] | null;
             /** @description What comes next, according to that checkpoint. */
             next_action?: string | null;
             /** @description The principals that may control the task, in addition to its owner. */
@@ -7491,6 +7531,8 @@ export interface operations {
             query?: {
                 /** @description How long to wait while the task is pending, in milliseconds. The default is 0. */
                 wait_ms?: number;
+                /** @description Whether to return the result of the latest task, if this one has continued as new. */
+                follow?: boolean;
             };
             header?: never;
             path: {
