@@ -3,6 +3,7 @@
 import { once } from "node:events";
 import { expect, test, vi } from "vitest";
 import { NotSent, RateLimited, TaskCancelled, type TaskHandle } from "../src/index.js";
+import { type CallListener, HandlerCall } from "../src/worker/handler-call.js";
 import { gate, Rig, until } from "./rig.js";
 
 const rig = new Rig();
@@ -144,4 +145,48 @@ test("only an unreported cost is charged at its estimate", async () => {
     await task.result();
     expect((await rig.client.step(task.id, "main")).cost_usd_micros).toBe(micros);
   }
+});
+
+test("an effect cannot be denied while a handler runs on after a stray error", async () => {
+  const events: string[] = [];
+  const mayReturn = gate();
+  const call = new HandlerCall("test");
+  const [onOutcome, onStopped, onSettled] = ["outcome", "stopped", "settled"].map(
+    (event) => () => void events.push(event),
+  );
+  vi.useFakeTimers({ toFake: ["setTimeout"] });
+  try {
+    call.start(() => mayReturn.opened, { onOutcome, onStopped, onSettled } as CallListener);
+    call.onStrayError(new Error("unrelated"));
+    vi.runAllTimers();
+  } finally {
+    vi.useRealTimers();
+  }
+  expect([events, call.isUnsettled]).toEqual([["outcome", "stopped"], true]);
+  mayReturn.open();
+  await until(() => !call.isUnsettled);
+  expect(events).toEqual(["outcome", "stopped", "settled"]);
+});
+
+test("an effect cannot be denied while its request outlives the handler", async () => {
+  const mayReturn = gate();
+  // Shortens the limit on `send`, which is the only timer of this length that the handler starts.
+  const { setTimeout: original } = globalThis;
+  await rig.work({
+    async hasty(_, attempt) {
+      const shortened = (run: () => void, ms: number, ...rest: []) =>
+        original(run, ms === 60_000 ? 1 : ms, ...rest);
+      const spy = vi.spyOn(globalThis, "setTimeout").mockImplementation(shortened as never);
+      const send = () => {
+        spy.mockRestore();
+        return mayReturn.opened;
+      };
+      await attempt.effect({ name: "main", class: "irreversible", request: 1, send });
+    },
+  });
+  const task = await rig.client.start("hasty");
+  await expect(task.result()).rejects.toMatchObject({ reason: "uncertain_effect" });
+  expect(await notHappened(task)).toContain("is still running the handler");
+  mayReturn.open();
+  await until(async () => (await notHappened(task)) === "");
 });

@@ -142,10 +142,9 @@ export class EffectExchange {
       timer = setTimeout(() => reject(new DOMException(why, "TimeoutError")), REQUEST_MS);
     });
     try {
-      this.value = await Promise.race([
-        this.attempt.inScope(() => this.effect.send(this.key)),
-        late,
-      ]);
+      const send = () => this.effect.send(this.key);
+      const sent = this.handlerMs ? this.attempt.inScope(send) : this.attempt.whileSending(send);
+      this.value = await Promise.race([sent, late]);
       return "confirmed";
     } catch (error) {
       this.error = error;

@@ -18,18 +18,22 @@ const abandoned = new FinalizationRegistry<() => void>((stopped) => stopped());
 export interface CallListener {
   /** Called at most once. */
   onOutcome(outcome: Outcome, isStray: boolean): void;
-  /** `outcome` is what the handler itself ended with, even if that came too late. */
-  onStopped(outcome?: Outcome): void;
+  /** The handler no longer needs its slot. */
+  onStopped(): void;
+  /** The handler has returned, even if that came too late, or can never return. */
+  onSettled(outcome?: Outcome): void;
 }
 
 export class HandlerCall implements Scope {
   isRunning = false;
+  /** Stays true after a stray error has cost the handler its slot, because it may still act. */
+  isUnsettled = false;
 
   private hasOutcome = false;
   private stray: unknown;
   private promise: Promise<unknown> | undefined;
   private controller: AbortController | undefined;
-  /** Dropped when the handler stops, since sockets that it opened keep this object alive. */
+  /** Dropped when the handler settles, since sockets that it opened keep this object alive. */
   private listener: CallListener | undefined;
 
   constructor(private readonly label: string) {}
@@ -39,12 +43,12 @@ export class HandlerCall implements Scope {
   }
 
   start(handler: () => unknown, listener: CallListener): void {
-    this.isRunning = true;
+    this.isRunning = this.isUnsettled = true;
     this.listener = listener;
     this.promise = runInScope(this, () => new Promise((resolve) => resolve(handler())));
     this.promise.then(
-      (value) => this.stopped(returned(value)),
-      (error) => this.stopped(thrown(error)),
+      (value) => this.settled(returned(value)),
+      (error) => this.settled(thrown(error)),
     );
   }
 
@@ -56,9 +60,8 @@ export class HandlerCall implements Scope {
   /** Stops waiting for a handler that ignores its signal. */
   abandon(): void {
     this.hasOutcome = true;
-    if (!this.promise) return;
-    abandoned.register(this.promise, () => this.stopped());
-    this.promise = undefined;
+    if (!this.isRunning) return;
+    this.forget();
     console.warn(
       `${this.label}: the handler is still running after it was cancelled, and keeps its slot ` +
         "until it returns. Pass attempt.signal to long operations.",
@@ -73,18 +76,31 @@ export class HandlerCall implements Scope {
     }
     this.hasOutcome = true;
     this.stray = error;
+    this.forget();
     setTimeout(() => this.stopped(), STRAY_GRACE_MS).unref();
     this.listener?.onOutcome(thrown(error), true);
     this.cancel("the attempt failed with an uncaught error");
   }
 
-  private stopped(outcome?: Outcome): void {
-    const { listener, hasOutcome } = this;
-    this.isRunning = false;
+  private forget(): void {
+    if (this.promise) abandoned.register(this.promise, () => this.settled());
+    this.promise = undefined;
+  }
+
+  private settled(outcome?: Outcome): void {
+    const { listener, hasOutcome, isRunning } = this;
+    this.isRunning = this.isUnsettled = false;
     this.hasOutcome = true;
     this.listener = this.promise = undefined;
     if (outcome && !hasOutcome) listener?.onOutcome(outcome, false);
-    listener?.onStopped(outcome);
+    if (isRunning) listener?.onStopped();
+    listener?.onSettled(outcome);
+  }
+
+  private stopped(): void {
+    if (!this.isRunning) return;
+    this.isRunning = false;
+    this.listener?.onStopped();
   }
 
   /** Created on demand: it is expensive, and most attempts never use it. */

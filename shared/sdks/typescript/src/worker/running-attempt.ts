@@ -91,6 +91,8 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   /** Whether the API was told that the handler is still running. */
   private isLeftRunning = false;
   private lateOutcome: Outcome | undefined;
+  /** The calls of `send` that have not settled. One that has timed out outlives its handler. */
+  private sending = 0;
   private completed: Completion | undefined;
   private wakeAt = Infinity;
   private wakeTimer: NodeJS.Timeout | undefined;
@@ -201,17 +203,34 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     this.needsReport = false;
   }
 
-  onStopped(outcome?: Outcome): void {
-    this.lateOutcome = outcome;
+  onStopped(): void {
     this.workspace?.discard();
-    if (!this.machine.isOver) return;
-    this.host.release(this);
+    if (this.machine.isOver) this.host.release(this);
+  }
+
+  onSettled(outcome?: Outcome): void {
+    this.lateOutcome = outcome;
     void this.reportLateEnd();
+  }
+
+  /** Runs the `send` function of one of the handler's effects. */
+  async whileSending(send: () => unknown): Promise<unknown> {
+    this.sending++;
+    try {
+      return await this.inScope(send);
+    } finally {
+      this.sending--;
+      void this.reportLateEnd();
+    }
+  }
+
+  private get maySend(): boolean {
+    return this.call.isUnsettled || this.sending > 0;
   }
 
   /** Reports that an abandoned handler has returned, with its receipt if it succeeded. */
   private async reportLateEnd(): Promise<void> {
-    if (!this.isLeftRunning) return;
+    if (!this.isLeftRunning || this.maySend || !this.machine.isOver) return;
     this.isLeftRunning = false;
     const send = async (route: string[], fields: object | undefined) => {
       if (!fields) return;
@@ -225,10 +244,9 @@ export class RunningAttempt implements AttemptBackend, CallListener {
         if (!isFenced(error)) console.warn(`${this.label}: its late end was not stored: ${error}`);
       }
     };
-    await send(
-      ["effects", HANDLER_EFFECT, "receipt"],
-      this.declared?.lateReceipt(this.lateOutcome),
-    );
+    // With a receipt, the task would continue without the files that the handler has changed.
+    const receipt = this.workspace ? undefined : this.declared?.lateReceipt(this.lateOutcome);
+    await send(["effects", HANDLER_EFFECT, "receipt"], receipt);
     await send(["complete"], { outcome: failed("cancelled", "it returned late") });
   }
 
@@ -442,8 +460,8 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     if (!this.call.isRunning) {
       this.workspace?.discard();
       this.host.release(this);
-      void this.reportLateEnd();
     }
+    void this.reportLateEnd();
     this.host.onEnded(this);
     this.onEnded?.(this.completed);
   }
@@ -532,7 +550,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   /** The details of a failure also tell the API whether the handler may yet send its effects. */
   private errorOf({ error }: Failure): Failure["error"] {
     if (!this.hasEffects || this.rejection) return error;
-    this.isLeftRunning ||= this.call.isRunning;
+    this.isLeftRunning ||= this.maySend;
     if (this.isLeftRunning) return { ...error, cause: STILL_RUNNING };
     return this.outcome?.status === "failed" ? this.outcome.error : error;
   }
