@@ -1,6 +1,7 @@
 // Defines durable functions and their steps.
 
 import { randomUUID } from "node:crypto";
+import { checkDefaults } from "./approvals/defaults.js";
 import { Client, type ClientOptions } from "./client/client.js";
 import { copy } from "./codec.js";
 import { stepHandler, taskBody } from "./functions/bodies.js";
@@ -94,12 +95,16 @@ export class App {
     const { on_failure: _, ...fields } = stepFields(options);
     this.reserve("step", name);
     const handlerFor = (code: Handler) => stepHandler(contract, code, this.registry);
+    const approved: Handler = (input, attempt) => {
+      checkDefaults(body, input);
+      return body(input, attempt);
+    };
     const step = {
       name,
       options,
       isCleanup,
       contract: { ...contract, body },
-      run: handlerFor(body),
+      run: handlerFor(options.approval ? approved : body),
       handlerFor,
       [STEP_FIELDS]: fields,
     };

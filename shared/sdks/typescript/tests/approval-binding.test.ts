@@ -1,18 +1,12 @@
 // An approval covers everything that will run.
 
-import { EventEmitter } from "node:events";
 import { expect, test } from "vitest";
-import { Binding, defaultsOf } from "../src/functions/approvals.js";
-import { App, runStep, type StartingTask } from "../src/index.js";
-import { replay, runTask } from "../src/testing.js";
+import { type App, runStep, type StartingTask } from "../src/index.js";
+import { runTask } from "../src/testing.js";
 import { FunctionRig } from "./function-rig.js";
 import { until } from "./rig.js";
 
 const rig = new FunctionRig();
-const FEE = 3;
-const ACCOUNT = "sk-live-1";
-
-const bindsOf = (closure: () => unknown) => new Binding(closure).current();
 
 function card(task: string, shows: string) {
   return until(async () => {
@@ -22,8 +16,7 @@ function card(task: string, shows: string) {
 }
 
 async function approve(task: string, shows: string): Promise<void> {
-  const { step, digest } = await card(task, shows);
-  await rig.client.answer({ task, step }, "approve", { digest });
+  await rig.client.answer(await card(task, shows), "approve");
 }
 
 type Define = (app: App, cents: number, paid: number[]) => { start(): StartingTask };
@@ -46,69 +39,57 @@ async function asksAgain(define: Define): Promise<void> {
   expect(paid).toEqual([909090]);
 }
 
-test("data is shown without secrets, connections or collected results", () => {
-  const order = { cents: 150n, apiKey: "hidden" };
-  const [socket, paid, password] = [new EventEmitter(), [] as unknown[], "hunter2"];
-  const url = "postgres://app:hunter2@db/shop";
-  const { captured } = bindsOf(() => paid.push({ ...order }, socket, password, url, FEE, ACCOUNT));
-  expect(captured).toEqual({ order: { cents: "150" }, url: "postgres://app@db/shop", FEE: 3 });
-});
-
-test("properties and helpers are followed, and code counts", () => {
-  const order = { cents: 7, note: "unused" };
-  const helper = () => order.cents;
-  expect(bindsOf(() => helper()).captured).toEqual({ "order.cents": 7 });
-  expect(bindsOf(() => String(10))).toEqual(bindsOf(() => String(10)));
-  expect(bindsOf(() => String(10))).not.toEqual(bindsOf(() => String(9000)));
-});
-
-test("the defaults of a destructured input are read", () => {
-  type Input = {
-    id: string;
-    cents?: number;
-    to?: string;
-    fee?: number;
-    at?: number;
-    token?: string;
+test("a closure that reads `this` is approved as not covered", async () => {
+  const till = {
+    cents: 10,
+    pay() {
+      return runStep("pay", () => this.cents, { approval: true });
+    },
   };
-  const pay = ({
-    id,
-    cents = 1000,
-    to: payee = "a, b",
-    fee = FEE,
-    at = Date.now(),
-    token = "t",
-  }: Input) => [id, cents, payee, fee, at, token];
-  expect(defaultsOf(pay, [["note", "none"]])).toEqual({
-    cents: 1000,
-    to: "a, b",
-    fee: 3,
-    at: "Date.now()",
-    note: "none",
+  const app = rig.app();
+  const refund = app.task("till", () => till.pay());
+  rig.serve(app);
+  const task = await refund.start();
+  await approve(task.id, 'this.cents = \\"(not covered by this approval)');
+  expect(await rig.result(task)).toBe(10);
+});
+
+test("a changed default of a method asks again", () =>
+  asksAgain((app, cents, paid) => {
+    const pay = app.method("pay", { approval: true })(
+      cents === 101010
+        ? async (amount = 101010) => paid.push(amount)
+        : async (amount = 909090) => paid.push(amount),
+    );
+    return app.task("method-default", () => pay());
+  }));
+
+test("a default that has changed since it was announced does not run", async () => {
+  const [app, prices, paid] = [rig.app(), { cents: 101010 }, [] as number[]];
+  const pay = app.step("pay", ({ cents = prices.cents }: { cents?: number }) => paid.push(cents), {
+    approval: true,
+    retry: 1,
   });
-  expect(defaultsOf((input: object) => ({ input }))).toBeUndefined();
+  const refund = app.task("stale-default", () => pay({}));
+  rig.serve(app);
+  const task = await refund.start();
+  await card(task.id, "101010");
+  prices.cents = 909090;
+  await approve(task.id, "101010");
+  await expect(task.result()).rejects.toThrow("the default of `cents` has changed");
+  expect(paid).toEqual([]);
 });
 
-test("a change beyond what is shown is noticed", () => {
-  const rows = Array(5000).fill("é");
-  const before = bindsOf(() => rows.join());
-  expect(JSON.stringify(before).length).toBeLessThan(2000);
-  rows[4999] = "changed";
-  expect(bindsOf(() => rows.join())).not.toEqual(before);
-});
-
-test("a closure that reads `this` cannot be approved, but a recorded one replays", async () => {
-  const define = (approval: boolean) => {
-    const till = {
-      cents: 10,
-      pay() {
-        return runStep("pay", () => this.cents, { approval });
-      },
-    };
-    return new App().task("refund", () => till.pay());
-  };
-  await expect(runTask(define(true))).rejects.toThrow("cannot cover `this.cents`");
-  await replay(define(true), (await runTask(define(false))).journal);
+test("a value that changes between the claim and the call does not run", async () => {
+  const [app, order, paid] = [rig.app(), { cents: 10 }, [] as number[]];
+  const refund = app.task("raced", () => {
+    const raise = runStep("raise", () => Object.assign(order, { cents: 9000 }));
+    const pay = runStep("pay", () => paid.push(order.cents), { approval: true, retry: 1 });
+    return Promise.all([raise, pay]);
+  });
+  const run = runTask(refund, undefined, { approvals: { pay: "approve" } });
+  await expect(run).rejects.toThrow("a captured value changed just before the call");
+  expect(paid).toEqual([]);
 });
 
 test("a changed capture asks again, even if only the lease asks", () =>

@@ -2,6 +2,7 @@
 
 import { isDeepStrictEqual } from "node:util";
 import { asSchema, type Tool } from "ai";
+import { bind } from "../approvals/binding.js";
 import { copy, decode, Snapshot } from "../codec.js";
 import { CallError, Expired, Permanent, Rejected, Skipped, StepFailed } from "../errors.js";
 import { stepHandler } from "../functions/bodies.js";
@@ -113,7 +114,9 @@ export class ToolStep {
     });
     if (!target) {
       const spec = this.inline(input, options, (args, attempt) => this.run(args, context, attempt));
-      return execution.call(prefix, guarded(spec));
+      const bound = { closure: this.tool.execute, instance: this.tool, args: [input, context] };
+      const code = bind({ ...spec.step, approval }, spec.body, bound, execution.definition);
+      return execution.call(prefix, guarded({ ...spec, ...code }));
     }
     if (!isTask(target)) return execution.amending(guarded, () => target(input, options));
     // The step that starts a task cannot have an approval, so another step approves its input.
@@ -123,7 +126,11 @@ export class ToolStep {
   }
 
   /** Unlike `runStep`, this stores the arguments, so that approvals and `repeats` can see them. */
-  private inline(input: unknown, options: StepOptions, run: Handler<unknown>): CallSpec {
+  private inline(
+    input: unknown,
+    options: StepOptions,
+    run: Handler<unknown>,
+  ): CallSpec & { body: Handler } {
     const { name } = this;
     const args = new Snapshot(input, `${name}.input`);
     const execute: Handler<unknown> = async (stored, attempt) => {

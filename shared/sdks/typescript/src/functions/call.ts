@@ -1,11 +1,11 @@
 // One call that a function has made.
 
 import { AsyncResource } from "node:async_hooks";
+import type { Binding } from "../approvals/binding.js";
 import { decode, type Snapshot } from "../codec.js";
 import { CallCancelled, Expired, Rejected, Skipped, StepFailed } from "../errors.js";
 import type { Handler } from "../handler.js";
 import type { Step } from "../plan.js";
-import type { Binding } from "./approvals.js";
 import { fingerprint } from "./identity.js";
 import type { CallKind, CallMessage, JournalEntry } from "./protocol.js";
 import type { Trace } from "./recorded.js";
@@ -29,7 +29,7 @@ export interface CallSpec {
   step: Partial<Step>;
   kind?: CallKind;
   /** Further fields of its message. */
-  fields?: Pick<CallMessage, "next_action">;
+  fields?: Pick<CallMessage, "next_action" | "unread">;
   /** Whether the call runs the handler `target` with `args`. */
   isHandler?: true;
   /** The closure of an inline call. */
@@ -38,8 +38,6 @@ export interface CallSpec {
   closure?: (...args: never) => unknown;
   /** Set if an approval may have to cover what the closure captures. */
   binding?: Binding | undefined;
-  /** Why the call must not be added. One that is already recorded still replays. */
-  refusal?: string | undefined;
   /** Whether the handler is defined elsewhere, so that only the server knows all its options. */
   isForeign?: boolean;
   /** Whether only the root function of a task may make this call. */

@@ -20,8 +20,20 @@ export interface Scope {
   object: Record<string, unknown>;
 }
 
+/** What only the inspector can see of a function or an object. */
+export interface Internals {
+  /** Innermost first. */
+  scopes: Scope[];
+  /** Identifies the file that defines a function. */
+  script?: string | undefined;
+  /** Set for a result of `bind`. */
+  bound?: { target: Closure; self: unknown; args: unknown[] } | undefined;
+  /** The values of private fields, by names such as `#cents`. */
+  privates: Map<string, unknown>;
+}
+
 /** `null` if Node was built without the inspector, or does not permit it. */
-let reader: ((closure: Closure) => Scope[]) | null | undefined;
+let reader: ((value: object) => Internals) | null | undefined;
 
 /**
  * Returns one digest for each captured variable, innermost first, and one for the source text.
@@ -55,8 +67,12 @@ export function digestCaptures(closure: Closure): string[] | undefined {
 
 /** Returns a function's scopes, innermost first, or `undefined` if they cannot be read. */
 export function scopesOf(closure: Closure): Scope[] | undefined {
+  return internalsOf(closure)?.scopes;
+}
+
+export function internalsOf(value: object): Internals | undefined {
   if (reader === undefined) reader = openReader();
-  return reader?.(closure);
+  return reader?.(value);
 }
 
 export function shortDigest(text: string): string {
@@ -98,8 +114,8 @@ function* itemsOf(value: object): Iterable<unknown> {
 }
 
 /** Only V8's inspector can see scopes. A session within the process opens no port. */
-function openReader(): ((closure: Closure) => Scope[]) | null {
-  const exchange: { closure?: Closure | undefined; scopes?: ArrayLike<Scope> | undefined } = {};
+function openReader(): ((value: object) => Internals) | null {
+  const exchange: { subject?: object | undefined; values?: unknown[] | undefined } = {};
   const key = "standfast.captures";
   try {
     const inspector = createRequire(process.execPath)("node:inspector");
@@ -108,21 +124,23 @@ function openReader(): ((closure: Closure) => Scope[]) | null {
     Reflect.set(globalThis, Symbol.for(key), exchange);
     const expression = `globalThis[Symbol.for("${key}")]`;
     const { objectId } = post(session, "Runtime.evaluate", { expression }).result;
-    const invoke = (functionDeclaration: string, ...objectIds: string[]) => {
-      const args = objectIds.map((id) => ({ objectId: id }));
+    const invoke = (functionDeclaration: string, args: Remote[] = []) => {
       const call = { objectId, functionDeclaration, arguments: args, objectGroup: key };
       return post(session, "Runtime.callFunctionOn", call).result;
     };
-    return (closure) => {
-      exchange.closure = closure;
-      const target = { ...invoke("function () { return this.closure }"), ownProperties: true };
-      const { internalProperties = [] } = post(session, "Runtime.getProperties", target);
-      const found = internalProperties.find(({ name }) => name === "[[Scopes]]");
-      if (found) invoke("function (scopes) { this.scopes = scopes }", found.value.objectId);
+    return (subject) => {
+      exchange.subject = subject;
+      const target = invoke("function () { return this.subject }");
+      const request = { objectId: target.objectId, ownProperties: true };
+      const reply = post(session, "Runtime.getProperties", request);
+      const { internalProperties = [], privateProperties = [] } = reply;
+      const properties = [...internalProperties, ...privateProperties].filter((it) => it.value);
+      const remotes = properties.map(({ value }) => value as Remote);
+      invoke("function (...values) { this.values = values }", remotes);
       post(session, "Runtime.releaseObjectGroup", { objectGroup: key });
-      const scopes = Array.from(exchange.scopes ?? []);
-      exchange.closure = exchange.scopes = undefined;
-      return scopes;
+      const values = new Map(properties.map(({ name }, index) => [name, exchange.values?.[index]]));
+      exchange.subject = exchange.values = undefined;
+      return internalsFrom(values);
     };
   } catch {
     return null;
@@ -131,9 +149,26 @@ function openReader(): ((closure: Closure) => Scope[]) | null {
   }
 }
 
+function internalsFrom(values: Map<string, unknown>): Internals {
+  const list = <T>(name: string) => Array.from((values.get(name) ?? []) as ArrayLike<T>);
+  const target = values.get("[[TargetFunction]]") as Closure | undefined;
+  return {
+    scopes: list<Scope>("[[Scopes]]"),
+    script: (values.get("[[FunctionLocation]]") as { scriptId: string } | undefined)?.scriptId,
+    bound: target && { target, self: values.get("[[BoundThis]]"), args: list("[[BoundArgs]]") },
+    privates: new Map([...values].filter(([name]) => name.startsWith("#"))),
+  };
+}
+
+/** The inspector's reference to a value. It also serves as an argument. */
+interface Remote {
+  objectId?: string;
+}
+
 interface Reply {
-  result: { objectId: string };
-  internalProperties?: { name: string; value: { objectId: string } }[];
+  result: Remote;
+  internalProperties?: { name: string; value?: Remote }[];
+  privateProperties?: { name: string; value?: Remote }[];
 }
 
 /** A session within the process replies before `post` returns. */

@@ -1,5 +1,6 @@
 // The types of tasks and steps, and the conversion of their options to plan fields.
 
+import { defaultsOf, noteAnnounced } from "../approvals/defaults.js";
 import type { StartingTask } from "../client/handle.js";
 import { type Decoded, type Exact, Snapshot } from "../codec.js";
 import { EncodingError, Permanent } from "../errors.js";
@@ -19,7 +20,7 @@ import {
   type StartOptions,
   type StepFieldOptions,
 } from "../plan.js";
-import { parametersOf, schemaDefaults } from "../values/json-schema.js";
+import { parametersOf } from "../values/json-schema.js";
 import { packInput } from "../values/pack.js";
 import {
   checkSchema,
@@ -28,7 +29,6 @@ import {
   type SchemaInput,
   type SchemaOutput,
 } from "../values/schema.js";
-import { defaultsOf } from "./approvals.js";
 import type { Middleware } from "./middleware.js";
 import { RUNTIME } from "./protocol.js";
 
@@ -57,8 +57,8 @@ export interface TaskDefinitionOptions<Output = never> extends TaskOptions {
   cron?: string | ScheduleOptions;
 }
 
-/** The options of a task that another task starts. */
-export type ChildOptions = Omit<TaskOptions, keyof RootFlow>;
+/** The options of a child task. */
+export type ChildOptions = Omit<TaskOptions, Exclude<keyof RootFlow, "singleton">>;
 
 /** Each option replaces the one in the task's definition, except that leases are merged. */
 export type TaskStartOptions = TaskOptions & Pick<StartOptions, "key" | "waitForHandlers">;
@@ -279,7 +279,8 @@ export function stepDefaults(
 /** Returns the defaults of an input's fields, which an approval shows and covers. */
 function defaultArguments(contract: Contract | undefined): { defaults?: object } {
   if (!contract?.body) return {};
-  const defaults = defaultsOf(contract.body, contract.input && schemaDefaults(contract.input));
+  noteAnnounced(contract.body);
+  const defaults = defaultsOf(contract);
   return defaults ? { defaults } : {};
 }
 

@@ -425,11 +425,6 @@ export class Driver implements Runner {
       execution.refuse(restricted, message);
       return this.letCodeRun();
     }
-    const refused = calls.find(({ spec, isRecorded }) => spec.refusal && !isRecorded);
-    if (refused) {
-      execution.fail(new Permanent(refused.spec.refusal));
-      return this.letCodeRun();
-    }
     const waiting = take(inline, LOCAL_MAX, (it) => !offered.has(it) && !running.has(it.id));
     const local = calls.filter((call) => this.handlerOf(call) && !cancelled.has(call));
     // A closure's variables may have changed while it waited for its approval, so it is sent again.

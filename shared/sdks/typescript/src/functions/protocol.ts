@@ -14,7 +14,7 @@ export const CLOSE_MAX = 50;
 /** The field of a result that names the task's continuation. */
 export const CONTINUED_AS = "$continued_as";
 
-export type CallKind = "step" | "inline" | "value";
+export type CallKind = "step" | "inline" | "value" | "continue";
 /** By JSON Pointer, the length of the prefix to take from the base, or `null` for all of it. */
 export type Shared = Record<string, number | null>;
 
@@ -36,6 +36,8 @@ export interface CallMessage {
   binds?: Binds;
   /** The next action of a checkpoint. */
   next_action?: string;
+  /** Of a continuation: the waits whose signals the code has not received, oldest first. */
+  unread?: string[];
   base?: string;
   shared?: Shared;
 }

@@ -1,6 +1,7 @@
 // Calls of steps, closures, methods and handlers.
 
 import { randomUUID } from "node:crypto";
+import { type Bound, bind } from "../approvals/binding.js";
 import { copy, Snapshot } from "../codec.js";
 import { Permanent } from "../errors.js";
 import type { Handler, HandlerReference, ResultOf } from "../handler.js";
@@ -9,7 +10,6 @@ import { packExact, packInput } from "../values/pack.js";
 import { unpack } from "../values/unpack.js";
 import { Attempt } from "../worker/attempt.js";
 import { MemoryBackend } from "../worker/memory-backend.js";
-import { Binding } from "./approvals.js";
 import { stepHandler } from "./bodies.js";
 import type { CallSpec } from "./call.js";
 import { activeTask, callingTask, requireTask } from "./context.js";
@@ -86,13 +86,7 @@ export function runStep<Output extends Returns<Out>, Out extends OutputOption = 
     if ("concurrency" in options || "rate" in options) {
       throw new Permanent("runStep: a closure cannot have `concurrency` or `rate`; use app.step()");
     }
-    const binding = mayNeedApproval(options) ? new Binding(closure) : undefined;
-    const unseen = options.approval && binding?.blindSpot;
-    const refusal = unseen
-      ? `runStep("${name}"): its approval cannot cover ${unseen}; copy the value to a local ` +
-        "variable, or pass it to a step that is defined with app.step() or app.method()"
-      : undefined;
-    const spec = { ...inline({ name, options }, body), closure, binding, refusal, signal };
+    const spec = { ...inline({ name, options }, body, { closure }), closure, signal };
     return stepCall("runStep", () => spec);
   } catch (error) {
     return Promise.reject(error);
@@ -123,9 +117,8 @@ export function callMethod(
   }
   if (!activeTask()) return runDirectly(callee, body, args);
   return stepCall(name, () => {
-    const spec = inline(callee, body);
-    const binding = mayNeedApproval(callee.options) ? new Binding(method, { instance }) : undefined;
-    return { ...spec, binding, args, step: { ...spec.step, args } };
+    const spec = inline(callee, body, { closure: method, instance, args: values });
+    return { ...spec, args, step: { ...spec.step, args } };
   });
 }
 
@@ -152,16 +145,12 @@ export async function runPlain<T>(name: string, run: Handler, input: unknown = {
   return unpack(copy(output, "output"), "output");
 }
 
-/** A lease, which workers cannot see, can require an approval for any effect. */
-function mayNeedApproval({ approval, effect }: StepOptions = {}): boolean {
-  return Boolean(approval || effect);
-}
-
-function inline({ name, options = {} }: Callee, body: Handler): CallSpec {
+function inline({ name, options = {} }: Callee, body: Handler, bound: Bound): CallSpec {
   const uses = /^[A-Za-z0-9][\w.-]{0,63}$/.test(name) && !BUILT_IN.has(name) ? name : "inline";
   const step = { uses, ...stepFields(options) };
   const isInterruptible = options.interruptible;
-  return { name, target: `inline:${name}`, kind: "inline", step, body, isInterruptible };
+  const code = bind(step, body, bound, activeTask()?.execution.definition);
+  return { name, target: `inline:${name}`, kind: "inline", step, ...code, isInterruptible };
 }
 
 function stepCall<T>(callee: string, spec: (runtime: number) => CallSpec): Promise<T> {

@@ -1,5 +1,6 @@
 // Describes a Standard Schema to the server, if its library can convert it to JSON Schema.
 
+import { isDeepStrictEqual } from "node:util";
 import type { Schema } from "./schema.js";
 
 interface JsonSchema {
@@ -12,6 +13,8 @@ interface JsonSchema {
   enum?: unknown[];
   const?: unknown;
   default?: unknown;
+  items?: JsonSchema;
+  allOf?: JsonSchema[];
   $ref?: string;
   $defs?: Record<string, JsonSchema>;
 }
@@ -43,12 +46,66 @@ export function answerSchemaOf(schema: Schema): object {
   return JSON.parse(JSON.stringify(jsonSchemaOf(schema) ?? {}, supported));
 }
 
-/** Returns the values that a schema gives to the omitted fields of an object. */
+/** Stands for a default that is computed for each call, or that cannot be read. */
+export const VARIES = Symbol("varies");
+
+const knownDefaults = new WeakMap<Schema, [string, unknown][]>();
+
+/** Returns the values that a schema gives to omitted fields, by names such as `lines[].count`. */
 export function schemaDefaults(schema: Schema): [string, unknown][] {
-  const fields = Object.entries(jsonSchemaOf(schema)?.properties ?? {});
-  return fields.flatMap(([name, node]) =>
-    node.default === undefined ? [] : [[name, node.default]],
-  );
+  let defaults = knownDefaults.get(schema);
+  if (defaults) return defaults;
+  const first = readDefaults(schema);
+  // Only a second reading, at a later time, tells a constant from `Date.now` or `randomUUID`.
+  if (first.length > 0) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2);
+  const second = first.length > 0 ? readDefaults(schema) : [];
+  const byName = new Map<string, unknown>();
+  for (const [index, [name, value]] of first.entries()) {
+    const isConstant = isDeepStrictEqual(value, second[index]?.[1]);
+    // The members of a union may disagree.
+    const isOnly = !byName.has(name) || isDeepStrictEqual(byName.get(name), value);
+    byName.set(name, isConstant && isOnly ? value : VARIES);
+  }
+  defaults = [...byName];
+  knownDefaults.set(schema, defaults);
+  return defaults;
+}
+
+function readDefaults(schema: Schema): [string, unknown][] {
+  const root = jsonSchemaOf(schema);
+  if (!root) return [["any default of the input's schema", VARIES]];
+  const found: [string, unknown][] = [];
+  const visit = (node: JsonSchema, name: string, parents: JsonSchema[]) => {
+    if (parents.includes(node)) return;
+    if (name && node.default !== undefined) found.push([name, node.default]);
+    const path = [...parents, node];
+    const target = root.$defs?.[node.$ref?.replace("#/$defs/", "") ?? ""];
+    const members = [target, node.anyOf, node.oneOf, node.allOf].flatMap((it) => it ?? []);
+    for (const member of members) visit(member, name, path);
+    if (node.items) visit(node.items, `${name}[]`, path);
+    for (const [key, field] of Object.entries(node.properties ?? {})) {
+      visit(field, name ? `${name}.${key}` : key, path);
+    }
+  };
+  visit(root, "", []);
+  // Zod's JSON Schema omits the default of a field that has a transformation.
+  for (const [name, field] of Object.entries((schema as { shape?: object }).shape ?? {})) {
+    if (root.required?.includes(name) || found.some(([known]) => known === name)) continue;
+    const value = valueIfOmitted(field);
+    if (value !== undefined) found.push([name, value]);
+  }
+  return found;
+}
+
+function valueIfOmitted(field: Schema): unknown {
+  try {
+    const result = field["~standard"].validate(undefined);
+    if (!(result instanceof Promise)) return "value" in result ? result.value : undefined;
+    result.catch(() => {});
+  } catch {
+    // The call fails in the same way.
+  }
+  return VARIES;
 }
 
 /** Returns the schema by which the server converts the arguments of `standfast start`. */
