@@ -4,6 +4,7 @@ export { App, type MethodDecorator } from "./app.js";
 export { Client, type ClientOptions, type LogOptions } from "./client/client.js";
 export type {
   CancelOptions,
+  Held,
   SignalOptions,
   StartedTask,
   StartingTask,

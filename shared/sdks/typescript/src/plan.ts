@@ -180,14 +180,23 @@ export function fieldOf(option: string): string {
 
 /**
  * Overrides a definition's options. `undefined` overrides nothing, and its lease keeps the terms and
- * limits that are not named.
+ * limits that are not named, and the approvals that it requires.
  */
 export function mergeOptions<A extends object, B extends object>(defined: A, given: B): A & B {
   const merged = override(defined, given);
   const [old, lease] = [defined, given].map((it) => (it as { lease?: LeaseTerms }).lease);
   if (!old || typeof lease !== "object" || !lease) return merged;
-  const limits = old.limits && { limits: override(old.limits, lease.limits ?? {}) };
-  return { ...merged, lease: { ...override(old, lease), ...limits } };
+  const terms = override(old, lease);
+  if (old.approve && lease.approve)
+    terms.approve = [...new Set([old.approve, lease.approve].flat())];
+  if (old.limits) terms.limits = override(old.limits, lease.limits ?? {});
+  for (const [meter, limit] of Object.entries(terms.limits ?? {})) {
+    const before = old.limits?.[meter];
+    if (!terms.limits || before === undefined || limit === before) continue;
+    const [one, other] = [before, limit].map((it) => (typeof it === "object" ? it : { limit: it }));
+    terms.limits[meter] = { ...one, ...other };
+  }
+  return { ...merged, lease: terms };
 }
 
 function override<A extends object, B extends object>(defined: A, given: B): A & B {

@@ -106,7 +106,7 @@ test("options that cannot apply are rejected", async () => {
   const app = rig.app();
   const child = app.task("child", () => 1, { singleton: true, cron: "0 3 * * *" });
   expect((await runTask(app.task("calls", () => child()))).output).toBe(1);
-  const delays = app.task("delays", () => child.start({}, { start: "1h" }));
+  const delays = app.task("delays", () => child({}, { start: "1h" } as object));
   await expect(runTask(delays)).rejects.toThrow(/`start` does not apply/);
   // @ts-expect-error a closure has no limits
   const closure = app.task("closure", () => runStep("a", () => 1, { concurrency: 1 }));

@@ -77,12 +77,9 @@ describe("on a server", () => {
     await rig.server.serve(code.app, { queues: ["cached"], concurrency: 1 });
   });
 
-  /** Follows continuations. */
-  async function status(id = handle.id): Promise<Schemas["TaskResult"]> {
-    const url = `${rig.server.url}/v1/tasks/${id}/result?wait_ms=0`;
-    const result = (await (await fetch(url)).json()) as Schemas["TaskResult"];
-    const next = (result.output as Json | undefined)?.$continued_as;
-    return next ? status(next) : result;
+  async function status(): Promise<Schemas["TaskResult"]> {
+    const url = `${rig.server.url}/v1/tasks/${handle.id}/result?follow=true`;
+    return (await (await fetch(url)).json()) as Schemas["TaskResult"];
   }
 
   function held(matches: (hold: Json) => boolean): Promise<Schemas["InboxItem"]> {

@@ -30,7 +30,7 @@ import { type Call, Http, LONG_POLL_MS } from "../transport/http.js";
 import { PATIENCE_MS } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
 import { encodePlain } from "../values/pack.js";
-import { type SignalOptions, StartingTask, TaskHandle } from "./handle.js";
+import { type Held, type SignalOptions, StartingTask, TaskHandle } from "./handle.js";
 import { sum } from "./reports.js";
 import { Results } from "./results.js";
 import { readStream, type StreamEvent, type StreamOptions } from "./stream.js";
@@ -186,17 +186,20 @@ export class Client {
     return readStream(this.http, this.patienceMs, task, options);
   }
 
-  /** Waits until a task has completed, failed or been cancelled, and returns it. */
+  /** Waits until a job has completed, failed or been cancelled, and returns its last generation. */
   async wait(task: string): Promise<Schemas["TaskView"]> {
-    // Result streams are shared, but do not wait for a blocked task. Older servers have none.
-    const waiting = TASK_ID.test(task) ? this.results.wait(String(task), {}) : undefined;
-    const result = await waiting?.catch((error) => {
-      if (!(error instanceof ApiError) || error.passes) throw error;
-    });
-    if (!result || !["completed", "failed", "cancelled"].includes(result.state)) {
-      for await (const _ of this.events(task));
+    for (;;) {
+      // Result streams are shared, but do not wait for a blocked task. Older servers have none.
+      const waiting = TASK_ID.test(task) ? this.results.wait(String(task), {}) : undefined;
+      const result = await waiting?.catch((error) => {
+        if (!(error instanceof ApiError) || error.passes) throw error;
+      });
+      if (result && ["completed", "failed", "cancelled"].includes(result.state)) {
+        return this.get(result.task);
+      }
+      for await (const _ of this.events(result?.task ?? task));
+      if (!result) return this.get(task);
     }
-    return this.get(task);
   }
 
   /** Explains a task's status, its next steps and what stopping it would do. */
@@ -433,14 +436,19 @@ export class Client {
     return this.send({ method: "POST", path: ["tasks", task, "lease"], body });
   }
 
-  /** Resolves a hold on a task or step, for example with `approve`, `retry` or `skip`. */
+  /**
+   * Resolves a hold, for example with `approve`, `retry` or `skip`. Pass an item of `inbox` or
+   * `holds`, or a `question`: the answer is then refused if another hold has replaced that one.
+   */
   answer(
-    target: { task: string; step?: string },
+    target: Held | { task: string; step?: string; digest?: string },
     answer: string,
     more: Omit<Schemas["AnswerRequest"], "answer"> = {},
   ): Promise<Schemas["Answered"]> {
-    const path = ["tasks", target.task, ...(target.step ? ["steps", target.step] : []), "answers"];
-    return this.send({ method: "POST", path, body: { answer, ...more }, idempotent: false });
+    const { step, digest } = "hold" in target ? (target.question ?? target.hold) : target;
+    const path = ["tasks", target.task, ...(step ? ["steps", step] : []), "answers"];
+    const body = { answer, ...more, digest: more.digest ?? digest };
+    return this.send({ method: "POST", path, body, idempotent: false });
   }
 
   /** Lists the tools that are approved for the rest of a task, by `approve` with `always`. */

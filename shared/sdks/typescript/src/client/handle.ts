@@ -1,14 +1,20 @@
 // Typed handles of tasks.
 
-import { ApiError, ResultTimeout } from "../errors.js";
+import { ApiError } from "../errors.js";
 import { continuationOf } from "../functions/protocol.js";
 import type { Schemas } from "../types.js";
-import type { Client } from "./client.js";
+import type { Client, LogOptions } from "./client.js";
 import type { Results } from "./results.js";
 import type { StreamEvent, StreamOptions } from "./stream.js";
 import { outputOf, type ResultOptions } from "./waiting.js";
 
 type Started = Pick<Schemas["Submitted"], "id" | "created">;
+
+/** A reader that is more generations behind skips to the current one. Each takes a few requests. */
+const GENERATIONS_BEHIND_MAX = 100;
+
+/** A hold as the caller has seen it. An item of the inbox is one too. */
+export type Held = Pick<Schemas["InboxItem"], "task" | "hold" | "question">;
 
 export interface SignalOptions {
   /** Matches the `key` of the step that waits for the signal. */
@@ -35,13 +41,13 @@ function stopRequest({ preview, ...request }: CancelOptions): Schemas["StopReque
   return { ...request, mode, digest };
 }
 
-/** A task whose result has type `T`. Its methods follow `continueAsNew` to the latest task. */
+/** A job whose result has type `T`: a task, and the generations that `continueAsNew` adds to it. */
 export class TaskHandle<T = unknown, Id extends string | Promise<string> = string> {
   // Truly private, so that logging or encoding a handle does not reveal the client's token.
   readonly #client: Client;
   readonly #results: Results;
-  /** The latest known task in the chain of continuations. */
-  #current: string | Promise<string>;
+  /** The job's first task, once that is known. It is retained as long as any later one. */
+  #anchor: string | Promise<string>;
 
   constructor(
     /** The task's ID. */
@@ -49,7 +55,7 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
     client: Client,
     results: Results,
   ) {
-    this.#current = id;
+    this.#anchor = id;
     this.#client = client;
     this.#results = results;
   }
@@ -59,15 +65,12 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
    * or `ResultTimeout`. A `timeoutMs` of 0 checks once without waiting.
    */
   async result(options: ResultOptions = {}): Promise<T> {
-    const startedAt = performance.now();
-    for (let remaining = options; ; ) {
-      const output = outputOf<T>(await this.#results.wait(this.#current, remaining));
-      const next = continuationOf(output);
-      if (!next) return output;
-      this.#current = next;
-      const timeoutMs = (options.timeoutMs ?? Infinity) - Math.floor(performance.now() - startedAt);
-      remaining = { ...options, timeoutMs: Math.max(0, timeoutMs) };
-    }
+    return outputOf<T>(await this.#results.wait(this.#anchor, options));
+  }
+
+  /** Waits until the job has completed, failed or been cancelled, and returns its last generation. */
+  async wait(): Promise<Schemas["TaskView"]> {
+    return this.#client.wait(await this.#anchor);
   }
 
   /**
@@ -76,25 +79,82 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
    */
   async *stream<Chunk = unknown>(options: StreamOptions = {}): AsyncGenerator<StreamEvent<Chunk>> {
     const first: string = await this.id;
-    for (let task = first, rest = options; ; ) {
-      let next: string | undefined;
-      for await (const event of this.#client.stream<Chunk>(task, rest)) {
-        const isCompleted = event.type === "end" && event.state === "completed";
-        if (isCompleted) next = await this.#continuation(task);
-        if (!next) yield task === first ? event : { ...event, task };
+    for (let task = first, rest = options; ; rest = { signal: options.signal }) {
+      let next: Successor | undefined;
+      try {
+        for await (const event of this.#client.stream<Chunk>(task, rest)) {
+          if (event.type === "end") next = await this.#successor(task);
+          if (!next) yield task === first ? event : { ...event, task };
+        }
+      } catch (error) {
+        next = await this.#afterExpiry(task, error);
       }
       if (!next) return;
-      task = next;
-      rest = { signal: options.signal };
+      task = next.task;
+      if (next.skips) yield { type: "gap", id: 0, task };
     }
   }
 
-  /** Returns the task's current `state`, step counts, holds and cost. */
-  async status(): Promise<Schemas["TaskView"]> {
-    return this.#onLatest((task) => this.#client.get(task));
+  /** Yields the events of the current generation and of later ones, until the job ends. */
+  async *events(): AsyncGenerator<Schemas["EventView"] & { task: string }> {
+    for (let next: Pick<Successor, "task"> | undefined = { task: await this.#latest() }; next; ) {
+      const task: string = next.task;
+      try {
+        for await (const event of this.#client.events(task)) yield { ...event, task };
+        next = await this.#successor(task);
+      } catch (error) {
+        next = await this.#afterExpiry(task, error);
+      }
+    }
   }
 
-  /** Lists the task's side effects, with their requests and receipts. */
+  /** Returns the current generation's `state`, step counts and holds, and the job's cost. */
+  async status(): Promise<Schemas["TaskView"]> {
+    for (let task: string = await this.#anchor; ; ) {
+      const view: Schemas["TaskView"] | undefined =
+        task === (await this.#anchor) ? await this.#client.get(task) : await this.#find(task);
+      this.#anchor = view?.lineage?.first ?? this.#anchor;
+      let latest = view ? (view.lineage?.latest ?? task) : await this.#anchor;
+      // An earlier SDK names its successor only in its result.
+      if (latest === task && view?.state === "completed") {
+        latest = (await this.#results.peek(task)).task;
+      }
+      if (view && latest === task) return view;
+      task = latest;
+    }
+  }
+
+  /** Returns the log of a step of the current generation. */
+  async logs(step = "main", options: LogOptions = {}): Promise<string> {
+    return this.#client.logs(await this.#latest(), step, options);
+  }
+
+  /** Lists the current generation's open holds, with the requests of approvals and inputs. */
+  async holds(): Promise<Held[]> {
+    const { id: task } = await this.status();
+    const { holds = [] } = (await this.#client.explain(task)).why;
+    const held = holds.map(async (hold): Promise<Held[]> => {
+      if (!hold.step || !["approval", "input"].includes(hold.reason)) return [{ task, hold }];
+      const question = await unlessGone(this.#client.question(task, hold.step), [404, 409]);
+      return question ? [{ task, hold, question }] : [];
+    });
+    return (await Promise.all(held)).flat();
+  }
+
+  /**
+   * Answers an item of `holds`. Throws `ApiError` if that hold has ended or been replaced.
+   *
+   * @example for (const held of await handle.holds()) await handle.answer(held, "approve");
+   */
+  answer(
+    held: Held,
+    answer: string,
+    more: Omit<Schemas["AnswerRequest"], "answer"> = {},
+  ): Promise<Schemas["Answered"]> {
+    return this.#client.answer(held, answer, more);
+  }
+
+  /** Lists the current generation's side effects, with their requests and receipts. */
   async effects(): Promise<Schemas["EffectView"][]> {
     const effects: Schemas["EffectView"][] = [];
     for await (const effect of this.#client.effects(await this.#latest())) effects.push(effect);
@@ -141,9 +201,9 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
     payload?: unknown,
     options: SignalOptions = {},
   ): Promise<Schemas["SignalTaskResponse"]> {
-    const response = await this.#onLatest((task) =>
-      this.#client.signal(name, { ...options, payload, task }),
-    );
+    const send = (task: string) => this.#client.signal(name, { ...options, payload, task });
+    // A task that has ended refuses signals, so the latest one need not be looked up first.
+    const response = await this.#onLatest(send, this.#anchor);
     return response as Schemas["SignalTaskResponse"];
   }
 
@@ -161,30 +221,62 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
     return (await this.status()).id;
   }
 
-  /** Sends a request, and repeats it for the continuation if the task turns out to have ended. */
-  async #onLatest<R extends object>(send: (task: string) => Promise<R>): Promise<R> {
-    for (;;) {
-      const task = await this.#current;
+  /**
+   * Sends a command. The server forwards it along a chain, but not to the successor of a task that an
+   * earlier SDK has continued.
+   */
+  async #onLatest<R extends object>(
+    send: (task: string) => Promise<R>,
+    start: string | Promise<string> = this.#latest(),
+  ): Promise<R> {
+    for (let task = await start; ; ) {
       const response = send(task);
       const mayHaveEnded = await response.then(
         (body) => "state" in body && body.state === "completed",
-        (error) => error instanceof ApiError && error.status === 409,
+        (error) => error instanceof ApiError && [404, 409].includes(error.status),
       );
-      const next = mayHaveEnded && (await this.#continuation(task));
-      if (!next) return response;
-      this.#current = next;
+      const latest = mayHaveEnded ? await this.#latest() : task;
+      if (latest === task) return response;
+      task = latest;
     }
   }
 
-  async #continuation(task: string): Promise<string | undefined> {
-    try {
-      return continuationOf((await this.#results.wait(task, { timeoutMs: 0 })).output);
-    } catch (error) {
-      if (error instanceof ResultTimeout || (error instanceof ApiError && !error.passes))
-        return undefined;
-      throw error;
-    }
+  /** Returns the generation to read after one that has ended, unless the job has ended with it. */
+  async #successor(task: string): Promise<Successor | undefined> {
+    const latest = await this.status();
+    if (latest.id === task) return undefined;
+    if (latest.lineage?.previous === task) return { task: latest.id, skips: false };
+    const { lineage } = (await this.#find(task)) ?? {};
+    const behind = (latest.lineage?.generation ?? 0) - (lineage?.generation ?? 0);
+    const main = lineage?.next ? undefined : await unlessGone(this.#client.step(task, "main"));
+    const next = lineage?.next ?? continuationOf(main?.output);
+    const skips = !next || behind > GENERATIONS_BEHIND_MAX;
+    return { task: skips ? latest.id : next, skips };
   }
+
+  /** Returns the current generation if an error only says that an earlier one was deleted. */
+  async #afterExpiry(task: string, error: unknown): Promise<Successor> {
+    const latest = error instanceof ApiError && error.status === 404 ? await this.#latest() : task;
+    if (latest === task) throw error;
+    return { task: latest, skips: true };
+  }
+
+  #find(task: string): Promise<Schemas["TaskView"] | undefined> {
+    return unlessGone(this.#client.get(task));
+  }
+}
+
+interface Successor {
+  task: string;
+  /** Whether generations are left out before it. */
+  skips: boolean;
+}
+
+function unlessGone<T>(response: Promise<T>, statuses = [404]): Promise<T | undefined> {
+  return response.catch((error) => {
+    if (error instanceof ApiError && statuses.includes(error.status)) return undefined;
+    throw error;
+  });
 }
 
 /** A task that the server has accepted. */

@@ -1,7 +1,7 @@
 // Combines concurrent waits for results into a few streaming requests.
 
 import { ApiError, ResultTimeout } from "../errors.js";
-import { type Http, LONG_POLL_MS } from "../transport/http.js";
+import { type Call, type Http, LONG_POLL_MS } from "../transport/http.js";
 import { backoffMs, isTransient, pause } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
 import { type ResultOptions, type Waiter, waitFor } from "./waiting.js";
@@ -25,6 +25,10 @@ interface Watch {
   stream: Stream | undefined;
 }
 
+function resultCall(task: string): Call {
+  return { method: "GET", path: ["tasks", task, "result"], query: { follow: "true" } };
+}
+
 export class Results {
   private readonly watches = new Map<string, Watch>();
   private readonly streams = new Set<Stream>();
@@ -36,7 +40,7 @@ export class Results {
     private readonly patienceMs: number,
   ) {}
 
-  /** Waits until a task is no longer pending. The timeout includes the wait for its ID. */
+  /** Waits until a task's job is no longer pending. The timeout includes the wait for its ID. */
   wait(task: string | Promise<string>, options: ResultOptions): Promise<Schemas["TaskResult"]> {
     if (options?.timeoutMs === 0) return this.check(task, options.signal);
     return waitFor(options, (waiter) => {
@@ -45,9 +49,13 @@ export class Results {
     });
   }
 
+  /** Returns the result so far. Its `task` is the job's current generation. */
+  peek(task: string): Promise<Schemas["TaskResult"]> {
+    return this.http.send(resultCall(task), this.patienceMs);
+  }
+
   private async check(task: string | Promise<string>, signal: AbortSignal | undefined) {
-    const call = { method: "GET" as const, path: ["tasks", await task, "result"] };
-    const result = await this.http.once<Schemas["TaskResult"]>(call, signal);
+    const result = await this.http.once<Schemas["TaskResult"]>(resultCall(await task), signal);
     if (result.status === "pending") throw new ResultTimeout(result.task, 0);
     return result;
   }
@@ -130,7 +138,7 @@ export class Results {
       if (--expected > 0 && stream.tasks.size === 0) this.close(stream);
     };
     const waitMs = LONG_POLL_MS;
-    const body = { tasks: [...stream.tasks], wait_ms: waitMs };
+    const body = { tasks: [...stream.tasks], wait_ms: waitMs, follow: true };
     try {
       const call = { method: "POST" as const, path: "/v1/results", body, waitMs, onValue };
       await this.http.once(call, stream.closed.signal);

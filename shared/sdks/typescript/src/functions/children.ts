@@ -19,6 +19,13 @@ import { CONTINUED_AS, type JournalEntry } from "./protocol.js";
 /** Finds the child's ID in the server's failure message. */
 const FAILED_CHILD = /^task (\S+), 1 of 1, /;
 
+/** The options that do not apply to each kind of task that a function can start. */
+const IGNORED = {
+  "child task": ["fairness", "debounce", "start"],
+  "detached task": ["fairness"],
+  continuation: ROOT_FLOW,
+};
+
 interface ChildResult {
   task: string;
   output?: unknown;
@@ -32,7 +39,7 @@ export function callChild(
   { signal, ...options }: ChildOptions & Cancellable,
 ): Promise<unknown> {
   return execution.call(prefix, {
-    ...spec(execution, task, input, options, "all"),
+    ...spec(execution, task, input, options, "child task"),
     signal,
     read: result,
   });
@@ -45,27 +52,27 @@ export async function startDetached(
   input: unknown,
   options: TaskOptions,
 ): Promise<string> {
-  return (await execution.call(prefix, spec(execution, task, input, options, "none"))) as string;
+  return (await execution.call(
+    prefix,
+    spec(execution, task, input, options, "detached task"),
+  )) as string;
 }
 
 /**
- * Ends this task and continues in a new one with an empty journal. Handles follow it. The new task
- * inherits this task's queue, labels and lease, unless you replace them.
+ * Continues the job in a new task with an empty journal. It keeps the lease and its spending, the
+ * people, the deadline and the unread signals. `options` replaces them, but can only narrow the lease.
  *
  * @example return continueAsNew({ cursor });
  */
-export async function continueAsNew(input?: object, options: ChildOptions = {}): Promise<never> {
+export async function continueAsNew(
+  input?: object,
+  options: Omit<ChildOptions, "singleton"> = {},
+): Promise<never> {
   const { execution, prefix } = requireTask("continueAsNew");
-  // The server supplies the inherited options when they are omitted.
-  const { queue, labels, lease, ...defaults } = execution.definition.options;
-  const call = spec(
-    execution,
-    { name: execution.definition.name, options: defaults },
-    input,
-    options,
-    "none",
-  );
-  const id = await execution.call(prefix, { ...call, needsRoot: true });
+  // The server supplies the options that are omitted, so those of the definition must not be sent.
+  const successor = { name: execution.definition.name, options: {} };
+  const call = spec(execution, successor, input, options, "continuation");
+  const id = await execution.callSuccessor(prefix, { ...call, kind: "continue", needsRoot: true });
   execution.end({ output: { [CONTINUED_AS]: id } });
   return new Promise(() => {});
 }
@@ -75,15 +82,15 @@ function spec(
   { name, options: defaults }: Pick<TaskDefinition, "name" | "options">,
   input: unknown,
   options: TaskOptions,
-  join: "all" | "none",
+  relation: keyof typeof IGNORED,
 ): CallSpec {
   const args = taskInput(name, input, runtime);
   const fields = taskFields(mergeOptions(defaults, options));
-  for (const option of ROOT_FLOW) {
+  const join = relation === "child task" ? "all" : "none";
+  for (const option of IGNORED[relation]) {
     if (fields[option] && option in options) {
       throw new Permanent(
-        `\`${option}\` does not apply to a task that another task starts; ` +
-          "remove it, or start the task from a step",
+        `\`${option}\` does not apply to a ${relation}; remove it, or start the task from a step`,
       );
     }
     fields[option] = undefined;

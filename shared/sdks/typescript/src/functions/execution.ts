@@ -367,6 +367,17 @@ export class Execution implements Scope {
     return result.promise;
   }
 
+  /** Makes the call that names the function's successor, and passes the unread signals to it. */
+  callSuccessor(prefix: string, spec: CallSpec): Promise<unknown> {
+    const { signals } = this;
+    const { unread } = signals;
+    signals.isSealed = true;
+    return this.call(prefix, { ...spec, fields: { unread } }).catch((error) => {
+      signals.isSealed = false;
+      throw error;
+    });
+  }
+
   /** Makes a call if it is recorded, or if it is wanted and the history does not continue without it. */
   optional(prefix: string, spec: CallSpec, isWanted: boolean): Promise<unknown> | undefined {
     const isMade = this.calls.isRecorded(prefix + spec.name) || (isWanted && !this.expected.size);
@@ -613,8 +624,8 @@ export class Execution implements Scope {
   private reviewEnding(): string[] {
     const warn = (message: string) =>
       console.warn(`standfast: ${this.task}: ${this.definition.name} returned ${message}`);
-    const { unread } = this.signals;
-    if (unread.length > 0) {
+    const { unread, isSealed } = this.signals;
+    if (unread.length > 0 && !isSealed) {
       warn(`without receiving the signal of ${unread.join(", ")}. No wait was left to take it.`);
     }
     const open = this.calls.all.filter((call) => !call.isCancelled);

@@ -72,6 +72,8 @@ interface Offer {
 export class Signals {
   /** The calls whose outcome must be known before the next signal can be delivered. */
   blockers: Call[] = [];
+  /** Set while the function continues as new. Its successor gets the signals that are left. */
+  isSealed = false;
 
   private readonly channels = new Map<string, Channel>();
   /** The channels in which a wait may have a signal to take, or need a call. */
@@ -85,13 +87,15 @@ export class Signals {
 
   constructor(private readonly host: SignalHost) {}
 
-  /** The IDs of the calls whose signals the code has not received. */
+  /** The IDs of the calls whose signals the code has not received, oldest first. */
   get unread(): string[] {
     const signals = [...this.channels.values()].flatMap(({ unread, loans }) => [
       ...[...loans].flatMap((loan) => (loan.state === "unread" ? loan.signals : [])),
       ...unread,
     ]);
-    return [...new Set(signals)].map(({ entry }) => entry.step);
+    const byAge = (one: Signal, other: Signal) =>
+      (one.entry.signal_at_ms ?? 0) - (other.entry.signal_at_ms ?? 0) || one.number - other.number;
+    return [...new Set(signals)].sort(byAge).map(({ entry }) => entry.step);
   }
 
   wait(name: string, spec: CallSpec, result: Result): void {
@@ -105,6 +109,7 @@ export class Signals {
   next(): (() => void) | undefined {
     let oldest: Offer | undefined;
     this.blockers = [];
+    if (this.isSealed) return undefined;
     for (const key of this.changed) {
       const next = this.update(key);
       if (typeof next === "function") return next;

@@ -248,10 +248,17 @@ export class HandlerStep extends Attempted {
 
   /** A meter that an attempt does not report is charged at its reservation or estimate. */
   private costOf({ additions, reserved }: StepBackend, outcome: Outcome): Cost {
-    const isUnsent = outcome.status === "failed" && outcome.notSent;
+    const isUnsent = outcome.status === "failed" && this.wasRefused(outcome);
     const assumed = isUnsent ? {} : { ...this.fields.cost?.estimate, ...reserved };
     const amounts = Object.entries({ ...assumed, ...additions.costs.reported() });
     return Object.fromEntries(amounts.filter(([, amount]) => amount > 0));
+  }
+
+  /** Whether the server can tell that a failure came before the paid work. */
+  private wasRefused({ class: kind, error, notSent }: Failure): boolean {
+    if (kind === "rate_limited" || ["NotSent", "LimitReached"].includes(error?.type ?? ""))
+      return true;
+    return notSent !== undefined && ["checkable", "irreversible"].includes(this.effect);
   }
 
   /** Adds an attempt to the run, and returns what its lease is charged. */

@@ -13,7 +13,7 @@ const COUNTED = [...UNSHARED, "seconds", "attempts"];
 export class Meter {
   spent = 0;
   reserved = 0;
-  private readonly bound: number;
+  bound: number;
   readonly action: string;
 
   constructor(
@@ -43,12 +43,17 @@ export type Reservation = Map<Meter, number>;
 export class Lease {
   private readonly meters: Meter[];
   private readonly calls = new Map<string, number>();
+  /** What was charged to it, including the meters without a limit. */
+  private readonly spent = new Map<string, number>();
+  /** Its own terms, and those by which continuations have narrowed it. */
+  private readonly terms: Terms[];
 
   constructor(
-    readonly terms: Terms,
+    terms: Terms,
     private readonly parent: Lease | undefined,
-    readonly onLimit: (action: string, reason: string) => void,
+    public onLimit: (action: string, reason: string) => void,
   ) {
+    this.terms = [terms];
     const own = Object.entries(terms.limits ?? {}).map(([name, it]) => new Meter(name, it, this));
     this.meters = [...own, ...(parent?.shared ?? [])];
   }
@@ -62,18 +67,16 @@ export class Lease {
     return this.meters.filter(({ name }) => !UNSHARED.includes(name));
   }
 
-  /** Sets aside the budget of a detached task: its own limits, or else all that is left. */
-  giveShare(terms: Terms): Terms | Meter {
-    const share: Cost = {};
-    for (const meter of this.shared) {
-      const { name, left, lease } = meter;
-      const limit = terms.limits?.[name];
-      const wanted = limit === undefined ? left : new Meter(name, limit, this).left;
-      if (lease === this && (wanted <= 0 || wanted > left)) return meter;
-      share[name] = Math.min(Math.max(Math.min(wanted, left), 0) / ONE, share[name] ?? Infinity);
+  /** Applies those terms that are stricter. What was spent counts towards them. */
+  narrow(terms: Terms): void {
+    this.terms.push(terms);
+    for (const [name, limit] of Object.entries(terms.limits ?? {})) {
+      const added = new Meter(name, limit, this);
+      const known = this.meters.find((meter) => meter.name === name);
+      added.spent = this.spent.get(name) ?? 0;
+      if (known) known.bound = Math.min(known.bound, added.bound);
+      else this.meters.push(added);
     }
-    this.charge(share);
-    return { ...this.terms, ...terms, limits: { ...this.terms.limits, ...share, ...terms.limits } };
   }
 
   requiresApproval(effect: string): boolean {
@@ -125,9 +128,11 @@ export class Lease {
 
   charge(cost: Cost): void {
     for (const meter of this.meters) meter.spent += micros(cost[meter.name] ?? 0);
+    this.record(cost);
   }
 
   checkpoint(): void {
+    this.spent.delete("idle_steps");
     for (const meter of this.meters) if (meter.name === "idle_steps") meter.spent = 0;
   }
 
@@ -135,9 +140,16 @@ export class Lease {
     return this.meters.find(({ name, left }) => micros(cost[name] ?? 0) > Math.max(left, 0));
   }
 
+  private record(cost: Cost): void {
+    const amounts = Object.entries(cost);
+    for (const [name, it] of amounts)
+      this.spent.set(name, (this.spent.get(name) ?? 0) + micros(it));
+    this.parent?.record(Object.fromEntries(amounts.filter(([name]) => !UNSHARED.includes(name))));
+  }
+
   private lists(term: "tools" | "effects" | "approve" | "data"): string[][] {
-    const [own, above] = [this.terms[term], this.parent?.lists(term) ?? []];
-    return own === undefined ? above : [[own].flat(), ...above];
+    const own = this.terms.flatMap((it) => (it[term] === undefined ? [] : [[it[term]].flat()]));
+    return [...own, ...(this.parent?.lists(term) ?? [])];
   }
 }
 

@@ -65,6 +65,8 @@ export interface StepFields extends Options {
   fingerprint?: string;
   kind?: string;
   next_action?: string;
+  seen?: number;
+  unread?: string[];
   interruptible?: boolean;
 }
 

@@ -1,7 +1,7 @@
 // The life of one task in a test run: its start, its deadline and lease, and how it ends.
 
-import type { TaskDefinition } from "../functions/definitions.js";
-import { continuationOf } from "../functions/protocol.js";
+import { copy } from "../codec.js";
+import { type TaskDefinition, taskFields } from "../functions/definitions.js";
 import { call } from "../functions/steps.js";
 import { HandlerStep } from "./attempts.js";
 import type { Timer } from "./clock.js";
@@ -24,13 +24,17 @@ export class Simulation {
   readonly queue: string;
   readonly lease: Lease;
   readonly function: FunctionStep;
-  readonly workspace = new LocalWorkspace();
+  readonly workspace: LocalWorkspace;
+  /** The names that its signal waits wait for, by call. */
+  readonly signalNames = new Map<string, string>();
+  /** The call that has named its successor. */
+  continuation: { plan: TaskPlan; input: unknown; seen: number; unread: string[] } | undefined;
   /** The files of its successful steps, by `STEP/NAME`. */
   readonly artifacts: Record<string, Uint8Array> = {};
   /** The steps with a running attempt. */
   readonly running = new Set<Step>();
-  /** The steps that would undo its effects and those of its finished children, oldest first. */
-  readonly undos: StepFields[] = [];
+  /** The steps that would undo its effects, and those of earlier generations and finished children. */
+  readonly undos: StepFields[];
   /** Set once its outcome is decided. */
   status: TaskRun<never>["status"] | undefined;
   output: unknown = null;
@@ -41,6 +45,8 @@ export class Simulation {
 
   private readonly level: number;
   private readonly timers: Timer[] = [];
+  private readonly deadlineAt: number;
+  private readonly leaseEndsAt: number;
   private cleanup: FunctionStep | undefined;
   private undo: HandlerStep | undefined;
 
@@ -53,10 +59,23 @@ export class Simulation {
     /** Called once it has cleaned up. */
     private readonly onEnd: (task: Simulation) => void,
     readonly parent?: Simulation,
+    previous?: Simulation,
   ) {
     checkFields(plan.function, plan);
     this.queue = plan.queue ?? parent?.queue ?? "default";
-    this.lease = new Lease(plan.lease ?? {}, parent?.lease, (...limit) => this.act(...limit));
+    this.lease = previous?.lease ?? new Lease(plan.lease ?? {}, parent?.lease, () => {});
+    this.lease.onLimit = (...limit) => this.act(...limit);
+    if (previous && plan.lease) this.lease.narrow(plan.lease);
+    this.workspace = previous?.workspace ?? new LocalWorkspace();
+    this.undos = previous?.undos ?? [];
+    const { now } = world.clock;
+    const deadlineAt = plan.deadline ? now + this.msUntil(plan.deadline) : Infinity;
+    const keepsDeadline = previous && plan.deadline === previous.plan.deadline;
+    this.deadlineAt = keepsDeadline ? previous.deadlineAt : deadlineAt;
+    this.leaseEndsAt = Math.min(
+      now + durationMs(plan.lease?.for),
+      previous?.leaseEndsAt ?? Infinity,
+    );
     this.level = parent ? parent.level + 1 : 0;
     const fields = { ...plan, id: "main", uses: plan.function, args: input };
     this.function = new FunctionStep(this, fields, (it) => this.functionSettled(it));
@@ -67,15 +86,14 @@ export class Simulation {
     return calls.size > 0 ? [...calls.keys()] : [this.plan.function];
   }
 
-  /** `since` is the start of its lease, if it continues an earlier task. */
-  begin(since = this.world.clock.now): void {
-    const { function: name, deadline, lease, debounce, start } = this.plan;
+  begin(): void {
+    const { function: name, deadline, debounce, start } = this.plan;
     const { tasks, clock } = this.world;
     tasks.add(this);
-    if (deadline) {
-      this.after(this.msUntil(deadline), () => this.act(deadline.then, "its deadline has passed"));
-    }
-    this.after(since + durationMs(lease?.for) - clock.now, () =>
+    this.after(this.deadlineAt - clock.now, () =>
+      this.act(deadline?.then, "its deadline has passed"),
+    );
+    this.after(this.leaseEndsAt - clock.now, () =>
       this.act("pause", `its lease ended while it waited for ${this.waits.join(", ")}`),
     );
     const tool =
@@ -84,6 +102,40 @@ export class Simulation {
     if (tool) throw blocked(`${name} needs ${tool}, which its lease does not allow`);
     const delay = start ?? (typeof debounce === "object" ? debounce.period : debounce);
     this.after(delay ? this.msUntil(delay) : 0, () => this.function.begin());
+  }
+
+  /** Returns the next generation of a task that has ended, if it has continued as new. */
+  successor(id: string): Simulation | undefined {
+    const { world, definition, continuation, queue } = this;
+    if (!continuation || !this.hasContinued) return undefined;
+    const { entries } = this.function.journal;
+    const unread = continuation.unread.flatMap((wait) => entries.filter((it) => it.step === wait));
+    const signals = [...unread, ...entries.slice(continuation.seen)].flatMap((entry) => {
+      const name = this.signalNames.get(entry.step);
+      return name !== undefined && entry.status === "succeeded" ? [{ name, entry }] : [];
+    });
+    world.returnSignals(signals);
+    const { lease, start, debounce, ...defined } = copy<TaskPlan>(
+      taskFields(definition.options),
+      "options",
+    );
+    const { deadline, complete_when, artifacts } = this.plan;
+    const kept = { queue, deadline, complete_when, artifacts };
+    const plan = { ...defined, ...kept, ...continuation.plan } as TaskPlan;
+    return new Simulation(
+      world,
+      id,
+      definition,
+      plan,
+      continuation.input,
+      this.onEnd,
+      undefined,
+      this,
+    );
+  }
+
+  private get hasContinued(): boolean {
+    return this.continuation !== undefined && this.status === "completed";
   }
 
   startChild(id: string, plan: TaskPlan, input: unknown, onEnd: Simulation["onEnd"]): Simulation {
@@ -127,14 +179,14 @@ export class Simulation {
 
   close(): void {
     this.clearTimers();
-    this.workspace.close();
+    if (!this.hasContinued) this.workspace.close();
     this.function.discard();
     this.cleanup?.discard();
   }
 
   private functionSettled(settlement: Settlement): void {
     const { status, output, message = "" } = settlement;
-    if (status === "succeeded" && !continuationOf(output)) {
+    if (status === "succeeded" && !this.continuation) {
       const entries = [...this.function.journal.entries, { step: "main", status, output }];
       const reason = unmetCondition(this.plan, this.input, entries, this.artifacts);
       if (reason) throw blocked(reason);

@@ -11,7 +11,6 @@ import {
   taskInput,
 } from "../functions/definitions.js";
 import { fingerprint } from "../functions/identity.js";
-import { continuationOf } from "../functions/protocol.js";
 import { checkOptions } from "../plan.js";
 import type { Schemas } from "../types.js";
 import { unpack } from "../values/unpack.js";
@@ -119,20 +118,17 @@ async function runChain(
   given: unknown,
   world: World,
 ): Promise<Simulation> {
-  const { clock, tasks, record } = world;
+  const { clock, tasks } = world;
   const { name, options } = definition;
-  let number = 0;
-  const create = (plan: TaskPlan, input: unknown) =>
-    new Simulation(world, `test${++number}`, definition, plan, input, continueAfter);
-  const continueAfter = ({ output, queue }: Simulation) => {
-    if (!continuationOf(output) || !world.lastStarted) return;
-    record.started.pop();
-    world.dropUnreadSignals();
-    last = create({ queue, ...world.lastStarted.plan }, world.lastStarted.input);
-    last.begin(world.startedAt);
+  let number = 1;
+  const continueAfter = (ended: Simulation) => {
+    const next = ended.successor(`test${++number}`);
+    last = next ?? last;
+    next?.begin();
   };
   const plan = copy<TaskPlan>({ function: name, ...taskFields(options) }, "options");
-  let last = create(plan, copy(taskInput(name, given), "input"));
+  const input = copy(taskInput(name, given), "input");
+  let last = new Simulation(world, "test1", definition, plan, input, continueAfter);
   const { cancel } = world.scenario;
   const { after, mode = "halt" } = typeof cancel === "object" ? cancel : { after: cancel };
   if (mode !== "halt" && mode !== "undo") throw new NotSimulated(`cancelling in the mode ${mode}`);

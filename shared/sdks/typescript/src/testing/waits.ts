@@ -3,7 +3,6 @@
 import { fingerprint } from "../functions/identity.js";
 import { unpack } from "../values/unpack.js";
 import { durationMs } from "./duration.js";
-import { Meter } from "./lease.js";
 import type { TaskPlan } from "./options.js";
 import type { Simulation } from "./simulation.js";
 import { Step } from "./steps.js";
@@ -34,6 +33,7 @@ class SignalWait extends Step {
   begin(): void {
     const request = this.fields.with ?? {};
     this.ask(request, [], () => {});
+    this.task.signalNames.set(this.id, request.name ?? "");
     this.world.awaitSignal(request.name ?? "", this);
   }
 }
@@ -54,14 +54,9 @@ class ChildCall extends Step {
     const task = `${this.task.id}-${this.id}`;
     world.called.set(this.id, plan.function);
     if (this.fields.join === "none") {
-      const defined = this.task.definition.registry.tasks.get(plan.function)?.options.lease;
-      const lease = this.task.lease.giveShare(plan.lease ?? defined ?? {});
-      if (lease instanceof Meter) {
-        lease.exceed(`step \`${this.id}\` cannot start`);
-        return;
-      }
-      world.record.started.push({ name: plan.function, input: unpack(input, "input") });
-      world.lastStarted = { plan: { ...plan, lease }, input };
+      const { kind, seen = 0, unread = [] } = this.fields;
+      if (kind === "continue") this.task.continuation = { plan, input, seen, unread };
+      else world.record.started.push({ name: plan.function, input: unpack(input, "input") });
       this.succeed({ results: [{ task }] });
     } else this.child = this.task.startChild(task, plan, input, (child) => this.ended(child));
   }

@@ -1,10 +1,10 @@
 // The state that the tasks of one test share: scripts, the clock and the record of what ran.
 
 import type { Registry } from "../functions/definitions.js";
+import type { JournalEntry } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
 import { Clock } from "./clock.js";
 import { Flow } from "./flow.js";
-import type { TaskPlan } from "./options.js";
 import { After, type Approval, type Scenario, type TaskRun, undelayed } from "./scenario.js";
 import type { Simulation } from "./simulation.js";
 import type { Step } from "./steps.js";
@@ -28,19 +28,19 @@ export class World {
   readonly flow: Flow;
   /** The tasks that have not ended. */
   readonly tasks = new Set<Simulation>();
-  /** The detached task that was started last. */
-  lastStarted: { plan: TaskPlan; input: unknown } | undefined;
   /** The names of the steps and tasks that were called, by call ID. */
   readonly called = new Map<string, string>();
   /** The IDs and names of those that needed no approval. */
   readonly unasked = new Set<string>();
-  /** Describes the signals and the cancellation that had no effect. */
+  /** Describes a cancellation that had no effect. */
   readonly missed: string[] = [];
   /** The number of step boundaries passed so far. */
   boundaries = 0;
   /** The number of items taken from each script. */
   private readonly used = new Map<string, number>();
   private readonly waits = new Map<string, Step[]>();
+  /** The signals that an earlier generation has left unread, oldest first. */
+  private readonly returned: { name: string; entry: JournalEntry }[] = [];
 
   constructor(
     readonly scenario: Scenario,
@@ -83,14 +83,9 @@ export class World {
     this.deliver(name);
   }
 
-  /** Signals that were sent to a task do not carry over to its continuation. */
-  dropUnreadSignals(): void {
-    for (const name of Object.keys(this.table("signals"))) {
-      while (this.isSent(this.unused("signals", name)[0])) {
-        this.take("signals", name);
-        this.missed.push(`a signal "${name}" that was sent before continueAsNew()`);
-      }
-    }
+  /** Offers signals again, before any that no wait has taken. */
+  returnSignals(signals: World["returned"]): void {
+    this.returned.unshift(...signals);
   }
 
   /** Rejects misspelled keys. A closure's name is not known until it is called. */
@@ -110,7 +105,7 @@ export class World {
 
   /** Only warns if the outcome is right regardless, because tests often share a scenario. */
   checkUnused(): void {
-    const unused = [...this.missed];
+    const unused = [...this.missed, ...this.returned.map(({ name }) => `a signal "${name}"`)];
     for (const table of ["approvals", "signals", "inputs"] as const) {
       for (const key of Object.keys(this.table(table))) {
         const items = this.unused(table, key);
@@ -151,9 +146,15 @@ export class World {
   /** Passes signals to the oldest waits. One without a time is sent once the code waits. */
   private deliver(name: string): void {
     for (const wait of this.waits.get(name) ?? []) {
+      if (wait.isOver) continue;
+      const index = this.returned.findIndex((it) => it.name === name);
+      const entry = index < 0 ? undefined : this.returned.splice(index, 1)[0]?.entry;
+      if (entry) {
+        wait.succeed(entry.output, { signal_at_ms: entry.signal_at_ms });
+        continue;
+      }
       const next = this.unused("signals", name);
       if (next.length === 0 || (next[0] instanceof After && !this.isSent(next[0]))) return;
-      if (wait.isOver) continue;
       const [signal] = this.take("signals", name);
       const sentAt = signal instanceof After ? this.startedAt + signal.ms : this.clock.now;
       wait.succeed(undelayed(signal), { signal_at_ms: sentAt });
