@@ -156,6 +156,23 @@ class DeclaredEffects(ServerTest):
             is_accepted = functools.partial(lambda it: not self.not_happened(it), handle)
             until("the late end", is_accepted)
 
+    def test_a_recorded_effect_cannot_be_denied_while_its_thread_runs(self) -> None:
+        may_return = threading.Event()
+        self.addCleanup(may_return.set)
+
+        async def impatient(_: Any, attempt: AsyncAttempt) -> None:
+            async def send(key: str) -> None:
+                await asyncio.wait_for(asyncio.to_thread(may_return.wait), 0.05)
+
+            await attempt.effect("pay", "irreversible", 10, send)
+
+        self.work(impatient)
+        handle = self.client.start(impatient, timeout="1s")
+        self.assertEqual(self.blocked(handle).reason, "uncertain_effect")
+        self.assertIn("is still running the handler", self.not_happened(handle))
+        may_return.set()
+        until("the late end", lambda: not self.not_happened(handle))
+
     def test_only_an_unreported_cost_is_charged_at_its_estimate(self) -> None:
         def think(report: dict[str, Any], attempt: Attempt) -> None:
             attempt.cost(**report)

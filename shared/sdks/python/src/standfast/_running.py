@@ -207,7 +207,8 @@ class RunningAttempt(AttemptState):
         self.mailbox.post(self._returned, completion, returned.error)
 
     def _returned(self, completion: Json, error: BaseException | None) -> None:
-        if error and self._declared and (jobs := [it for it in self.jobs.copy() if not it.done()]):
+        jobs = [it for it in self.jobs.copy() if not it.done()] if error else []
+        if jobs and self._has_effects:
             # Cancelling `asyncio.to_thread` does not stop its thread, which may yet send.
             again = functools.partial(self.mailbox.post, self._returned, completion, error)
             jobs[0].add_done_callback(lambda _: again())

@@ -122,7 +122,7 @@ def _submit(handoff: Handoff, submit: Callable[..., Any], /, *args: Any, **kwarg
     elif "func" in kwargs:
         kwargs["func"] = _Work(handoff, kwargs["func"])
     job, step = _hand_over(handoff, functools.partial(submit, *args, **kwargs)), handoff.owner()
-    if isinstance(job, Future) and isinstance(step, AttemptState) and step.claim.get("effect"):
+    if isinstance(job, Future) and isinstance(step, AttemptState):
         step.jobs.add(job)
         job.add_done_callback(step.jobs.discard)
     return job

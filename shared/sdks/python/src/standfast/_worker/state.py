@@ -64,7 +64,7 @@ class AttemptState(ABC):
         #: The calls that an `async` handler has to await, with their methods and names.
         self.must_await: list[tuple[str, str, Coroutine[Any, Any, Any]]] = []
         self.costs = Costs()
-        #: Unfinished work that the handler of a declared effect has handed to executors.
+        #: Unfinished work that the handler has handed to executors.
         self.jobs: set[Future[Any]] = set()
         #: The task's directory, if the step has `workspace`.
         self.workspace: Path | None = None
