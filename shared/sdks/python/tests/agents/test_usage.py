@@ -7,9 +7,10 @@ from typing import Any
 import pytest
 from genai_prices import Usage
 
-from standfast import run_step
+from standfast import App, run_step
 from standfast._agents.prices import ModelName, find_price
 from standfast._agents.tokens import measure, most_tokens
+from standfast.testing import run_task
 from standfast.usage import metered, set_price
 from world import World
 
@@ -58,3 +59,21 @@ def test_parallel_calls_in_one_step_reserve_their_total(world: World) -> None:
     lease = {"limits": {"usd": 3}}
     handle = world.start(lambda _: run_step("both", both, cost={"usd": 0}), "", lease=lease)
     world.hold(handle, "limit")
+
+
+@pytest.mark.parametrize(("error", "usd"), [(TimeoutError, 2), (ConnectionRefusedError, 0)])
+def test_only_a_request_that_may_be_billed_costs_its_estimate(
+    error: type[Exception], usd: int
+) -> None:
+    set_price("per-output", input=0, output=1_000_000)
+
+    async def ask() -> None:
+        with pytest.raises(error):
+            async with metered("per-output", "hello", max_output_tokens=2):
+                raise error
+
+    @App().task(lease={"limits": {"usd": 3}})
+    async def agent() -> None:
+        await run_step("ask", ask, cost={"usd": 0})
+
+    assert run_task(agent).cost.get("usd", 0) == usd

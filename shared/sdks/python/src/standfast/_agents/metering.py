@@ -24,6 +24,9 @@ OUTPUT_TOKENS_MAX = 8192
 CHUNK_CHARS_MAX = 32 << 10
 """Keeps a chunk below the server's limit, even if every character is escaped."""
 
+CAUSES_MAX = 8
+"""How many causes of an exception are examined. They can form a cycle."""
+
 _MICRO = Decimal("0.000001")
 
 # An attempt has one reservation, which must cover all of its unfinished calls, in millionths.
@@ -116,7 +119,7 @@ class ModelCall:
 async def metering(
     models: Sequence[ModelName], input_tokens: Callable[[], int], max_output_tokens: int | None
 ) -> AsyncIterator[ModelCall]:
-    """Under a budget, a call that produced output but reported no usage costs its estimate."""
+    """Under a budget, a call that may be billed but reported no usage costs its estimate."""
     state, attempt = current.get(), current_attempt()
     if isinstance(state, Execution):
         raise UsageError("a model call must be in a step; move it to an @app.step")
@@ -132,7 +135,11 @@ async def metering(
     try:
         total: dict[str, Any] = {meter: count * _MICRO for meter, count in unfinished.items()}
         await attempt.reserve(**total)
-        yield call
+        try:
+            yield call
+        except BaseException as error:
+            call._has_output |= _was_abandoned(error)
+            raise
         call._has_output = True
     finally:
         unfinished.subtract(own)
@@ -140,6 +147,16 @@ async def metering(
             attempt.cost(**estimate)
         else:  # A request that the provider refused must not cost its reservation.
             attempt.cost(**dict.fromkeys(estimate, 0))
+
+
+def _was_abandoned(error: BaseException | None) -> bool:
+    """Whether the caller stopped waiting for a response, which the provider may still bill."""
+    names: list[str] = []
+    while error and len(names) < CAUSES_MAX:
+        names.append(type(error).__name__)
+        error = error.__cause__
+    was_sent = not {"ConnectTimeout", "PoolTimeout"}.intersection(names)
+    return was_sent and any(name == "CancelledError" or "Timeout" in name for name in names)
 
 
 def record_unreserved(model: ModelName, usage: Any) -> None:
