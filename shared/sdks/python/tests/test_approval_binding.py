@@ -109,7 +109,7 @@ def _busy() -> Any:
     _note(SEEN)
     if LAZY is None:
         LAZY = Gateway()
-    return GATEWAY.pay(), LAZY.pay(), str(GATEWAY), CALLS in {"a", "b", "c"}
+    return GATEWAY.pay(), LAZY.pay(), str(GATEWAY), ACCOUNT in {"a", "b", "c"}
 
 
 def _binds(function: Callable[..., Any]) -> Any:
@@ -138,6 +138,7 @@ class Coverage(unittest.TestCase):
         shown = {"FEE": 3, "ACCOUNT": HIDDEN, "n": 2, "lock": NOT_COVERED}
         shown |= {"os.environ": NOT_COVERED, "order": {"cents": "1.50", "api_key": NOT_COVERED}}
         self.assertEqual(binds["captured"], shown)
+        self.assertEqual(_binds(lambda: os.getenv("FEE"))["captured"], {"os.getenv": NOT_COVERED})
 
     def test_attributes_items_arguments_and_helpers_are_followed(self) -> None:
         order, rows, index = Order(Decimal(7)), [{"cents": n} for n in range(200_000)], 5
@@ -175,7 +176,9 @@ class Coverage(unittest.TestCase):
         self.assertEqual(_binds(lambda: _with_fee(7))["captured"]["_with_fee() default cents"], 5)
         self.notices(lambda: _note([]), mock.patch.dict(globals(), _note=lambda log: None))
         self.notices(lambda: Gateway(), mock.patch.object(Gateway.__init__, "__defaults__", (9,)))
-        self.notices(lambda: Refund(), mock.patch.object(Refund.model_fields["cents"], "default", 9))
+        self.notices(
+            lambda: Refund(), mock.patch.object(Refund.model_fields["cents"], "default", 9)
+        )
         self.assertEqual(_binds(lambda: print(10)), _binds(lambda: print(10)))
         self.assertNotEqual(_binds(lambda: print(10)), _binds(lambda: print(9000)))
 
@@ -242,7 +245,7 @@ class Secrets(unittest.TestCase):
 
     def test_a_default_that_cannot_be_bound_is_announced_as_such(self) -> None:
         @sf.App().step
-        def pay(key: str = "k1", api_key: str = "hunter2", lock: Any = threading.Lock()) -> None: ...  # noqa: B008
+        def pay(key: str = "k1", api_key: str = "hunter2", lock: Any = GATEWAY.lock) -> None: ...
 
         announced = {"key": "k1", "api_key": NOT_COVERED, "lock": NOT_COVERED}
         self.assertEqual(pay._handler.announced_defaults(), {"defaults": announced})

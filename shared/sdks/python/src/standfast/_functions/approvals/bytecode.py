@@ -70,7 +70,9 @@ def summarize(code: CodeType) -> Summary:
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
             nested = summarize(constant)
-            outer = (it for it in nested.uses if it.is_global or it.variable in constant.co_freevars)
+            outer = (
+                it for it in nested.uses if it.is_global or it.variable in constant.co_freevars
+            )
             uses += (_with_keys_from(constant.co_freevars, it) for it in outer)
             names |= nested.names
             imports += nested.imports

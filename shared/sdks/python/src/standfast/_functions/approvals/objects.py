@@ -84,7 +84,7 @@ def instance_attributes(value: Any) -> Json:
 
 def fields(value: Any) -> Json:
     """Returns an instance's attributes, except for caches, which depend on what has run before."""
-    kind = type(value)
+    kind: Any = type(value)
     if issubclass(kind, tuple):
         return dict(zip(getattr(kind, "_fields", ()), value, strict=False))
     slots, caches = _layout(kind)

@@ -6,6 +6,7 @@ import builtins
 import contextlib
 import functools
 import logging
+import os
 import sys
 from collections import defaultdict, deque
 from collections.abc import Collection, Iterator
@@ -263,7 +264,10 @@ class Reach:
         self._names |= summary.names
         variables = self._parameters(visit)
         # The constructor of a dataclass has no variables of interest besides its defaults.
-        is_generated = (function.__name__, function.__code__.co_filename) == ("__init__", "<string>")
+        is_generated = (function.__name__, function.__code__.co_filename) == (
+            "__init__",
+            "<string>",
+        )
         if self._with_code and not is_generated:
             self.code.append(summary.digest)
             variables |= self._captured(visit.function)
@@ -310,7 +314,9 @@ class Reach:
         defaults: Json = dict(zip(names[::-1], (function.__defaults__ or ())[::-1], strict=False))
         defaults |= function.__kwdefaults__ or {}
         # Another function's caller may override its defaults.
-        prefix = "" if function is self._root else f"{function.__qualname__.split('>.')[-1]}() default "
+        prefix = (
+            "" if function is self._root else f"{function.__qualname__.split('>.')[-1]}() default "
+        )
         found = {
             name: origin.part(prefix + name, it)
             for name, it in defaults.items()
@@ -326,7 +332,9 @@ class Reach:
 
     def _captured(self, origin: Read) -> dict[str, Read]:
         function, found = origin.value, {}
-        for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        for name, cell in zip(
+            function.__code__.co_freevars, function.__closure__ or (), strict=True
+        ):
             try:
                 value = cell.cell_contents
             except ValueError:  # The variable is not assigned yet.
@@ -398,7 +406,7 @@ class Reach:
                 return found
             if not read.is_global:
                 self.code.append(value.__name__)
-            return found._replace(value=MISSING) if name == "environ" else None
+            return found._replace(value=MISSING) if name in ("environ", "getenv") else None
         is_class = issubclass(kind, type)
         owner = value if is_class else kind
         if not (self.application.describes(owner) or issubclass(kind, tuple)):
@@ -409,7 +417,9 @@ class Reach:
             is_dynamic = is_class or class_attribute(kind, "__getattr__") is not MISSING
             return read if is_dynamic else read.at(member, MISSING)
         if class_attribute(type(found), "__get__") is MISSING or issubclass(type(found), owner):
-            return read.at(member, found)._replace(is_shared=True, is_global=True)
+            constant = read.at(member, found)._replace(is_shared=True, is_global=True)
+            label = f"{owner.__name__}() default {name}"  # An instance may have its own value.
+            return constant._replace(name=label) if read.is_placeholder else constant
         definers = (base for base in owner.__mro__ if name in vars(base))
         is_code = type(found) in _METHODS or wrapped(found) is not None
         if not is_code or not self.application.has(next(definers).__module__):
@@ -423,7 +433,9 @@ class Reach:
         kind = type(read.value)
         if read.is_placeholder or issubclass(kind, (logging.Logger, logging.LoggerAdapter)):
             return
-        if kind is ModuleType and not self.application.has(read.value.__name__):
+        if read.value is os.getenv:
+            self._add(read._replace(value=MISSING))
+        elif kind is ModuleType and not self.application.has(read.value.__name__):
             self.code.append(read.value.__name__)
         elif self.writes.assigns(read.holder, read.member) or not self.follow(read):
             if issubclass(kind, defaultdict):  # Reading a missing key adds it.

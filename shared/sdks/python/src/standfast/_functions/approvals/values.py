@@ -121,7 +121,9 @@ class Renderer:
             return f"(refers to level {self._parents.index(id(value))})"
         if value is MISSING or len(self._parents) >= DEPTH_MAX:
             return NOT_COVERED
-        if self._reach.follow(self._read.part(self._read.name, value)._replace(is_shared=is_shared)):
+        if self._reach.follow(
+            self._read.part(self._read.name, value)._replace(is_shared=is_shared)
+        ):
             return f"function {getattr(innermost(value), '__name__', '')}"
         self._parents.append(id(value))
         data = self._composite(value, is_shared or self._reach.is_shared(value))
