@@ -99,6 +99,20 @@ class Flow(FunctionTest):
 
             self.assertTrue(until("a full queue", submit).retry_after)
 
+    def test_a_task_that_another_starts_keeps_its_singleton_key(self) -> None:
+        @self.app.task
+        def watcher() -> None:
+            sync.wait_for_signal("end")
+
+        @self.app.task
+        def starter() -> list[str]:
+            single = watcher.options(singleton={"key": "one", "mode": "join"})
+            return [single.start().id, single.start().id]
+
+        self.serve()
+        first, second = self.finish(starter.start())
+        self.assertEqual(first, second)
+
     def test_options_that_cannot_apply_are_rejected(self) -> None:
         @self.app.task(singleton=True)
         def child() -> int:
@@ -106,7 +120,7 @@ class Flow(FunctionTest):
 
         @self.app.task
         def delays() -> None:
-            child.options(start=60).start()
+            child.options(start=60)()
 
         calls = self.app.task(name="calls")(lambda: child())
         self.assertEqual(run_task(calls).output, 1)

@@ -20,6 +20,7 @@ try:
 except ImportError as error:
     raise ImportError('standfast.amqp needs pika: pip install "standfast[amqp]"') from error
 
+from ._client.continuations import successor
 from ._client.plans import NO_INPUT, HandlerCall, encode_plan, function_plan, idempotency_key
 from ._client.results import output_of, seconds, timed_out
 from ._codec import Channel, dumps, encode, pack
@@ -226,6 +227,11 @@ class AmqpTaskHandle(Generic[R]):
         line = json.loads(message)
         if problem := line.get("problem"):
             raise ApiError(problem["status"], problem)
+        if successor(line["result"].get("output")):
+            raise StandfastError(
+                f"task {self.id} has continued as new, and the broker does not deliver the result "
+                "of its successor; read it with `client.task(id).result()`"
+            )
         return cast(R, output_of(line["result"], self._result_type))
 
     def cancel(self, reason: str | None = None, *, mode: str = "halt") -> Json:

@@ -338,10 +338,4 @@ class Task(_Definition[P, R]):
                 f"`{min(ignored)}` does not apply to this call inside a task; "
                 f"remove it, or {advice}"
             )
-        call = child_call(self.name, self._fields, args, convert, detached=detached)
-        if self._fields.get("singleton") and not detached:
-            call.refusal = (
-                f"task {self.name} is a singleton, but every call as a child task would run; "
-                "use `start`, or call it with `.options(singleton=False)`"
-            )
-        return call
+        return child_call(self.name, self._fields, args, convert, detached=detached)

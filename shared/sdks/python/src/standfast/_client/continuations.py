@@ -86,7 +86,8 @@ class Chain:
         for _ in range(generations):
             if not id or not (task := await _found(self._operations.get(id))):
                 break
-            effects[:0] = [{**it, "task": id} async for it in self._operations.effects(id)]
+            own = [effect async for effect in self._operations.effects(id)]
+            effects[:0] = own if id == self._first else [{**it, "task": id} for it in own]
             id = task["lineage"].get("previous") if "lineage" in task else None
         if id:
             log.warning(

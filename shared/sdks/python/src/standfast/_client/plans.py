@@ -23,7 +23,7 @@ KEY_BYTES_MAX = 255
 """The limit on an idempotency key, which must fit an AMQP message ID."""
 
 ROOT_OPTIONS = ("fairness", "singleton", "debounce", "start")
-"""The options that only a task without a parent can have."""
+"""The options that decide when a task begins."""
 
 FUNCTION_OPTIONS = ("retry", "timeout", "approval", "on_failure", "concurrency", "rate")
 """The options of a function's own step. A continuation inherits all others from its task."""
@@ -82,14 +82,21 @@ def function_fields(options: Mapping[str, Any]) -> Json:
 
 
 def merge_fields(defined: Json, given: Json) -> Json:
-    """Overrides a definition's fields. Its lease keeps the terms and limits that are not named."""
-    fields = defined | given
-    if isinstance(old := defined.get("lease"), dict) and isinstance(
-        new := given.get("lease"), dict
-    ):
-        fields["lease"] = old | new
-        if isinstance(old.get("limits"), dict) and isinstance(new.get("limits"), dict):
-            fields["lease"]["limits"] = old["limits"] | new["limits"]
+    """Overrides a definition's fields, and merges the leases as the server does."""
+    fields, old, new = defined | given, defined.get("lease"), given.get("lease")
+    if not isinstance(old, dict) or not isinstance(new, dict):
+        return fields
+    lease = fields["lease"] = old | new
+    if "approve" in old and "approve" in new:
+        classes = ([it] if isinstance(it, str) else it for it in (old["approve"], new["approve"]))
+        lease["approve"] = list(dict.fromkeys(name for names in classes for name in names or ()))
+    if isinstance(old.get("limits"), dict) and isinstance(new.get("limits"), dict):
+        lease["limits"] = old["limits"] | new["limits"]
+        for meter in old["limits"].keys() & new["limits"].keys():
+            limits = [it[meter] for it in (old["limits"], new["limits"])]
+            if any(isinstance(it, dict) for it in limits):
+                first, second = (it if isinstance(it, dict) else {"limit": it} for it in limits)
+                lease["limits"][meter] = first | second
     return fields
 
 

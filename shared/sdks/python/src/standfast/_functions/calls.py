@@ -69,8 +69,6 @@ class Call:
         self.closure: Handler | None = None
         #: What an approval of the closure covers besides its arguments.
         self.binding: Binding | None = None
-        #: Why it must not be added. A call that is already recorded still replays.
-        self.refusal: str | None = None
         #: Further fields of its message.
         self.fields: Json = {}
         #: Whether cancelling the call also ends its running attempt.

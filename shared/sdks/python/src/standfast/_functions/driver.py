@@ -363,9 +363,6 @@ class Driver:
                 "`continue_as_new` is not available in a child task or a step of a plan; "
                 "return a value and let the caller start the next task"
             )
-        for call in batch:
-            if call.refusal and call.id not in self.code.open:
-                raise UsageError(call.refusal)
         local: dict[str, tuple[Handler, Any]] = {}
         room = LOCAL_CALLS_MAX - len(self._running)
         for call in batch:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from .._client.plans import ROOT_OPTIONS, check_options, expand_step
+from .._client.plans import check_options, expand_step
 from .._codec import encode
 from ..types import Json, StepOptions
 from ..types._options import ANNOUNCED_OPTIONS
@@ -72,7 +72,7 @@ def remote_option(fields: Json) -> str | None:
 
 def ignored_options(detached: bool) -> tuple[str, ...]:
     """Returns the options that do not apply to a task which another task starts."""
-    return ("fairness",) if detached else ROOT_OPTIONS
+    return ("fairness",) if detached else ("fairness", "debounce", "start")
 
 
 def child_call(

@@ -162,6 +162,7 @@ async def _run_chain(
     world: World, task: Task[..., Any], args: Json, cancel: Duration | Cancel | None
 ) -> Simulation:
     """Runs a task and its continuations, and returns the last of them."""
+    last: Simulation
 
     def ended(_: Simulation) -> None:
         nonlocal last

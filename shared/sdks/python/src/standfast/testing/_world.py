@@ -115,7 +115,7 @@ class World:
     def carry_signals(self, unread: list[tuple[str, Json]]) -> None:
         """Puts signals, given by name and entry and oldest first, ahead of all others."""
         for name, entry in reversed(unread):
-            fields = {k: entry[k] for k in ("output", "signal_at_ms") if k in entry}
+            fields: Json = {k: entry[k] for k in ("output", "signal_at_ms") if k in entry}
             self._carried[name].appendleft(fields)
 
     def value(self, step: Json) -> Any:

@@ -227,7 +227,7 @@ Effect = TypedDict(
 )
 """A side effect. `request` and `receipt` have a `value`, or a `blob` if they are large.
 
-A handle adds `task`, the generation that `step` belongs to.
+After `continue_as_new`, a handle adds the `task` that `step` belongs to.
 """
 
 
