@@ -46,8 +46,16 @@ export function withUncertainEffect(error: unknown): unknown {
   return impliesNotSent ? new ModelError(error.message, { cause: error }) : error;
 }
 
-/** Whether the provider accepted the request, and so may bill it although the call failed. */
-export function wasAnswered(error: unknown): boolean {
+/** Whether the provider may bill a failed call: it has accepted it, or the caller stopped waiting. */
+export function mayBeBilled(error: unknown): boolean {
+  const causes = new Set([error as ProviderError | undefined]);
+  for (const it of causes) causes.add(it?.cause);
+  const names = [...causes].map((it) => String(it?.name));
+  const hasTimedOut = names.some((name) => name.includes("Timeout"));
+  return wasAnswered(error) || (hasTimedOut && !names.includes("ConnectTimeoutError"));
+}
+
+function wasAnswered(error: unknown): boolean {
   const status = (error as ProviderError | undefined)?.statusCode;
   return status !== undefined && status >= 200 && status < 300;
 }

@@ -2,7 +2,7 @@
 
 import type { Attempt } from "../worker/attempt.js";
 import { type Budget, FREE, OUTPUT_TOKENS } from "./budget.js";
-import { modelFailure, wasAnswered } from "./failures.js";
+import { mayBeBilled, modelFailure } from "./failures.js";
 import type { Generated, Model, Part, Request } from "./provider-types.js";
 import { StreamRecorder } from "./stream-recorder.js";
 
@@ -17,7 +17,7 @@ export const generate: Send = async (model, budget, attempt) => {
   try {
     generated = await model.doGenerate(request);
   } catch (error) {
-    if (request.abortSignal?.aborted || wasAnswered(error)) budget.charge(attempt, undefined);
+    if (request.abortSignal?.aborted || mayBeBilled(error)) budget.charge(attempt, undefined);
     else attempt.addCost(FREE); // a refused request must not cost its estimate
     throw modelFailure(error);
   }
@@ -32,15 +32,16 @@ export const generate: Send = async (model, budget, attempt) => {
 export const stream: Send = async (model, budget, attempt) => {
   const request = withSignal(budget.admit(attempt), attempt);
   const recorder = new StreamRecorder(attempt);
-  let hasStarted = false;
+  let isBilled = false;
   try {
     const response = await model.doStream(request);
-    hasStarted = true;
+    isBilled = true;
     await recorder.read(response.stream);
   } catch (error) {
+    isBilled ||= mayBeBilled(error);
     throw modelFailure(error);
   } finally {
-    if (hasStarted || request.abortSignal?.aborted) {
+    if (isBilled || request.abortSignal?.aborted) {
       budget.charge(attempt, recorder.usage, recorder.outputBytes);
     } else attempt.addCost(FREE);
   }

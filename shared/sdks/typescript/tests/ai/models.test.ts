@@ -270,3 +270,15 @@ test("instructions and models may change during a task, but not the conversation
   await expect(replay(deploy(old, "Be brief", "Bye"), journal)).rejects.toThrow(ReplayMismatch);
   expect(next.requests).toEqual([]);
 });
+
+test.each(MODES)("%s is charged after a timeout, unless it never connected", async (mode) => {
+  for (const name of ["HeadersTimeoutError", "ConnectTimeoutError"]) {
+    const { model } = await scripted(() => ({ text: "Hi" }));
+    const fail = () => Promise.reject(new TypeError("fetch failed", { cause: { name } }));
+    Object.assign(model, { doGenerate: fail, doStream: fail });
+    const options = { model: { price: PRICE, retry: 1, throwOnFailure: true } };
+    const body = () => ask(durable({ model }, options), mode).catch(() => "failed");
+    const { task } = await rig.run(body, { lease: { limits: { usd: 1 } } });
+    expect((await task.status()).cost_usd_micros > 0).toBe(name === "HeadersTimeoutError");
+  }
+});
