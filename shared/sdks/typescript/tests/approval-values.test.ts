@@ -44,6 +44,32 @@ test("helpers, callbacks and getters are followed, and code counts", () => {
   expect(bindsOf(() => String(10))).not.toEqual(bindsOf(() => String(9000)));
 });
 
+test("a list is narrowed to the item that is used, unless the index may be another", () => {
+  const [items, i] = [[10, 20], 1];
+  expect(captured(() => use(items[i], i))).toEqual({ i: 1, "items.1": 20 });
+  expect(captured(() => [0].map((i) => items[i]))).toMatchObject({ items: [10, 20] });
+});
+
+test("the methods of instances in a list are followed", () => {
+  class Order {
+    cents = 1;
+    total(): number {
+      return this.cents + FEE;
+    }
+  }
+  const orders = [new Order()];
+  const found = captured(() => orders.map((order) => order.total()));
+  expect(found).toMatchObject({ orders: [{ cents: 1 }], FEE: 3 });
+});
+
+test("a change at the end of a long string is noticed", () => {
+  const ending = (end: string) => {
+    const text = "a=b ".repeat(1_000_000) + end;
+    return bindsOf(() => text);
+  };
+  expect(ending("1")).not.toEqual(ending("2"));
+});
+
 test("variables with the same name are all covered", () => {
   const [cents, pay] = [1, payer(2)];
   expect(captured(() => cents + pay())).toEqual({ cents: 1, "cents (2)": 2 });
@@ -200,8 +226,9 @@ test("the defaults of a destructured input are read", () => {
     twice = FEE * 2,
     at = Date.now(),
     apiKey = "hunter2",
+    via = bank,
     card: { tip = 5 } = {},
-  }) => use(cents, name, fee, twice, at, apiKey, tip);
+  }) => use(cents, name, fee, twice, at, apiKey, via, tip);
   expect(defaultsOf({ name: "pay", body })).toEqual({
     cents: 1000,
     to: "a, b",
@@ -209,6 +236,7 @@ test("the defaults of a destructured input are read", () => {
     twice: ["FEE*2", { FEE: 3 }],
     at: `Date.now() ${NOT_COVERED}`,
     apiKey: NOT_COVERED,
+    via: `bank ${NOT_COVERED}`,
     card: "{}",
     "card.tip": 5,
   });

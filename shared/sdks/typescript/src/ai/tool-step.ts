@@ -115,8 +115,9 @@ export class ToolStep {
     if (!target) {
       const spec = this.inline(input, options, (args, attempt) => this.run(args, context, attempt));
       const bound = { closure: this.tool.execute, instance: this.tool, args: [input, context] };
-      const code = bind({ ...spec.step, approval }, spec.body, bound, execution.definition);
-      return execution.call(prefix, guarded({ ...spec, ...code }));
+      const call = guarded(spec);
+      const code = bind(call.step, spec.body, bound, execution.definition);
+      return execution.call(prefix, { ...call, ...code });
     }
     if (!isTask(target)) return execution.amending(guarded, () => target(input, options));
     // The step that starts a task cannot have an approval, so another step approves its input.

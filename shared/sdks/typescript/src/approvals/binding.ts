@@ -16,21 +16,22 @@ export interface Bound extends Subject {
 
 /** Returns the fields of an inline call's spec that bind it, if it may need an approval. */
 export function bind(
-  { approval, effect }: Partial<Step>,
+  step: Partial<Step>,
   body: Handler,
   bound: Bound,
   task: TaskDefinition | undefined,
 ): { body: Handler; binding?: Binding } {
   // A caller's lease, which workers cannot see, can require an approval for any effect.
-  if (!approval && !effect) return { body };
+  if (!step.approval && !step.effect) return { body };
   const binding = new Binding({ ...bound, task: task?.contract?.body });
   const approved: unknown[] = [task?.options.lease?.approve ?? []].flat();
-  const isAsked = approval || approved.includes((effect as { class?: string }).class);
+  const isLeased = approved.includes((step.effect as { class?: string } | undefined)?.class);
   const checked: Handler = (input, attempt) => {
-    binding.checkUnchanged();
+    // A tool's `needsApproval` may have removed the approval by now.
+    if (step.approval || isLeased) binding.checkUnchanged();
     return body(input, attempt);
   };
-  return { body: isAsked ? checked : body, binding };
+  return { body: checked, binding };
 }
 
 export class Binding {

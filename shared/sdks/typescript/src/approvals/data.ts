@@ -15,6 +15,8 @@ const SHOWN_BYTES_MAX = 12_000;
 const VALUES_MAX = 100_000;
 const PRIVATE_FIELDS_COST = 100;
 const DEPTH_MAX = 16;
+/** The start of a string that is searched for credentials. The rest is only digested. */
+const SEARCHED_CHARS_MAX = 4096;
 
 export interface Data {
   shown: unknown;
@@ -22,6 +24,8 @@ export interface Data {
   hidden: string[];
   /** The functions and getters in the value, each with the object that has it. */
   functions: [Closure, object | undefined][];
+  /** The classes of its instances, whose methods the code may call. */
+  classes: Set<Closure>;
 }
 
 export interface DataOptions {
@@ -92,13 +96,14 @@ export class Converter {
         this.field(typeof key === "string" ? key : "", item) ?? null,
       ]);
     }
-    return isPlain(value) ? this.fields(value, []) : this.instance(value);
+    return isInstance(value) ? this.instance(value) : this.fields(value, []);
   }
 
   /** An instance is data if all its fields are. Otherwise it is taken for a client. */
   private instance(value: object): unknown {
-    const classes = classesOf(value);
-    const hasMethods = classes.some((it) => Object.getOwnPropertyNames(it).length > 1);
+    const prototypes = classesOf(value);
+    const classes = prototypes.flatMap(constructorOf);
+    const hasMethods = prototypes.some((it) => Object.getOwnPropertyNames(it).length > 1);
     const hasSymbols = Object.getOwnPropertySymbols(value).length > 0;
     if ((this.isShared && hasMethods) || hasSymbols) return this.opaque();
     const { length } = this.data.hidden;
@@ -107,6 +112,7 @@ export class Converter {
       const privates = classes.some(hasPrivateFields) ? internalsOf(value)?.privates : undefined;
       this.budget -= privates ? PRIVATE_FIELDS_COST : 0;
       const fields = this.fields(value, [...(privates ?? [])]);
+      for (const type of classes) this.data.classes.add(type);
       if (Object.keys(fields).length > 0) return fields;
     } catch (error) {
       if (error !== OPAQUE) throw error;
@@ -131,7 +137,11 @@ export class Converter {
 
   private text(value: string, hides: boolean): string {
     this.secrets ??= environmentSecrets();
-    const text = redact(value, this.secrets).toWellFormed();
+    const start = redact(value.slice(0, SEARCHED_CHARS_MAX), this.secrets).toWellFormed();
+    const isLong = value.length > SEARCHED_CHARS_MAX;
+    const text = isLong
+      ? `${start.slice(0, VALUE_BYTES_MAX)}… (${digest(value)})`.toWellFormed()
+      : start;
     if (!hides || text === NOT_COVERED) return text;
     this.data.hidden.push(text);
     return NOT_SHOWN;
@@ -150,7 +160,7 @@ export class Converter {
 }
 
 export function uncovered(): Data {
-  return { shown: NOT_COVERED, hidden: [], functions: [] };
+  return { shown: NOT_COVERED, hidden: [], functions: [], classes: new Set() };
 }
 
 /** Whether an object is read as a whole, because its properties do not hold its content. */
@@ -161,8 +171,9 @@ export function isContainer(value: object): boolean {
   return types.isMap(value) || types.isSet(value) || types.isDate(value) || types.isRegExp(value);
 }
 
-export function isPlain(value: object): boolean {
-  return classesOf(value).length === 0;
+export function isInstance(value: unknown): boolean {
+  if (typeof value !== "object" || value === null || types.isProxy(value)) return false;
+  return !isContainer(value) && classesOf(value).length > 0;
 }
 
 /** Returns the prototypes of an object's classes. */
@@ -173,9 +184,14 @@ export function classesOf(value: object): object[] {
   return isRoot ? [] : [prototype, ...classesOf(prototype)];
 }
 
-function hasPrivateFields(prototype: object): boolean {
+function constructorOf(prototype: object): Closure[] {
   const type: unknown = Object.getOwnPropertyDescriptor(prototype, "constructor")?.value;
-  return typeof type === "function" && sourceOf(type as Closure).tokens.some((it) => it[0] === "#");
+  const isClass = typeof type === "function" && sourceOf(type as Closure).kind === "class";
+  return isClass ? [type as Closure] : [];
+}
+
+function hasPrivateFields(type: Closure): boolean {
+  return sourceOf(type).tokens.some((token) => token[0] === "#");
 }
 
 function isOpaque(value: object): boolean {

@@ -5,7 +5,7 @@ import { NotSent } from "../errors.js";
 import { type Closure, scopesOf } from "../functions/captures.js";
 import type { Contract } from "../functions/definitions.js";
 import { schemaDefaults, VARIES } from "../values/json-schema.js";
-import { Converter, digest, shortened } from "./data.js";
+import { Converter, digest, isInstance, shortened } from "./data.js";
 import { NOT_COVERED } from "./secrets.js";
 import { type Element, elementOf, elementsOf, sourceOf, textOf, usesOf } from "./source.js";
 
@@ -79,7 +79,8 @@ function evaluate(tokens: string[], closure: Closure): unknown {
   if (/^("[^"\\]*"|'[^'\\]*')$/.test(text)) return text.slice(1, -1);
   const uses = usesOf(tokens).filter(({ path }) => !CONSTANTS.includes(path[0]));
   const values = uses.map(({ path }) => valueAt(closure, path));
-  if (values.includes(undefined)) return `${text} ${NOT_COVERED}`;
+  // An instance is usually a client, whose state differs between calls and processes.
+  if (values.some((it) => it === undefined || isInstance(it))) return `${text} ${NOT_COVERED}`;
   if (uses[0]?.path.join(".") === text) return values[0];
   const variables = uses.map(({ path }, index) => [path.join("."), values[index]]);
   return uses.length > 0 ? [text, Object.fromEntries(variables)] : text;

@@ -11,8 +11,8 @@ import {
   LOCAL_SCOPE,
   type Scope,
 } from "../functions/captures.js";
-import { Converter, classesOf, type Data, isContainer, isPlain, uncovered } from "./data.js";
-import { isSecret, isSecretVariable, NOT_COVERED } from "./secrets.js";
+import { Converter, classesOf, type Data, isContainer, isInstance, uncovered } from "./data.js";
+import { isDoubtful, isSecret, isSecretVariable, NOT_COVERED } from "./secrets.js";
 import { type Source, sourceOf, type Use } from "./source.js";
 
 const FUNCTIONS_MAX = 32;
@@ -119,7 +119,7 @@ export class Reads {
       const root = roots[index];
       if (!use.isRead) continue;
       if (root?.isShared && isForeign) this.exclude(label);
-      else if (root) this.follow(root, use);
+      else if (root) this.follow(root, use, this.indexOf(use, scopes));
       else if (isInvisible(use, source)) this.exclude(use.path.join("."));
     }
   }
@@ -152,8 +152,13 @@ export class Reads {
     return { name, value: scope.object[name], isShared, isLasting };
   }
 
+  private indexOf({ index }: Use, scopes: Scope[]): unknown {
+    if (!index || this.changed.has(index)) return undefined;
+    return scopes.find(({ object }) => Object.hasOwn(object, index))?.object[index];
+  }
+
   /** Narrows a variable to the property that the code uses. */
-  private follow(root: Found, { path, isCollecting }: Use): undefined {
+  private follow(root: Found, { path, isCollecting }: Use, item: unknown): undefined {
     const label = nameOf(root, path);
     let found = root;
     for (const [index, key] of path.slice(1).entries()) {
@@ -163,18 +168,22 @@ export class Reads {
       if (isCollecting && isLast && isObject(value) && isContainer(value)) return;
       const isState = found.isLasting && this.changed.has(name) && !(isCollecting && isLast);
       if (isState || isSecret(lastKey(name), value)) return this.exclude(label);
-      if (!isObject(value) || isContainer(value)) break;
+      if (!isObject(value) || isContainer(value)) return this.read(found, label);
       if (value === process.env && isSecretVariable(key)) return this.exclude(label);
       const property = this.property(value, key);
       if (!property) return this.exclude(label);
       const next = { ...found, name: `${name}.${key}`, value: property.value, holder: found };
       const code = property.get ?? property.value;
       const isBuiltIn = typeof code === "function" && !Object.hasOwn(value, key) && isNative(code);
-      if (isBuiltIn) break;
+      if (isBuiltIn) return this.read(found, label);
       if (property.get) return this.enter({ ...next, value: property.get }, label);
       found = next;
     }
-    this.read(found, label);
+    // Each call of a loop would otherwise read the whole list.
+    const { name, value } = found;
+    const isList = !types.isProxy(value) && Array.isArray(value) && !isSecret(lastKey(name), value);
+    const isItem = isList && typeof item === "number" && !isDoubtful(lastKey(name));
+    this.read(isItem ? { ...found, name: `${name}.${item}`, value: value[item] } : found, label);
   }
 
   /** Returns `undefined` if a private member cannot be read. */
@@ -211,6 +220,10 @@ export class Reads {
     const data = this.converter.convert(lastKey(name), value, { isShared });
     if (data.shown === NOT_COVERED) return this.exclude(label);
     this.add(name, { ...data, isChanged });
+    for (const type of data.classes) {
+      if (this.scripts.has(this.inspect(type)?.script))
+        this.enter({ ...found, value: type, holder: undefined }, label);
+    }
     for (const [closure, object] of data.functions) {
       const holder = { ...found, name: object === value ? name : `${name}.…`, value: object };
       this.enter({ ...found, value: closure, holder }, `a function in ${name}`);
@@ -276,10 +289,6 @@ function isNative(code: unknown): boolean {
 
 function isObject(value: unknown): value is object {
   return typeof value === "function" || (typeof value === "object" && value !== null);
-}
-
-function isInstance(value: unknown): boolean {
-  return typeof value === "object" && value !== null && !types.isProxy(value) && !isPlain(value);
 }
 
 function nameOf(root: Found, path: string[]): string {

@@ -19,6 +19,7 @@ const OPERAND =
   /^(?!(?:return|typeof|case|else|in|of|void|await)$).*(?:[\p{ID_Continue}$)\]"'`]|\+\+|--)$/su;
 const UPDATE = /^(?:\+\+|--|(?:\*\*|<<|>>>?|&&|\|\||\?\?|[-+*/%&|^])=)$/;
 const BEFORE_STATEMENT = [";", "{", "}", ")", "else"];
+const DECLARING = ["=>", "function", "catch", "const", "let", "var", "class"];
 const COLLECTING = ["push", "unshift", "add", "set"];
 const REMOVING = ["pop", "shift", "splice", "delete", "clear"];
 
@@ -31,6 +32,8 @@ export interface Use {
   changes: string[] | undefined;
   /** Whether it calls a method that changes a collection, such as `push`. */
   isCollecting: boolean;
+  /** The variable in the brackets after `path`, if the function has none of that name itself. */
+  index?: string | undefined;
 }
 
 export interface Source {
@@ -44,12 +47,16 @@ export interface Source {
 }
 
 const sources = new Map<string, Source>();
+const parsed = new WeakMap<Closure, Source>();
 
 export function sourceOf(closure: Closure): Source {
+  const known = parsed.get(closure);
+  if (known) return known;
   const text = Function.prototype.toString.call(closure);
   const source = sources.get(text) ?? parse(text);
   if (sources.size >= SOURCES_MAX) sources.clear();
   sources.set(text, source);
+  parsed.set(closure, source);
   return source;
 }
 
@@ -58,7 +65,13 @@ function parse(text: string): Source {
     return { tokens: [], parameters: [], uses: [], kind: "native" };
   }
   const tokens = tokenize(text);
-  if (tokens[0] === "class") return { tokens, parameters: [], uses: usesOf(tokens), kind: "class" };
+  if (tokens[0] === "class")
+    return {
+      tokens,
+      parameters: [],
+      uses: usesOf(tokens).map(({ index: _, ...use }) => use),
+      kind: "class",
+    };
   const start = tokens.findIndex((token) => token === "(" || token === "=>");
   const isBare = tokens[start] === "=>";
   const end = isBare ? start : groupEnd(tokens, start);
@@ -73,7 +86,23 @@ function parse(text: string): Source {
     for (const name of namesOf(body.slice(at + 1, groupEnd(body, at + 1)))) declared.add(name);
   }
   const uses = usesOf(tokens.slice(start)).filter(({ path }) => !declared.has(path[0]));
+  for (const use of uses) {
+    if (use.index && (declared.has(use.index) || mayDeclare(body, use.index)))
+      use.index = undefined;
+  }
   return { tokens, parameters, uses, kind: isArrow ? "arrow" : "function" };
+}
+
+/** Returns false only if no part of a body declares a variable with this name. */
+function mayDeclare(body: string[], name: string): boolean {
+  const isIndex = (at: number) => {
+    const before = body[at - 2] ?? "";
+    return body[at - 1] === "[" && NAME.test(before) && !DECLARING.includes(before);
+  };
+  const hasScopes = body.some(
+    (token, at) => DECLARING.includes(token) || (token === ")" && body[at + 1] === "{"),
+  );
+  return hasScopes && body.some((token, at) => token === name && !isIndex(at));
 }
 
 function tokenize(text: string): string[] {
@@ -109,6 +138,7 @@ export function usesOf(tokens: string[]): Use[] {
     for (; isDot(tokens[end]) && NAME.test(tokens[end + 1] ?? ""); end += 2) {
       path.push(tokens[end + 1] as string);
     }
+    const index = tokens[end] === "[" && tokens[end + 2] === "]" ? tokens[end + 1] : undefined;
     while (tokens[end] === "[" || tokens[end] === ".") {
       end = tokens[end] === "[" ? groupEnd(tokens, end) : end + 2;
     }
@@ -127,6 +157,7 @@ export function usesOf(tokens: string[]): Use[] {
       isRead: after !== "=" && !(isUpdated && isStatement),
       changes,
       isCollecting,
+      index,
     });
   }
   return uses;

@@ -131,6 +131,8 @@ export class Call {
   message(runtime: number): CallMessage {
     const { id, spec, seen, fingerprint } = this;
     const message: CallMessage = { step: { id, ...spec.step }, seen, fingerprint, ...spec.fields };
+    // The server has what the check decided, and would take this for a newly deployed approval.
+    if (spec.needsApproval && this.isRecorded) delete message.step.approval;
     if (spec.kind) message.kind = spec.kind;
     if (spec.isHandler) message.step.args = spec.args;
     if (spec.binding) message.binds = spec.binding.current();

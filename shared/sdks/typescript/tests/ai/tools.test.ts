@@ -152,6 +152,14 @@ test("a slow needsApproval function keeps step IDs in order, and replay skips it
   expect(check).toHaveBeenCalledTimes(2);
 });
 
+test("an open call that needed no approval does not ask after a replay", async () => {
+  const { model } = await scripted(calling(["refund", { cents: 1 }]));
+  const execute = () => (currentAttempt().number === 1 ? Promise.reject("down") : "refunded");
+  const tools = { refund: tool({ inputSchema, needsApproval: () => false, execute }) };
+  const agent = durable({ model, tools }, { tools: { refund: { retry: { backoff: "500ms" } } } });
+  expect((await rig.run(() => ask(agent))).output).toBe("refunded");
+});
+
 test("if needsApproval throws, the task fails and the tool does not run", async () => {
   const { model } = await scripted(calling(["refund", { cents: 9 }]));
   const { tools, sent } = refunds(() => Promise.reject(new Error("no policy")));
@@ -341,3 +349,17 @@ function mcpServer(name: string, call: () => object): MCPTransport {
     },
   };
 }
+
+test("an approval shows what a tool captures", async () => {
+  const { model } = await scripted(calling(["refund", { cents: 1 }]));
+  const app = rig.app();
+  const job = app.task("captures", ({ fee }: { fee: number }) => {
+    const execute = ({ cents }: Cents) => cents + fee;
+    return ask(
+      durable({ model, tools: { refund: tool({ inputSchema, needsApproval: true, execute }) } }),
+    );
+  });
+  rig.serve(app);
+  const { question } = await rig.held((await job.start({ fee: 9000 })).id);
+  expect(JSON.stringify(question?.asked)).toContain("captured: fee = 9000");
+});
