@@ -2,7 +2,7 @@
 
 import { client, entriesOf, type Schemas, unwrap } from "../lib/api";
 import { useRead } from "../lib/task/reload";
-import { second } from "../lib/text";
+import { parseJson, second } from "../lib/text";
 import { Value } from "./value";
 
 const PAGE_SIZE = 200;
@@ -17,6 +17,30 @@ export function useEffects(id: string, inputs: unknown[] = []): Schemas["EffectV
   };
   const read = () => entriesOf(PAGES_MAX * PAGE_SIZE, readPage, PAGES_MAX);
   return useRead(id, read, inputs).value?.entries ?? [];
+}
+
+/** The request that was sent, and the one that the step would send now. */
+export function ChangedRequest({ effect }: { effect: Schemas["HeldEffectView"] }) {
+  const { earlier_request: earlier, request } = effect;
+  return (
+    <dl class="card">
+      <dt>Already sent</dt>
+      <dd>{earlier == null ? "The request is no longer stored." : <Request text={earlier} />}</dd>
+      <dt>New request</dt>
+      <dd>
+        <Request text={request ?? ""} />
+      </dd>
+    </dl>
+  );
+}
+
+/** A long request is truncated, and so is not valid JSON. */
+function Request({ text }: { text: string }) {
+  try {
+    return <Value value={parseJson(text)} isExact />;
+  } catch {
+    return <Value value={text} />;
+  }
 }
 
 interface HeldEffectProps {

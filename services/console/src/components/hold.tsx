@@ -5,7 +5,7 @@ import { escalate, renew } from "../lib/actions";
 import { client, type Schemas, unwrap } from "../lib/api";
 import { json, minute, option, parseJson, sentence, words } from "../lib/text";
 import { Diffs, StandingOption, standingCommand } from "./approval";
-import { HeldEffect } from "./effect";
+import { ChangedRequest, HeldEffect } from "./effect";
 import { Exception } from "./exception";
 import { fieldsOf, SchemaForm } from "./form";
 import { LeaseButton } from "./lease";
@@ -69,7 +69,10 @@ export function Hold({ task, hold, question, error, onAnswered }: HoldProps) {
       )}
       {!question && error && <Exception message={hold.message} details={error} />}
       {!question && !error && <p class="text">{hold.message}</p>}
-      {hold.effect && <HeldEffect task={task} step={hold.step} name={hold.effect.name} />}
+      {hold.effect?.request != null && <ChangedRequest effect={hold.effect} />}
+      {hold.effect && hold.effect.request == null && (
+        <HeldEffect task={task} step={hold.step} name={hold.effect.name} />
+      )}
       <div class="buttons">
         {hold.answers?.map((answer) => (
           <button

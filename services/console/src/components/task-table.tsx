@@ -4,6 +4,7 @@ import { useRef } from "preact/hooks";
 import { useLocation } from "preact-iso";
 import type { Schemas } from "../lib/api";
 import { useNow } from "../lib/live";
+import { generationOf, jobState } from "../lib/task/lineage";
 import { dollars, span, words } from "../lib/text";
 import { Age } from "./page";
 import { State } from "./parts";
@@ -74,7 +75,9 @@ function Row({ task, now, isSelected, toggle }: RowProps) {
   const { id, steps, cost_usd_micros: cost } = task;
   const settled = (steps.succeeded ?? 0) + (steps.skipped ?? 0);
   const end = task.ended_at ? Date.parse(task.ended_at) : now;
-  const [name, note] = [task.goal || task.kind, noteOf(task)];
+  const name = task.goal || task.kind;
+  const generation = task.lineage && `Generation ${generationOf(task.lineage)}`;
+  const note = [generation, noteOf(task)].filter(Boolean).join(" · ");
   // A shortcut for the mouse. The keyboard uses the link.
   const open = ({ target }: MouseEvent) => {
     const isControl = (target as Element).closest("a, .c-select");
@@ -91,7 +94,7 @@ function Row({ task, now, isSelected, toggle }: RowProps) {
         />
       </td>
       <td class="c-status">
-        <State name={task.state} />
+        <State name={jobState(task)} />
       </td>
       <td class="c-task" title={note ? `${name}\n${note}` : name}>
         <a href={`/tasks/${id}`}>{name}</a> {note && <span class="task-note">{note}</span>}

@@ -151,8 +151,31 @@ function linesOf(plan: RewindPlan): Line[] {
   for (const { step, name } of effects.filter(({ undone }) => !undone)) {
     lines.push(["Keep", `effect ${name} of ${step} (not sent again)`]);
   }
-  lines.push(...tasks.map(childrenLine));
+  lines.push(...tasks.flatMap(startedLines));
   if (reopens) lines.push(["Reopen", "the finished task"]);
+  return lines;
+}
+
+/** Describes what happens to the tasks that a step has started. */
+function startedLines(tasks: Schemas["RewoundTasks"]): Line[] {
+  const { step, successor, effects = 0, cancelled = 0 } = tasks;
+  const lines: Line[] = [
+    successor
+      ? ["Replace", `the continuation ${successor} and all later generations`]
+      : childrenLine(tasks),
+  ];
+  if (effects > 0) {
+    lines.push([
+      "Keep",
+      `${plural(effects, "side effect")} of the tasks of ${step} (not sent again without a decision)`,
+    ]);
+  }
+  if (cancelled > 0) {
+    lines.push([
+      "Cancelled",
+      `${plural(cancelled, "task")} of ${step} (rerun only by a rewind to ${step})`,
+    ]);
+  }
   return lines;
 }
 
@@ -178,10 +201,11 @@ interface TasksProps {
 
 /** Selects how child tasks are handled. */
 function Tasks({ tasks, chosen, onChoose }: TasksProps) {
-  if (tasks.length === 0) return null;
+  // A continuation is always replaced.
+  if (tasks.every(({ successor }) => successor)) return null;
   return (
     <label>
-      Child tasks
+      Child and detached tasks
       <select
         value={chosen}
         onInput={(event) => onChoose(event.currentTarget.value as TasksChoice)}

@@ -4,6 +4,7 @@ import { useState } from "preact/hooks";
 import { Command, Dialog, Failure, useChange } from "../components/parts";
 import { ApiError, client, type Schemas, unwrap } from "../lib/api";
 import { useLive } from "../lib/live";
+import { taskLink } from "../lib/task/links";
 import { option } from "../lib/text";
 
 const MODES: { mode: Schemas["StopMode"]; says: string }[] = [
@@ -30,6 +31,23 @@ export function StopButton({ id, onDone }: { id: string; onDone: () => void }) {
         </Dialog>
       )}
     </>
+  );
+}
+
+/** Links to the tasks that the cancellation does not reach, so that they can be cancelled too. */
+function Detached({ tasks }: { tasks: string[] }) {
+  if (tasks.length === 0) return null;
+  return (
+    <details>
+      <summary>Detached tasks keep running</summary>
+      <ul>
+        {tasks.map((task) => (
+          <li key={task}>
+            <a href={taskLink(task)}>{task}</a>
+          </li>
+        ))}
+      </ul>
+    </details>
   );
 }
 
@@ -86,6 +104,7 @@ function StopForm({ id, onDone, onCancel }: StopFormProps) {
       <pre class="plan" aria-live="polite">
         {plan.value ? plan.value.text.slice(1, -1).join("\n") || "No work is in progress." : "…"}
       </pre>
+      <Detached tasks={plan.value?.detached ?? []} />
       <label>
         Reason
         <input value={reason} onInput={(event) => setReason(event.currentTarget.value)} />

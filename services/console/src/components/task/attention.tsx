@@ -7,6 +7,7 @@ import type { Schemas } from "../../lib/api";
 import { useChunks } from "../../lib/task/chunks";
 import { needsOperator, readInput } from "../../lib/task/follow";
 import { type Step, stateOf } from "../../lib/task/history";
+import { hasContinued } from "../../lib/task/lineage";
 import { taskLink } from "../../lib/task/links";
 import { fieldsOf } from "../../lib/task/messages";
 import { useRead } from "../../lib/task/reload";
@@ -47,7 +48,10 @@ export function Attention(props: TaskProps) {
         {task.ended_at && Boolean(explain.open.uncertain?.length) && (
           <UncertainEffects {...props} />
         )}
-        {task.state === "completed" && result && <Result output={result.output} />}
+        <Superseded task={task} />
+        {task.state === "completed" && !hasContinued(task) && result && (
+          <Result output={result.output} />
+        )}
         {error && !isInHold && <TaskError task={task} error={error} />}
         {!task.ended_at && holds.length === 0 && !error && <Activity {...props} />}
       </div>
@@ -110,6 +114,21 @@ function UncertainEffects({ summary, onChange }: TaskProps) {
         <Hold key={effect.key} task={task.id} hold={holdOf(effect)} onAnswered={onChange} />
       ))}
     </>
+  );
+}
+
+/** Points from an earlier generation, or one that a rewind has replaced, to the current one. */
+function Superseded({ task }: { task: Schemas["TaskView"] }) {
+  const current = task.lineage?.latest ?? task.lineage?.next;
+  if (!current || current === task.id) return null;
+  return (
+    <section class="box surface" aria-label="Continuation">
+      <h2>{task.lineage?.next ? "Continued as new" : "Replaced by a rewind"}</h2>
+      <p>
+        The job's status and result are those of its current generation,{" "}
+        <a href={taskLink(current)}>{current}</a>.
+      </p>
+    </section>
   );
 }
 

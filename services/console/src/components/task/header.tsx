@@ -6,8 +6,10 @@ import { ForkButton } from "../../dialogs/fork";
 import { RewindButton, stepsBack } from "../../dialogs/rewind";
 import { StopButton } from "../../dialogs/stop";
 import { type Action, amend, handOver, pause, resume } from "../../lib/actions";
+import type { Schemas } from "../../lib/api";
 import type { Summary } from "../../lib/task/follow";
 import type { Step } from "../../lib/task/history";
+import { generationOf, jobState } from "../../lib/task/lineage";
 import { taskLink } from "../../lib/task/links";
 import type { Trace } from "../../lib/task/reader";
 import { amount, duration, minute, second } from "../../lib/text";
@@ -31,7 +33,7 @@ export function Header({ summary, trace, now, onChange }: TaskProps) {
     <header class="task">
       <div class="title">
         <h1>{task.goal || task.kind}</h1>
-        <State name={task.pause && !task.ended_at ? "paused" : task.state} />
+        <State name={task.pause && !task.ended_at ? "paused" : jobState(task)} />
         <p class="quiet">
           {task.goal && <span>{task.kind}</span>}
           <span>
@@ -132,6 +134,7 @@ function Facts({ summary, now }: Pick<TaskProps, "summary" | "now">) {
       <Fact name="Submitted">{second(task.created_at)}</Fact>
       {deadline && <Fact name="Deadline">{minute(deadline)}</Fact>}
       <Fact name="Owner">{task.owner}</Fact>
+      {task.lineage && <Lineage id={task.id} lineage={task.lineage} />}
       {parent && (
         <Fact name="Parent task">
           <a href={taskLink(parent.id, { step: parent.step })}>{parent.id}</a>
@@ -148,6 +151,26 @@ function Facts({ summary, now }: Pick<TaskProps, "summary" | "now">) {
         </Fact>
       ))}
     </dl>
+  );
+}
+
+function Lineage({ id, lineage }: { id: string; lineage: Schemas["LineageView"] }) {
+  const { first, previous, next, latest } = lineage;
+  const links = Object.entries({ First: first, Previous: previous, Next: next, Current: latest });
+  return (
+    <Fact name="Generation">
+      {generationOf(lineage)}
+      {links.flatMap(([name, other]) =>
+        other && other !== id
+          ? [
+              " · ",
+              <a key={name} href={taskLink(other)} title={other}>
+                {name}
+              </a>,
+            ]
+          : [],
+      )}
+    </Fact>
   );
 }
 

@@ -31,13 +31,15 @@ export function useSummary(id: string) {
   }, [id]);
   const live = useLive(id, () => readSummary(id, readerOf), POLL_MS, pauseAfter);
   const hasEnded = Boolean(live.value?.task.ended_at);
-  // A finished task's events cannot be awaited, but it can still be rewound or forked.
+  const latest = live.value?.task.lineage?.latest;
+  // A finished task's events cannot be awaited, but it can still be rewound, forked or continued.
   useEffect(() => {
     if (!hasEnded) return;
+    const isOfJob = (task: { id: string }) => task.id === id || task.id === latest;
     return onUpdate((update) => {
-      if (update === "resync" || update.tasks.some((task) => task.id === id)) live.reload();
+      if (update === "resync" || update.tasks.some(isOfJob)) live.reload();
     });
-  }, [id, hasEnded]);
+  }, [id, hasEnded, latest]);
   return live;
 }
 
