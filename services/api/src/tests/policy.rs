@@ -378,3 +378,14 @@ async fn a_definition_cannot_add_an_undo_that_the_ceiling_forbids() {
     assert!(task.claims_nothing().await);
     task.assert_state("failed").await;
 }
+
+#[tokio::test]
+async fn a_child_task_whose_key_cannot_be_evaluated_does_not_run() {
+    let world = installation().await;
+    world.deploy(json!({ "singleton": { "key": "${{ input.account }}" } }), json!({})).await;
+    let start = with(start_other("all"), json!({ "on_failure": "fail" }));
+    let task = world.submit(json!({ "kind": "k", "steps": [start] })).await;
+    task.assert_state("failed").await;
+    let step = task.get("steps/child").await.to_string();
+    assert!(step.contains("cannot evaluate `/singleton"), "{step}");
+}

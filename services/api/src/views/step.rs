@@ -104,8 +104,8 @@ pub(crate) fn view(parts: StepDetails<'_>) -> StepView {
         artifacts,
         waiting_for,
     } = parts;
-    let plan = &definition.plan;
-    let phase = &base.header.phase;
+    let (plan, phase) = (&definition.plan, &base.header.phase);
+    let request = record.ask.as_ref().map(|it| it.digest.as_str());
     let word = state(phase, definition.step_group(), &record, claim.is_some());
     let since = since(base, word, &record, claim.as_ref());
     StepView {
@@ -152,10 +152,8 @@ pub(crate) fn view(parts: StepDetails<'_>) -> StepView {
             None => record.details.as_deref().map(plain),
         },
         failure: record.failure.as_deref().map(failure),
-        hold: open_hold(phase, definition.step_group(), &record).map(|open| {
-            let request = record.ask.as_ref().map(|it| it.digest.as_str());
-            hold::view(base, now, Some(&plan.id), open, request)
-        }),
+        hold: open_hold(phase, definition.step_group(), &record)
+            .map(|open| hold::view(base, now, Some(&plan.id), open, request)),
         artifacts: artifacts.iter().map(|found| artifact(base, &plan.id, found)).collect(),
         cost_usd_micros: record.cost_usd_micros,
         children: record.children.as_deref().map(child_counts),

@@ -19,6 +19,7 @@ use standfast_domain::state::record::{
     ParentLink, Record,
 };
 use standfast_domain::state::view::View;
+use standfast_domain::time::Time;
 use standfast_expressions::json_bytes;
 
 use super::leftovers::claim_id;
@@ -88,12 +89,10 @@ pub(super) async fn start_children(
             before.extend(predecessors(engine, task, &position, item, earlier, is_call).await?);
             let restart = own.header.lineage().restart.as_ref();
             let actor = inherit(engine, &child, &mut submission, &before, restart).await?;
-            let has_key = submission.plan.flow.singleton.is_some();
-            if has_key {
-                evaluate_keys(&mut submission.plan, &mut Vec::new());
-                let now = engine.now().await?;
-                submission.plan.flow.debounce(now, now);
+            if submission.plan.flow.singleton.is_some() {
+                evaluate_key(&mut submission, engine.now().await?);
             }
+            let has_key = submission.plan.flow.singleton.is_some();
             let is_own = engine.create(&child, submission, actor, Vec::new()).await?.changed
                 || claim_id(engine, &child, family.meta.created_at).await?;
             if is_own && has_key {
@@ -118,6 +117,19 @@ pub(super) async fn start_children(
         *cached = None;
     }
     engine.command_children(task, step, command).await
+}
+
+/// Evaluates a task's singleton key. If that fails, the task is created as cancelled, with the error
+/// as the reason.
+fn evaluate_key(submission: &mut Submission, now: Time) {
+    let mut faults = Vec::new();
+    evaluate_keys(&mut submission.plan, &mut faults);
+    if let Some(Fault { pointer, message, .. }) = faults.first() {
+        let inherited = submission.inherited.get_or_insert_default();
+        inherited.cancelled.get_or_insert(format!("cannot evaluate `{pointer}`: {message}"));
+        submission.plan.flow.singleton = None;
+    }
+    submission.plan.flow.debounce(now, now);
 }
 
 async fn read_family(
