@@ -48,10 +48,26 @@ pub enum Match {
     /// An operator has decided about a different request. The identical one is still a repeat.
     Different,
     /// A new child task has inherited it and has yet to use it. Other tasks cannot take it without
-    /// a decision, and only the identical request is a repeat.
+    /// a decision.
     Inherited,
+    /// Both of the above.
+    InheritedDifferent,
     /// It is no longer outstanding.
     Taken,
+}
+
+impl Match {
+    /// Combines two matches of one entry.
+    pub fn and(self, other: Self) -> Self {
+        match (self.min(other), self.max(other)) {
+            (Self::Different, Self::Inherited) => Self::InheritedDifferent,
+            (_, stronger) => stronger,
+        }
+    }
+
+    pub fn is_inherited(self) -> bool {
+        matches!(self, Self::Inherited | Self::InheritedDifferent)
+    }
 }
 
 /// The tasks that a step had started before it was rewound or forked.

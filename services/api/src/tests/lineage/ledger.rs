@@ -231,6 +231,21 @@ async fn a_payment_that_moves_out_of_an_unchanged_child_is_held() {
 }
 
 #[tokio::test]
+async fn a_payment_that_moves_out_of_a_child_and_changes_is_held_once() {
+    let mut parent = Function::begin().await;
+    let mut child = parent.child("order", json!({ "n": 1 }), "all").await;
+    child.pay("pay", 5).await;
+    child.finish().await;
+    let mut parent = parent.restart().await;
+    parent.child("order", json!({ "n": 1 }), "all").await.finish().await;
+    assert_eq!(parent.pay("moved", 6).await["do"], "ended");
+    parent.task.answer("own", "moved", "send_also").await;
+    assert_eq!(parent.task.pay("moved", 6).await["do"], "send");
+    assert_eq!(parent.pay("another", 7).await["do"], "send");
+    assert_eq!(parent.pay("original", 5).await["do"], "ended");
+}
+
+#[tokio::test]
 async fn a_rewind_collects_what_a_replaced_child_was_still_collecting() {
     let mut parent = Function::begin().await;
     let mut child = parent.child("order", json!({}), "all").await;

@@ -121,9 +121,15 @@ fn closest(
     similar.retain(|it| !is_local(it) || it.step == new.step.plan.id || !will_reuse(view, it));
     let rank = |it: &SupersededEffect| (!new.has_request_of(it), !new.has_handler_of(it), it.at);
     if !similar.iter().any(|it| new.has_request_of(it)) {
-        similar.extend(view.inherited_effects(|it| {
-            new.is_comparable(it) && new.has_request_of(it) && (is_call || new.has_handler_of(it))
-        })?);
+        // The code may have moved an effect out of the child task that has inherited it.
+        let may_be_changed = is_call && !only_identical && !view.header()?.lineage().repeats_call;
+        let inherited = view.inherited_effects(|it| {
+            let is_same = new.has_request_of(it) && (is_call || new.has_handler_of(it));
+            new.is_comparable(it) && (is_same || (may_be_changed && new.has_handler_of(it)))
+        })?;
+        let is_repeat =
+            |it: &SupersededEffect| new.has_request_of(it) || may_replace(view, new, it);
+        similar.extend(inherited.into_iter().filter(is_repeat));
     }
     similar.sort_by_key(rank);
     first_standing(view, similar)
@@ -188,7 +194,7 @@ pub(crate) fn reuse(
     if !is_identical || definition.call.is_none() || earlier.receipt.is_none() {
         return Ok(None);
     }
-    if view.match_of(earlier)? == Some(Match::Inherited) {
+    if view.match_of(earlier)?.is_some_and(Match::is_inherited) {
         return Ok(None);
     }
     view.require_steps([&earlier.step])?; // below, an error means that there is no such step

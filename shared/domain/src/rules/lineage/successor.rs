@@ -62,6 +62,7 @@ pub fn successor(
         budgets: header.lineage().budgets.clone(),
         starters: header.lineage().starters.clone(),
         ledgers: open_ledgers(view)?,
+        repeats_call: header.lineage().repeats_call,
         ..Lineage::default()
     };
     // The task is not told when one of its child tasks starts a detached task.
@@ -268,6 +269,8 @@ pub fn child_lineage(parent: &View, step: &StepId) -> Result<Option<Lineage>, De
     if header.has_superseded && definition.call.is_some() {
         lineage.ledgers = open_ledgers(parent)?;
     }
+    let repeats_call = definition.replaces.as_ref().is_some_and(|it| it.child.is_some());
+    lineage.repeats_call = own.repeats_call || (repeats_call && !lineage.ledgers.is_empty());
     if definition.plan.uses.children().is_some_and(|plan| plan.join == Join::None) {
         let has_budget = |(_, lease): &(&TaskId, &LeaseState)| lease.has_budget();
         let budgets = parent.leases()?.into_iter().filter(has_budget).rev();

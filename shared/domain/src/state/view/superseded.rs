@@ -55,7 +55,7 @@ impl View {
     ) -> Result<Vec<SupersededEffect>, DecideError> {
         let entries = self.ledger_entries(is_wanted)?.into_iter();
         let outstanding = entries.filter_map(|(effect, how)| match how {
-            Some(Match::Inherited | Match::Taken) => None,
+            Some(Match::Inherited | Match::InheritedDifferent | Match::Taken) => None,
             Some(Match::Different) => Some(SupersededEffect { exact_only: true, ..effect }),
             None => Some(effect),
         });
@@ -72,7 +72,12 @@ impl View {
             return Ok(Vec::new());
         }
         let entries = self.ledger_entries(is_wanted)?.into_iter();
-        Ok(entries.filter(|(_, how)| *how == Some(Match::Inherited)).map(|(it, _)| it).collect())
+        let inherited = entries.filter_map(|(effect, how)| match how? {
+            Match::Inherited => Some(effect),
+            Match::InheritedDifferent => Some(SupersededEffect { exact_only: true, ..effect }),
+            Match::Different | Match::Taken => None,
+        });
+        Ok(inherited.collect())
     }
 
     /// Records that a step uses the receipt of an effect, in the ledgers that have passed it on.
@@ -135,7 +140,7 @@ impl View {
             _ => Default::default(),
         };
         let known = matched.entry(effect.id()).or_insert(how);
-        *known = how.max(*known);
+        *known = how.and(*known);
         self.put(key, Some(Record::Matched(matched)))
     }
 
