@@ -12,6 +12,7 @@ use standfast_engine::ports::{
     Acker, Broker, BrokerError, BrokerHealth, BrokerMessage, Delivery, MessageDestination,
     MessageSource, QueueDepth, Subscription, Topic,
 };
+use standfast_protocol::amqp::{STEPS_PREFIX, SUBMIT};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +22,11 @@ use crate::trace::pause;
 
 /// Deliveries that a purge may hold at a time.
 const PURGED_AT_ONCE: u16 = 1_000;
+
+/// In-process queues have no exchanges, so publishers use these in place of the intake queue and
+/// the queue of a trigger.
+pub const INTAKE_QUEUE: &str = "intake";
+pub const TRIGGER_QUEUE: &str = "trigger";
 
 /// A process's broker.
 pub struct SimulatedBroker {
@@ -171,6 +177,11 @@ impl Broker for SimulatedBroker {
         prefetch: u16,
     ) -> Result<Box<dyn Subscription>, BrokerError> {
         self.wait_until_reachable().await?;
+        let source = match source {
+            MessageSource::Intake => MessageSource::Steps(Queue::new(INTAKE_QUEUE).unwrap()),
+            MessageSource::Trigger(_) => MessageSource::Steps(Queue::new(TRIGGER_QUEUE).unwrap()),
+            other => other,
+        };
         let first = self.queues.subscribe(source.clone(), prefetch).await?;
         let (sender, deliveries) = mpsc::unbounded_channel();
         let (closing, closed) = (CancellationToken::new(), CancellationToken::new());
@@ -270,7 +281,10 @@ impl DeliveryForwarder {
     }
 }
 
-fn wrap(process: &Arc<SimulatedProcess>, delivery: Delivery) -> Delivery {
+fn wrap(process: &Arc<SimulatedProcess>, mut delivery: Delivery) -> Delivery {
+    if delivery.routing_key.strip_prefix(STEPS_PREFIX) == Some(INTAKE_QUEUE) {
+        SUBMIT.clone_into(&mut delivery.routing_key);
+    }
     let name = delivery.message_id.clone().unwrap_or_default();
     let acker = SimulatedAcker { process: process.clone(), name, inner: delivery.acker };
     Delivery { acker: Box::new(acker), ..delivery }

@@ -5,10 +5,14 @@ use std::time::Duration;
 
 use standfast_brokers::in_process::InProcessBroker;
 use standfast_domain::ids::{Queue, WorkerId};
+use standfast_engine::commands::submission::RETENTION_DEFAULT;
 use standfast_engine::dispatch::claims::ClaimService;
 use standfast_engine::dispatch::registry::WorkerRegistry;
+use standfast_engine::installation::tokens::TokenService;
 use standfast_engine::{Engine, EngineError};
-use standfast_scheduler::{Scheduler, end_all_claims, forget_schedulers, publish_ready};
+use standfast_scheduler::{
+    Intake, Scheduler, Schedules, end_all_claims, forget_schedulers, publish_ready,
+};
 use standfast_worker::handlers::Handler;
 use standfast_worker::{BuiltinHandlers, EnvironmentSecrets, WorkerService};
 use tokio_util::sync::CancellationToken;
@@ -104,7 +108,7 @@ impl SimulatedProcessParts {
         .with_directories(Arc::new(nowhere))
     }
 
-    fn scheduler(&self) -> Scheduler {
+    async fn run_scheduler(&self, shutdown: CancellationToken) {
         let world = &self.process.world;
         let settings = standfast_scheduler::SchedulerSettings {
             claim_length: world.claim_length,
@@ -112,7 +116,21 @@ impl SimulatedProcessParts {
             archive_after: world.workload.as_ref().and_then(|workload| workload.archive_after()),
             ..standfast_scheduler::SchedulerSettings::new(self.id())
         };
-        Scheduler::new(self.engine.clone(), world.blobs.clone(), settings)
+        let mut scheduler = Scheduler::new(self.engine.clone(), world.blobs.clone(), settings);
+        let tokens = Arc::new(TokenService::new(self.engine.clone()));
+        let (handlers, retention) = (Arc::new(self.handlers.clone()), RETENTION_DEFAULT);
+        if world.workload.as_ref().is_some_and(|workload| workload.has_schedules()) {
+            let (tokens, handlers) = (tokens.clone(), handlers.clone());
+            scheduler = scheduler.with_schedules(Schedules { tokens, handlers, retention });
+        }
+        if world.workload.as_ref().is_some_and(|workload| workload.has_intake()) {
+            let (engine, registry) = (self.engine.clone(), self.registry.clone());
+            let (ungranted, gauges) = (None, Arc::default());
+            let intake =
+                Intake { engine, tokens, registry, handlers, retention, ungranted, gauges };
+            tokio::spawn(intake.run(shutdown.clone()));
+        }
+        scheduler.run(shutdown).await;
     }
 }
 
@@ -163,7 +181,7 @@ fn start_process(world: &Arc<Simulation>, role: &SimulatedRole, name: String) ->
                 worker.run(shutdown, hurry).await.err().map(|error| error.to_string())
             }
             SimulatedRole::Scheduler => {
-                parts.scheduler().run(shutdown).await;
+                parts.run_scheduler(shutdown).await;
                 None
             }
             SimulatedRole::Whole => run_embedded(&parts, shutdown, hurry).await,
@@ -199,7 +217,7 @@ async fn run_embedded(
         shutdown.cancel(); // one of the two alone is no installation
         worked
     };
-    let (worked, ()) = tokio::join!(work, parts.scheduler().run(shutdown.clone()));
+    let (worked, ()) = tokio::join!(work, parts.run_scheduler(shutdown.clone()));
     worked.err().map(|error| error.to_string())
 }
 

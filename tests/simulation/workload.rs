@@ -28,6 +28,12 @@ pub trait Workload: Send + Sync {
     /// Returns the schedulers' archive delay, if they archive.
     fn archive_after(&self) -> Option<Span>;
 
+    /// Returns true if schedulers start the runs of schedules.
+    fn has_schedules(&self) -> bool;
+
+    /// Returns true if schedulers consume submissions and the messages of triggers.
+    fn has_intake(&self) -> bool;
+
     /// Called right after the store has replaced all of a task.
     fn replaced(
         &self,

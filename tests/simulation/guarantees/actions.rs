@@ -32,6 +32,8 @@ pub enum Action {
     Escalate,
     Signal,
     Stop,
+    /// Cancels a child task or detached task on its own.
+    StopChild,
     StopAsPreviewed,
     StopAttempt,
     Take,
@@ -50,9 +52,13 @@ pub enum Action {
 
 /// Draws an action and performs it on one of a job's tasks.
 pub async fn perform_any(client: &Client, job: usize) {
+    let all = Vec::from_iter(COMMANDS.iter().flat_map(|command| command.drawn).copied());
+    perform_one_of(client, job, &all).await;
+}
+
+pub async fn perform_one_of(client: &Client, job: usize, actions: &[Action]) {
     for _ in 0..DRAWS_MAX {
-        let actions = COMMANDS.iter().flat_map(|command| command.drawn);
-        let action = *client.pick_any(actions).unwrap();
+        let action = client.pick(actions);
         let target = {
             let journal = client.journal();
             let tasks = journal.tasks.iter().filter(|task| task.job == job);
@@ -91,6 +97,7 @@ fn targets(action: Action, task: &Task) -> Vec<&str> {
         Action::RewindFailed => steps(&["failed", "held"], &["ask", "pay", "work", "review"]),
         Action::CorrectOutput => steps(&["succeeded"], &["ask", "add", "work", "input", "signal"]),
         _ if !task.is_open() => Vec::new(),
+        Action::StopChild => task_if(task.parent.is_some()),
         Action::AmendStep => steps(&["pending"], &["pay", "work"]),
         Action::Answer => steps(&["held"], &[]),
         Action::Escalate => steps(&["held"], &["ask", "pay"]),
@@ -134,7 +141,7 @@ async fn perform(client: &Client, action: Action, task: usize, step: &str) -> Op
         Action::AmendTask => call("amend", json!({ "goal": "Pay on time", "deadline": "4s" })),
         Action::Escalate => step_call("escalate", json!({ "to": MANAGER })),
         Action::Signal => call("signals", json!({ "name": "go", "payload": client.new_values() })),
-        Action::Stop => call("stop", json!({ "mode": mode })),
+        Action::Stop | Action::StopChild => call("stop", json!({ "mode": mode })),
         Action::StopAsPreviewed => {
             let mut call = call("stop", json!({ "mode": mode }));
             call.shown = client.read(task, &format!("stop-plan?mode={mode}"), &Value::Null).await?;
@@ -174,6 +181,10 @@ pub async fn rewind(client: &Client, mut call: Call) -> Option<()> {
     let (status, preview) = client.request(ADMIN, &url, "", &call.body).await;
     call.shown = preview;
     if status != 200 {
+        if call.is_suggested {
+            let refused = Call { ended: client.moment(), status, ..call.clone() };
+            client.journal().calls.push(refused);
+        }
         return if status < 500 { compare_with_adder(client, call).await } else { None };
     }
     call.body["digest"] = call.shown["digest"].clone();
@@ -214,7 +225,7 @@ async fn checkpoint(client: &Client, task: usize) -> Option<String> {
 fn new_plan(client: &Client, task: usize) -> Value {
     let journal = client.journal();
     let mut plan = journal.jobs[journal.tasks[task].job].plan.clone();
-    plan["input"] = client.new_values();
+    plan["input"]["cents"] = json!(client.new_amount());
     plan
 }
 

@@ -1,10 +1,13 @@
-//! Approvers and operators who answer holds. They never stop a task, which would hide a stuck one.
+//! Approvers and operators who read `explain`, and then follow its suggestion or give another of its
+//! answers. They never stop a task, which would hide a stuck one.
 
 use serde_json::{Value, json};
 
+use super::actions;
+use super::app::Release;
 use super::client::Client;
 use super::journal::{Call, Task, items, text};
-use super::plans::{ADMIN, APPROVERS, MANAGER, USERS, role};
+use super::plans::{ADMIN, APPROVERS, USERS, role};
 use crate::trace::pause;
 
 /// Answers one open hold at a time, for ever.
@@ -15,10 +18,11 @@ pub async fn run(client: &Client) {
             let journal = client.journal();
             let open = journal.tasks.iter().filter(|task| task.is_open());
             let picked = client.pick_any(open.flat_map(holds));
-            picked.map(|(task, step, hold)| (task, step.to_owned(), hold.clone()))
+            picked
+                .map(|(task, step, hold)| (task, step.to_owned(), text(&hold["reason"]).to_owned()))
         };
-        if let Some((task, step, hold)) = picked {
-            resolve(client, task, &step, &hold).await;
+        if let Some((task, step, reason)) = picked {
+            resolve(client, task, &step, &reason).await;
         }
     }
 }
@@ -32,15 +36,27 @@ fn holds(task: &Task) -> impl Iterator<Item = (usize, &str, &Value)> {
         .map(|(step, hold)| (task.index, step, hold))
 }
 
-async fn resolve(client: &Client, task: usize, step: &str, hold: &Value) -> Option<()> {
-    let mut user = ADMIN;
-    let reason = text(&hold["reason"]);
-    if ["approval", "input"].contains(&reason) {
-        let is_escalated = items(&hold["asked"]).any(|user| user == MANAGER);
-        user = if is_escalated { MANAGER } else { client.pick(&APPROVERS) };
+async fn resolve(client: &Client, task: usize, step: &str, reason: &str) -> Option<()> {
+    let world = &client.world;
+    if ["signal", "paused", "uncertain_effect"].contains(&reason) && world.chance(750) {
+        return None;
+    }
+    let mut call = begin_answer(client, task, step);
+    if world.chance(500) {
+        resend_earlier_answer(client, &call).await;
+    }
+    let why = client.read(task, "explain", &Value::Null).await?["why"].take();
+    let mut holds = items(&why["holds"]);
+    call.hold = holds.find(|it| it["reason"] == reason && text(&it["step"]) == step)?.clone();
+    call.read = client.moment();
+    if let Some(to) = suggested_rewind(client, task, &why)
+        && world.chance(if reason == "replay_mismatch" { 500 } else { 150 })
+    {
+        world.trace.count("rewind suggested");
+        let (route, body) = ("rewind".to_owned(), json!({ "to": to, "all_tasks": "stop" }));
+        return actions::rewind(client, Call { route, body, is_suggested: true, ..call }).await;
     }
     let choices: &[&str] = match reason {
-        "signal" | "paused" | "uncertain_effect" if client.world.chance(750) => return None,
         "approval" => &["approve", "approve", "approve", "approve", "modify", "reject"],
         "input" => &["respond"],
         "signal" => {
@@ -53,7 +69,7 @@ async fn resolve(client: &Client, task: usize, step: &str, hold: &Value) -> Opti
         "verification" | "undo_failed" => &["retry", "skip"],
         "replay_mismatch" => &["keep", "keep", "retry"],
         "effect_changed" => &["keep", "send_also"],
-        "uncertain_effect" if was_executed(client, task, &hold["effect"]) => &["happened"],
+        "uncertain_effect" if was_executed(client, task, &call.hold["effect"]) => &["happened"],
         "uncertain_effect" => &["not_happened"],
         "lease" if client.world.chance(500) => return widen_leases(client, task).await,
         "lease" => &["grant", "grant", "grant", "skip"],
@@ -68,7 +84,57 @@ async fn resolve(client: &Client, task: usize, step: &str, hold: &Value) -> Opti
         }
         other => panic!("add the answers to a `{other}` hold here"),
     };
-    answer(client, user, task, step, client.pick(choices)).await
+    if ["approval", "input"].contains(&reason) {
+        let asked = || items(&call.hold["ends_by"]).map(text);
+        let listed =
+            client.pick_any(USERS.into_iter().filter(|user| asked().any(|it| it == *user)));
+        call.user = listed.filter(|_| world.chance(700)).unwrap_or_else(|| client.pick(&APPROVERS));
+    }
+    let is_offered = |choice: &&str| items(&call.hold["answers"]).any(|it| it["answer"] == *choice);
+    let suggested = call.hold["suggested"].as_str().filter(|_| world.chance(300));
+    let choice = suggested.or(client.pick_any(choices.iter().copied().filter(is_offered)))?;
+    call.is_suggested = call.hold["suggested"] == choice;
+    call.body = json!({ "answer": choice, "digest": call.hold["digest"] });
+    answer(client, call, step).await
+}
+
+/// Returns the step in a `standfast rewind` command of an explanation.
+fn suggested_rewind(client: &Client, task: usize, why: &Value) -> Option<String> {
+    let journal = client.journal();
+    let task = &journal.tasks[task];
+    let command = format!("standfast rewind {}/", task.id);
+    let (_, rest) = items(&why["text"]).find_map(|line| text(line).split_once(&command))?;
+    match rest.split(['`', ' ']).next()? {
+        "CALL" => {
+            let finished = task.records("step/").filter(|(step, record)| {
+                ["succeeded", "failed"].contains(&text(&record["status"]))
+                    && task.caller(step).is_some()
+            });
+            client.pick_any(finished.map(|(step, _)| step.to_owned()))
+        }
+        step => Some(step.to_owned()),
+    }
+}
+
+/// Repeats an answer that was accepted before the task was rewound, with its old digest.
+async fn resend_earlier_answer(client: &Client, next: &Call) -> Option<()> {
+    let earlier = {
+        let journal = client.journal();
+        let rewound = journal.tasks[next.task].all("task_rewound").next_back()?.moment;
+        let earlier = journal.calls.iter().rfind(|call| {
+            (call.task, &call.route) == (next.task, &next.route)
+                && call.body["digest"].is_string()
+                && call.status < 300
+                && call.ended < rewound
+        });
+        Call { is_suggested: false, explained: Value::Null, ..earlier?.clone() }
+    };
+    let (number, is_approval) = (client.journal().calls.len(), earlier.body["answer"] == "approve");
+    client.send(earlier).await;
+    if is_approval && client.journal().calls[number].status == 409 {
+        client.world.trace.count("stale approval refused");
+    }
+    Some(())
 }
 
 /// Allows payments in every ancestor, since a child task cannot be granted more than they have.
@@ -77,7 +143,9 @@ async fn widen_leases(client: &Client, task: usize) -> Option<()> {
         client.journal().ancestry(task).skip(1).map(|it| it.index).collect();
     for ancestor in ancestors.into_iter().rev() {
         let effects = ["idempotent", "checkable", "irreversible"];
-        let tools = ["work", "pay", "check", "refund", "flow", "inline"];
+        let tools = ["work", "pay", "check", "refund", "flow", "inline"].map(str::to_owned);
+        let mut tools = std::collections::BTreeSet::from(tools);
+        tools.extend(client.journal().app.releases.iter().flat_map(Release::handlers));
         let mut lease = json!({ "tools": tools, "effects": effects });
         if client.journal().has_agents {
             lease["data"] = json!(["*"]);
@@ -93,11 +161,15 @@ async fn resolve_effect(client: &Client, task: usize) -> Option<()> {
     let page = client.read(task, "effects", &Value::Null).await?;
     let effect = items(&page["effects"]).find(|effect| effect["standing"] == "uncertain")?;
     let truth = if was_executed(client, task, effect) { "happened" } else { "not_happened" };
-    answer(client, ADMIN, task, text(&effect["step"]), truth).await
+    let (step, body) = (text(&effect["step"]), json!({ "answer": truth }));
+    answer(client, Call { body, ..begin_answer(client, task, step) }, step).await
 }
 
 fn was_executed(client: &Client, task: usize, effect: &Value) -> bool {
     let journal = client.journal();
+    if journal.is_app(&journal.tasks[task]) {
+        return journal.app.payments.iter().any(|payment| effect["key"] == payment.key);
+    }
     client.world.external.sent().iter().any(|sent| {
         sent.acted.is_some()
             && effect["key"] == sent.request.key
@@ -109,32 +181,32 @@ fn was_executed(client: &Client, task: usize, effect: &Value) -> bool {
 pub async fn answer_at_random(client: &Client, task: usize, step: &str) -> Option<()> {
     let user = if client.world.chance(500) { ADMIN } else { client.pick(&USERS) };
     let choices = ["approve", "modify", "skip", "skip", "respond", "retry", "grant", "stop"];
-    answer(client, user, task, step, client.pick(&choices)).await
+    let body = json!({ "answer": client.pick(&choices) });
+    answer(client, Call { user, body, ..begin_answer(client, task, step) }, step).await
 }
 
-async fn answer(
-    client: &Client,
-    user: &'static str,
-    task: usize,
-    step: &str,
-    answer: &str,
-) -> Option<()> {
+fn begin_answer(client: &Client, task: usize, step: &str) -> Call {
     let route = if step.is_empty() { "answers".into() } else { format!("steps/{step}/answers") };
-    let mut call = Call { user, ..client.begin(task, route, json!({ "answer": answer })) };
+    client.begin(task, route, Value::Null)
+}
+
+async fn answer(client: &Client, mut call: Call, step: &str) -> Option<()> {
+    let (task, answer) = (call.task, call.body["answer"].clone());
+    let answer = text(&answer);
     if client.world.chance(if ["reject", "skip"].contains(&answer) { 600 } else { 100 }) {
         let root = client.journal().root(task).index;
         call.explained = client.read(root, "explain", &Value::Null).await.unwrap_or_default();
     }
     if ["approve", "modify"].contains(&answer) {
         call.shown = client.read(task, &format!("steps/{step}/question"), &Value::Null).await?;
-        call.body["digest"] = call.shown["digest"].clone();
+        (call.body["digest"], call.read) = (call.shown["digest"].clone(), client.moment());
         if client.world.chance(200) {
             // The digest selects the question, which may be in a child task.
             (call.task, call.route) = (client.journal().root(task).index, "answers".to_owned());
         }
         pause(client.world.random_duration(0, 300)).await;
     }
-    let has_agents = client.journal().has_agents;
+    let has_agents = client.journal().has_agents && !step.contains('-');
     if has_agents && answer == "approve" && role(step) == "pay" && client.world.chance(700) {
         call.body["always"] = json!(true);
     }

@@ -22,6 +22,7 @@ use standfast_engine::installation::tokens::{Role, TokenGrant, TokenService};
 use tokio_util::sync::CancellationToken;
 
 use super::Installation;
+use super::app::WORKER;
 use super::journal::{CALL_PREFIX, Call, Journal};
 use super::plans::{ADMIN, RESTRICTED, USERS};
 use crate::process::{ProcessClock, SimulatedProcess};
@@ -79,8 +80,12 @@ impl Client {
         let broker = Arc::new(InProcessBroker::new());
         let engine = Engine::start(world.store.clone(), broker, clock.clone(), clock);
         let (service, mut tokens) = (TokenService::new(engine), BTreeMap::new());
-        for user in USERS {
-            let role = if user == ADMIN { Role::Admin } else { Role::Publisher };
+        for user in USERS.into_iter().chain([WORKER]) {
+            let role = match user {
+                ADMIN => Role::Admin,
+                WORKER => Role::Worker,
+                _ => Role::Publisher,
+            };
             let mut grant = TokenGrant::new(Principal::new(user).unwrap(), role);
             if user == RESTRICTED {
                 grant.ceiling = serde_json::from_value(json!({ "handlers": ["work"] })).unwrap();
@@ -92,6 +97,10 @@ impl Client {
 
     pub fn journal(&self) -> MutexGuard<'_, Journal> {
         self.installation.journal.lock().unwrap()
+    }
+
+    pub fn token(&self, user: &str) -> &str {
+        &self.tokens[user]
     }
 
     pub fn pick<T: Clone>(&self, choices: &[T]) -> T {
@@ -139,7 +148,7 @@ impl Client {
         self.installation.has_archives
     }
 
-    async fn request_by(
+    pub async fn request_by(
         &self,
         method: &str,
         user: &str,
@@ -153,7 +162,7 @@ impl Client {
             .uri(path)
             .header("host", "localhost")
             .header("content-type", "application/json")
-            .header("authorization", format!("Bearer {}", self.tokens[user]));
+            .header("authorization", format!("Bearer {}", self.token(user)));
         if !key.is_empty() {
             request = request.header("idempotency-key", key);
         }
@@ -175,11 +184,12 @@ impl Client {
         let bytes = to_bytes(response.into_body(), usize::MAX).await.unwrap();
         let json = std::str::from_utf8(&bytes).unwrap();
         self.world.trace.record(user, format_args!("< {path} {status} {json}"));
-        (status, serde_json::from_str(json).unwrap())
+        (status, if status == 204 { Value::Null } else { serde_json::from_str(json).unwrap() })
     }
 
     pub fn url(&self, task: usize, route: &str) -> String {
-        format!("/v1/tasks/{}/{route}", self.journal().tasks[task].id)
+        let separator = if route.is_empty() { "" } else { "/" };
+        format!("/v1/tasks/{}{separator}{route}", self.journal().tasks[task].id)
     }
 
     /// Reads a resource or a preview as the admin.
@@ -195,12 +205,13 @@ impl Client {
     /// Starts a call by the admin.
     pub fn begin(&self, task: usize, route: impl Into<String>, body: Value) -> Call {
         let (route, began) = (route.into(), self.moment());
-        Call { user: ADMIN, task, route, body, began, ..Call::default() }
+        Call { user: ADMIN, task, route, body, began, status: UNAVAILABLE, ..Call::default() }
     }
 
     /// Records a call and sends it, sometimes twice. Returns `Some` if it was acknowledged.
     pub async fn send(&self, call: Call) -> Option<()> {
-        let tag = format!("{CALL_PREFIX}{}", self.journal().calls.len());
+        let number = self.journal().calls.len();
+        let tag = format!("{CALL_PREFIX}{number}");
         let (user, url, mut body) =
             (call.user, self.url(call.task, &call.route), call.body.clone());
         let mut key = "";
@@ -215,6 +226,9 @@ impl Client {
         if status == UNAVAILABLE || self.world.chance(50) {
             status = status.min(self.request(user, &url, key, &body).await.0);
         }
+        let ended = self.moment();
+        let call = &mut self.journal().calls[number];
+        (call.ended, call.status) = (ended, status);
         if status == 403
             && user == RESTRICTED
             && (url.ends_with("amend") || url.ends_with("rewind"))

@@ -7,6 +7,7 @@ use standfast_domain::plan::Uses;
 use standfast_domain::rules::Command;
 
 use super::actions::Action;
+use super::app::{Edit, Entry};
 use super::journal::{Journal, text};
 use super::plans::{Block, role};
 use crate::trace::Trace;
@@ -58,7 +59,7 @@ table! {
     Answer: [Answer] "answer retry",
     DecideApproval: [Answer] "answer approve",
     Signal: [Signal, Signal] "event signal_received",
-    Stop: [Stop] "action Stop",
+    Stop: [Stop, StopChild] "action Stop",
     StopAsPlanned: [StopAsPreviewed] "action StopAsPreviewed",
     StopAttempt: [StopAttempt, StopAttempt] "action StopAttempt",
     TakeStep: [Take, Take] "hold taken",
@@ -94,6 +95,21 @@ table! {
     Signal: [Signal] "succeeded signal",
 }
 
+/// Other cases that every run must reach.
+const FEATURES: [&str; 11] = [
+    "task archived",
+    "child archived",
+    "task restored",
+    "task purged",
+    "lineage continued",
+    "lineage superseded",
+    "signal carried over",
+    "receipt reused in another task",
+    "limit of an early start",
+    "stale approval refused",
+    "check DeclaredCostIsCharged",
+];
+
 /// Rarer cases that a long run must reach.
 const COMBINATIONS: &[&str] = &[
     "answer reject",
@@ -123,6 +139,12 @@ const COMBINATIONS: &[&str] = &[
     "source accepted",
     "standing used",
     "unfrozen",
+    "lineage effects_collected",
+    "lineage generation_undone",
+    "lineage budget_shared",
+    "lineage call_removed",
+    "event policy_changed",
+    "rewind suggested",
     "shape LongChain",
     "shape LargeData",
 ];
@@ -130,8 +152,9 @@ const COMBINATIONS: &[&str] = &[
 /// Returns the counters that every run must have.
 pub fn commands_and_step_types() -> impl Iterator<Item = String> {
     let commands = COMMANDS.iter().map(|row| row.evidence);
-    let archives = ["task archived", "child archived", "task restored", "task purged"];
-    commands.chain(STEP_TYPES.iter().map(|row| row.evidence)).chain(archives).map(str::to_owned)
+    let named = commands.chain(STEP_TYPES.iter().map(|row| row.evidence)).chain(FEATURES);
+    let entries = Entry::ALL.map(|entry| format!("paid after {entry:?}"));
+    named.map(str::to_owned).chain(entries).chain(Edit::ALL.map(|edit| format!("edit {edit:?}")))
 }
 
 /// Returns the counters that a long run must have, including one for each check of the oracle.
@@ -144,6 +167,9 @@ pub fn combinations() -> impl Iterator<Item = String> {
 
 /// Counts what the histories contain.
 pub fn count(journal: &Journal, trace: &Trace) {
+    if let Some(entry) = journal.app.entry.filter(|_| !journal.app.payments.is_empty()) {
+        trace.count(&format!("paid after {entry:?}"));
+    }
     for event in journal.tasks.iter().flat_map(|task| &task.events) {
         trace.count(&format!("event {}", event.kind));
         let (name, detail) = match event.kind.as_str() {
@@ -153,6 +179,9 @@ pub fn count(journal: &Journal, trace: &Trace) {
             "step_held" | "task_held" => ("hold", text(&event.data["hold"]["reason"])),
             "sources_changed" => ("source", text(&event.data["change"])),
             "standing_approval" => ("standing", text(&event.data["change"])),
+            "tree_changed" if event.data["lineage"].is_string() => {
+                ("lineage", text(&event.data["lineage"]))
+            }
             "step_skipped" => ("skipped", text(&event.data["reason"])),
             "effect_landed" => ("receipt for", text(&event.data["name"])),
             "effect_not_landed" if event.data["how"] != "answered" => ("effect", "retracted"),

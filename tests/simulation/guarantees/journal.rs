@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use standfast_domain::commit::{Commit, Scope};
 use standfast_engine::ports::ScopeContents;
 
+use super::app::App;
 use super::plans::{Job, block, role};
 use crate::external_system::ReceivedRequest;
 use crate::process::SimulatedProcess;
@@ -22,6 +23,7 @@ pub struct Journal {
     pub tasks: Vec<Task>,
     pub calls: Vec<Call>,
     pub runs: Vec<Run>,
+    pub app: App,
     /// Whether plans use workspaces, data sources and standing approvals.
     pub has_agents: bool,
     /// The moment at which each version of the data source had been announced.
@@ -37,6 +39,9 @@ pub struct Task {
     pub index: usize,
     pub job: usize,
     pub parent: Option<usize>,
+    /// The generation that has continued as this task.
+    pub previous: Option<usize>,
+    pub input: Value,
     /// The parent's step that started it.
     pub parent_step: String,
     /// Its position in `each`, and that of its ancestors.
@@ -82,8 +87,16 @@ pub struct Call {
     pub shown: Value,
     /// The response of `explain`, if the user read it first.
     pub explained: Value,
-    /// The moment before the user read either.
+    /// The hold that it answers, as `explain` showed it.
+    pub hold: Value,
+    /// Whether `explain` suggested it.
+    pub is_suggested: bool,
+    /// The moments before and after the user read those.
     pub began: u64,
+    pub read: u64,
+    /// The moment and status of its response.
+    pub ended: u64,
+    pub status: u16,
 }
 
 /// One invocation of a handler.
@@ -183,6 +196,21 @@ impl Journal {
         self.ancestry(task).last().unwrap()
     }
 
+    /// Returns the submitted task or fork from which a task descends, through parents and earlier
+    /// generations.
+    pub fn origin(&self, task: &Task) -> &Task {
+        let earlier = |task: &&Task| Some(&self.tasks[task.parent.or(task.previous)?]);
+        std::iter::successors(Some(&self.tasks[task.index]), earlier).last().unwrap()
+    }
+
+    pub fn is_app(&self, task: &Task) -> bool {
+        self.app.job == Some(task.job)
+    }
+
+    pub fn has_open_tasks(&self, job: usize) -> bool {
+        self.tasks.iter().any(|task| task.job == job && task.is_open())
+    }
+
     /// Returns the run that sent a request.
     pub fn sender(&self, sent: &ReceivedRequest) -> &Run {
         let request = &sent.request;
@@ -271,11 +299,16 @@ impl Journal {
         let parent = items(&link["ancestors"]).last().and_then(|id| self.find(text(id)));
         let mut path = parent.map_or_else(Vec::new, |parent| self.tasks[parent].path.clone());
         path.extend(link["index"].as_u64());
+        let names_it = |event: &Event| {
+            event.data["lineage"] == "continuation_requested" && event.data["task"] == id
+        };
         self.tasks.push(Task {
             id: id.to_owned(),
             index: self.tasks.len(),
             job: text(&meta["kind"]).trim_start_matches("job-").parse().unwrap(),
             parent,
+            previous: self.tasks.iter().position(|task| task.events.iter().any(names_it)),
+            input: meta["input"].clone(),
             parent_step: text(&link["step"]).to_owned(),
             path,
             fork_call: call_number(&meta["idempotency_key"]),

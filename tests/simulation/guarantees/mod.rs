@@ -6,6 +6,7 @@
 mod actions;
 mod agents;
 mod answers;
+mod app;
 mod archives;
 mod client;
 pub mod coverage;
@@ -19,12 +20,14 @@ mod sessions;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use standfast_domain::commit::Commit;
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::Span;
 use standfast_engine::ports::ScopeContents;
 use standfast_worker::BuiltinHandlers;
 
+use self::app::Entry;
 use self::client::{Client, Endpoint};
 use self::journal::Journal;
 use crate::SeedCounts;
@@ -45,10 +48,12 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// The state that processes share with the clients.
 #[derive(Default)]
-struct Installation {
+pub struct Installation {
     journal: Arc<Mutex<Journal>>,
     endpoints: Mutex<Vec<Endpoint>>,
     has_archives: bool,
+    /// How the application is started, if this run has one.
+    entry: Option<Entry>,
 }
 
 impl Workload for Installation {
@@ -68,6 +73,14 @@ impl Workload for Installation {
 
     fn archive_after(&self) -> Option<Span> {
         self.has_archives.then_some(Span::from_secs(1))
+    }
+
+    fn has_schedules(&self) -> bool {
+        self.entry == Some(Entry::Schedule)
+    }
+
+    fn has_intake(&self) -> bool {
+        matches!(self.entry, Some(Entry::Amqp | Entry::Trigger))
     }
 
     fn replaced(
@@ -92,22 +105,24 @@ pub fn run_seed(seed: u64) -> SimulationResult {
 }
 
 async fn run(seed: u64) -> SimulationResult {
-    let has_archives = archives::applies_to(seed);
-    let installation = Arc::new(Installation { has_archives, ..Installation::default() });
+    let (has_archives, entry) = (archives::applies_to(seed), app::entry_of(seed));
+    let installation = Arc::new(Installation { has_archives, entry, ..Installation::default() });
     installation.journal.lock().unwrap().has_agents = agents::applies_to(seed);
     let world = new_simulation(seed, installation.clone());
     let data = plans::sample_data(seed);
     let client = Client::new(world.clone(), installation.clone(), data.clone()).await;
     start_processes(&world);
+    let application = OptionFuture::from(entry.map(|entry| app::run(&client, entry)));
     let users = async {
         tokio::select! {
             biased;
-            () = sessions::run(&client, seed) => {}
+            _ = async { tokio::join!(biased; sessions::run(&client, seed), application) } => {}
+            () = app::serve(&client), if entry.is_some() => {}
             () = agents::run(&client), if agents::applies_to(seed) => {}
             _ = async { tokio::join!(biased; answers::run(&client), answers::run(&client)) } => {}
         }
     };
-    let timed_out = tokio::time::timeout(RUN_TIMEOUT, users).await.is_err();
+    let timed_out = tokio::time::timeout(RUN_TIMEOUT, Box::pin(users)).await.is_err();
     let journal = std::mem::take(&mut *client.journal());
     let mut faults = oracle::check(&journal, &world, &data);
     if timed_out {

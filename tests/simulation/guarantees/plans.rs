@@ -83,9 +83,15 @@ pub fn block(step: &str) -> &str {
     step.split('_').next().unwrap_or_default()
 }
 
-/// Returns the role in a step's name. An undo step has none.
+/// Returns the role in a step's name, or in the `NAME-N` of the application's calls. An undo step
+/// has none.
 pub fn role(step: &str) -> &str {
-    step.split('_').nth(1).filter(|_| !step.contains('~')).unwrap_or_default()
+    match step.split_once('-') {
+        _ if step.contains('~') => "",
+        _ if step == "main" => "flow",
+        Some((name, _)) => name.trim_end_matches(char::is_numeric),
+        None => step.split('_').nth(1).unwrap_or_default(),
+    }
 }
 
 /// Returns a step's name without the suffixes that are chosen at run time.

@@ -10,7 +10,7 @@ use super::plans::{self, OWNER, Shape};
 use super::{actions, archives};
 use crate::trace::pause;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub async fn run(client: &Client, seed: u64) {
     let shape = match seed {
@@ -38,7 +38,7 @@ pub async fn run(client: &Client, seed: u64) {
     wait_until(client, |journal| !journal.tasks.iter().any(Task::is_open)).await;
 }
 
-async fn wait_until(client: &Client, condition: impl Fn(&Journal) -> bool) {
+pub async fn wait_until(client: &Client, condition: impl Fn(&Journal) -> bool) {
     while !condition(&client.journal()) {
         pause(POLL_INTERVAL).await;
     }
@@ -55,8 +55,7 @@ async fn run_job(client: &Client, key: &str, shape: Shape, expires_soon: bool) -
     let plan = generated.plan.clone();
     client.journal().jobs.push(generated);
     let root = submit(client, key, job, &plan).await?;
-    let has_ended =
-        |journal: &Journal| !journal.tasks.iter().any(|task| task.job == job && task.is_open());
+    let has_ended = |journal: &Journal| !journal.has_open_tasks(job);
     if shape == Shape::Mixed {
         for _ in 0..world.random_between(2, 8) {
             match world.chance(150) {
@@ -83,14 +82,11 @@ async fn run_job(client: &Client, key: &str, shape: Shape, expires_soon: bool) -
         archives::wait_for_archive(client, root).await;
     }
     world.trace.count(&format!("shape {shape:?}"));
-    let count = client.journal().tasks.len();
-    for task in (0..count).filter(|task| client.journal().tasks[*task].job == job) {
-        verify(client, task).await;
-    }
+    verify_job(client, job).await;
     Some(root)
 }
 
-async fn submit(client: &Client, key: &str, job: usize, plan: &Value) -> Option<usize> {
+pub async fn submit(client: &Client, key: &str, job: usize, plan: &Value) -> Option<usize> {
     loop {
         let (status, response) = client.request(OWNER, "/v1/tasks", key, plan).await;
         if status == UNAVAILABLE {
@@ -105,6 +101,16 @@ async fn submit(client: &Client, key: &str, job: usize, plan: &Value) -> Option<
         }
         return task;
     }
+}
+
+/// Verifies the tasks of a job, and returns them.
+pub async fn verify_job(client: &Client, job: usize) -> Vec<usize> {
+    let count = client.journal().tasks.len();
+    let tasks = Vec::from_iter((0..count).filter(|task| client.journal().tasks[*task].job == job));
+    for task in &tasks {
+        verify(client, *task).await;
+    }
+    tasks
 }
 
 async fn verify(client: &Client, task: usize) {

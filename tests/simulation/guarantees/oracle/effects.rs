@@ -55,28 +55,18 @@ impl Oracle<'_> {
             Some(confirmation) => confirmation.moment,
             None => return false,
         };
-        // A fork and its origin, like a detached task and its replacement, both do what was still
-        // to come when they separated.
-        let (mut root, mut until) = (self.journal.root(run.task), run.claimed);
-        while root.index != self.journal.root(sender.task).index {
-            let Some(fork) = root.fork_call.map(|call| &self.journal.calls[call]) else {
-                return false;
-            };
-            (root, until) = (&self.journal.tasks[fork.task], fork.began);
-        }
-        for (old, new) in self.journal.ancestry(sender.task).zip(self.journal.ancestry(run.task)) {
-            if old.index != new.index && old.detached.or(new.detached).is_some() {
-                let mut plans = self.journal.tasks[new.parent.unwrap()].between(0, new.created());
-                let planned = plans.rfind(|event| event.kind == "children_planned");
-                until = until.min(planned.map_or(0, |event| event.moment));
-            }
-        }
+        let (old, new) = (self.task(sender), self.task(run));
+        let Some(until) = self.shared_until(old, new) else { return false };
+        let is_left_running = old.index != new.index
+            && (self.kept_at(old).is_some_and(|rewind| rewind < known)
+                || self.kept_at(new).is_some_and(|rewind| rewind < run.claimed));
         // The effects of child tasks are known only for as long as their tasks are retained.
-        let is_forgotten = self.task(sender).parent.is_some()
-            && self.journal.tasks.iter().any(|task| {
-                task.job == root.job && task.erased.is_some_and(|erased| erased < run.claimed)
-            });
-        known < until && !is_forgotten
+        let is_forgotten = old.parent.is_some()
+            && self
+                .journal
+                .ancestry(old.index)
+                .any(|it| it.erased.is_some_and(|at| at < run.claimed));
+        known < until.min(run.claimed) && !is_left_running && !is_forgotten
     }
 
     /// Returns the event that stored a payment's receipt.

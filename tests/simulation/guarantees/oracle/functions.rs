@@ -41,11 +41,12 @@ impl Oracle<'_> {
     }
 
     pub(super) fn check_functions(&self) {
-        // The code never changes, so only a replaced input can cause a mismatch.
+        // Only a deployment or a replaced input can cause a mismatch.
         for (task, event) in self.events("journal_changed") {
             let has_new_input = task.fork_call.is_some()
                 || task.all("input_modified").any(|modified| modified.step == event.step);
-            let holds = event.data["change"] != "mismatch" || has_new_input;
+            let has_new_code = self.journal.is_app(task) && self.journal.app.releases.len() > 1;
+            let holds = event.data["change"] != "mismatch" || has_new_input || has_new_code;
             self.require(Check::ReplayMatches, holds, task, event.moment, &event.data["call"]);
         }
         for (task, claim) in self.events("claimed").filter(|it| it.0.caller(&it.1.step).is_some()) {

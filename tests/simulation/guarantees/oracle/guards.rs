@@ -11,8 +11,10 @@ impl Oracle<'_> {
         for run in self.main_runs() {
             for task in self.governing(self.task(run), run.claimed) {
                 self.check_lease_end(task, run);
-                self.check_budget(task, run);
                 self.check_pause_and_stop(task, run);
+            }
+            for task in self.funding(self.task(run), run.claimed) {
+                self.check_budget(task, run);
             }
         }
         for (payment, run) in self.requests("pay") {
@@ -35,6 +37,23 @@ impl Oracle<'_> {
         tasks
     }
 
+    /// Returns a task and the ancestors whose limits it draws on. A detached task has a budget of
+    /// its own only after a grant.
+    fn funding(&self, task: &Task, moment: u64) -> Vec<&Task> {
+        let mut tasks = self.governing(task, moment);
+        let last = tasks[tasks.len() - 1];
+        let starter =
+            last.parent.filter(|_| self.definition(last, &last.parent_step)["join"] == "none");
+        let mut below = self.journal.tasks.iter().filter(|it| {
+            self.journal.ancestry(it.index).any(|ancestor| ancestor.index == last.index)
+        });
+        let is_granted = below.any(|it| it.between(0, moment).any(|it| self.is_grant(it, "limit")));
+        if let Some(starter) = starter.filter(|_| !is_granted) {
+            tasks.extend(self.funding(&self.journal.tasks[starter], moment));
+        }
+        tasks
+    }
+
     /// Returns the lease terms that were accepted for a task before a moment, and since when.
     fn leases<'a>(&'a self, task: &'a Task, moment: u64) -> impl Iterator<Item = (u64, &'a Value)> {
         let planned =
@@ -44,7 +63,7 @@ impl Oracle<'_> {
         planned.into_iter().chain(changes)
     }
 
-    fn is_grant(&self, event: &Event, reason: &str) -> bool {
+    pub(super) fn is_grant(&self, event: &Event, reason: &str) -> bool {
         self.call(event).is_some_and(|call| call.body["answer"] == "grant")
             && event.data["reason"] == reason
     }
@@ -118,7 +137,7 @@ impl Oracle<'_> {
         let charged = self.main_runs().filter(|other| {
             (since..run.claimed).contains(&other.claimed)
                 && self
-                    .governing(self.task(other), run.claimed)
+                    .funding(self.task(other), run.claimed)
                     .iter()
                     .any(|it| it.index == task.index)
                 && self.task(other).all("step_succeeded").any(|success| {
@@ -130,24 +149,27 @@ impl Oracle<'_> {
         self.require_of_run(Check::BudgetIsKept, charged.count() < limit, run);
     }
 
-    /// Only the task that has a budget asks for more, and only when its tree could have spent it.
+    /// A task asks for more only when the tasks that draw on a budget could have spent it.
     fn check_limit_holds(&self) {
         for (task, held) in self.events("task_held").chain(self.events("step_held")) {
-            let steps = self.journal.jobs[task.job].steps.values();
+            let mut steps = self.journal.jobs[task.job].steps.values();
             let mut tasks = self.journal.tasks.iter().filter(|other| other.job == task.job);
-            let has_fixed_shares = tasks.any(|task| task.detached.is_some())
-                || steps
-                    .into_iter()
-                    .any(|step| step["on_stop"] == "detach" || step["join"] == "none");
-            if held.data["hold"]["reason"] != "limit" || has_fixed_shares {
+            let has_fixed_shares = tasks.any(|task| task.all("detached").next().is_some())
+                || steps.any(|step| step["on_stop"] == "detach");
+            let is_planned = !self.journal.is_app(task);
+            if held.data["hold"]["reason"] != "limit" || has_fixed_shares || !is_planned {
                 continue;
             }
-            let claims = self.events("claimed").filter(|(other, claim)| {
-                claim.moment < held.moment
-                    && self.journal.ancestry(other.index).any(|it| it.index == task.index)
+            // A detached task is held itself, because its starter may have ended.
+            let is_detached = self.journal.ancestry(task.index).any(|it| it.detached.is_some());
+            let owners = self.journal.ancestry(task.index);
+            let holds = owners.take(if is_detached { usize::MAX } else { 1 }).any(|owner| {
+                let claims = self.events("claimed").filter(|(other, claim)| {
+                    claim.moment < held.moment
+                        && self.journal.ancestry(other.index).any(|it| it.index == owner.index)
+                });
+                self.budget(owner, held.moment).is_some_and(|(_, limit)| claims.count() >= limit)
             });
-            let budget = self.budget(task, held.moment);
-            let holds = budget.is_some_and(|(_, limit)| claims.count() >= limit);
             let message = text(&held.data["hold"]["message"]);
             self.require(Check::BudgetIsShared, holds, task, held.moment, message);
         }

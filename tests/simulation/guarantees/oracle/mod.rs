@@ -7,10 +7,13 @@ mod added_steps;
 mod agents;
 mod approvals;
 mod data;
+mod decisions;
 mod effects;
 mod flow;
 mod functions;
 mod guards;
+mod ledger;
+mod lineage;
 mod previews;
 
 use std::cell::RefCell;
@@ -18,7 +21,7 @@ use std::fmt::Display;
 
 use serde_json::Value;
 
-use super::journal::{Call, Event, Journal, Run, Task};
+use super::journal::{Call, Event, Journal, Run, Task, items};
 use super::plans::{role, stem};
 use crate::external_system::ReceivedRequest;
 use crate::state::Simulation;
@@ -80,6 +83,20 @@ checks! {
     StartIsDelayed,
     WorkspaceHasKeptSteps,
     StaleDataBlocksEffects,
+    OrderIsPaidOnce,
+    KeyNamesOnePayment,
+    ReusedReceiptIsValid,
+    DefinedApprovalIsGiven,
+    DefinedLimitApplies,
+    JobKeepsItsBudget,
+    DeclaredCostIsCharged,
+    OneGenerationRuns,
+    ChainHoldsItsSchedule,
+    SignalIsNotLost,
+    StaleAnswerIsRefused,
+    CancellationIsKept,
+    CancelledChainStaysCancelled,
+    SuggestionWorks,
 }
 
 struct Oracle<'a> {
@@ -104,6 +121,9 @@ pub fn check(journal: &Journal, world: &Simulation, data: &Value) -> Vec<String>
     oracle.check_cleanups();
     oracle.check_flow();
     oracle.check_agents();
+    oracle.check_ledger();
+    oracle.check_lineage();
+    oracle.check_decisions();
     oracle.violations.into_inner()
 }
 
@@ -150,6 +170,33 @@ impl Oracle<'_> {
     /// Returns a step as its plan defines it.
     fn definition(&self, task: &Task, step: &str) -> &Value {
         self.journal.jobs[task.job].steps.get(stem(step)).unwrap_or(&Value::Null)
+    }
+
+    /// Returns until when the work of `old` belongs to the past of `new`. A fork and its source both
+    /// do what was still to come when they separated, as the fork's preview says.
+    fn shared_until(&self, old: &Task, new: &Task) -> Option<u64> {
+        let (mut origin, mut until) = (self.journal.origin(new), u64::MAX);
+        while origin.index != self.journal.origin(old).index {
+            let fork = &self.journal.calls[origin.fork_call?];
+            (origin, until) = (self.journal.origin(&self.journal.tasks[fork.task]), fork.began);
+        }
+        Some(until)
+    }
+
+    /// Returns the moment of a rewind whose user chose to leave a task running beside its
+    /// replacement.
+    fn kept_at(&self, task: &Task) -> Option<u64> {
+        let own = self.journal.ancestry(task.index);
+        let rewinds = own.filter_map(|child| {
+            let mut later = self.journal.tasks[child.parent?].between(child.created(), u64::MAX);
+            later.find(|event| {
+                let mut listed =
+                    self.call(event).into_iter().flat_map(|it| items(&it.shown["tasks"]));
+                event.kind == "task_rewound"
+                    && listed.any(|it| it["step"] == child.parent_step && it["choice"] == "keep")
+            })
+        });
+        rewinds.map(|event| event.moment).min()
     }
 
     /// Returns a task and the ancestors that it belongs to at a moment.

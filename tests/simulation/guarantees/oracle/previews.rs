@@ -88,7 +88,8 @@ impl Oracle<'_> {
 
     fn check_fork(&self, fork: &Task, call: &Call) {
         // A fork has no digest, so its preview binds only while the origin is unchanged.
-        let mut changes = self.journal.tasks[call.task].between(call.began, fork.created());
+        let chain = self.relatives(&self.journal.tasks[call.task]).filter(|it| it.parent.is_none());
+        let mut changes = chain.flat_map(|it| it.between(call.began, fork.created()));
         if changes.any(|event| event.kind != "task_forked") {
             return;
         }
