@@ -49,7 +49,7 @@ impl<'a> Replay<'a> {
                 Statement::Think => self.think().await?,
                 Statement::Listen => self.call("signal", wait_for_signal(), json!({})).await?,
                 Statement::Sleep => {
-                    let timer = json!({ "uses": "timer", "args": { "for": "1500ms" } });
+                    let timer = json!({ "uses": "timer", "with": { "for": "1500ms" } });
                     self.call("timer", timer, json!({})).await?
                 }
             };
@@ -188,5 +188,5 @@ impl<'a> Replay<'a> {
 }
 
 fn wait_for_signal() -> Value {
-    json!({ "uses": "signal", "args": { "name": "go" } })
+    json!({ "uses": "signal", "with": { "name": "go" } })
 }

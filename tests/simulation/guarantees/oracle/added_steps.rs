@@ -7,7 +7,9 @@ use crate::guarantees::plans::{RESTRICTED, stem};
 impl Oracle<'_> {
     pub(super) fn check_added_steps(&self) {
         for (task, rewind) in self.events("task_rewound") {
-            let Some(call) = self.call(rewind) else { continue };
+            let Some(call) = self.call(rewind).filter(|call| call.route == "rewind") else {
+                continue;
+            };
             let listed = |step: &str| items(&call.shown["steps"]).any(|listed| listed == step);
             // A checkpoint's number is the position of its event in the history, from 1.
             let mut history = task.events.iter().filter(|event| event.kind != "claimed");

@@ -12,7 +12,8 @@ fn withdraws(event: &Event, call: &str) -> bool {
 
 impl Oracle<'_> {
     pub(super) fn check_cleanups(&self) {
-        for (task, end) in self.events("task_ended") {
+        // The application declares no cleanup steps.
+        for (task, end) in self.events("task_ended").filter(|it| !self.journal.is_app(it.0)) {
             let additions = task.between(0, end.moment).filter(|it| it.kind == "steps_added");
             for added in additions.filter(|it| role(text(&it.data["by"])) == "flow") {
                 let function = text(&added.data["by"]);

@@ -37,10 +37,7 @@ impl Oracle<'_> {
         }
         for (task, cost) in &app.costs {
             let task = &self.journal.tasks[*task];
-            let own =
-                std::iter::successors(Some(task), |it| Some(&self.journal.tasks[it.previous?]));
-            let paid = own.map(|own| self.thoughts().filter(|it| it.task == own.index).count());
-            let paid = paid.sum::<usize>() as u64;
+            let paid = self.chain_thoughts(task, u64::MAX);
             if paid > 0 {
                 self.require(
                     Check::DeclaredCostIsCharged,
@@ -51,6 +48,13 @@ impl Oracle<'_> {
                 );
             }
         }
+    }
+
+    /// Counts the attempts that a task and its earlier generations had paid for by a moment.
+    fn chain_thoughts(&self, task: &Task, moment: u64) -> u64 {
+        let own = self.thoughts().filter(|it| it.task == task.index && it.moment < moment);
+        let previous = task.previous.map(|index| &self.journal.tasks[index]);
+        own.count() as u64 + previous.map_or(0, |it| self.chain_thoughts(it, task.created()))
     }
 
     /// Returns the successful attempts of the step that declares a cost.

@@ -19,7 +19,8 @@ impl Oracle<'_> {
                     continue;
                 };
                 match event.kind.as_str() {
-                    "task_rewound" => {
+                    // The answer `retry` can rewind without a preview.
+                    "task_rewound" if call.route == "rewind" => {
                         self.check_rewound_steps(task, event, call);
                         self.check_rewound_effects(task, event, &call.shown);
                     }
