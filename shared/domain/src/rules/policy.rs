@@ -150,11 +150,11 @@ pub(super) fn at_repeated_call(
     policy.effect = sent.effect.filter(|it| it.class >= class).or(policy.effect);
     policy.approval = sent.approval.or(policy.approval);
     policy.undo = sent.undo.or(policy.undo);
-    // Votes that predate captured values stay valid until something that they saw changes.
+    // Votes and requests that predate captured values stay valid until something else changes.
     let is_as_shown = (&policy.approval, &policy.effect) == (&before.approval, &before.effect);
     if before.binds.is_some()
         || !is_as_shown
-        || state.ask.as_ref().is_none_or(|it| it.votes.is_empty())
+        || (state.effects == 0 && state.ask.as_ref().is_none_or(|it| it.votes.is_empty()))
     {
         policy.binds = sent.binds.or(policy.binds);
     }

@@ -12,7 +12,7 @@ use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::StepId;
 use standfast_domain::rules::hold_digest;
 use standfast_domain::state::record::{
-    Effect, EffectStatus, Effects, Key, Payload, Record, StepStatus,
+    Definition, Effect, EffectStatus, Effects, Key, Payload, Record, StepStatus,
 };
 use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
@@ -349,9 +349,12 @@ async fn input(
     let find = |view: &View| {
         view.require_steps([step])?;
         let (definition, state) = (view.definition(step)?, view.step(step)?);
-        let is_request = |input: &&serde_json::Value| digest_hex(input) == sha256;
-        if is_request(&&definition.plan.with) {
-            return Ok(Some(definition.plan.with.clone()));
+        let request = |definition: &Definition, input: &serde_json::Value| {
+            let request = definition.request(input);
+            (digest_hex(&request) == sha256).then(|| request.into_owned())
+        };
+        if let found @ Some(_) = request(definition, &definition.plan.with) {
+            return Ok(found);
         }
         let rounds = (1..=state.round).rev().take(ROUNDS_SEARCHED_MAX);
         let given = (0..=state.last_modified_input()).rev();
@@ -361,16 +364,16 @@ async fn input(
             .collect();
         for keys in keys.chunks(INPUTS_PER_READ) {
             view.require(keys.iter().cloned())?;
-            let mut inputs = keys.iter().filter_map(|key| match view.get(key) {
-                Ok(Some(Record::Value(input))) => Some(input),
+            let found = keys.iter().find_map(|key| match view.get(key) {
+                Ok(Some(Record::Value(input))) => request(definition, input),
                 _ => None,
             });
-            if let Some(input) = inputs.find(is_request) {
-                return Ok(Some(input.clone()));
+            if found.is_some() {
+                return Ok(found);
             }
         }
-        let former = view.former_versions(step)?.into_iter();
-        Ok(former.map(|version| &version.definition.plan.with).find(is_request).cloned())
+        let mut former = view.former_versions(step)?.into_iter().map(|it| &it.definition);
+        Ok(former.find_map(|it| request(it, &it.plan.with)))
     };
     match engine.query(&base.task, find).await {
         Err(EngineError::Refused(_)) => Ok(None), // the task was removed meanwhile

@@ -172,19 +172,18 @@ fn claimed(
     })
 }
 
-/// Returns the digest of a step's resolved input.
+/// Returns the digest of the request that a step makes with its resolved input.
 pub(super) fn input_digest(
     view: &View,
     definition: &Definition,
     state: &StepState,
 ) -> Result<String, DecideError> {
-    let Some(key) = state.input_key(&definition.plan.id) else {
-        return Ok(digest(&definition.plan.with));
+    let stored = state.input_key(&definition.plan.id).map(|key| view.get(&key)).transpose()?;
+    let input = match stored.flatten() {
+        Some(Record::Value(with)) => with,
+        _ => &definition.plan.with,
     };
-    match view.get(&key)? {
-        Some(Record::Value(with)) => Ok(digest(with)),
-        _ => Ok(digest(&definition.plan.with)),
-    }
+    Ok(digest(&*definition.request(input)))
 }
 
 /// Confirms the declared effect of a successful attempt. Returns an error message instead if

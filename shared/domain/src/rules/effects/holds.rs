@@ -46,7 +46,7 @@ pub(crate) fn changed_at_release(
         return Ok(None);
     }
     let effects = view.effects(step)?;
-    let sha256 = digest(sent);
+    let sha256 = digest(&*definition.request(sent));
     let repeat = repeats::hold_repeat(view, definition, state, MAIN_EFFECT, &sha256, now)?;
     if repeat.is_some() {
         return Ok(repeat);

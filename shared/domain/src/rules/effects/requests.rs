@@ -67,13 +67,17 @@ pub(crate) fn find(
     let keys = Vec::from_iter(sent.chain(resolved).chain(given));
     view.require(keys.iter().map(|key| key_in(task, key.clone())))?;
     for key in keys {
-        if let Some(shown) = get(key)?.and_then(|record| with_digest(record, sha256)) {
-            return Ok(Some(shown));
+        let shown = match get(key)? {
+            Some(Record::Value(input)) => value_with_digest(&definition.request(input), sha256),
+            record => record.and_then(|record| with_digest(record, sha256)),
+        };
+        if shown.is_some() {
+            return Ok(shown);
         }
     }
     let mut version = &**definition;
     for _ in 0..SEARCHED_MAX {
-        if let Some(shown) = value_with_digest(&version.plan.with, sha256) {
+        if let Some(shown) = value_with_digest(&version.request(&version.plan.with), sha256) {
             return Ok(Some(shown));
         }
         let revision = (version.revised > 0).then(|| get(Key::Revision(version.revised)));

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::{Definition, Record};
 use crate::plan::{ApprovalRequestPlan, EffectPlan, StepPlan, UndoPlan};
@@ -63,6 +63,17 @@ impl Definition {
         let mut added = Self { original_policy: None, ..self.clone() };
         added.set_policy(StepPolicy::clone(original));
         Cow::Owned(added)
+    }
+
+    /// Returns the request of the step's declared effect. A closure gets its values by capturing
+    /// them, so they are part of it. Its code is not, because a deployment would change that.
+    pub fn request<'a>(&self, input: &'a Value) -> Cow<'a, Value> {
+        match self.call.as_ref().and_then(|call| call.binds.as_ref()) {
+            Some(binds) if !binds.captured.is_empty() => {
+                Cow::Owned(json!({ "args": input, "captured": binds.captured }))
+            }
+            _ => Cow::Borrowed(input),
+        }
     }
 
     /// Describes the values that will run although `input` does not contain them.
