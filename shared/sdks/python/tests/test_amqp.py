@@ -23,6 +23,7 @@ import pika
 from harness import PATIENCE_SECONDS, PROGRAM, Proxy, run_worker, until
 from standfast import (
     ApiError,
+    App,
     Client,
     Permanent,
     ResultTimeout,
@@ -31,6 +32,7 @@ from standfast import (
     TaskCancelled,
     Unreachable,
     Worker,
+    continue_as_new,
 )
 from standfast.amqp import AmqpPublisher
 
@@ -195,6 +197,20 @@ class Amqp(unittest.TestCase):
             task = publisher.submit(waiting("lost"))
             self.assertFalse(task["created"])
         self.assertEqual([found["id"] for found in self.client.list(kind="lost")], [task["id"]])
+
+    def test_the_result_of_a_chain_is_that_of_its_last_generation(self) -> None:
+        app = App(self.services.url, self.services.token)
+        self.addCleanup(app.client.close)
+
+        @app.task
+        async def count(number: int) -> int:
+            if number < 4:
+                await continue_as_new(number + 1)
+            return number
+
+        run_worker(self, app.worker(), self.client)
+        handle = self.publisher.start_function("count", {"number": 1}, result_type=int)
+        self.assertEqual(handle.result(PATIENCE_SECONDS), 4)
 
     def test_a_handle_follows_a_task_that_is_unblocked(self) -> None:
         def second(_: Any, attempt: Any) -> str:

@@ -34,9 +34,20 @@ impl Engine {
             }
             return Ok(None);
         };
-        let Some(body) = body(task, result) else { return Ok(None) };
+        let header = view.header().ok();
+        if let Some(header) = header.filter(|it| it.continued().is_some()) {
+            // The result of a chain is that of its last generation.
+            let (latest, _) = self.latest_generation(task, header).await?;
+            if latest != *task {
+                let request = Command::RequestResult(to.clone());
+                self.execute(&latest, request, Principal::system(), Vec::new()).await?;
+                return Ok(None);
+            }
+        }
+        let first = header.and_then(|it| it.lineage().chain.as_ref()).map_or(task, |it| &it.first);
+        let Some(body) = body(first, result) else { return Ok(None) };
         // A retry or rewind that ends the same way is a new result, not a duplicate.
-        let progress = view.header().map(|header| (header.round, header.attempts)).ok();
+        let progress = header.map(|header| (header.round, header.attempts));
         let digest = digest_hex(&json!([progress, body]));
         Ok(Some(OutgoingMessage {
             to: Recipient::Reply(to.queue.clone()),

@@ -107,7 +107,7 @@ class AmqpPublisher:
         key: str | None = None,
         **options: Unpack[TaskOptions],
     ) -> AmqpTaskHandle[R]:
-        """Starts a durable function by name. The handle does not follow `continue_as_new`."""
+        """Starts a durable function by name."""
         plan = function_plan(name, input, options)
         return self.start_plan(plan, result_type=result_type, key=key)
 
@@ -227,7 +227,7 @@ class AmqpTaskHandle(Generic[R]):
         line = json.loads(message)
         if problem := line.get("problem"):
             raise ApiError(problem["status"], problem)
-        if successor(line["result"].get("output")):
+        if successor(line["result"].get("output")):  # An earlier SDK ran it.
             raise StandfastError(
                 f"task {self.id} has continued as new, and the broker does not deliver the result "
                 "of its successor; read it with `client.task(id).result()`"
