@@ -409,7 +409,10 @@ pub fn decide(
     if let Command::Restricted { ceiling, .. } = command {
         leases::restricted::check(view, ceiling, &decision)?;
     }
-    children::tree::with_cascade(view, decision)
+    match command {
+        Command::Submit(_) => Ok(decision), // a new task has no header, and no descendants
+        _ => children::tree::with_cascade(view, decision),
+    }
 }
 
 fn decide_command(
