@@ -133,7 +133,20 @@ pub(super) fn retry_calls(
     if causes.is_empty() {
         return Ok(None);
     }
-    without_preview(view, causes, reason, given).map(Some)
+    let (to, reason) = (RewindTarget::Steps(causes.clone()), reason.map(str::to_owned));
+    let request = RewindRequest { to, reason, ..Default::default() };
+    match decide(view, &request, given) {
+        // The code went on to send other effects, so it had handled those failures.
+        Err(DecideError::Rejected(CommandRejection::RewindNotConfirmed(plan)))
+            if plan.effects.iter().any(|effect| !causes.contains(&effect.step)) =>
+        {
+            Ok(None)
+        }
+        Err(DecideError::Rejected(CommandRejection::RewindNotConfirmed(plan))) => {
+            decide(view, &RewindRequest { digest: Some(plan.digest), ..request }, given).map(Some)
+        }
+        other => other.map(Some),
+    }
 }
 
 /// Rewinds steps for the answer `retry`, unless that affects confirmed effects.
