@@ -101,7 +101,13 @@ fn carried(view: &mut View, state: &CarriedState) -> Result<(), DecideError> {
     edit_chain(view, |chain| chain.cost_usd_micros += state.cost_usd_micros)?;
     if let Some(carried) = &state.signals {
         let mut signals = view.signals()?;
-        signals.kept.extend_from_slice(&carried.kept);
+        // A signal that returns from a successor may be older than those that stayed here.
+        let mut next = 0;
+        for signal in &carried.kept {
+            next += signals.kept[next..].iter().take_while(|it| it.at <= signal.at).count();
+            signals.kept.insert(next, signal.clone());
+            next += 1;
+        }
         signals.last_number = signals.last_number.max(carried.last_number);
         signals.ids.retain(|id| !carried.ids.contains(id));
         signals.ids.extend_from_slice(&carried.ids);
