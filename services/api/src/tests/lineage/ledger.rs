@@ -5,10 +5,12 @@ use serde_json::{Value, json};
 use super::{Function, call};
 
 impl Function {
-    /// Rewinds to the call `start`, and claims the function again.
+    /// Rewinds to the call `start`, and makes it again.
     async fn restart(&self) -> Self {
         self.task.rewind(json!({ "to": "start" })).await;
-        Self::claim(&self.task).await
+        let mut function = Self::claim(&self.task).await;
+        function.mark("start").await;
+        function
     }
 
     async fn begin() -> Self {
@@ -162,7 +164,7 @@ async fn a_payment_that_was_kept_for_another_request_is_not_sent_after_a_second_
 
 #[tokio::test]
 async fn a_receipt_that_a_child_had_taken_ends_when_its_effect_is_undone() {
-    let undo = || json!({ "undo": { "uses": "echo" } });
+    let undo = || json!({ "undo": { "uses": "echo", "with": {} } });
     let mut parent = Function::begin().await;
     parent.pay_with("own", 1, undo()).await;
     let mut parent = parent.restart().await;
@@ -287,4 +289,15 @@ async fn a_rewind_collects_what_a_replaced_child_was_still_collecting() {
     let mut parent = Function::claim(&parent.task).await;
     assert_eq!(parent.pay("moved", 5).await["do"], "kept");
     parent.finish().await;
+}
+
+#[tokio::test]
+async fn a_changed_payment_in_the_plan_of_a_child_task_is_held() {
+    let plan = json!({ "steps": [{ "id": "pay", "uses": "echo" }] });
+    let mut parent = Function::begin().await;
+    for (usd, instruction) in [(5, "send"), (6, "ended")] {
+        parent.start_task("settle", json!({ "usd": usd }), "all", plan.clone(), json!({})).await;
+        assert_eq!(parent.task.pay("pay", usd).await["do"], instruction);
+        parent = parent.restart().await;
+    }
 }

@@ -3,7 +3,7 @@
 //! | The new effect has | Result |
 //! | --- | --- |
 //! | the handler and request of an outstanding one | a call takes its receipt and key |
-//! | the same handler or the same request, or replaces a removed call or handler | held for a decision |
+//! | the same handler or the same request, or replaces a removed call or handler | held |
 //! | nothing in common | sent |
 
 use serde_json::Value;
@@ -165,8 +165,10 @@ fn may_replace(view: &View, new: NewEffect<'_>, earlier: &SupersededEffect) -> b
         return is_same_name || !earlier.exact_only;
     }
     // All declared effects share a name, so it does not relate a planned step to another step.
+    // A task that reads another task's ledger is itself part of the new run.
     let is_unrelated = new.step.added_by.is_none()
-        && (!is_local(earlier)
+        && earlier.ledger.is_none()
+        && (earlier.sender.is_some()
             || (is_declared(new.name) && view.definition(&earlier.step).is_ok()));
     (is_same_name || is_declared(new.name)) && !earlier.exact_only && !is_unrelated
 }
