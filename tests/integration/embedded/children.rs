@@ -236,7 +236,9 @@ async fn a_task_that_a_person_stops_counts_as_stopped_and_a_pause_holds_all() {
 async fn more_children_than_a_waiting_list_holds_take_turns_without_a_sweep() {
     let directory = tempfile::tempdir().unwrap();
     let mut world = TestInstallation::open(directory.path()).await;
-    let mut work = sh("work", "until test -e ${{ plan.dir }}/go; do sleep 0.02; done");
+    let wait = "until test -e ${{ plan.dir }}/go; do sleep 0.02; done";
+    let free = r#"echo '{"cost": {"usd": 0}}' > "$STANDFAST_OUTCOME""#;
+    let mut work = sh("work", &format!("{wait}; {free}"));
     work["cost"] = json!({ "estimate": { "usd": 1 } });
     let step = tasks("all", &json!(Vec::from_iter(0..WAITING_MAX + 20)), &[work], &json!({}));
     let plan = json!({ "kind": "family", "lease": { "limits": { "usd": 4 } }, "steps": [step] });

@@ -71,7 +71,8 @@ impl Function {
     }
 
     async fn wait_for(&mut self, id: &str, name: &str) {
-        self.call(id, json!({ "name": name }), json!({ "uses": "signal" }), json!({})).await;
+        let step = json!({ "uses": "signal", "with": { "name": name } });
+        self.call(id, json!({}), step, json!({})).await;
     }
 
     async fn start_task(&mut self, id: &str, input: Value, join: &str, plan: Value, more: Value) {

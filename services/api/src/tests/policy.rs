@@ -374,7 +374,11 @@ async fn a_definition_cannot_add_an_undo_that_the_ceiling_forbids() {
     let plan = json!({ "kind": "k", "wait_for_handlers": true,
         "steps": [with(step("pay", &[]), json!({ "on_failure": "fail" }))] });
     let task = installation().await.submit_within(json!({ "handlers": ["echo"] }), plan).await;
-    task.deploy(json!({}), json!({ "effect": "idempotent", "undo": { "uses": "other" } })).await;
+    task.deploy(
+        json!({}),
+        json!({ "effect": "idempotent", "undo": { "uses": "other", "with": {} } }),
+    )
+    .await;
     assert!(task.claims_nothing().await);
     task.assert_state("failed").await;
 }

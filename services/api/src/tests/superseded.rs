@@ -331,7 +331,7 @@ async fn a_fork_does_not_inherit_a_reused_receipt_that_a_cancellation_has_undone
 
 /// Runs an idempotent step of a plan, and then corrects its input.
 async fn corrected_charge(outcome: Value) -> Scenario {
-    let charge = json!({ "effect": { "class": "idempotent" }, "args": "${{ input.usd }}" });
+    let charge = json!({ "effect": "idempotent", "with": { "usd": "${{ input.usd }}" } });
     let task = Scenario::start(json!([with(step("charge", &[]), charge)])).await;
     task.run("charge", outcome).await;
     task.rewind(json!({ "input": { "usd": 9 } })).await;

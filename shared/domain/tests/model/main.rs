@@ -217,7 +217,7 @@ fn a_failed_completion_check_upholds_invariants() {
 
 #[test]
 fn an_irreversible_effect_is_resent_only_by_an_operators_decision() {
-    check(scenarios::irreversible, 3393);
+    check(scenarios::irreversible, 3364);
 }
 
 #[test]
@@ -247,7 +247,7 @@ fn an_idempotent_effect_upholds_invariants() {
 
 #[test]
 fn a_changed_effect_is_sent_only_by_an_operators_decision() {
-    check(scenarios::changed, 2510);
+    check(scenarios::changed, 2450);
 }
 
 #[test]
@@ -287,7 +287,7 @@ fn a_stop_between_child_outcomes_upholds_invariants() {
 
 #[test]
 fn no_step_runs_without_approval() {
-    check(scenarios::approval, 3464);
+    check(scenarios::approval, 3576);
 }
 
 #[test]

@@ -170,7 +170,7 @@ impl Function {
 async fn a_preview_lists_a_bounded_number_of_generations() {
     let mut latest = Function::start(json!({})).await;
     for usd in 0..101 {
-        latest.pay_with("pay", usd, json!({ "undo": { "uses": "echo" } })).await;
+        latest.pay_with("pay", usd, json!({ "undo": { "uses": "echo", "with": {} } })).await;
         latest = latest.continue_as_new(json!({})).await;
     }
     let preview = latest.task.get("stop-plan?mode=undo").await;

@@ -40,7 +40,8 @@ async fn a_rewind_cancels_a_detached_task_and_a_cancellation_lists_it() {
 async fn a_singleton_that_a_task_starts_twice_runs_once() {
     let mut parent = Function::start(json!({})).await;
     for (id, mode) in [("a", "join"), ("b", "join"), ("c", "skip")] {
-        let plan = json!({ "singleton": { "key": "k", "mode": mode } });
+        let main = json!([{ "id": "main", "uses": "echo", "function": true }]);
+        let plan = json!({ "singleton": { "key": "k", "mode": mode }, "steps": main });
         parent.start_task(id, json!({}), "none", plan, json!({})).await;
     }
     assert_eq!(parent.started("a").await, parent.started("b").await);
@@ -112,7 +113,7 @@ async fn outdated_data_of_a_child_holds_its_parents_payment() {
 async fn a_fork_does_undone_work_again() {
     let mut source = Function::start(json!({})).await;
     source.mark("start").await;
-    source.pay_with("book", 5, json!({ "undo": { "uses": "echo" } })).await;
+    source.pay_with("book", 5, json!({ "undo": { "uses": "echo", "with": {} } })).await;
     source.wait_for("go", "go").await;
     source.await_last().await;
     source.task.ok("own", "stop", json!({ "mode": "undo" })).await;

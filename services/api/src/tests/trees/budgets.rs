@@ -133,7 +133,7 @@ async fn a_child_fails_at_the_limit_if_its_stopped_parent_cannot_ask() {
 
 #[tokio::test]
 async fn tasks_that_outlive_a_child_take_a_fixed_share_of_the_roots_budget() {
-    let detached = with(fan(2, &limited(call(None), 0.25)), "join", json!("none"));
+    let detached = with(fan(2, &limited(call(None), 0.25)), "on_stop", json!("detach"));
     let child = plan(&[detached, json!({"id": "a", "uses": "echo"})]);
     let (world, root, children) = start(fan(1, &child)).await;
     assert_eq!(usage(&world, &root).await, [50, 0]);

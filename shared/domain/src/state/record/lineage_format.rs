@@ -19,8 +19,9 @@ impl Record {
             }
             Self::Inherited(step) => effects_need_format(&step.effects),
             Self::Step(state) => {
-                state.ask.as_ref().is_some_and(|request| request.id.is_some())
-                    || matches!(&state.status, StepStatus::Held { hold } if hold.needs_lineage_format())
+                let is_held = matches!(&state.status, StepStatus::Held { hold }
+                    if hold.needs_lineage_format());
+                is_held || state.ask.as_ref().is_some_and(|request| request.id.is_some())
             }
             _ => false,
         }

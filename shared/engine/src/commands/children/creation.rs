@@ -119,8 +119,8 @@ pub(super) async fn start_children(
     engine.command_children(task, step, command).await
 }
 
-/// Evaluates a task's singleton key. If that fails, the task is created as cancelled, with the error
-/// as the reason.
+/// Evaluates a task's singleton key. If that fails, the task is created as cancelled, with the
+/// error as the reason.
 fn evaluate_key(submission: &mut Submission, now: Time) {
     let mut faults = Vec::new();
     evaluate_keys(&mut submission.plan, &mut faults);
