@@ -133,7 +133,7 @@ async fn a_cancellation_undoes_earlier_generations_latest_first() {
     fourth.suspend().await;
     let preview = first.task.get("stop-plan?mode=undo").await;
     let items = preview["items"].as_array().unwrap().iter();
-    assert_eq!(items.filter(|item| item["task"].is_string()).count(), 2, "{preview}");
+    assert_eq!(items.filter(|item| item["fate"] == "undone").count(), 2, "{preview}");
     first.task.ok("own", "stop", json!({ "mode": "undo", "digest": preview["digest"] })).await;
     for usd in [3, 1] {
         fourth.task.assert_state("cancelling").await;
@@ -175,6 +175,6 @@ async fn a_preview_lists_a_bounded_number_of_generations() {
     }
     let preview = latest.task.get("stop-plan?mode=undo").await;
     let items = preview["items"].as_array().unwrap().iter();
-    assert_eq!(items.filter(|item| item["task"].is_string()).count(), 100);
+    assert_eq!(items.filter(|item| item["fate"] == "undone").count(), 100);
     assert!(preview["text"].to_string().contains("older generations"), "{}", preview["text"]);
 }

@@ -136,9 +136,9 @@ async fn tasks_that_outlive_a_child_take_a_fixed_share_of_the_roots_budget() {
     let detached = with(fan(2, &limited(call(None), 0.25)), "on_stop", json!("detach"));
     let child = plan(&[detached, json!({"id": "a", "uses": "echo"})]);
     let (world, root, children) = start(fan(1, &child)).await;
-    assert_eq!(usage(&world, &root).await, [50, 0]);
+    assert_eq!(usage(&world, &root).await, [0, 50]);
     world.succeed_costing(&world.try_claim(&children[0], "a").await.unwrap(), 10).await;
-    assert_eq!(usage(&world, &root).await, [60, 0]);
+    assert_eq!(usage(&world, &root).await, [10, 50]);
 }
 
 #[tokio::test]
