@@ -20,7 +20,8 @@ use crate::time::Time;
 
 pub use self::continuation::awaited_generation;
 pub use self::replacement::{
-    ChildRestart, cancelled_again, carried_back, child_restart, collect_effects, replaced_tasks,
+    ChildRestart, cancelled_again, carried_back, child_restart, collect_effects,
+    outlives_replacement, replaced_tasks,
 };
 pub use self::successor::{Successor, child_lineage, successor};
 

@@ -10,6 +10,7 @@ use crate::rules::fork::Inheritance;
 use crate::state::record::{CarriedState, Key, Phase, Restart, Signals, Stop, TaskOutcome};
 use crate::state::superseded::{ReceiptLocation, ReplacedTasks, Sender, SupersededEffect};
 use crate::state::view::{View, receipt_key};
+use crate::time::Time;
 
 /// Returns the steps whose tasks have yet to be stopped or collected.
 pub fn replaced_tasks(view: &View) -> Result<Vec<ReplacedTasks>, DecideError> {
@@ -106,6 +107,23 @@ pub fn child_restart(
         true => ChildRestart::Resume,
         false => ChildRestart::Afresh,
     })
+}
+
+/// Returns true if a detached task would run beside its replacement in the tree of `root`, although
+/// no operator has chosen that. `kept_at` is that of the replacement's parent.
+pub fn outlives_replacement(
+    earlier: &View,
+    root: &TaskId,
+    kept_at: Option<Time>,
+) -> Result<bool, DecideError> {
+    let header = earlier.header()?;
+    if header.state.is_final() || header.is_child {
+        return Ok(false);
+    }
+    // The source of a fork has another root, and goes on.
+    let link = earlier.meta()?.parent.as_ref();
+    Ok(link.is_some_and(|link| link.ancestors.first() == Some(root))
+        && kept_at.is_none_or(|at| at < header.created_at))
 }
 
 fn has_run_cleanup(task: &View) -> Result<bool, DecideError> {

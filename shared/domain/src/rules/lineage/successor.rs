@@ -262,6 +262,7 @@ pub fn child_lineage(parent: &View, step: &StepId) -> Result<Option<Lineage>, De
         starters: own.starters.clone(),
         ledgers: own.ledgers.clone(),
         restart: own.restart.as_ref().map(|it| Restart { step: None, at: it.at }),
+        kept_at: own.kept_at,
         ..Lineage::default()
     };
     lineage.starters.extend(own.chain.as_ref().map(|chain| chain.first.clone()));

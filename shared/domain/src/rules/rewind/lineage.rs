@@ -65,6 +65,9 @@ pub(super) fn changes(
     };
     let restart = step.filter(|_| !rewound.is_empty()).map(|step| Restart { at: now, step });
     changes.extend(restart.map(LineageChange::Restarted));
+    if rewound.iter().any(|it| it.choice == TasksChoice::Keep) {
+        changes.push(LineageChange::TasksKept { kept_at: now });
+    }
     for function in &scope.journals.affected {
         let state = view.step(function)?;
         let is_mismatched = matches!(&state.status,

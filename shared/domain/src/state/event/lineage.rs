@@ -39,6 +39,8 @@ pub enum LineageChange {
     Superseded { by: TaskId, round: u32 },
     /// Its child tasks start over.
     Restarted(Restart),
+    /// A rewind leaves open tasks running beside their replacements.
+    TasksKept { kept_at: Time },
     /// A rewind has withdrawn a call that the code no longer makes.
     CallRemoved { call: StepId },
     /// An earlier generation is undone.

@@ -41,6 +41,7 @@ pub(super) fn changed(view: &mut View, change: &LineageChange) -> Result<(), Dec
         LineageChange::Restarted(restart) => {
             view.edit_lineage(|it| it.restart = Some(restart.clone()))
         }
+        LineageChange::TasksKept { kept_at } => view.edit_lineage(|it| it.kept_at = Some(*kept_at)),
         LineageChange::CallRemoved { call } => {
             view.edit_lineage(|it| it.removed_call = Some(call.clone()))
         }

@@ -52,6 +52,9 @@ pub struct Lineage {
     /// The latest rewind of it, or of an ancestor, that was more than a retry of failed steps.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restart: Option<Restart>,
+    /// When a rewind of it, or of an ancestor, last chose to leave open tasks running.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept_at: Option<Time>,
     /// A rewound call that the code no longer made. Any new effect may be its renamed version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub removed_call: Option<StepId>,
@@ -181,6 +184,7 @@ static ALONE: Lineage = Lineage {
     has_collected: false,
     superseded: None,
     restart: None,
+    kept_at: None,
     removed_call: None,
 };
 

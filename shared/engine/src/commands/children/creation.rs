@@ -25,7 +25,9 @@ use standfast_expressions::json_bytes;
 use super::leftovers::claim_id;
 use super::predecessors::EarlierTasks;
 use super::{ChildrenStep, buffered};
-use crate::commands::children::predecessors::{earlier_tasks, inherit, predecessors};
+use crate::commands::children::predecessors::{
+    earlier_tasks, inherit, predecessors, stop_detached,
+};
 use crate::commands::submission::flow::evaluate_keys;
 use crate::ports::StoreError;
 use crate::runtime::observation::trace::SpanKey;
@@ -87,6 +89,10 @@ pub(super) async fn start_children(
             let mut before =
                 Vec::from_iter(definition.replaces.iter().flat_map(|it| it.child.clone()));
             before.extend(predecessors(engine, task, &position, item, earlier, is_call).await?);
+            let (root, kept_at) = (&family.ancestors[0], own.header.lineage().kept_at);
+            if !stop_detached(engine, &before, root, kept_at).await? {
+                return Ok(false);
+            }
             let restart = own.header.lineage().restart.as_ref();
             let actor = inherit(engine, &child, &mut submission, &before, restart).await?;
             if submission.plan.flow.singleton.is_some() {

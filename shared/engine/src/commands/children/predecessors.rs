@@ -7,13 +7,16 @@ use serde_json::Value;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::plan::Plan;
-use standfast_domain::rules::Submission;
 use standfast_domain::rules::fork::Inheritance;
 use standfast_domain::rules::fork::predecessors::{EarlierChild, earlier_children};
-use standfast_domain::rules::lineage::{ChildRestart, cancelled_again, child_restart};
-use standfast_domain::state::record::{ChildPosition, Definition, Key, Restart};
+use standfast_domain::rules::lineage::{
+    ChildRestart, cancelled_again, child_restart, outlives_replacement,
+};
+use standfast_domain::rules::{Command, Submission};
+use standfast_domain::state::record::{ChildPosition, Definition, Key, Restart, StopMode};
 use standfast_domain::state::superseded::ParentStep;
 use standfast_domain::state::view::View;
+use standfast_domain::time::Time;
 
 use super::ChildrenStep;
 use crate::commands::fork::with_effects_of;
@@ -86,6 +89,31 @@ pub(super) async fn predecessors(
         }
     }
     Ok(found)
+}
+
+/// Cancels the predecessors that have outlived their parents. Returns true if all had ended, so
+/// that the new task can inherit all their effects.
+pub(super) async fn stop_detached(
+    engine: &Engine,
+    predecessors: &[TaskId],
+    root: &TaskId,
+    kept_at: Option<Time>,
+) -> Result<bool, EngineError> {
+    let mut have_ended = true;
+    for task in predecessors {
+        match engine.query(task, |view| outlives_replacement(view, root, kept_at)).await {
+            Ok(true) => have_ended = false,
+            Ok(false) | Err(EngineError::Refused(CommandRejection::TaskNotFound(_))) => continue,
+            Err(error) => return Err(error),
+        }
+        let reason = Some(format!("task {root} runs its step again"));
+        let stop = Command::Stop { reason, mode: StopMode::Halt };
+        match engine.execute(task, stop, Principal::system(), Vec::new()).await {
+            Ok(_) | Err(EngineError::Refused(_)) => {} // it is already ending
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(have_ended)
 }
 
 /// Adds what a new child task inherits from its predecessors to its submission. Returns the actor
