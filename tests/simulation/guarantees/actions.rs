@@ -173,7 +173,7 @@ async fn perform(client: &Client, action: Action, task: usize, step: &str) -> Op
 
 /// Previews a rewind or correction, and confirms the preview a little later.
 pub async fn rewind(client: &Client, mut call: Call) -> Option<()> {
-    call.body["undo_all"] = json!(client.world.chance(300));
+    call.body["undo_all"] = json!(!call.is_suggested && client.world.chance(300));
     if call.body["all_tasks"].is_null() {
         call.body["all_tasks"] = json!(client.pick(&["stop", "stop", "adopt"]));
     }

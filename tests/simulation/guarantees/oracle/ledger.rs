@@ -62,7 +62,18 @@ impl Oracle<'_> {
         let is_left_running = |payment: &Payment| {
             self.kept_at(self.payer(payment).1).is_some_and(|rewind| rewind < payment.moment)
         };
-        self.shared_until(old, new).is_some_and(|until| earlier.moment < until)
+        // An idempotent step that had not succeeded is among those that a fork runs too.
+        let is_shared = |until: u64| {
+            let app = &self.journal.app;
+            let mut requests = app.payments.iter().filter(|it| it.key == earlier.key);
+            match app.releases[0].class {
+                "idempotent" if until < u64::MAX => {
+                    requests.any(|it| self.payer(it).0.succeeded.is_some_and(|at| at < until))
+                }
+                _ => earlier.moment < until,
+            }
+        };
+        self.shared_until(old, new).is_some_and(is_shared)
             && (old.index == new.index || !(is_left_running(earlier) || is_left_running(later)))
     }
 
