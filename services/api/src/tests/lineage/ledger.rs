@@ -301,3 +301,15 @@ async fn a_changed_payment_in_the_plan_of_a_child_task_is_held() {
         parent = parent.restart().await;
     }
 }
+
+#[tokio::test]
+async fn a_rewound_fork_knows_the_payments_of_a_child_task_that_it_had_kept() {
+    let mut source = Function::begin().await;
+    let mut child = source.child("settle", json!({}), "all").await;
+    child.pay("pay", 5).await;
+    child.finish().await;
+    source.finish().await;
+    let fork = source.task.fork(json!({ "from": "settle" })).await;
+    let mut again = Function::claim(&fork).await.restart().await;
+    assert_eq!(again.pay("pay", 5).await["do"], "kept");
+}

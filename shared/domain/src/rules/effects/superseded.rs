@@ -39,11 +39,23 @@ pub(crate) fn keep_call(view: &View, call: Option<&StepId>) -> Result<Vec<Change
     view.require_steps([call])?;
     let Some(listed) = list(view, std::iter::empty(), [call])? else { return Ok(Vec::new()) };
     let mut changes = vec![listed, LineageChange::CallRemoved { call: call.clone() }.into()];
-    if view.step(call)?.children.is_some() {
+    if view.step(call)?.children.is_some() || has_tasks_in_source(view, call)? {
         let tasks = vec![ReplacedTasks::in_use(ParentStep::new(view.task(), call), None)];
         changes.push(LineageChange::TasksReplaced { tasks }.into());
     }
     Ok(changes)
+}
+
+/// Returns true for a call whose child tasks ran in the task from which its result was inherited.
+pub(crate) fn has_tasks_in_source(view: &View, step: &StepId) -> Result<bool, DecideError> {
+    let (definition, state) = (view.definition(step)?, view.step(step)?);
+    Ok(definition.call.is_some()
+        && definition.plan.uses.children().is_some()
+        && !definition.is_call(CallKind::Continue)
+        && state.children.is_none()
+        && state.is_settled()
+        && !state.is_withdrawn()
+        && view.inherited(step)?.is_some_and(|it| it.result.is_some()))
 }
 
 /// Returns true if a step's own effect is listed as superseded, and reusing it changes the entry.

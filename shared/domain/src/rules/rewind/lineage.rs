@@ -5,6 +5,7 @@ use super::target::RewindTarget;
 use crate::error::{CommandRejection, DecideError};
 use crate::plan::Join;
 use crate::queries::rewind_plan::{RewoundTasks, TasksChoice};
+use crate::rules::effects::superseded::has_tasks_in_source;
 use crate::state::event::{Change, LineageChange};
 use crate::state::hold::HoldReason;
 use crate::state::record::{Phase, Restart, StepStatus};
@@ -49,6 +50,11 @@ pub(super) fn changes(
             // Adopted tasks stay in use, but the new code may send their effects from elsewhere.
             let round = if *choice == TasksChoice::Adopt { 0 } else { header.round + 1 };
             tasks.push(ReplacedTasks { parent, round, is_stopped, is_collected, successor });
+        }
+    }
+    for step in &scope.added.withdrawn {
+        if has_tasks_in_source(view, step)? {
+            tasks.push(ReplacedTasks::in_use(ParentStep::new(view.task(), step), None));
         }
     }
     if continuation.is_some_and(|it| scope.added.withdrawn.contains(&it.step)) {

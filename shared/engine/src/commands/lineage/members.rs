@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use standfast_domain::ids::{Principal, TaskId};
+use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::queries::rewind_plan::RewindPlan;
 use standfast_domain::rules::lineage::replaced_tasks;
 use standfast_domain::state::index::DETACHED;
@@ -92,8 +92,43 @@ impl Engine {
         {
             tasks = self.with_started(vec![earlier], header.lineage().superseded.clone()).await?;
         }
+        if tasks.is_empty() && state.children.is_none() && replaced.round == 0 {
+            return self.members_in_source(parent, step).await;
+        }
         let child = tasks.first().filter(|_| places <= 1).map(|(task, _)| task.clone());
         Ok(Members { child, tasks })
+    }
+
+    /// Reads the tasks of a call whose result was inherited. They belong to the source, which may
+    /// have replaced them since.
+    async fn members_in_source(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+    ) -> Result<Members, EngineError> {
+        let keys = [Key::Step(step.clone()), Key::Inherited(step.clone())];
+        let (mut source, mut members) = (task.clone(), Members::default());
+        let places = loop {
+            let view = self.view(&source, &keys).await?;
+            if let Some(places) =
+                view.step(step).ok().and_then(|it| Some(it.children.as_ref()?.places()))
+            {
+                break places;
+            }
+            match view.inherited(step) {
+                Ok(Some(it)) if it.result.is_some() && it.task != source => {
+                    source = it.task.clone()
+                }
+                _ => return Ok(members),
+            }
+        };
+        for child in self.tasks_ever_started(&source, step, 0..places).await? {
+            let Some(header) = self.read_header(&child).await? else { continue };
+            let mark = header.lineage().superseded.clone();
+            members.tasks.extend(self.with_started(vec![child], mark).await?);
+        }
+        members.child = members.tasks.first().filter(|_| places <= 1).map(|(task, _)| task.clone());
+        Ok(members)
     }
 
     /// Adds the tasks that these have started, recursively. Superseded tasks count only if
