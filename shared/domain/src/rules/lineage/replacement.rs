@@ -92,7 +92,10 @@ pub fn child_restart(
     restart: Option<&Restart>,
 ) -> Result<ChildRestart, DecideError> {
     let header = earlier.header()?;
-    let restart = restart.filter(|it| it.at >= header.created_at);
+    // Clocks may go back, so a task that this restart has started must be recognised as such.
+    let own = header.lineage().restart.as_ref();
+    let restart =
+        restart.filter(|it| it.at >= header.created_at && own.is_none_or(|own| own.at < it.at));
     if let Some(stop) = earlier.gate()?.stop.filter(|stop| stop.by != Principal::system()) {
         let is_named = restart.is_some_and(|it| it.step.as_ref() == Some(step) && it.at >= stop.at);
         return Ok(match is_named {

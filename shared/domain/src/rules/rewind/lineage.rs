@@ -11,7 +11,7 @@ use crate::state::hold::HoldReason;
 use crate::state::record::{Phase, Restart, StepStatus};
 use crate::state::superseded::{ParentStep, ReplacedTasks};
 use crate::state::view::View;
-use crate::time::Time;
+use crate::time::{Span, Time};
 
 /// Rejects a generation that was replaced, or that is only kept for the sake of later ones.
 pub(super) fn check(view: &View, now: Time) -> Result<(), DecideError> {
@@ -69,7 +69,8 @@ pub(super) fn changes(
         RewindTarget::Step(step) => Some(Some(step.clone())),
         RewindTarget::Output(..) | RewindTarget::Input(..) => Some(None),
     };
-    let restart = step.filter(|_| !rewound.is_empty()).map(|step| Restart { at: now, step });
+    let at = header.lineage().restart.as_ref().map_or(now, |last| now.max(last.at.after(Span(1))));
+    let restart = step.filter(|_| !rewound.is_empty()).map(|step| Restart { at, step });
     changes.extend(restart.map(LineageChange::Restarted));
     if rewound.iter().any(|it| it.choice == TasksChoice::Keep) {
         changes.push(LineageChange::TasksKept { kept_at: now });
