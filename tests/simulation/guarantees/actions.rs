@@ -195,7 +195,9 @@ pub async fn rewind(client: &Client, mut call: Call) -> Option<()> {
 /// An added step must be a valid target whenever the step that added it is one.
 async fn compare_with_adder(client: &Client, call: Call) -> Option<()> {
     let mut body = call.body.clone();
-    body["to"] = json!(client.journal().tasks[call.task].adder(call.body["to"].as_str()?)?);
+    // Cleanup steps, like `finally` steps, are never targets.
+    let step = call.body["to"].as_str().filter(|step| !step.contains('~'))?;
+    body["to"] = json!(client.journal().tasks[call.task].adder(step)?);
     client.read(call.task, "rewind/plan", &body).await?;
     let mut journal = client.journal();
     let task = &journal.tasks[call.task];

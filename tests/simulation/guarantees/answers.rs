@@ -1,5 +1,5 @@
-//! Approvers and operators who read `explain`, and then follow its suggestion or give another of its
-//! answers. They never stop a task, which would hide a stuck one.
+//! Approvers and operators who read `explain`, and then follow its suggestion or give another of
+//! its answers. They never stop a task, which would hide a stuck one.
 
 use serde_json::{Value, json};
 

@@ -86,7 +86,8 @@ impl<'a> Replay<'a> {
     fn start(&self, function: &str, join: &str, input: &Value) -> Value {
         let kind = format!("job-{}", self.work.client.journal().tasks[self.work.task].job);
         let plan = json!({ "function": function, "kind": kind, "queue": QUEUE });
-        json!({ "uses": "task", "join": join, "with": { "plan": plan }, "args": { "input": input } })
+        let args = json!({ "input": input });
+        json!({ "uses": "task", "join": join, "with": { "plan": plan }, "args": args })
     }
 
     async fn continue_as_new(&mut self, input: Value) -> Option<Value> {

@@ -11,7 +11,10 @@ impl Oracle<'_> {
             self.check_digest(task, answer);
         }
         for (task, stop) in self.events("stop_requested") {
-            if task.parent.is_some() && self.call(stop).is_some_and(|it| it.task == task.index) {
+            // After `keep`, the operator's rewind has already given the work to a replacement.
+            let is_replaced = self.kept_at(task).is_some_and(|rewind| rewind < stop.moment);
+            let is_direct = self.call(stop).is_some_and(|it| it.task == task.index);
+            if task.parent.is_some() && is_direct && !is_replaced {
                 self.check_cancelled_child(task, stop);
             }
         }

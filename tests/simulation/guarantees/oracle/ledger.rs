@@ -83,8 +83,8 @@ impl Oracle<'_> {
         all.filter_map(|(task, event)| Some((task, event, self.call(event)?)))
     }
 
-    /// The identical request needs a `send_also` that showed it twice. Nothing tells the product that
-    /// a different one pays the same order, so a decision that showed either of them is enough.
+    /// The identical request needs a `send_also` that showed it twice. Nothing tells the product
+    /// that a different one pays the same order, so a decision that showed either is enough.
     fn is_decided(&self, earlier: &Payment, later: &Payment) -> bool {
         let (attempt, _) = self.payer(later);
         let mut answers = self.answers();
@@ -127,8 +127,8 @@ impl Oracle<'_> {
         self.require(Check::DefinedApprovalIsGiven, holds, task, payment.moment, &payment.key);
     }
 
-    /// A receipt stands for a payment that has not been refunded, and for the same request unless an
-    /// operator has answered `keep`.
+    /// A receipt stands for a payment that has not been refunded, and for the same request unless
+    /// an operator has answered `keep`.
     fn check_reuse(&self, attempt: &Attempt, payment: &Payment) {
         let (task, (_, sender)) = (&self.journal.tasks[attempt.task], self.payer(payment));
         // The preview of an undo names the forks that it does not reach.

@@ -172,8 +172,8 @@ impl Oracle<'_> {
         self.journal.jobs[task.job].steps.get(stem(step)).unwrap_or(&Value::Null)
     }
 
-    /// Returns until when the work of `old` belongs to the past of `new`. A fork and its source both
-    /// do what was still to come when they separated, as the fork's preview says.
+    /// Returns until when the work of `old` belongs to the past of `new`. A fork and its source
+    /// both do what was still to come when they separated, as the fork's preview says.
     fn shared_until(&self, old: &Task, new: &Task) -> Option<u64> {
         let (mut origin, mut until) = (self.journal.origin(new), u64::MAX);
         while origin.index != self.journal.origin(old).index {
