@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::state::event::Change;
+use standfast_domain::state::event::{Change, TreeChange};
 use standfast_domain::state::invariants::Records;
 use standfast_domain::state::record::TaskOutcome;
 use standfast_domain::state::record::{Key, Payload, Phase, Record};
@@ -389,7 +389,13 @@ impl<'w> TaskOracle<'w> {
         let has = |wanted: fn(&Change) -> bool| {
             self.events[last..].iter().any(|seen| wanted(&seen.event.change))
         };
-        let stop = has(|change| matches!(change, Change::StopRequested { .. }));
+        let stop = has(|change| {
+            matches!(
+                change,
+                Change::StopRequested { .. }
+                    | Change::TreeChanged(TreeChange::ReopenedForUndo { .. })
+            )
+        });
         let failing = has(|change| matches!(change, Change::TaskFailing { .. }));
         let wanted = match (stop, failing) {
             (true, _) => TaskOutcome::Cancelled,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use standfast_domain::ids::StepId;
-use standfast_domain::state::event::Change;
+use standfast_domain::state::event::{Change, TreeChange};
 use standfast_domain::state::hold::{Answer, HoldReason};
 use standfast_domain::state::record::{SkipReason, StopMode, effect_key};
 
@@ -35,6 +35,9 @@ impl UndoStack {
         match change {
             Change::StopRequested { mode, .. } | Change::StopStrengthened { mode, .. } => {
                 self.mode = Some(*mode);
+            }
+            Change::TreeChanged(TreeChange::ReopenedForUndo { .. }) => {
+                (self.mode, self.raised, self.ended) = (Some(StopMode::Undo), false, false);
             }
             Change::EpochRaised { .. } => self.raised = true,
             Change::TaskRewound(_) => (self.raised, self.ended) = (false, false),
