@@ -28,7 +28,13 @@ pub(crate) fn of_entry(
     if entry.request.is_some() || entry.sender.is_some() {
         return Ok(entry.request.clone());
     }
-    find(view, entry.ledger.as_ref(), &entry.step, &entry.name, &entry.request_sha256)
+    let found = find(view, entry.ledger.as_ref(), &entry.step, &entry.name, &entry.request_sha256)?;
+    if found.is_some() {
+        return Ok(found);
+    }
+    // An inherited effect was sent with the records of another task.
+    let listed = view.superseded()?.into_iter().flat_map(|list| &list.effects);
+    Ok(listed.filter(|it| it.key == entry.key).find_map(|it| it.request.clone()))
 }
 
 /// Returns the request that a step's own effect was sent with, if it is still stored.
