@@ -39,6 +39,8 @@ mod trace;
 mod workload;
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::thread;
 use std::time::Instant;
 
 use standfast_tests::length;
@@ -216,6 +218,30 @@ struct SeedCounts {
     long: u64,
 }
 
+/// The results of the seeds so far.
+#[derive(Default)]
+struct Totals {
+    seeds: u64,
+    counts: BTreeMap<String, u64>,
+    broken: Vec<u64>,
+}
+
+impl Totals {
+    fn add(&mut self, name: &str, seed: u64, result: &SimulationResult) {
+        for (what, count) in &result.counts {
+            *self.counts.entry(what.clone()).or_insert(0) += count;
+        }
+        if !result.faults.is_empty() {
+            println!("seed {seed}:");
+            result.faults.iter().take(20).for_each(|fault| println!("    {fault}"));
+            println!(
+                "  for its trace, run: STANDFAST_TEST_SEED={seed} ./tests/scripts/simulate {name}"
+            );
+            self.broken.push(seed);
+        }
+    }
+}
+
 /// Runs the seeds that the environment selects. Returns their number and what occurred in them.
 ///
 /// Everything in `required` must occur in a run of at least the daily length. A short run takes
@@ -231,29 +257,33 @@ fn run_seeds(
     let from = only.or(number("STANDFAST_TEST_SEED_FROM")).unwrap_or(1);
     let usual = length::default_or_long(planned.daily, planned.long);
     let wanted = only.map_or_else(|| number("STANDFAST_TEST_SEEDS").unwrap_or(usual), |_| 1);
-    let (began, mut counts, mut broken) = (Instant::now(), BTreeMap::new(), Vec::new());
-    let (required, mut seeds) = (if wanted >= planned.daily { required } else { &[] }, 0);
-    while seeds < wanted
-        || (seeds < SEEDS_FOR_COVERAGE && !required.iter().all(|what| counts.contains_key(what)))
-    {
-        let seed = from + seeds;
-        seeds += 1;
-        let life = run(seed);
-        for (what, count) in &life.counts {
-            *counts.entry(what.clone()).or_insert(0) += count;
+    let (began, totals) = (Instant::now(), Mutex::new(Totals::default()));
+    let required = if wanted >= planned.daily { required } else { &[] };
+    let next_seed = || {
+        let mut totals = totals.lock().unwrap();
+        let is_covered = required.iter().all(|what| totals.counts.contains_key(what));
+        let goes_on = totals.seeds < wanted || (totals.seeds < SEEDS_FOR_COVERAGE && !is_covered);
+        totals.seeds += u64::from(goes_on);
+        goes_on.then(|| from + totals.seeds - 1)
+    };
+    let work = || {
+        while let Some(seed) = next_seed() {
+            let result = run(seed);
+            if only.is_some() {
+                result.lines.iter().for_each(|line| println!("{line}"));
+            }
+            totals.lock().unwrap().add(name, seed, &result);
         }
-        if only.is_some() {
-            life.lines.iter().for_each(|line| println!("{line}"));
+    };
+    // A short run shares the machine with other tests, and its length must be reproducible.
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    thread::scope(|scope| {
+        for _ in 1..if wanted > SEEDS_FOR_COVERAGE { cores } else { 1 } {
+            scope.spawn(work);
         }
-        if !life.faults.is_empty() {
-            println!("seed {seed}:");
-            life.faults.iter().take(20).for_each(|fault| println!("    {fault}"));
-            println!(
-                "  for its trace, run: STANDFAST_TEST_SEED={seed} ./tests/scripts/simulate {name}"
-            );
-            broken.push(seed);
-        }
-    }
+        work();
+    });
+    let Totals { seeds, counts, broken } = totals.into_inner().unwrap();
     println!("{name}: {seeds} seeds from {from} in {:.1} s", began.elapsed().as_secs_f64());
     counts.iter().for_each(|(what, count)| println!("{count:>9} {what}"));
     assert!(broken.is_empty(), "seeds {broken:?} failed");
