@@ -169,6 +169,11 @@ impl View {
         self.slots.contains(key) || self.is_known_absent(key)
     }
 
+    /// True if the header was loaded as absent.
+    pub fn is_missing(&self) -> bool {
+        self.task_missing
+    }
+
     /// True if records that are not loaded are absent, except those that change without the header.
     pub fn is_complete(&self) -> bool {
         self.task_missing || self.complete

@@ -221,7 +221,8 @@ impl Lane {
     }
 
     fn batch(&mut self, task: TaskId) -> TaskBatch {
-        let cached = self.views.take(&task);
+        // A deleted task loses its header first. A new task must not start from its other records.
+        let cached = self.views.take(&task).filter(|cached| !cached.view.is_missing());
         let contention = cached.as_ref().map(|cached| cached.contention).unwrap_or_default();
         let (fresh, large_bytes) =
             (cached.is_none(), cached.as_ref().map_or(0, |cached| cached.large_bytes));
