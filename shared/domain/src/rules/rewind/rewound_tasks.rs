@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use super::rewind_scope::RewindScope;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
-use crate::plan::OnStop;
+use crate::plan::{Join, OnStop};
 use crate::queries::rewind_plan::{RewoundTasks, TasksChoice};
 use crate::state::event::Change;
 use crate::state::record::JoinStatus;
@@ -44,9 +44,11 @@ pub(crate) fn plan(
         }
         if let Some(children) = &view.step(step)?.children {
             let mut choice = wanted.of.get(step).copied().unwrap_or(wanted.all);
-            // A detached task reports to nobody, so a call that now waits for it would never end.
-            let is_detached_call = children.detached > 0 && view.definition(step)?.call.is_some();
-            if choice == TasksChoice::Adopt && is_detached_call {
+            // A detached task reports to nobody, so a step that waits for it would never end.
+            let definition = view.definition(step)?;
+            let joins = definition.plan.uses.children().is_some_and(|it| it.join != Join::None);
+            let may_wait = joins || definition.call.is_some();
+            if choice == TasksChoice::Adopt && children.detached > 0 && may_wait {
                 choice = TasksChoice::Stop;
             }
             found.push(RewoundTasks::new(step, choice, children.total, children.open()));
