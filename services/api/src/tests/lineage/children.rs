@@ -152,3 +152,20 @@ async fn a_grant_keeps_a_detached_task_within_every_limit_of_its_starter() {
     };
     assert_eq!([limit("usd"), limit("tokens")], [json!(1_750_000), json!(50_000_000)]);
 }
+
+#[tokio::test]
+async fn a_task_that_a_successor_had_started_stays_cancelled_after_a_rewind() {
+    let mut first = Function::start(json!({})).await;
+    first.mark("start").await;
+    let mut second = first.continue_as_new(json!({})).await;
+    let detached = second.child("notify", json!({}), "none").await;
+    detached.task.ok("own", "stop", json!({})).await;
+    detached.task.complete(&detached.claim, json!({})).await;
+    second.finish().await;
+    first.task.rewind(json!({ "to": "start" })).await;
+    let mut second = Function::claim(&first.task).await.continue_as_new(json!({})).await;
+    second.start_task("notify", json!({}), "none", json!({}), json!({})).await;
+    second.task.of(&second.started("notify").await).assert_state("cancelled").await;
+    let mut third = second.continue_as_new(json!({})).await;
+    third.child("notify", json!({}), "none").await.finish().await;
+}

@@ -13,14 +13,14 @@ use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::rules::decision::Decision;
 use crate::state::event::{Change, Collected, LineageChange};
-use crate::state::record::{CarriedState, ContinuationStage, Key, Phase, Record};
+use crate::state::record::{CancelledTask, CarriedState, ContinuationStage, Key, Phase, Record};
 use crate::state::superseded::{ParentStep, SupersededEffect};
 use crate::state::view::View;
 use crate::time::Time;
 
 pub use self::continuation::awaited_generation;
 pub use self::replacement::{
-    ChildRestart, cancelled_again, carried_back, child_restart, collect_effects,
+    ChildRestart, cancelled_again, cancelled_step, carried_back, child_restart, collect_effects,
     outlives_replacement, replaced_tasks,
 };
 pub use self::successor::{Successor, child_lineage, successor};
@@ -56,6 +56,8 @@ pub struct Collection {
     pub records: Vec<(Key, Record)>,
     /// The steps whose tasks have no more effects.
     pub finished: Vec<ParentStep>,
+    /// Those of their tasks that a person had cancelled.
+    pub cancelled: Vec<CancelledTask>,
     /// What replaced generations have spent and received.
     pub carried: Option<CarriedState>,
 }
@@ -98,14 +100,14 @@ pub(crate) fn decide(view: &View, command: &LineageCommand) -> Result<Decision, 
 
 /// Adds effects only while their tasks are still listed, so that none is added again once matched.
 fn collect(view: &View, collection: &Collection) -> Result<Decision, DecideError> {
-    let Collection { round, effects, records, finished, carried } = collection.clone();
+    let Collection { round, effects, records, finished, cancelled, carried } = collection.clone();
     let listed = replaced_tasks(view)?;
     let is_listed = |step: &StepId| listed.iter().any(|it| it.parent.step == *step);
     let mut steps = effects.iter().map(|it| &it.step).chain(finished.iter().map(|it| &it.step));
     if round != view.header()?.round || !steps.all(is_listed) {
         return Ok(Decision::unchanged());
     }
-    let collected = Collected { effects, finished };
+    let collected = Collected { effects, finished, cancelled };
     let mut decision = Decision::from(Change::from(LineageChange::EffectsCollected(collected)));
     decision.payloads = records;
     if let Some(mut carried) = carried {

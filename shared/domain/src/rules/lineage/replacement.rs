@@ -74,6 +74,14 @@ pub fn carried_back(last: &View, rewound: &View) -> Result<(CarriedState, Record
     Ok((carried, payloads))
 }
 
+/// Returns the task and step that have started a task, if a person has cancelled it.
+pub fn cancelled_step(task: &View) -> Result<Option<(TaskId, StepId)>, DecideError> {
+    task.require([Key::Gate, Key::Meta])?;
+    let is_by_person = task.gate()?.stop.is_some_and(|stop| stop.by != Principal::system());
+    let link = task.meta()?.parent.as_ref().filter(|_| is_by_person);
+    Ok(link.map(|link| (link.parent().clone(), link.position.step.clone())))
+}
+
 /// How a child task starts that has the same plan and input as an earlier one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChildRestart {

@@ -61,7 +61,7 @@ pub fn successor(
         }),
         budgets: header.lineage().budgets.clone(),
         starters: header.lineage().starters.clone(),
-        ledgers: open_ledgers(view)?,
+        ledgers: open_ledgers(view, chain.generation + 1)?,
         repeats_call: header.lineage().repeats_call,
         ..Lineage::default()
     };
@@ -245,12 +245,21 @@ pub(super) fn renumber_signals(
     Ok(())
 }
 
-/// Returns the ledgers, including the task's own, that still have outstanding effects.
-fn open_ledgers(view: &View) -> Result<Vec<TaskId>, DecideError> {
+/// Returns the ledgers, including the task's own, that still have outstanding effects, or
+/// cancellations that apply to a generation.
+fn open_ledgers(view: &View, generation: u64) -> Result<Vec<TaskId>, DecideError> {
     let outstanding = view.outstanding_effects(|_| true)?.into_iter();
     let outstanding = outstanding.chain(view.inherited_effects(|_| true)?);
     let ledgers = outstanding.map(|it| it.ledger.unwrap_or_else(|| view.task().clone()));
-    Ok(Vec::from_iter(BTreeSet::from_iter(ledgers)))
+    let mut ledgers = BTreeSet::from_iter(ledgers);
+    for task in view.header()?.lineage().ledgers.iter().chain([view.task()]) {
+        if let Some(Record::Header(header)) = view.get(&view.key_of(task, Key::Header))?
+            && header.lineage().cancelled_in(generation).next().is_some()
+        {
+            ledgers.insert(task.clone());
+        }
+    }
+    Ok(Vec::from_iter(ledgers))
 }
 
 /// Returns the lineage of the tasks that a step starts, unless they need none.
@@ -268,7 +277,7 @@ pub fn child_lineage(parent: &View, step: &StepId) -> Result<Option<Lineage>, De
     lineage.starters.extend(own.chain.as_ref().map(|chain| chain.first.clone()));
     lineage.starters.truncate(TREE_DEPTH_MAX);
     if header.has_superseded && definition.call.is_some() {
-        lineage.ledgers = open_ledgers(parent)?;
+        lineage.ledgers = open_ledgers(parent, own.generation())?;
     }
     let repeats_call = definition.replaces.as_ref().is_some_and(|it| it.child.is_some());
     lineage.repeats_call = own.repeats_call || (repeats_call && !lineage.ledgers.is_empty());

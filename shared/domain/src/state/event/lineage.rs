@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{StepId, TaskId};
-use crate::state::record::{CarriedState, Lineage, Restart};
+use crate::state::record::{CancelledTask, CarriedState, Lineage, Restart};
 use crate::state::superseded::{ParentStep, ReplacedTasks, SupersededEffect};
 use crate::time::Time;
 
@@ -59,4 +59,7 @@ pub struct Collected {
     /// The steps whose tasks have no more effects to collect. Each names its latest child task.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub finished: Vec<ParentStep>,
+    /// Those of their tasks that a person had cancelled.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cancelled: Vec<CancelledTask>,
 }

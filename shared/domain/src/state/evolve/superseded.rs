@@ -26,6 +26,12 @@ pub(super) fn replaced(view: &mut View, tasks: &[ReplacedTasks]) -> Result<(), D
 
 pub(super) fn collected(view: &mut View, event: &Collected) -> Result<(), DecideError> {
     add(view, Superseded { effects: event.effects.clone(), ..Superseded::default() })?;
+    for cancelled in &event.cancelled {
+        view.edit_lineage(|it| {
+            it.cancelled.retain(|known| known.task != cancelled.task);
+            it.cancelled.push(cancelled.clone());
+        })?;
+    }
     view.require(event.finished.iter().map(|it| Key::Superseded(shard_of(&it.step))))?;
     for parent in &event.finished {
         edit(view, shard_of(&parent.step), |list| {

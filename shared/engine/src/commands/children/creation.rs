@@ -26,7 +26,7 @@ use super::leftovers::claim_id;
 use super::predecessors::EarlierTasks;
 use super::{ChildrenStep, buffered};
 use crate::commands::children::predecessors::{
-    earlier_tasks, inherit, predecessors, stop_detached,
+    cancelled_tasks, earlier_tasks, inherit, predecessors, stop_detached,
 };
 use crate::commands::submission::flow::evaluate_keys;
 use crate::ports::StoreError;
@@ -55,6 +55,8 @@ pub(super) struct Family {
     input: ChildrenInput,
     /// The earlier child tasks that these replace.
     earlier: Option<EarlierTasks>,
+    /// The cancelled tasks that one of these may repeat.
+    cancelled: Vec<TaskId>,
 }
 
 /// Creates and records the next batch of a step's child tasks. Returns false if it cannot continue:
@@ -94,7 +96,9 @@ pub(super) async fn start_children(
                 return Ok(false);
             }
             let restart = own.header.lineage().restart.as_ref();
-            let actor = inherit(engine, &child, &mut submission, &before, restart).await?;
+            let actor =
+                inherit(engine, &child, &mut submission, &before, &family.cancelled, restart)
+                    .await?;
             if submission.plan.flow.singleton.is_some() {
                 evaluate_key(&mut submission, engine.now().await?);
             }
@@ -190,6 +194,7 @@ async fn read_family(
     let span = SpanKey::Step(step.clone(), own.round);
     let meta = Meta { traceparent: engine.core.observers.traceparent(task, &meta, &span), ..*meta };
     let earlier = earlier_tasks(engine, task, definition, own, input.items.as_deref()).await?;
+    let cancelled = cancelled_tasks(engine, &own.header, definition).await?;
     Ok(Some(Family {
         meta,
         owner,
@@ -204,6 +209,7 @@ async fn read_family(
         sha256,
         input,
         earlier,
+        cancelled,
     }))
 }
 

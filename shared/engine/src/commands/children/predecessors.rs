@@ -13,7 +13,9 @@ use standfast_domain::rules::lineage::{
     ChildRestart, cancelled_again, child_restart, outlives_replacement,
 };
 use standfast_domain::rules::{Command, Submission};
-use standfast_domain::state::record::{ChildPosition, Definition, Key, Restart, StopMode};
+use standfast_domain::state::record::{
+    ChildPosition, Definition, Header, Key, Lineage, Restart, StopMode,
+};
 use standfast_domain::state::superseded::ParentStep;
 use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
@@ -91,6 +93,30 @@ pub(super) async fn predecessors(
     Ok(found)
 }
 
+/// Returns the tasks that a call with this ID had started in an earlier run of any task of the job,
+/// and that a person has cancelled.
+pub(super) async fn cancelled_tasks(
+    engine: &Engine,
+    parent: &Header,
+    step: &Definition,
+) -> Result<Vec<TaskId>, EngineError> {
+    if step.call.is_none() {
+        return Ok(Vec::new());
+    }
+    let (own, mut found) = (parent.lineage(), Vec::new());
+    let mut add = |ledger: &Lineage| {
+        let listed = ledger.cancelled_in(own.generation()).filter(|it| it.step == step.plan.id);
+        found.extend(listed.map(|it| it.task.clone()));
+    };
+    for task in &own.ledgers {
+        if let Some(header) = engine.read_header(task).await? {
+            add(header.lineage());
+        }
+    }
+    add(own);
+    Ok(found)
+}
+
 /// Cancels the predecessors that have outlived their parents. Returns true if all had ended, so
 /// that the new task can inherit all their effects.
 pub(super) async fn stop_detached(
@@ -123,22 +149,28 @@ pub(super) async fn inherit(
     child: &TaskId,
     submission: &mut Submission,
     predecessors: &[TaskId],
+    cancelled: &[TaskId],
     restart: Option<&Restart>,
 ) -> Result<Principal, EngineError> {
-    let (Some(nearest), Some(link)) = (predecessors.last(), &submission.parent) else {
-        return Ok(Principal::system());
-    };
+    let Some(link) = &submission.parent else { return Ok(Principal::system()) };
     let (plan, step) = (&submission.plan, &link.position.step);
     let decide = |view: &View| match view.meta()? {
         meta if meta.kind == plan.kind && meta.input == plan.input => {
-            child_restart(view, step, restart)
+            child_restart(view, step, restart).map(Some)
         }
-        _ => Ok(ChildRestart::Afresh),
+        _ => Ok(None),
     };
-    let how = match engine.query(nearest, decide).await {
-        Err(EngineError::Refused(CommandRejection::TaskNotFound(_))) => ChildRestart::Afresh,
-        how => how?,
-    };
+    // The latest task with the same input decides.
+    let mut decided = None;
+    for task in predecessors.last().into_iter().chain(cancelled.iter().rev()) {
+        match engine.query(task, decide).await {
+            Ok(None) | Err(EngineError::Refused(CommandRejection::TaskNotFound(_))) => continue,
+            how => decided = how?.map(|how| (task, how)),
+        }
+        break;
+    }
+    let afresh = predecessors.last().map(|task| (task, ChildRestart::Afresh));
+    let Some((nearest, how)) = decided.or(afresh) else { return Ok(Principal::system()) };
     let mut inherited = submission.inherited.take().map_or_else(Inheritance::default, |it| *it);
     if how == ChildRestart::Resume {
         inherited.resume_as(child.clone(), submission.ceiling.effects.clone());

@@ -6,9 +6,9 @@ use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::rules::Command;
 use standfast_domain::rules::lineage::{
-    Collection, LineageCommand, carried_back, collect_effects, replaced_tasks,
+    Collection, LineageCommand, cancelled_step, carried_back, collect_effects, replaced_tasks,
 };
-use standfast_domain::state::record::{Header, Key, StopMode};
+use standfast_domain::state::record::{CancelledTask, Header, Key, StopMode, TaskState};
 use standfast_domain::state::superseded::ReplacedTasks;
 use standfast_domain::state::view::View;
 
@@ -18,6 +18,9 @@ use crate::{Engine, EngineError};
 
 /// The number of effects or steps in one commit. Each effect has a receipt and a short request.
 const COLLECTED_MAX: usize = 50;
+/// The most cancellations of its own calls that a task lists in its header. Any further one is
+/// still found by the identical call, as its predecessor.
+const OWN_CANCELLATIONS_MAX: usize = 100;
 
 impl Engine {
     /// Collects as much as possible. The end of a replaced task calls this again.
@@ -36,6 +39,7 @@ impl Engine {
         let read = |view: &View| Ok((replaced_tasks(view)?, view.header()?.clone()));
         let ((listed, header), _) = self.read_consistent(task, read).await?;
         let mut part = Collection { round: header.round, ..Collection::default() };
+        let mut room = OWN_CANCELLATIONS_MAX.saturating_sub(header.lineage().cancelled.len());
         for mut replaced in listed {
             let members = self.members(&replaced).await?;
             if replaced.is_stopped && !self.stop_members(task, &replaced, &members).await? {
@@ -59,11 +63,40 @@ impl Engine {
             if replaced.is_stopped && replaced.successor.is_some() {
                 self.carry_back(task, &header, &members, &mut part).await?;
             }
+            if replaced.is_collected {
+                part.cancelled
+                    .extend(self.cancellations(task, &header, &members, &mut room).await?);
+            }
             part.finished.push(replaced.parent);
             self.flush(task, &mut part, COLLECTED_MAX).await?;
         }
         self.flush(task, &mut part, 1).await?;
         self.command_lineage(task, LineageCommand::FinishCollection).await.map(drop)
+    }
+
+    /// Returns the members that a person has cancelled. Those of the task's own calls use `room`.
+    async fn cancellations(
+        &self,
+        task: &TaskId,
+        header: &Header,
+        members: &Members,
+        room: &mut usize,
+    ) -> Result<Vec<CancelledTask>, EngineError> {
+        let headers = members.tasks.iter().map(|(_, header)| header).chain([header]);
+        let last_generation = headers.map(|it| it.lineage().generation()).max().unwrap_or(1);
+        let mut found = Vec::new();
+        for (member, header) in &members.tasks {
+            if header.state == TaskState::Cancelled || !header.state.is_final() {
+                let Some((parent, step)) = self.query(member, cancelled_step).await? else {
+                    continue;
+                };
+                if parent != *task || *room > 0 {
+                    *room -= usize::from(parent == *task);
+                    found.push(CancelledTask { task: member.clone(), step, last_generation });
+                }
+            }
+        }
+        Ok(found)
     }
 
     /// Commits a part once it has `least` items.
