@@ -178,3 +178,19 @@ async fn a_preview_lists_a_bounded_number_of_generations() {
     assert_eq!(items.filter(|item| item["fate"] == "undone").count(), 100);
     assert!(preview["text"].to_string().contains("older generations"), "{}", preview["text"]);
 }
+
+#[tokio::test]
+async fn a_fork_that_could_repeat_another_generation_is_refused() {
+    let mut first = Function::start(json!({})).await;
+    first.mark("start").await;
+    let second = first.continue_as_new(json!({})).await;
+    second.finish().await;
+    let plan = json!({ "kind": "test", "steps": [{ "id": "main", "uses": "echo" }] });
+    let body = json!({ "from": "0", "plan": plan });
+    let refused = second.task.send("own", "POST", "forks", body).await.json();
+    assert!(refused["detail"].to_string().contains("earlier generations"), "{refused}");
+    first.task.rewind(json!({ "to": "start" })).await;
+    first.task.idle().await;
+    let refused = second.task.send("own", "POST", "forks", json!({ "from": "0" })).await.json();
+    assert!(refused["detail"].to_string().contains("has replaced it"), "{refused}");
+}

@@ -4,6 +4,22 @@ use super::Inheritance;
 use crate::error::CommandRejection;
 use crate::plan::{Fault, Plan, StepPlan, Uses};
 use crate::state::ceiling::Ceiling;
+use crate::state::record::Header;
+
+/// Rejects a fork that could repeat effects which only other generations of its source know.
+pub fn require_known_effects(source: &Header, has_new_plan: bool) -> Result<(), CommandRejection> {
+    let lineage = source.lineage();
+    let why = match (&lineage.superseded, &lineage.chain) {
+        (Some((by, _)), _) => format!("a rewind of task {by} has replaced it; fork that task"),
+        (None, Some(chain)) if has_new_plan && chain.generation > 1 => format!(
+            "a new plan could repeat the side effects of earlier generations; change only the \
+             input, or fork task {} with `--from`",
+            chain.first
+        ),
+        _ => return Ok(()),
+    };
+    Err(CommandRejection::ForkRefused(why))
+}
 
 impl Inheritance {
     /// Rejects a fork with a new input or plan that keeps a planned approval step, or the

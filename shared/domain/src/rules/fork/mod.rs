@@ -13,6 +13,7 @@ mod undone;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use self::eligibility::require_known_effects;
 pub use self::undone::UndoneWork;
 use crate::canonical::digest_of;
 use crate::error::{CommandRejection, DecideError};

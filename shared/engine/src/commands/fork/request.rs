@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::TaskId;
-use standfast_domain::rules::fork::PlanOfTask;
+use standfast_domain::rules::fork::{PlanOfTask, require_known_effects};
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::rules::{Command, Submission};
 use standfast_domain::state::record::{ForkOrigin, Key};
@@ -82,6 +82,7 @@ pub async fn prepare_fork(
         Some(_) => None,
     };
     let of = latest.as_ref().unwrap_or(of);
+    require_known_effects(&of.header, plan.is_some()).map_err(EngineError::Refused)?;
     let mut origin = origin(engine, of, from.as_deref()).await?;
     move_before_undone(engine, &mut origin).await?;
     let mut point = ForkPoint::read(engine, origin).await?;
