@@ -7,7 +7,7 @@ use crate::ids::{StepId, TaskId};
 use crate::rules::decision::digest;
 use crate::state::hold::ComparedRequests;
 use crate::state::outcome::truncate;
-use crate::state::record::{Effect, Key, Payload, Record};
+use crate::state::record::{Effect, Key, Payload, Record, sender_of};
 use crate::state::superseded::SupersededEffect;
 use crate::state::view::{View, key_in};
 
@@ -34,7 +34,25 @@ pub(crate) fn of_entry(
     }
     // An inherited effect was sent with the records of another task.
     let listed = view.superseded()?.into_iter().flat_map(|list| &list.effects);
-    Ok(listed.filter(|it| it.key == entry.key).find_map(|it| it.request.clone()))
+    match listed.filter(|it| it.key == entry.key).find_map(|it| it.request.clone()) {
+        None => of_sender(view, &entry.key, &entry.name, &entry.request_sha256),
+        found => Ok(found),
+    }
+}
+
+/// Searches the records of the task that has sent an effect under a key, if that is another one.
+fn of_sender(
+    view: &View,
+    key: &str,
+    name: &str,
+    sha256: &str,
+) -> Result<Option<String>, DecideError> {
+    match sender_of(key).map(|(task, step)| (task, StepId::new(step))) {
+        Some((task, Ok(step))) if task != *view.task() => {
+            find(view, Some(&task), &step, name, sha256)
+        }
+        _ => Ok(None),
+    }
 }
 
 /// Returns the request that a step's own effect was sent with, if it is still stored.
@@ -46,7 +64,12 @@ pub(crate) fn of_effect(
 ) -> Result<Option<String>, DecideError> {
     match effect.sent_request.as_ref().and_then(|sent| sent.shown.clone()) {
         Some(shown) => Ok(Some(shown)),
-        None => find(view, None, step, name, effect.sent_sha256()),
+        None => match find(view, None, step, name, effect.sent_sha256())? {
+            None => {
+                of_sender(view, &effect.key(view.task(), step, name), name, effect.sent_sha256())
+            }
+            found => Ok(found),
+        },
     }
 }
 
