@@ -445,7 +445,10 @@ pub(super) fn change(
     wanted: &LeaseRequest,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    pause::require_live(view)?;
+    // The child tasks for which an ending task waits may need a wider lease to finish.
+    if wanted.action != LeaseAction::Renew || view.header()?.children_open == 0 {
+        pause::require_live(view)?;
+    }
     let (current, is_over) = match view.lease()? {
         Some(lease) => (lease.terms.clone(), lease.is_over),
         None => (Lease::default(), false),
