@@ -107,7 +107,15 @@ impl Oracle<'_> {
                 && it.fork_call.is_none()
                 && self.journal.origin(it).index == it.index
         });
-        let holds = next.is_none_or(|next| next.created() > ended);
+        // The run after one that is being cancelled is created at once, and waits for its end.
+        let is_ending = |moment| {
+            let mut events = self.relatives(first).flat_map(|task| task.between(0, moment));
+            events.any(|it| ["stop_requested", "task_failing"].contains(&&*it.kind))
+        };
+        let holds = next.is_none_or(|next| {
+            next.created() > ended
+                || (is_ending(next.created()) && !next.between(0, ended).any(is_main_claim))
+        });
         self.require(Check::ChainHoldsItsSchedule, holds, first, ended, "the next run overlaps");
     }
 
@@ -158,8 +166,13 @@ impl Oracle<'_> {
         if app.starts_early {
             self.trace.count("limit of an early start");
         }
-        let mut events = self.relatives(task).flat_map(|it| it.between(0, attempt.moment));
-        if !events.any(|event| self.is_grant(event, "limit")) {
+        // A fork starts with the limit that its source had been granted.
+        let is_granted = self.journal.tasks.iter().any(|other| {
+            self.shared_until(other, task).is_some_and(|until| {
+                other.between(0, until.min(attempt.moment)).any(|it| self.is_grant(it, "limit"))
+            })
+        });
+        if !is_granted {
             let spent = self.thoughts().filter(|other| {
                 other.succeeded.is_some_and(|at| at < attempt.requested)
                     && self.relatives(task).any(|it| it.index == other.task)
