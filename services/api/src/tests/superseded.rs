@@ -361,3 +361,14 @@ async fn keep_is_neither_offered_nor_accepted_for_an_idempotent_step_that_had_ad
     task.answer("own", "charge", "send_also").await;
     task.claim("charge").await;
 }
+
+#[tokio::test]
+async fn a_kept_idempotent_step_does_not_send_its_request_after_another_rewind() {
+    let task = corrected_charge(json!({ "output": "receipt" })).await;
+    task.answer("own", "charge", "keep").await;
+    task.rewind(json!({ "to": "charge" })).await;
+    task.idle().await;
+    assert_eq!(task.status("charge").await, "effect_changed");
+    task.answer("own", "charge", "keep").await;
+    task.assert_state("completed").await;
+}

@@ -51,9 +51,13 @@ pub(crate) fn changed_at_release(
     if repeat.is_some() {
         return Ok(repeat);
     }
-    let Some(effect) = effects.get(MAIN_EFFECT).filter(|one| one.request_sha256 != sha256) else {
-        return Ok(None);
+    // An idempotent step sends whenever it runs, also a request for which a receipt was kept.
+    let plan = &definition.plan;
+    let resends = plan.effect_class() == EffectClass::Idempotent && !plan.function;
+    let is_changed = |effect: &&Effect| {
+        effect.request_sha256 != sha256 || (resends && effect.sent_sha256() != sha256)
     };
+    let Some(effect) = effects.get(MAIN_EFFECT).filter(is_changed) else { return Ok(None) };
     Ok(match &effect.status {
         EffectStatus::Confirmed { .. } => {
             Some(changed_hold(view, step, MAIN_EFFECT, effect, sha256, now))
