@@ -68,18 +68,33 @@ impl Oracle<'_> {
             && event.data["reason"] == reason
     }
 
+    /// Returns when the server learned the class of a run's effect: at its intent, unless the step
+    /// declares it.
+    fn class_known(&self, run: &Run) -> u64 {
+        let task = self.task(run);
+        let mut intents = task.all("effect_intended").filter(|it| {
+            it.step == run.step
+                && it.moment > run.claimed
+                && it.data["intent"]["attempt"] == run.attempt
+        });
+        let is_declared = !self.definition(task, &run.step)["effect"].is_null();
+        intents.next().filter(|_| !is_declared).map_or(run.claimed, |it| it.moment)
+    }
+
     fn check_lease_terms(&self, task: &Task, run: &Run, class: &str) {
         for (since, lease) in self.leases(task, run.claimed) {
             let excludes = |field: &str, name: &str| {
                 lease.get(field).is_some_and(|allowed| !items(allowed).any(|it| it == name))
             };
             if excludes("tools", "pay") || excludes("effects", class) {
+                let until =
+                    if excludes("tools", "pay") { run.claimed } else { self.class_known(run) };
                 let is_granted = self.events("hold_answered").any(|(answered, event)| {
                     self.journal.ancestry(answered.index).any(|it| it.index == task.index)
-                        && (since..run.claimed).contains(&event.moment)
+                        && (since..until).contains(&event.moment)
                         && self.is_grant(event, "lease")
                 });
-                let is_widened = self.leases(task, run.claimed).any(|(at, lease)| {
+                let is_widened = self.leases(task, until).any(|(at, lease)| {
                     at > since && items(&lease["tools"]).any(|tool| tool == "pay")
                 });
                 self.require_of_run(Check::LeaseAllowsPayment, is_granted || is_widened, run);
