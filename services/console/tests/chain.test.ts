@@ -58,5 +58,6 @@ test("a chain is one job, with its previews and changed requests", async () => {
   await hold.locator("dt:text-is('Already sent') + dd", { hasText: '"cents": 100' }).waitFor();
   await hold.locator("dt:text-is('New request') + dd", { hasText: '"cents": 200' }).waitFor();
   await page.goto("/");
-  await page.getByRole("row").filter({ hasText: id }).getByText("Generation 1").waitFor();
+  const generations = page.getByRole("row").filter({ hasText: /Generation \d/ });
+  await expect.poll(() => generations.count()).toBe(1);
 });

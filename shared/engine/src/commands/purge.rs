@@ -18,6 +18,7 @@ use crate::commands::bulk::{BulkOutcome, BulkPage, BulkQuota};
 use crate::commands::removal::TaskRemover;
 use crate::ports::StoreError;
 use crate::ports::crash;
+use crate::queries::listing::filter::TaskFilter;
 use crate::queries::listing::matching_tasks;
 use crate::{Engine, EngineError, RequestError};
 
@@ -212,8 +213,9 @@ impl Purge<'_> {
     /// Returns the tasks of a page that a purge would delete.
     pub async fn preview(&self, page: &BulkPage<'_>) -> Result<PurgePreview, RequestError> {
         let from = page.from.clone();
+        let filter = TaskFilter { all_generations: true, ..page.filter.clone() };
         let (found, next) =
-            matching_tasks(self.engine, page.caller, page.filter, from, page.limit).await?;
+            matching_tasks(self.engine, page.caller, &filter, from, page.limit).await?;
         let mut preview = PurgePreview { next, ..PurgePreview::default() };
         for records in found.into_records() {
             preview.unfinished += u64::from(!records.header.state.is_final());

@@ -43,10 +43,14 @@ impl Totals {
     }
 
     fn add(&mut self, header: &Header) {
-        self.cost_usd_micros = self.cost_usd_micros.saturating_add(header.cost_usd_micros);
         self.attempts += header.attempts;
         self.attempts_lost += header.attempts_lost;
         self.waited_for_people_ms += header.people_ms;
+        // A chain is one task, whose current generation has the cost of all.
+        if !header.is_current_generation() {
+            return;
+        }
+        self.cost_usd_micros = self.cost_usd_micros.saturating_add(header.chain_cost_usd_micros());
         match header.state {
             TaskState::Completed => self.completed += 1,
             TaskState::Failed => self.failed += 1,
@@ -93,7 +97,8 @@ impl Report {
         filter: &TaskFilter,
         from: Option<String>,
     ) -> Result<Option<String>, RequestError> {
-        let (found, next) = matching_tasks(engine, caller, filter, from, TASKS_PER_PAGE).await?;
+        let filter = TaskFilter { all_generations: true, ..filter.clone() };
+        let (found, next) = matching_tasks(engine, caller, &filter, from, TASKS_PER_PAGE).await?;
         for task in found.into_records() {
             self.kinds.entry(task.meta.kind.to_string()).or_default().add(&task.header);
             self.total.add(&task.header);

@@ -194,3 +194,17 @@ async fn a_fork_that_could_repeat_another_generation_is_refused() {
     let refused = second.task.send("own", "POST", "forks", json!({ "from": "0" })).await.json();
     assert!(refused["detail"].to_string().contains("has replaced it"), "{refused}");
 }
+
+#[tokio::test]
+async fn lists_and_reports_count_a_chain_once() {
+    let mut first = Function::start(json!({})).await;
+    assert!(first.spend("think", 0.25).await);
+    let last = first.continue_as_new(json!({})).await.continue_as_new(json!({})).await;
+    last.finish().await;
+    for query in ["", "?kind=test", "?state=completed"] {
+        let tasks = first.task.get(&format!("/v1/tasks{query}")).await["tasks"].take();
+        assert_eq!(json!([tasks[0]["lineage"]["generation"], tasks[1]]), json!([3, null]));
+    }
+    let total = &first.task.get("/v1/report").await["kinds"][0];
+    assert_eq!(json!([total["completed"], total["cost_usd_micros"]]), json!([1, 250_000]));
+}

@@ -39,6 +39,8 @@ pub struct TaskFilter {
     pub only_failed: bool,
     /// Whether the caller reads no steps, so that their number need not limit a page.
     pub skips_steps: bool,
+    /// Whether a chain matches with each of its generations, and not only with the current one.
+    pub all_generations: bool,
 }
 
 /// Selects open holds.
@@ -69,7 +71,8 @@ impl TaskFilter {
     /// Checks a task's current records against every condition except `holds`.
     pub(super) fn matches(&self, base: &TaskRecords) -> bool {
         let meta = &base.meta;
-        self.state.is_none_or(|state| state == base.header.state)
+        (self.all_generations || base.header.is_current_generation())
+            && self.state.is_none_or(|state| state == base.header.state)
             && self.kind.as_ref().is_none_or(|kind| kind == meta.kind.as_str())
             && self.owner.as_ref().is_none_or(|owner| *owner == meta.owner)
             && self.labels.iter().all(|(name, value)| meta.labels.get(name) == Some(value))
