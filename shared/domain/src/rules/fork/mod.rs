@@ -5,7 +5,7 @@
 //! task inherits only the effects.
 
 mod effects;
-mod eligibility;
+pub mod eligibility;
 pub(crate) mod inherit;
 mod journals;
 pub mod predecessors;
@@ -13,7 +13,6 @@ mod undone;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::eligibility::require_known_effects;
 pub use self::undone::UndoneWork;
 use crate::canonical::digest_of;
 use crate::error::{CommandRejection, DecideError};
