@@ -320,3 +320,14 @@ impl ChildrenInput {
         self.items.as_ref().map_or(1, Vec::len)
     }
 }
+
+impl ChildrenPlan {
+    /// Returns the input of the task that a step starts with this evaluated `with`.
+    pub(crate) fn input(&self, with: &Value) -> Value {
+        let mut input = self.plan.input.clone();
+        if let (Value::Object(own), Some(Value::Object(given))) = (&mut input, with.get("input")) {
+            own.extend(given.clone());
+        }
+        input
+    }
+}

@@ -80,8 +80,8 @@ pub use inherited::InheritedResult;
 pub use inherited::InheritedStep;
 pub use key::Key;
 pub use lineage::{
-    CONTINUED_AS, CancelledTask, CarriedState, Chain, Continuation, ContinuationStage,
-    ContinueOptions, Lineage, Restart, Undone,
+    CONTINUED_AS, CarriedState, Chain, Continuation, ContinuationStage, ContinueOptions, Lineage,
+    Restart, Undone,
 };
 pub use outgoing::Outgoing;
 pub use outgoing::RESULT_QUEUES_MAX;

@@ -5,14 +5,18 @@
 //! *ledger*, together with those of the tasks that it had started. The tasks that it starts next
 //! read that ledger too. An entry is outstanding until a step takes its receipt, it is undone, or
 //! an operator decides about it.
+//!
+//! The ledger also lists the replaced tasks that a person had cancelled. Such an entry is
+//! outstanding until a call would start the same task again.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
-use crate::canonical::digest_hex;
+use crate::canonical::{digest_hex, digest_of};
 use crate::effect_class::EffectClass;
-use crate::ids::{StepId, TaskId, TaskKind, WorkerId};
+use crate::ids::{Principal, StepId, TaskId, TaskKind, WorkerId};
 use crate::time::Time;
 
 /// The number of records over which a task's list is spread. Each is small enough to rewrite, and
@@ -21,7 +25,16 @@ pub const SHARDS: u32 = 64;
 
 /// Returns the record that lists a step's entries. The result is part of the storage format.
 pub fn shard_of(step: &StepId) -> u32 {
-    step.as_str().bytes().fold(0, |hash, byte| (hash * 37 + u32::from(byte)) % SHARDS)
+    shard_of_text(step.as_str())
+}
+
+pub(crate) fn shard_of_text(text: &str) -> u32 {
+    text.bytes().fold(0, |hash, byte| (hash * 37 + u32::from(byte)) % SHARDS)
+}
+
+/// Returns the digest by which a call finds the cancellation of the same task.
+pub(crate) fn start_digest(kind: &TaskKind, input: &Value) -> String {
+    digest_of(&(kind, input))
 }
 
 /// A list of superseded work.
@@ -36,9 +49,28 @@ pub struct Superseded {
     /// Steps whose tasks have yet to be stopped, and their effects collected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<ReplacedTasks>,
+    /// Replaced tasks that a person had cancelled, in the shard of their `start_sha256`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cancelled: Vec<CancelledTask>,
 }
 
-/// The entries of one shard that have been matched, by [`SupersededEffect::id`].
+/// A task that a person has cancelled. Its replacement starts cancelled.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CancelledTask {
+    /// Its ID, or that of its first generation.
+    pub task: TaskId,
+    /// The step that started it.
+    pub step: StepId,
+    /// The digest of its kind and input.
+    pub start_sha256: String,
+    pub by: Principal,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// The earliest time of a rewind that runs it again by naming its step.
+    pub revivable_from: Time,
+}
+
+/// The entries of one shard that have been matched, by [`SupersededEffect::id`] or task ID.
 pub type Matched = BTreeMap<String, Match>;
 
 /// How an outstanding effect was matched.
@@ -107,7 +139,7 @@ pub struct Sender {
 impl Superseded {
     /// Returns true if nothing is listed.
     pub fn is_empty(&self) -> bool {
-        self.effects.is_empty() && self.children.is_empty() && self.replaced.is_empty()
+        *self == Self::default()
     }
 }
 

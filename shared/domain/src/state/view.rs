@@ -3,6 +3,7 @@
 
 mod ancestors;
 mod attempt;
+mod cancellations;
 mod effect_labels;
 mod follow_up;
 mod functions;

@@ -8,11 +8,11 @@ mod gaps;
 mod members;
 mod retention;
 
-use standfast_domain::ids::TaskId;
-use standfast_domain::rules::TreeCommand;
+use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::rules::lineage::LineageCommand;
+use standfast_domain::rules::{Command, TreeCommand};
 use standfast_domain::state::index::{parse_linked_task, task_range};
-use standfast_domain::state::record::{Header, Key, Record};
+use standfast_domain::state::record::{Header, Key, Record, StopMode};
 
 use crate::ports::{BATCH_MAX, IndexRange};
 use crate::{Engine, EngineError};
@@ -24,6 +24,19 @@ impl Engine {
         command: LineageCommand,
     ) -> Result<bool, EngineError> {
         Ok(self.command_tree(task, TreeCommand::Lineage(command)).await?.changed)
+    }
+
+    /// Cancels a task, unless it is already ending.
+    pub(crate) async fn cancel_as_system(
+        &self,
+        task: &TaskId,
+        reason: String,
+    ) -> Result<(), EngineError> {
+        let stop = Command::Stop { reason: Some(reason), mode: StopMode::Halt };
+        match self.execute(task, stop, Principal::system(), Vec::new()).await {
+            Ok(_) | Err(EngineError::Refused(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns a page of the tasks that an index links to `task`, and the cursor of the next page.

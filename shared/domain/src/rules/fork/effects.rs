@@ -127,6 +127,9 @@ impl Inheritance {
             work.children.extend_from_slice(&listed.children);
             work.replaced.extend_from_slice(&listed.replaced);
         }
+        let cancellations = task.outstanding_cancellations()?.into_iter();
+        let cancellations = cancellations.filter(|(_, ledger)| with_shared || ledger.is_none());
+        self.superseded.cancelled.extend(cancellations.map(|(entry, _)| entry.clone()));
         let mut excluded = task.undone_keys(work.effects.iter().map(|effect| &effect.key))?;
         excluded.extend(self.superseded.effects.iter().map(|effect| effect.key.clone()));
         work.effects.retain(|effect| excluded.insert(effect.key.clone()));

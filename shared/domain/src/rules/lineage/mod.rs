@@ -13,15 +13,15 @@ use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::rules::decision::Decision;
 use crate::state::event::{Change, Collected, LineageChange};
-use crate::state::record::{CancelledTask, CarriedState, ContinuationStage, Key, Phase, Record};
-use crate::state::superseded::{ParentStep, SupersededEffect};
+use crate::state::record::{CarriedState, ContinuationStage, Key, Phase, Record};
+use crate::state::superseded::{CancelledTask, ParentStep, SupersededEffect};
 use crate::state::view::View;
 use crate::time::Time;
 
 pub use self::continuation::awaited_generation;
 pub use self::replacement::{
-    ChildRestart, cancelled_again, cancelled_step, carried_back, child_restart, collect_effects,
-    outlives_replacement, replaced_tasks,
+    ChildRestart, cancelled_again, carried_back, child_restart, collect_cancellations,
+    collect_effects, outlives_replacement, replaced_tasks,
 };
 pub use self::successor::{Successor, child_lineage, successor};
 
@@ -104,7 +104,7 @@ fn collect(view: &View, collection: &Collection) -> Result<Decision, DecideError
     let listed = replaced_tasks(view)?;
     let is_listed = |step: &StepId| listed.iter().any(|it| it.parent.step == *step);
     let mut steps = effects.iter().map(|it| &it.step).chain(finished.iter().map(|it| &it.step));
-    if round != view.header()?.round || !steps.all(is_listed) {
+    if round != view.header()?.round || listed.is_empty() || !steps.all(is_listed) {
         return Ok(Decision::unchanged());
     }
     let collected = Collected { effects, finished, cancelled };

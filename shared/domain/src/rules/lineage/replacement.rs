@@ -6,11 +6,16 @@
 use super::successor::{Records, numbered};
 use crate::error::DecideError;
 use crate::ids::{Principal, StepId, TaskId};
+use crate::plan::Plan;
 use crate::rules::fork::Inheritance;
-use crate::state::record::{CarriedState, Key, Phase, Restart, Signals, Stop, TaskOutcome};
-use crate::state::superseded::{ReceiptLocation, ReplacedTasks, Sender, SupersededEffect};
+use crate::state::record::{
+    CarriedState, Header, Key, Phase, Record, Restart, Signals, TaskOutcome,
+};
+use crate::state::superseded::{
+    CancelledTask, ReceiptLocation, ReplacedTasks, Sender, SupersededEffect, start_digest,
+};
 use crate::state::view::{View, receipt_key};
-use crate::time::Time;
+use crate::time::{Span, Time};
 
 /// Returns the steps whose tasks have yet to be stopped or collected.
 pub fn replaced_tasks(view: &View) -> Result<Vec<ReplacedTasks>, DecideError> {
@@ -74,12 +79,39 @@ pub fn carried_back(last: &View, rewound: &View) -> Result<(CarriedState, Record
     Ok((carried, payloads))
 }
 
-/// Returns the task and step that have started a task, if a person has cancelled it.
-pub fn cancelled_step(task: &View) -> Result<Option<(TaskId, StepId)>, DecideError> {
-    task.require([Key::Gate, Key::Meta])?;
-    let is_by_person = task.gate()?.stop.is_some_and(|stop| stop.by != Principal::system());
-    let link = task.meta()?.parent.as_ref().filter(|_| is_by_person);
-    Ok(link.map(|link| (link.parent().clone(), link.position.step.clone())))
+/// Returns the cancellations that must outlast a replaced task: its own, and those that are
+/// outstanding in its ledger.
+pub fn collect_cancellations(task: &View) -> Result<Vec<CancelledTask>, DecideError> {
+    let listed = task.outstanding_cancellations()?.into_iter();
+    let own = listed.filter(|(_, ledger)| ledger.is_none()).map(|(entry, _)| entry.clone());
+    Ok(own.chain(cancellation_of(task)?).collect())
+}
+
+/// Describes a task that a step has started and a person has cancelled.
+fn cancellation_of(task: &View) -> Result<Option<CancelledTask>, DecideError> {
+    let Some(stop) = task.gate()?.stop.filter(|stop| stop.by != Principal::system()) else {
+        return Ok(None);
+    };
+    let header = task.header()?;
+    let first = header.lineage().chain.as_ref().map_or(task.task(), |chain| &chain.first);
+    let Some(Record::Meta(meta)) = task.get(&task.key_of(first, Key::Meta))? else {
+        return Ok(None);
+    };
+    Ok(meta.parent.as_ref().map(|link| CancelledTask {
+        task: first.clone(),
+        step: link.position.step.clone(),
+        start_sha256: start_digest(&meta.kind, &meta.input),
+        by: stop.by,
+        reason: stop.reason,
+        revivable_from: stop.at.max(restartable_from(header)),
+    }))
+}
+
+/// Returns the earliest time of a rewind that replaces a task. Clocks may go back, so the rewind
+/// that started it must be excluded by its own time.
+fn restartable_from(header: &Header) -> Time {
+    let own = header.lineage().restart.as_ref();
+    own.map_or(header.created_at, |own| own.at.after(Span(1)).max(header.created_at))
 }
 
 /// How a child task starts that has the same plan and input as an earlier one.
@@ -90,34 +122,41 @@ pub enum ChildRestart {
     /// With the results of the steps that had not failed.
     Resume,
     /// Not at all: a person has cancelled the earlier one.
-    Cancelled(Box<Stop>),
+    Cancelled(Box<CancelledTask>),
 }
 
-/// Decides how the replacement of a child task starts. `restart` is that of its parent.
+impl ChildRestart {
+    /// Decides how the replacement of a cancelled task starts. `restart` is that of its parent.
+    pub fn after(cancelled: CancelledTask, step: &StepId, restart: Option<&Restart>) -> Self {
+        let is_named = restart
+            .is_some_and(|it| it.step.as_ref() == Some(step) && it.at >= cancelled.revivable_from);
+        if is_named { Self::Afresh } else { Self::Cancelled(Box::new(cancelled)) }
+    }
+}
+
+/// Decides how the replacement of a child task starts, unless its `plan` has another kind or input.
+/// `restart` is that of its parent.
 pub fn child_restart(
     earlier: &View,
+    plan: &Plan,
     step: &StepId,
     restart: Option<&Restart>,
-) -> Result<ChildRestart, DecideError> {
-    let header = earlier.header()?;
-    // Clocks may go back, so a task that this restart has started must be recognised as such.
-    let own = header.lineage().restart.as_ref();
-    let restart =
-        restart.filter(|it| it.at >= header.created_at && own.is_none_or(|own| own.at < it.at));
-    if let Some(stop) = earlier.gate()?.stop.filter(|stop| stop.by != Principal::system()) {
-        let is_named = restart.is_some_and(|it| it.step.as_ref() == Some(step) && it.at >= stop.at);
-        return Ok(match is_named {
-            true => ChildRestart::Afresh,
-            false => ChildRestart::Cancelled(Box::new(stop)),
-        });
+) -> Result<Option<ChildRestart>, DecideError> {
+    let (header, meta) = (earlier.header()?, earlier.meta()?);
+    if meta.kind != plan.kind || meta.input != plan.input {
+        return Ok(None);
     }
+    if let Some(cancelled) = cancellation_of(earlier)? {
+        return Ok(Some(ChildRestart::after(cancelled, step, restart)));
+    }
+    let is_restarted = restart.is_some_and(|it| it.at >= restartable_from(header));
     let has_failed = matches!(header.phase, Phase::Ended { ending: TaskOutcome::Failed, .. });
     // Its cleanup or `finally` steps may have released what the finished steps had produced.
-    let has_cleaned_up = !earlier.meta()?.finally.is_empty() || has_run_cleanup(earlier)?;
-    Ok(match has_failed && restart.is_none() && !has_cleaned_up {
+    let has_cleaned_up = !meta.finally.is_empty() || has_run_cleanup(earlier)?;
+    Ok(Some(match has_failed && !is_restarted && !has_cleaned_up {
         true => ChildRestart::Resume,
         false => ChildRestart::Afresh,
-    })
+    }))
 }
 
 /// Returns true if a detached task would run beside its replacement in the tree of `root`, although
@@ -142,8 +181,8 @@ fn has_run_cleanup(task: &View) -> Result<bool, DecideError> {
 }
 
 /// Describes why a child task was cancelled before it started.
-pub fn cancelled_again(earlier: &TaskId, parent: &TaskId, step: &StepId, stop: &Stop) -> String {
-    let why = stop.reason.as_deref().map(|reason| reason.split("; to run it").next());
-    let why = why.flatten().map_or_else(|| format!("{} cancelled {earlier}", stop.by), Into::into);
+pub fn cancelled_again(earlier: &CancelledTask, parent: &TaskId, step: &StepId) -> String {
+    let why = earlier.reason.as_deref().and_then(|reason| reason.split("; to run it").next());
+    let why = why.map_or_else(|| format!("{} cancelled {}", earlier.by, earlier.task), Into::into);
     format!("{why}; to run it again, use `standfast rewind {parent}/{step}`")
 }

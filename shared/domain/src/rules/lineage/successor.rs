@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, TaskId};
 use crate::plan::flow::TaskFlow;
-use crate::plan::{ChildrenInput, Deadline, Join, Plan, TREE_DEPTH_MAX, TimeSpec, Uses};
+use crate::plan::{ChildrenPlan, Deadline, Join, Plan, TREE_DEPTH_MAX, TimeSpec, Uses};
 use crate::rules::fork::Inheritance;
 use crate::rules::steps::signal::awaited;
 use crate::rules::tasks::submit::Submission;
@@ -61,7 +61,7 @@ pub fn successor(
         }),
         budgets: header.lineage().budgets.clone(),
         starters: header.lineage().starters.clone(),
-        ledgers: open_ledgers(view, chain.generation + 1)?,
+        ledgers: open_ledgers(view)?,
         repeats_call: header.lineage().repeats_call,
         ..Lineage::default()
     };
@@ -84,7 +84,7 @@ pub fn successor(
         head
     });
     let submission = Submission {
-        plan: plan(view, call, &children.plan, &options)?,
+        plan: plan(view, call, children, &options)?,
         sha256: crate::canonical::digest_hex(&serde_json::json!(children.plan)),
         plan_dir: meta.plan_dir.clone(),
         submitted_by: meta.submitted_by.clone(),
@@ -107,16 +107,13 @@ pub fn successor(
 fn plan(
     view: &View,
     call: &Definition,
-    called: &Plan,
+    children: &ChildrenPlan,
     options: &ContinueOptions,
 ) -> Result<Plan, DecideError> {
     let (header, meta, ownership) = (view.header()?, view.meta()?, view.owner()?);
     let is_set = |name: &str| options.explicit.contains(name);
-    let mut plan = called.clone();
-    if let (Value::Object(own), Ok(given)) = (&mut plan.input, ChildrenInput::read(&call.plan.with))
-    {
-        own.extend(given.input);
-    }
+    let called = &children.plan;
+    let mut plan = Plan { input: children.input(&call.plan.with), ..called.clone() };
     macro_rules! inherit {
         ($($field:ident: $value:expr),*) => {
             $(if !is_set(stringify!($field)) { plan.$field = $value; })*
@@ -245,20 +242,14 @@ pub(super) fn renumber_signals(
     Ok(())
 }
 
-/// Returns the ledgers, including the task's own, that still have outstanding effects, or
-/// cancellations that apply to a generation.
-fn open_ledgers(view: &View, generation: u64) -> Result<Vec<TaskId>, DecideError> {
+/// Returns the ledgers, including the task's own, that have outstanding effects or cancellations.
+fn open_ledgers(view: &View) -> Result<Vec<TaskId>, DecideError> {
     let outstanding = view.outstanding_effects(|_| true)?.into_iter();
     let outstanding = outstanding.chain(view.inherited_effects(|_| true)?);
     let ledgers = outstanding.map(|it| it.ledger.unwrap_or_else(|| view.task().clone()));
     let mut ledgers = BTreeSet::from_iter(ledgers);
-    for task in view.header()?.lineage().ledgers.iter().chain([view.task()]) {
-        if let Some(Record::Header(header)) = view.get(&view.key_of(task, Key::Header))?
-            && header.lineage().cancelled_in(generation).next().is_some()
-        {
-            ledgers.insert(task.clone());
-        }
-    }
+    let cancellations = view.outstanding_cancellations()?.into_iter();
+    ledgers.extend(cancellations.map(|(_, ledger)| ledger.unwrap_or(view.task()).clone()));
     Ok(Vec::from_iter(ledgers))
 }
 
@@ -277,7 +268,7 @@ pub fn child_lineage(parent: &View, step: &StepId) -> Result<Option<Lineage>, De
     lineage.starters.extend(own.chain.as_ref().map(|chain| chain.first.clone()));
     lineage.starters.truncate(TREE_DEPTH_MAX);
     if header.has_superseded && definition.call.is_some() {
-        lineage.ledgers = open_ledgers(parent, own.generation())?;
+        lineage.ledgers = open_ledgers(parent)?;
     }
     let repeats_call = definition.replaces.as_ref().is_some_and(|it| it.child.is_some());
     lineage.repeats_call = own.repeats_call || (repeats_call && !lineage.ledgers.is_empty());

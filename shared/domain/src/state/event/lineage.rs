@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{StepId, TaskId};
-use crate::state::record::{CancelledTask, CarriedState, Lineage, Restart};
-use crate::state::superseded::{ParentStep, ReplacedTasks, SupersededEffect};
+use crate::state::record::{CarriedState, Lineage, Restart};
+use crate::state::superseded::{CancelledTask, ParentStep, ReplacedTasks, SupersededEffect};
 use crate::time::Time;
 
 /// A change of a task's [`Lineage`].

@@ -146,6 +146,7 @@ pub(super) fn rewound(view: &mut View, step: &StepId, adopted: bool) -> Result<(
 pub(super) fn started(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::ChildrenStarted { step, through, detached } = &event.change else { return Ok(()) };
     let Some(before) = view.step(step)?.children.clone() else { return Ok(()) };
+    view.take_cancellation(step)?;
     edit(view, step, |children| {
         children.started = *through;
         if *detached {

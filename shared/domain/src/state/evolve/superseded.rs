@@ -7,7 +7,7 @@ use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::state::event::{Collected, EffectsSuperseded, Remainder, RepeatDecided};
 use crate::state::record::{Key, Record};
-use crate::state::superseded::{Match, ReplacedTasks, Superseded, shard_of};
+use crate::state::superseded::{Match, ReplacedTasks, Superseded, shard_of, shard_of_text};
 use crate::state::view::View;
 use crate::time::Time;
 
@@ -25,13 +25,8 @@ pub(super) fn replaced(view: &mut View, tasks: &[ReplacedTasks]) -> Result<(), D
 }
 
 pub(super) fn collected(view: &mut View, event: &Collected) -> Result<(), DecideError> {
-    add(view, Superseded { effects: event.effects.clone(), ..Superseded::default() })?;
-    for cancelled in &event.cancelled {
-        view.edit_lineage(|it| {
-            it.cancelled.retain(|known| known.task != cancelled.task);
-            it.cancelled.push(cancelled.clone());
-        })?;
-    }
+    let (effects, cancelled) = (event.effects.clone(), event.cancelled.clone());
+    add(view, Superseded { effects, cancelled, ..Superseded::default() })?;
     view.require(event.finished.iter().map(|it| Key::Superseded(shard_of(&it.step))))?;
     for parent in &event.finished {
         edit(view, shard_of(&parent.step), |list| {
@@ -50,6 +45,7 @@ fn add(view: &mut View, work: Superseded) -> Result<(), DecideError> {
         view.edit_lineage(|it| (it.is_collecting, it.has_collected) = (true, true))?;
     }
     view.forget_matches(&work.effects)?;
+    view.forget_cancellation_matches(&work.cancelled)?;
     let mut shards: BTreeMap<u32, Superseded> = BTreeMap::new();
     for tasks in work.replaced {
         shards.entry(shard_of(&tasks.parent.step)).or_default().replaced.push(tasks);
@@ -59,6 +55,9 @@ fn add(view: &mut View, work: Superseded) -> Result<(), DecideError> {
     }
     for children in work.children {
         shards.entry(shard_of(&children.parent.step)).or_default().children.push(children);
+    }
+    for task in work.cancelled {
+        shards.entry(shard_of_text(&task.start_sha256)).or_default().cancelled.push(task);
     }
     view.require(shards.keys().copied().map(Key::Superseded))?;
     view.edit_header(|header| header.has_superseded = true)?;
@@ -70,6 +69,10 @@ fn add(view: &mut View, work: Superseded) -> Result<(), DecideError> {
                 if !list.replaced.iter().any(|old| old.parent.is(&tasks.parent)) {
                     list.replaced.push(tasks);
                 }
+            }
+            for cancelled in new.cancelled {
+                list.cancelled.retain(|old| old.task != cancelled.task);
+                list.cancelled.push(cancelled);
             }
             list.effects.extend(new.effects);
             list.children.extend(new.children);

@@ -46,9 +46,6 @@ pub struct Lineage {
     /// Whether its ledger has ever collected the effects of other tasks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_collected: bool,
-    /// The tasks that it has replaced although a person had cancelled them.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub cancelled: Vec<CancelledTask>,
     /// The task whose rewind has replaced it, and the round of that rewind.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub superseded: Option<(TaskId, u32)>,
@@ -61,28 +58,6 @@ pub struct Lineage {
     /// A rewound call that the code no longer made. Any new effect may be its renamed version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub removed_call: Option<StepId>,
-}
-
-/// A task that must stay cancelled if any task of the new run starts it again.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CancelledTask {
-    pub task: TaskId,
-    /// The step that started it.
-    pub step: StepId,
-    /// The last generation that was replaced. An identical call in a later one is new work.
-    pub last_generation: u64,
-}
-
-impl Lineage {
-    /// Returns the task's generation, which is 1 unless it continues another.
-    pub fn generation(&self) -> u64 {
-        self.chain.as_ref().map_or(1, |chain| chain.generation)
-    }
-
-    /// Returns the cancellations that apply to the tasks which a generation starts.
-    pub fn cancelled_in(&self, generation: u64) -> impl Iterator<Item = &CancelledTask> {
-        self.cancelled.iter().filter(move |it| generation <= it.last_generation)
-    }
 }
 
 /// A task's position in a chain of continuations, and the totals of the earlier generations.
@@ -207,7 +182,6 @@ static ALONE: Lineage = Lineage {
     repeats_call: false,
     is_collecting: false,
     has_collected: false,
-    cancelled: Vec::new(),
     superseded: None,
     restart: None,
     kept_at: None,

@@ -7,8 +7,8 @@ use crate::ids::{StepId, TaskId};
 use crate::plan::StepPlan;
 use crate::state::record::{CallKind, EffectStatus, Key, Lineage, Record};
 use crate::state::superseded::{
-    Match, ParentStep, ReceiptLocation, SHARDS, Superseded, SupersededChildren, SupersededEffect,
-    shard_of,
+    Match, Matched, ParentStep, ReceiptLocation, SHARDS, Superseded, SupersededChildren,
+    SupersededEffect, shard_of,
 };
 
 /// Returns the key of a superseded effect's receipt, if it has one.
@@ -134,14 +134,25 @@ impl View {
         effect: &SupersededEffect,
         how: Match,
     ) -> Result<(), DecideError> {
-        let key = matched_key(effect);
-        let mut matched = match self.get(&key)? {
+        self.edit_matches(matched_key(effect), |matched| {
+            let known = matched.entry(effect.id()).or_insert(how);
+            *known = how.and(*known);
+        })
+    }
+
+    /// Updates a record of matches, and writes it only if it changes.
+    pub(super) fn edit_matches(
+        &mut self,
+        key: Key,
+        edit: impl FnOnce(&mut Matched),
+    ) -> Result<(), DecideError> {
+        let before = match self.get(&key)? {
             Some(Record::Matched(matched)) => matched.clone(),
-            _ => Default::default(),
+            _ => Matched::new(),
         };
-        let known = matched.entry(effect.id()).or_insert(how);
-        *known = how.and(*known);
-        self.put(key, Some(Record::Matched(matched)))
+        let mut matched = before.clone();
+        edit(&mut matched);
+        if matched == before { Ok(()) } else { self.put(key, Some(Record::Matched(matched))) }
     }
 
     /// Forgets the earlier matches of effects that are listed again. The entries of a task that was
@@ -156,12 +167,9 @@ impl View {
         }
         self.require(effects.iter().filter(may_recur).map(matched_key))?;
         for effect in effects.iter().filter(may_recur) {
-            let key = matched_key(effect);
-            let Some(Record::Matched(matched)) = self.get(&key)? else { continue };
-            let mut matched = matched.clone();
-            if matched.remove(&effect.id()).is_some() {
-                self.put(key, Some(Record::Matched(matched)))?;
-            }
+            self.edit_matches(matched_key(effect), |matched| {
+                matched.remove(&effect.id());
+            })?;
         }
         Ok(())
     }

@@ -18,6 +18,7 @@ use standfast_domain::state::record::{
     ApprovalGuard, CHILDREN_STARTED_MAX, ChildPosition, Definition, Key, Lineage, Meta, Ownership,
     ParentLink, Record,
 };
+use standfast_domain::state::superseded::CancelledTask;
 use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
 use standfast_expressions::json_bytes;
@@ -26,7 +27,7 @@ use super::leftovers::claim_id;
 use super::predecessors::EarlierTasks;
 use super::{ChildrenStep, buffered};
 use crate::commands::children::predecessors::{
-    cancelled_tasks, earlier_tasks, inherit, predecessors, stop_detached,
+    earlier_tasks, inherit, predecessors, stop_detached,
 };
 use crate::commands::submission::flow::evaluate_keys;
 use crate::ports::StoreError;
@@ -55,8 +56,8 @@ pub(super) struct Family {
     input: ChildrenInput,
     /// The earlier child tasks that these replace.
     earlier: Option<EarlierTasks>,
-    /// The cancelled tasks that one of these may repeat.
-    cancelled: Vec<TaskId>,
+    /// The cancelled task that a call repeats.
+    cancelled: Option<CancelledTask>,
 }
 
 /// Creates and records the next batch of a step's child tasks. Returns false if it cannot continue:
@@ -96,9 +97,9 @@ pub(super) async fn start_children(
                 return Ok(false);
             }
             let restart = own.header.lineage().restart.as_ref();
+            let cancelled = family.cancelled.as_ref();
             let actor =
-                inherit(engine, &child, &mut submission, &before, &family.cancelled, restart)
-                    .await?;
+                inherit(engine, &child, &mut submission, &before, cancelled, restart).await?;
             if submission.plan.flow.singleton.is_some() {
                 evaluate_key(&mut submission, engine.now().await?);
             }
@@ -194,7 +195,7 @@ async fn read_family(
     let span = SpanKey::Step(step.clone(), own.round);
     let meta = Meta { traceparent: engine.core.observers.traceparent(task, &meta, &span), ..*meta };
     let earlier = earlier_tasks(engine, task, definition, own, input.items.as_deref()).await?;
-    let cancelled = cancelled_tasks(engine, &own.header, definition).await?;
+    let cancelled = engine.query_tree(&mut view, |view| view.cancellation_for(step)).await?;
     Ok(Some(Family {
         meta,
         owner,

@@ -7,16 +7,14 @@ use serde_json::Value;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::plan::Plan;
+use standfast_domain::rules::Submission;
 use standfast_domain::rules::fork::Inheritance;
 use standfast_domain::rules::fork::predecessors::{EarlierChild, earlier_children};
 use standfast_domain::rules::lineage::{
     ChildRestart, cancelled_again, child_restart, outlives_replacement,
 };
-use standfast_domain::rules::{Command, Submission};
-use standfast_domain::state::record::{
-    ChildPosition, Definition, Header, Key, Lineage, Restart, StopMode,
-};
-use standfast_domain::state::superseded::ParentStep;
+use standfast_domain::state::record::{ChildPosition, Definition, Key, Restart};
+use standfast_domain::state::superseded::{CancelledTask, ParentStep};
 use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
 
@@ -93,30 +91,6 @@ pub(super) async fn predecessors(
     Ok(found)
 }
 
-/// Returns the tasks that a call with this ID had started in an earlier run of any task of the job,
-/// and that a person has cancelled.
-pub(super) async fn cancelled_tasks(
-    engine: &Engine,
-    parent: &Header,
-    step: &Definition,
-) -> Result<Vec<TaskId>, EngineError> {
-    if step.call.is_none() {
-        return Ok(Vec::new());
-    }
-    let (own, mut found) = (parent.lineage(), Vec::new());
-    let mut add = |ledger: &Lineage| {
-        let listed = ledger.cancelled_in(own.generation()).filter(|it| it.step == step.plan.id);
-        found.extend(listed.map(|it| it.task.clone()));
-    };
-    for task in &own.ledgers {
-        if let Some(header) = engine.read_header(task).await? {
-            add(header.lineage());
-        }
-    }
-    add(own);
-    Ok(found)
-}
-
 /// Cancels the predecessors that have outlived their parents. Returns true if all had ended, so
 /// that the new task can inherit all their effects.
 pub(super) async fn stop_detached(
@@ -132,12 +106,7 @@ pub(super) async fn stop_detached(
             Ok(false) | Err(EngineError::Refused(CommandRejection::TaskNotFound(_))) => continue,
             Err(error) => return Err(error),
         }
-        let reason = Some(format!("task {root} runs its step again"));
-        let stop = Command::Stop { reason, mode: StopMode::Halt };
-        match engine.execute(task, stop, Principal::system(), Vec::new()).await {
-            Ok(_) | Err(EngineError::Refused(_)) => {} // it is already ending
-            Err(error) => return Err(error),
-        }
+        engine.cancel_as_system(task, format!("task {root} runs its step again")).await?;
     }
     Ok(have_ended)
 }
@@ -149,28 +118,21 @@ pub(super) async fn inherit(
     child: &TaskId,
     submission: &mut Submission,
     predecessors: &[TaskId],
-    cancelled: &[TaskId],
+    cancelled: Option<&CancelledTask>,
     restart: Option<&Restart>,
 ) -> Result<Principal, EngineError> {
     let Some(link) = &submission.parent else { return Ok(Principal::system()) };
     let (plan, step) = (&submission.plan, &link.position.step);
-    let decide = |view: &View| match view.meta()? {
-        meta if meta.kind == plan.kind && meta.input == plan.input => {
-            child_restart(view, step, restart).map(Some)
-        }
-        _ => Ok(None),
-    };
-    // The latest task with the same input decides.
-    let mut decided = None;
-    for task in predecessors.last().into_iter().chain(cancelled.iter().rev()) {
-        match engine.query(task, decide).await {
-            Ok(None) | Err(EngineError::Refused(CommandRejection::TaskNotFound(_))) => continue,
-            how => decided = how?.map(|how| (task, how)),
-        }
-        break;
+    // The nearest predecessor with the same input decides, unless the ledger knows more about it.
+    let (nearest, mut how) = (predecessors.last(), None);
+    if let Some(task) = nearest.filter(|task| cancelled.is_none_or(|it| it.task != **task)) {
+        how = match engine.query(task, |view| child_restart(view, plan, step, restart)).await {
+            Err(EngineError::Refused(CommandRejection::TaskNotFound(_))) => None,
+            how => how?,
+        };
     }
-    let afresh = predecessors.last().map(|task| (task, ChildRestart::Afresh));
-    let Some((nearest, how)) = decided.or(afresh) else { return Ok(Principal::system()) };
+    let how = how.or_else(|| cancelled.map(|it| ChildRestart::after(it.clone(), step, restart)));
+    let how = how.unwrap_or(ChildRestart::Afresh);
     let mut inherited = submission.inherited.take().map_or_else(Inheritance::default, |it| *it);
     if how == ChildRestart::Resume {
         inherited.resume_as(child.clone(), submission.ceiling.effects.clone());
@@ -181,15 +143,15 @@ pub(super) async fn inherit(
         }
     }
     let mut actor = Principal::system();
-    match how {
-        ChildRestart::Afresh => {}
-        ChildRestart::Resume => {
-            inherited = with_results_of(engine, nearest, child, plan, inherited).await?
+    match (how, nearest) {
+        (ChildRestart::Resume, Some(nearest)) => {
+            inherited = with_results_of(engine, nearest, child, plan, inherited).await?;
         }
-        ChildRestart::Cancelled(stop) => {
-            inherited.cancelled = Some(cancelled_again(nearest, link.parent(), step, &stop));
-            actor = stop.by;
+        (ChildRestart::Cancelled(earlier), _) => {
+            inherited.cancelled = Some(cancelled_again(&earlier, link.parent(), step));
+            actor = earlier.by;
         }
+        (ChildRestart::Afresh | ChildRestart::Resume, _) => {}
     }
     submission.inherited = (!inherited.is_empty()).then(|| Box::new(inherited));
     Ok(actor)

@@ -6,9 +6,10 @@ use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::rules::Command;
 use standfast_domain::rules::lineage::{
-    Collection, LineageCommand, cancelled_step, carried_back, collect_effects, replaced_tasks,
+    Collection, LineageCommand, carried_back, collect_cancellations, collect_effects,
+    replaced_tasks,
 };
-use standfast_domain::state::record::{CancelledTask, Header, Key, StopMode, TaskState};
+use standfast_domain::state::record::{Header, Key, TaskState};
 use standfast_domain::state::superseded::ReplacedTasks;
 use standfast_domain::state::view::View;
 
@@ -16,11 +17,8 @@ use super::members::Members;
 use crate::commands::children::Job;
 use crate::{Engine, EngineError};
 
-/// The number of effects or steps in one commit. Each effect has a receipt and a short request.
+/// The number of entries or steps in one commit. Each effect has a receipt and a short request.
 const COLLECTED_MAX: usize = 50;
-/// The most cancellations of its own calls that a task lists in its header. Any further one is
-/// still found by the identical call, as its predecessor.
-const OWN_CANCELLATIONS_MAX: usize = 100;
 
 impl Engine {
     /// Collects as much as possible. The end of a replaced task calls this again.
@@ -39,33 +37,17 @@ impl Engine {
         let read = |view: &View| Ok((replaced_tasks(view)?, view.header()?.clone()));
         let ((listed, header), _) = self.read_consistent(task, read).await?;
         let mut part = Collection { round: header.round, ..Collection::default() };
-        let mut room = OWN_CANCELLATIONS_MAX.saturating_sub(header.lineage().cancelled.len());
         for mut replaced in listed {
             let members = self.members(&replaced).await?;
             if replaced.is_stopped && !self.stop_members(task, &replaced, &members).await? {
                 continue;
             }
             replaced.parent.child.clone_from(&members.child);
-            let mut keys = BTreeSet::new();
-            let has_effects = |it: &Header| it.effects > 0 || it.has_superseded;
-            // A later task may have the receipt of an earlier one, and then stands for both.
-            let senders = members.tasks.iter().rev().filter(|(_, header)| has_effects(header));
-            for (member, _) in senders.filter(|_| replaced.is_collected) {
-                let read = |view: &View| collect_effects(view, &replaced);
-                for (effect, receipt) in self.query(member, read).await? {
-                    if keys.insert(effect.key.clone()) {
-                        part.effects.push(effect);
-                        part.records.extend(receipt);
-                    }
-                    self.flush(task, &mut part, COLLECTED_MAX).await?;
-                }
+            if replaced.is_collected {
+                self.collect_members(task, &replaced, &members, &mut part).await?;
             }
             if replaced.is_stopped && replaced.successor.is_some() {
                 self.carry_back(task, &header, &members, &mut part).await?;
-            }
-            if replaced.is_collected {
-                part.cancelled
-                    .extend(self.cancellations(task, &header, &members, &mut room).await?);
             }
             part.finished.push(replaced.parent);
             self.flush(task, &mut part, COLLECTED_MAX).await?;
@@ -74,29 +56,36 @@ impl Engine {
         self.command_lineage(task, LineageCommand::FinishCollection).await.map(drop)
     }
 
-    /// Returns the members that a person has cancelled. Those of the task's own calls use `room`.
-    async fn cancellations(
+    /// Adds the effects and the cancellations of some tasks.
+    async fn collect_members(
         &self,
         task: &TaskId,
-        header: &Header,
+        replaced: &ReplacedTasks,
         members: &Members,
-        room: &mut usize,
-    ) -> Result<Vec<CancelledTask>, EngineError> {
-        let headers = members.tasks.iter().map(|(_, header)| header).chain([header]);
-        let last_generation = headers.map(|it| it.lineage().generation()).max().unwrap_or(1);
-        let mut found = Vec::new();
-        for (member, header) in &members.tasks {
-            if header.state == TaskState::Cancelled || !header.state.is_final() {
-                let Some((parent, step)) = self.query(member, cancelled_step).await? else {
-                    continue;
-                };
-                if parent != *task || *room > 0 {
-                    *room -= usize::from(parent == *task);
-                    found.push(CancelledTask { task: member.clone(), step, last_generation });
+        part: &mut Collection,
+    ) -> Result<(), EngineError> {
+        let mut keys = BTreeSet::new();
+        // A later task may have the receipt of an earlier one, and then stands for both.
+        for (member, header) in members.tasks.iter().rev() {
+            if header.effects > 0 || header.has_superseded {
+                let read = |view: &View| collect_effects(view, replaced);
+                for (effect, receipt) in self.query(member, read).await? {
+                    if keys.insert(effect.key.clone()) {
+                        part.effects.push(effect);
+                        part.records.extend(receipt);
+                    }
+                    self.flush(task, part, COLLECTED_MAX).await?;
+                }
+            }
+            let may_be_cancelled = header.state == TaskState::Cancelled || !header.state.is_final();
+            if may_be_cancelled || header.has_superseded {
+                for cancelled in self.query(member, collect_cancellations).await? {
+                    part.cancelled.push(cancelled);
+                    self.flush(task, part, COLLECTED_MAX).await?;
                 }
             }
         }
-        Ok(found)
+        Ok(())
     }
 
     /// Commits a part once it has `least` items.
@@ -106,7 +95,7 @@ impl Engine {
         part: &mut Collection,
         least: usize,
     ) -> Result<(), EngineError> {
-        let is_full = part.effects.len() + part.finished.len() >= least;
+        let is_full = part.effects.len() + part.cancelled.len() + part.finished.len() >= least;
         if is_full {
             let next = Collection { round: part.round, ..Collection::default() };
             let command = LineageCommand::Collect(Box::new(std::mem::replace(part, next)));
@@ -136,12 +125,7 @@ impl Engine {
             have_ended &= !is_open;
             // A parent stops its own child tasks.
             if is_open && !header.is_child {
-                let reason = Some(format!("task {task} was rewound"));
-                let stop = Command::Stop { reason, mode: StopMode::Halt };
-                match self.execute(member, stop, Principal::system(), Vec::new()).await {
-                    Ok(_) | Err(EngineError::Refused(_)) => {} // it is already ending
-                    Err(error) => return Err(error),
-                }
+                self.cancel_as_system(member, format!("task {task} was rewound")).await?;
             }
         }
         Ok(have_ended)
