@@ -1,5 +1,6 @@
 //! One job across tasks: continuations, detached tasks, and the ledger that they share.
 
+mod cancellations;
 mod chains;
 mod children;
 mod ledger;
@@ -23,6 +24,30 @@ impl Function {
     async fn start(options: Value) -> Self {
         let main = json!([{ "id": "main", "uses": "other", "function": true }]);
         Self::claim(&Scenario::start_with(main, options).await).await
+    }
+
+    /// Submits a function, and records the value `start`.
+    async fn begin() -> Self {
+        let mut function = Self::start(json!({})).await;
+        function.mark("start").await;
+        function
+    }
+
+    /// Rewinds to the call `start`, and makes it again.
+    async fn restart(&self) -> Self {
+        self.task.rewind(json!({ "to": "start" })).await;
+        let mut function = Self::claim(&self.task).await;
+        function.mark("start").await;
+        function
+    }
+
+    /// Fails with the error of the last call, and is retried.
+    async fn fail_and_retry(&self) -> Self {
+        let failed = json!({ "status": "failed", "class": "permanent", "message": "uncaught" });
+        self.task.idle().await;
+        self.task.complete(&self.claim, failed).await;
+        self.task.answer("own", "main", "retry").await;
+        Self::claim(&self.task).await
     }
 
     /// Claims the next function of any task.

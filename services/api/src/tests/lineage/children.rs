@@ -51,33 +51,6 @@ async fn a_singleton_that_a_task_starts_twice_runs_once() {
     parent.finish().await;
 }
 
-/// Fails a function with the error of its last call, and retries it.
-async fn fail_and_retry(parent: &Function) -> Function {
-    let failed = json!({ "status": "failed", "class": "permanent", "message": "uncaught" });
-    parent.task.idle().await;
-    parent.task.complete(&parent.claim, failed).await;
-    parent.task.answer("own", "main", "retry").await;
-    Function::claim(&parent.task).await
-}
-
-#[tokio::test]
-async fn only_a_rewind_that_names_it_revives_a_cancelled_child() {
-    let mut parent = Function::start(json!({})).await;
-    let mut child = parent.child("letter", json!({}), "all").await;
-    child.suspend().await;
-    child.task.ok("ben", "stop", json!({ "reason": "do not send" })).await;
-    for _ in 0..2 {
-        parent = fail_and_retry(&parent).await;
-        parent.start_task("letter", json!({}), "all", json!({}), json!({})).await;
-        assert!(parent.task.claims_nothing().await);
-        assert_eq!(parent.task.status("letter").await, "failed");
-    }
-    let preview = parent.task.rewind(json!({ "to": "letter" })).await;
-    assert_eq!(preview["tasks"][0]["cancelled"], 1);
-    let mut parent = Function::claim(&parent.task).await;
-    parent.child("letter", json!({}), "all").await.finish().await;
-}
-
 #[tokio::test]
 async fn a_retry_resumes_a_failed_child_at_its_failed_call() {
     for class in ["permanent", "retryable"] {
@@ -93,7 +66,7 @@ async fn retry_failed_child(class: &str) {
     let failed = json!({ "status": "failed", "class": class, "message": "down" });
     child.task.run("upload", failed.clone()).await;
     child.task.complete(&child.claim, failed).await;
-    let mut parent = fail_and_retry(&parent).await;
+    let mut parent = parent.fail_and_retry().await;
     let again = parent.child("chapter", json!({}), "all").await;
     let journal = again.task.get("steps/main/journal").await;
     assert_eq!((again.seen, &journal["entries"][0]["step"]), (1, &json!("research")));
@@ -151,21 +124,4 @@ async fn a_grant_keeps_a_detached_task_within_every_limit_of_its_starter() {
         limits.find(|it| it["meter"] == meter).unwrap()["limit_micros"].clone()
     };
     assert_eq!([limit("usd"), limit("tokens")], [json!(1_750_000), json!(50_000_000)]);
-}
-
-#[tokio::test]
-async fn a_task_that_a_successor_had_started_stays_cancelled_after_a_rewind() {
-    let mut first = Function::start(json!({})).await;
-    first.mark("start").await;
-    let mut second = first.continue_as_new(json!({})).await;
-    let detached = second.child("notify", json!({}), "none").await;
-    detached.task.ok("own", "stop", json!({})).await;
-    detached.task.complete(&detached.claim, json!({})).await;
-    second.finish().await;
-    first.task.rewind(json!({ "to": "start" })).await;
-    let mut second = Function::claim(&first.task).await.continue_as_new(json!({})).await;
-    second.start_task("notify", json!({}), "none", json!({}), json!({})).await;
-    second.task.of(&second.started("notify").await).assert_state("cancelled").await;
-    let mut third = second.continue_as_new(json!({})).await;
-    third.child("notify", json!({}), "none").await.finish().await;
 }

@@ -4,22 +4,6 @@ use serde_json::{Value, json};
 
 use super::{Function, call};
 
-impl Function {
-    /// Rewinds to the call `start`, and makes it again.
-    async fn restart(&self) -> Self {
-        self.task.rewind(json!({ "to": "start" })).await;
-        let mut function = Self::claim(&self.task).await;
-        function.mark("start").await;
-        function
-    }
-
-    async fn begin() -> Self {
-        let mut function = Self::start(json!({})).await;
-        function.mark("start").await;
-        function
-    }
-}
-
 #[tokio::test]
 async fn each_receipt_is_reused_once_under_any_id() {
     let mut first = Function::begin().await;

@@ -14,6 +14,7 @@ impl Record {
             Self::Effects(effects) => effects_need_format(effects),
             Self::Superseded(list) => {
                 !list.replaced.is_empty()
+                    || !list.cancelled.is_empty()
                     || list.effects.iter().any(SupersededEffect::needs_lineage_format)
                     || list.children.iter().any(|it| it.parent.child.is_some())
             }

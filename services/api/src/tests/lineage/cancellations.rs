@@ -1,0 +1,104 @@
+//! A task that a person has cancelled does not run again as a side effect of another command.
+
+use serde_json::json;
+
+use super::{Function, call};
+
+impl Function {
+    /// Cancels this running function as an operator.
+    async fn cancel(&self) {
+        self.task.ok("ben", "stop", json!({})).await;
+        self.task.complete(&self.claim, json!({})).await;
+        self.task.assert_state("cancelled").await;
+    }
+
+    async fn assert_starts_cancelled(&mut self, id: &str) {
+        self.start_task(id, json!({}), "none", json!({}), json!({})).await;
+        self.task.of(&self.started(id).await).assert_state("cancelled").await;
+    }
+
+    async fn assert_starts_running(&mut self, id: &str) {
+        self.child(id, json!({}), "none").await.finish().await;
+    }
+}
+
+#[tokio::test]
+async fn only_a_rewind_that_names_it_revives_a_cancelled_child() {
+    let mut parent = Function::start(json!({})).await;
+    let mut child = parent.child("letter", json!({}), "all").await;
+    child.suspend().await;
+    child.task.ok("ben", "stop", json!({ "reason": "do not send" })).await;
+    for _ in 0..2 {
+        parent = parent.fail_and_retry().await;
+        parent.start_task("letter", json!({}), "all", json!({}), json!({})).await;
+        assert!(parent.task.claims_nothing().await);
+        assert_eq!(parent.task.status("letter").await, "failed");
+    }
+    let preview = parent.task.rewind(json!({ "to": "letter" })).await;
+    assert_eq!(preview["tasks"][0]["cancelled"], 1);
+    let mut parent = Function::claim(&parent.task).await;
+    parent.child("letter", json!({}), "all").await.finish().await;
+    parent.assert_starts_running("second-letter").await;
+}
+
+#[tokio::test]
+async fn a_task_that_a_successor_had_started_stays_cancelled_after_a_rewind() {
+    let mut first = Function::begin().await;
+    let mut second = first.continue_as_new(json!({})).await;
+    second.child("notify", json!({}), "none").await.cancel().await;
+    second.finish().await;
+    let mut second = first.restart().await.continue_as_new(json!({})).await;
+    second.assert_starts_cancelled("notify").await;
+    second.continue_as_new(json!({})).await.assert_starts_running("notify").await;
+}
+
+#[tokio::test]
+async fn a_cancellation_follows_its_call_to_a_later_generation_and_another_id() {
+    for is_rewound in [true, false] {
+        let mut first = Function::begin().await;
+        first.child("notify", json!({}), "none").await.cancel().await;
+        let mut first = if is_rewound {
+            first.restart().await
+        } else {
+            first.task.make(&first.claim, call("notify", 1, json!("other"))).await;
+            first.task.answer("own", "main", "keep").await;
+            Function::claim(&first.task).await
+        };
+        let mut third = first.continue_as_new(json!({})).await.continue_as_new(json!({})).await;
+        third.assert_starts_cancelled("moved").await;
+        third.assert_starts_running("twin").await;
+        third.finish().await;
+    }
+}
+
+#[tokio::test]
+async fn of_two_identical_calls_only_the_cancelled_one_stays_cancelled() {
+    let mut parent = Function::begin().await;
+    parent.assert_starts_running("first").await;
+    parent.child("second", json!({}), "none").await.cancel().await;
+    let mut parent = parent.restart().await;
+    parent.assert_starts_running("first").await;
+    parent.assert_starts_cancelled("second").await;
+    parent.assert_starts_running("third").await;
+}
+
+#[tokio::test]
+async fn a_detached_task_that_was_cancelled_in_a_later_generation_stays_cancelled() {
+    let mut parent = Function::begin().await;
+    let mut detached = parent.child("watch", json!({}), "none").await;
+    detached.continue_as_new(json!({})).await.cancel().await;
+    parent.restart().await.assert_starts_cancelled("watch").await;
+}
+
+#[tokio::test]
+async fn an_outstanding_cancellation_passes_to_a_fork_and_to_an_outer_rewind() {
+    let mut first = Function::begin().await;
+    let mut second = first.continue_as_new(json!({})).await;
+    second.mark("start").await;
+    second.child("notify", json!({}), "none").await.cancel().await;
+    let mut second = second.restart().await;
+    second.suspend().await;
+    let fork = second.task.fork(json!({ "from": "0" })).await;
+    Function::claim(&fork).await.assert_starts_cancelled("notify").await;
+    first.restart().await.assert_starts_cancelled("notify").await;
+}
