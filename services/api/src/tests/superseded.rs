@@ -372,3 +372,25 @@ async fn a_kept_idempotent_step_does_not_send_its_request_after_another_rewind()
     task.answer("own", "charge", "keep").await;
     task.assert_state("completed").await;
 }
+
+#[tokio::test]
+async fn a_decision_about_the_payment_of_another_planned_step_does_not_cover_the_replacement() {
+    for answer in ["send_also", "keep"] {
+        let task = Scenario::start(json!([step("order", &[]), step("fee", &["gate"]),
+            { "id": "gate", "uses": "signal", "with": { "name": "fee" } },
+        ]))
+        .await;
+        task.add("order", json!([step("pay_1", &[])])).await;
+        task.pay("pay_1", 5).await;
+        task.rewind(json!({ "to": "order" })).await;
+        let order = task.claim("order").await;
+        task.ok("own", "signals", json!({ "name": "fee" })).await;
+        task.add("fee", json!([step("pay_fee", &[])])).await;
+        assert_eq!(task.pay("pay_fee", 1).await["do"], "ended");
+        task.answer("own", "pay_fee", answer).await;
+        task.pay("pay_fee", 1).await;
+        task.complete(&order, json!({ "then": [step("pay_2", &[])] })).await;
+        assert_eq!(task.pay("pay_2", 6).await["do"], "ended", "{answer}");
+        assert_eq!(task.status("pay_2").await, "effect_changed");
+    }
+}

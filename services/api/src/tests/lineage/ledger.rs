@@ -297,3 +297,30 @@ async fn a_rewound_fork_knows_the_payments_of_a_child_task_that_it_had_kept() {
     let mut again = Function::claim(&fork).await.restart().await;
     assert_eq!(again.pay("pay", 5).await["do"], "kept");
 }
+
+#[tokio::test]
+async fn a_decision_in_a_task_that_a_rewind_has_kept_does_not_cover_its_replacement() {
+    let mut parent = Function::begin().await;
+    parent.pay("own", 5).await;
+    let mut parent = parent.restart().await;
+    let mut kept = parent.child("settle", json!({}), "all").await;
+    parent.task.rewind(json!({ "to": "start", "all_tasks": "keep" })).await;
+    let mut parent = Function::claim(&parent.task).await;
+    assert_eq!(kept.pay("pay", 6).await["do"], "ended");
+    kept.task.answer("own", "pay", "keep").await;
+    kept.task.pay("pay", 6).await;
+    let mut replacement = parent.child("settle", json!({ "n": 2 }), "all").await;
+    assert_eq!(replacement.pay("pay", 6).await["do"], "ended");
+}
+
+#[tokio::test]
+async fn a_rewound_fork_shows_the_request_of_an_effect_that_it_had_kept() {
+    let mut source = Function::begin().await;
+    source.pay("pay", 5).await;
+    source.finish().await;
+    let fork = source.task.fork(json!({ "from": "pay" })).await;
+    let mut again = Function::claim(&fork).await.restart().await;
+    assert_eq!(again.pay("renamed", 6).await["do"], "ended");
+    let hold = &again.task.get("steps/renamed").await["hold"];
+    assert_eq!(hold["effect"]["earlier_request"], r#"{"usd":5}"#);
+}

@@ -6,6 +6,8 @@
 //! | the same handler or the same request, or replaces a removed call or handler | held |
 //! | nothing in common | sent |
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 use super::requests;
@@ -231,15 +233,14 @@ pub(crate) fn decide(
         Answer::Keep => Some(stored_receipt(view, receipt_key(earlier))?),
         _ => None,
     };
-    // A step that already existed beside the earlier one may not be its replacement.
     let remains = match held.request_sha256.as_ref() == Some(&earlier.request_sha256) {
+        true => None,
         false if is_local(earlier) && earlier.step == *step => {
             let is_kept_call = receipt.is_some() && view.definition(step)?.call.is_some();
             is_kept_call.then_some(Remainder::Identical)
         }
-        false if view.step(step)?.round > 1 => Some(Remainder::Similar),
-        false if receipt.is_some() => Some(Remainder::Identical),
-        true | false => None,
+        false if !takes_place_of(view, step, earlier)? => Some(Remainder::Similar),
+        false => receipt.as_ref().map(|_| Remainder::Identical),
     };
     let sent_request = match receipt {
         Some(_) => {
@@ -263,6 +264,38 @@ pub(crate) fn decide(
     let key = Key::Receipt(step.clone(), held.name.clone(), generation);
     decision.payloads.extend(receipt.map(|receipt| (key, Record::Payload(receipt))));
     Ok(decision)
+}
+
+/// Returns true if a step is where a changed version of another step's effect is to be expected.
+/// A decision about any other step says nothing about that version, which may still come.
+fn takes_place_of(
+    view: &View,
+    step: &StepId,
+    earlier: &SupersededEffect,
+) -> Result<bool, DecideError> {
+    if earlier.ledger.is_some() {
+        // A former child task runs beside its replacement.
+        let was_child = view.meta()?.parent.as_ref().is_some_and(|it| !it.detached);
+        return Ok(view.header()?.is_child || !was_child);
+    }
+    if view.step(step)?.round > 1 && earlier.sender.is_none() {
+        return Ok(false); // it already existed beside the earlier one
+    }
+    let steps = view.definitions()?.into_iter().filter(|it| it.step_group() == StepGroup::Main);
+    let adders = BTreeMap::from_iter(steps.map(|it| (&it.plan.id, it.added_by.as_ref())));
+    let planned_step_of = |step| {
+        let chain = std::iter::successors(Some(step), |it| *adders.get(it)?);
+        // An ID can be reused by a step that its earlier owner had added.
+        chain.take(adders.len()).last().filter(|it| adders.contains_key(it))
+    };
+    Ok(match planned_step_of(&earlier.step) {
+        Some(planned) => planned_step_of(step) == Some(planned),
+        // The earlier step belongs to the source of a fork.
+        None => {
+            view.definition(step)?.added_by.is_none()
+                || adders.values().filter(|it| it.is_none()).count() == 1
+        }
+    })
 }
 
 fn stored_receipt(view: &View, key: Option<Key>) -> Result<Payload, DecideError> {

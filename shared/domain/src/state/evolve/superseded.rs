@@ -153,11 +153,10 @@ pub(super) fn decided(view: &mut View, at: Time, event: &RepeatDecided) -> Resul
         view.take_inherited(&earlier.key)?;
     }
     if earlier.sender.is_some() || earlier.ledger.is_some() {
-        let is_taken = is_replaced && event.remains.is_none();
-        if is_taken {
-            view.record_match(earlier, Match::Taken)?;
-        } else if earlier.ledger.is_none() || !has_left_parent(view)? {
-            view.record_match(earlier, Match::Different)?;
+        match event.remains {
+            None if is_replaced => view.record_match(earlier, Match::Taken)?,
+            None | Some(Remainder::Identical) => view.record_match(earlier, Match::Different)?,
+            Some(Remainder::Similar) => {}
         }
         return match &event.receipt_sha256 {
             Some(receipt_sha256) => effects::adopt(view, at, event, receipt_sha256),
@@ -190,11 +189,6 @@ pub(super) fn decided(view: &mut View, at: Time, event: &RepeatDecided) -> Resul
         None if is_replaced => list.effects.retain(|it| it.key != earlier.key),
         Some(Remainder::Similar) | None => {}
     })
-}
-
-/// Returns true for a former child task. Its replacement may run beside it, and decides for itself.
-fn has_left_parent(view: &View) -> Result<bool, DecideError> {
-    Ok(!view.header()?.is_child && view.meta()?.parent.as_ref().is_some_and(|it| !it.detached))
 }
 
 /// Removes the child tasks from which those of a newly added step inherit.
