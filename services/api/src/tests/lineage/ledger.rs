@@ -324,3 +324,22 @@ async fn a_rewound_fork_shows_the_request_of_an_effect_that_it_had_kept() {
     let hold = &again.task.get("steps/renamed").await["hold"];
     assert_eq!(hold["effect"]["earlier_request"], r#"{"usd":5}"#);
 }
+
+#[tokio::test]
+async fn two_holds_on_identical_payments_keep_one_receipt_each() {
+    let mut parent = Function::begin().await;
+    parent.pay("a", 5).await;
+    parent.pay("b", 5).await;
+    let mut parent = parent.restart().await;
+    let mut children = Vec::new();
+    for id in ["first", "second"] {
+        let mut child = parent.child(id, json!({ "id": id }), "none").await;
+        assert_eq!(child.pay("pay", 5).await["do"], "ended");
+        children.push(child);
+    }
+    for child in &children {
+        child.task.answer("own", "pay", "keep").await;
+        assert_eq!(child.task.pay("pay", 5).await["do"], "kept");
+    }
+    assert_eq!(parent.pay("third", 5).await["do"], "send", "both receipts are taken");
+}

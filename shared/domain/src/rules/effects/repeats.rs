@@ -219,6 +219,26 @@ pub(crate) fn reuse(
     is_unused.then(|| decide(view, step, held, earlier, Answer::Keep)).transpose()
 }
 
+/// Returns a hold as it applies now. If another step has taken the receipt of its effect since, an
+/// identical effect that is still outstanding stands in.
+pub(crate) fn refreshed(view: &View, step: &StepId, hold: &Hold) -> Result<Hold, DecideError> {
+    let Some(earlier) = hold.repeats.as_deref() else { return Ok(hold.clone()) };
+    let is_same = |it: &SupersededEffect| {
+        (&it.handler, &it.name, &it.request_sha256)
+            == (&earlier.handler, &earlier.name, &earlier.request_sha256)
+            && it.receipt.is_some() == earlier.receipt.is_some()
+    };
+    let mut same = view.outstanding_effects(is_same)?;
+    same.extend(view.inherited_effects(is_same)?);
+    if same.iter().any(|it| it.key == earlier.key) {
+        return Ok(hold.clone());
+    }
+    view.require_steps(same.iter().filter(|it| is_local(it)).map(|it| &it.step))?;
+    same.retain(|it| !is_local(it) || (it.step != *step && !will_reuse(view, it)));
+    let repeats = first_standing(view, same)?.map(Box::new).or_else(|| hold.repeats.clone());
+    Ok(Hold { repeats, ..hold.clone() })
+}
+
 /// Applies `keep` or `send_also` to a step that [`hold_repeat`] held.
 pub(crate) fn decide(
     view: &View,

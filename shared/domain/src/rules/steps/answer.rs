@@ -265,6 +265,7 @@ fn resolve_changed_request(
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     view.require([Key::Effects(step.clone())])?;
+    let hold = &repeats::refreshed(view, step, hold)?;
     let Some(held) = &hold.effect else { return Ok(changes.into()) };
     let own = view.effects(step)?.remove(&held.name);
     let (definition, state) = (view.definition(step)?, view.step(step)?);
