@@ -343,3 +343,22 @@ async fn two_holds_on_identical_payments_keep_one_receipt_each() {
     }
     assert_eq!(parent.pay("third", 5).await["do"], "send", "both receipts are taken");
 }
+
+#[tokio::test]
+async fn a_changed_payment_that_moves_to_an_unchanged_child_is_held_if_that_had_completed() {
+    for (had_completed, instruction) in [(true, "ended"), (false, "send")] {
+        let mut parent = Function::begin().await;
+        let mut order = parent.child("order", json!({ "n": 1 }), "all").await;
+        order.pay("pay", 5).await;
+        order.finish().await;
+        let mut billing = parent.child("billing", json!({ "n": 2 }), "all").await;
+        match had_completed {
+            true => billing.finish().await,
+            false => billing.suspend().await,
+        }
+        let mut parent = parent.restart().await;
+        let _order = parent.child("order", json!({ "n": 1 }), "all").await;
+        let mut billing = parent.child("billing", json!({ "n": 2 }), "all").await;
+        assert_eq!(billing.pay("pay", 6).await["do"], instruction);
+    }
+}

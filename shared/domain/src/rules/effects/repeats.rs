@@ -124,7 +124,10 @@ fn closest(
     let rank = |it: &SupersededEffect| (!new.has_request_of(it), !new.has_handler_of(it), it.at);
     if !similar.iter().any(|it| new.has_request_of(it)) {
         // The code may have moved an effect out of the child task that has inherited it.
-        let may_be_changed = is_call && !only_identical && !view.header()?.lineage().repeats_call;
+        let may_be_changed = is_call
+            && !only_identical
+            && !view.header()?.lineage().finishes_work
+            && !similar.iter().any(|it| it.ledger.is_none() && new.has_handler_of(it));
         let inherited = view.inherited_effects(|it| {
             let is_same = new.has_request_of(it) && (is_call || new.has_handler_of(it));
             new.is_comparable(it) && (is_same || (may_be_changed && new.has_handler_of(it)))

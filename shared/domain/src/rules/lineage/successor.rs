@@ -14,7 +14,7 @@ use crate::rules::tasks::submit::Submission;
 use crate::state::lease::{Lease, LeaseState};
 use crate::state::record::{
     CarriedState, Chain, ContinuationStage, ContinueOptions, Definition, KeptSignal, Key, Lineage,
-    Payload, Record, Restart, Signals, StepStatus,
+    Payload, Record, Restart, Signals, StepStatus, TaskState,
 };
 use crate::state::view::View;
 
@@ -62,7 +62,7 @@ pub fn successor(
         budgets: header.lineage().budgets.clone(),
         starters: header.lineage().starters.clone(),
         ledgers: open_ledgers(view)?,
-        repeats_call: header.lineage().repeats_call,
+        finishes_work: header.lineage().finishes_work,
         ..Lineage::default()
     };
     // The task is not told when one of its child tasks starts a detached task.
@@ -270,8 +270,10 @@ pub fn child_lineage(parent: &View, step: &StepId) -> Result<Option<Lineage>, De
     if header.has_superseded && definition.call.is_some() {
         lineage.ledgers = open_ledgers(parent)?;
     }
-    let repeats_call = definition.replaces.as_ref().is_some_and(|it| it.child.is_some());
-    lineage.repeats_call = own.repeats_call || (repeats_call && !lineage.ledgers.is_empty());
+    lineage.finishes_work = match definition.replaces.as_ref().and_then(|it| it.child.as_ref()) {
+        Some(earlier) => !lineage.ledgers.is_empty() && !has_completed(parent, earlier)?,
+        None => own.finishes_work,
+    };
     if definition.plan.uses.children().is_some_and(|plan| plan.join == Join::None) {
         let has_budget = |(_, lease): &(&TaskId, &LeaseState)| lease.has_budget();
         let budgets = parent.leases()?.into_iter().filter(has_budget).rev();
@@ -280,4 +282,10 @@ pub fn child_lineage(parent: &View, step: &StepId) -> Result<Option<Lineage>, De
         lineage.budgets.truncate(TREE_DEPTH_MAX);
     }
     Ok(Some(lineage).filter(|it| *it != Lineage::default()))
+}
+
+/// Returns true if a task has done all its work, without leaving any to a successor.
+fn has_completed(view: &View, task: &TaskId) -> Result<bool, DecideError> {
+    Ok(matches!(view.get(&view.key_of(task, Key::Header))?, Some(Record::Header(header))
+        if header.state == TaskState::Completed && header.continued().is_none()))
 }

@@ -35,10 +35,10 @@ pub struct Lineage {
     /// The other tasks whose [outstanding effects](crate::state::superseded) it must not repeat.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ledgers: Vec<TaskId>,
-    /// Whether it, or a task above it, repeats an identical call. Its effects do not stand in for
-    /// those that its siblings have inherited.
+    /// Whether it, or a task above it, replaces one that had not completed. Its new effects are the
+    /// rest of that work, and not changed versions of those that its siblings have inherited.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub repeats_call: bool,
+    pub finishes_work: bool,
     /// True until the tasks that it replaces have ended and their effects are in its ledger. No
     /// step starts in the meantime.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -179,7 +179,7 @@ static ALONE: Lineage = Lineage {
     starters: Vec::new(),
     shares_budget: false,
     ledgers: Vec::new(),
-    repeats_call: false,
+    finishes_work: false,
     is_collecting: false,
     has_collected: false,
     superseded: None,
