@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::approvals::{self, StepReads, ask};
 use super::attempts::end_attempt;
-use super::effects::repeats;
+use super::effects::{repeats, undo};
 use super::leases::{self, StartPermit};
 use super::steps::signal;
 use super::steps::transitions::Resolution;
@@ -34,12 +34,13 @@ type Verdict = Result<Option<Decision>, DecideError>;
 
 /// Approvers are asked only about work that the lease allows. Budgets and limits come last, so
 /// that a step reserves nothing unless it starts.
-const CHECKS: [Check; 11] = [
+const CHECKS: [Check; 12] = [
     stop,
     eligibility,
     worker_policy,
     approval,
     lease,
+    undone_receipt,
     repeated_effect,
     new_approval,
     changed_effect,
@@ -196,6 +197,16 @@ fn lease(it: &mut Candidate<'_>) -> Verdict {
             let violation = leases.iter().find_map(|it| it.1.terms.effect_violation(class));
             violation.map_or(Ok(None), |what| effect.reject(format!("it is {what}")))
         }
+    }
+}
+
+/// A step must not run with the receipt of an effect that has been undone.
+fn undone_receipt(it: &mut Candidate<'_>) -> Verdict {
+    match it.stage {
+        Stage::Release { resolution: Resolution::Run { .. }, .. } if it.state.effects > 0 => {
+            undo::drop_undone_receipts(it.view, &it.definition.plan.id)
+        }
+        Stage::Release { .. } | Stage::Claim { .. } | Stage::Intent(_) => Ok(None),
     }
 }
 

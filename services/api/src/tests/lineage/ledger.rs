@@ -362,3 +362,19 @@ async fn a_changed_payment_that_moves_to_an_unchanged_child_is_held_if_that_had_
         assert_eq!(billing.pay("pay", 6).await["do"], instruction);
     }
 }
+
+#[tokio::test]
+async fn a_rerun_does_not_keep_a_receipt_that_its_sender_has_undone() {
+    let mut parent = Function::begin().await;
+    let mut detached = parent.child("book", json!({}), "none").await;
+    detached.pay_with("pay", 5, json!({ "undo": { "uses": "echo", "with": {} } })).await;
+    detached.finish().await;
+    let mut parent = parent.restart().await;
+    assert_eq!(parent.pay("moved", 5).await["do"], "kept");
+    detached.task.ok("own", "stop", json!({ "mode": "undo" })).await;
+    detached.task.run("pay~undo-1", json!({})).await;
+    assert_eq!(parent.task.rewind(json!({ "to": "start" })).await["effects"], json!([]));
+    let mut parent = Function::claim(&parent.task).await;
+    assert_eq!(parent.pay("moved", 5).await["do"], "send");
+    parent.finish().await;
+}

@@ -20,8 +20,8 @@ use crate::rules::tasks::submit::definition_records;
 use crate::state::event::Change;
 use crate::state::hold::{HeldEffect, Hold, HoldReason};
 use crate::state::record::{
-    Confirmation, Definition, Dependent, Effect, EffectStatus, Fork, Key, Phase, Record,
-    StepStatus, StopMode, TaskOutcome, UndoOf, effect_key,
+    Confirmation, Definition, Dependent, Effect, EffectStatus, Fork, Key, NotAppliedReason, Phase,
+    Record, StepStatus, StopMode, TaskOutcome, UndoOf, effect_key,
 };
 use crate::state::view::View;
 use crate::time::Time;
@@ -198,6 +198,43 @@ pub(crate) fn before_rewind(
         steps.values_mut().filter(|step| !step.follows).for_each(|step| step.waits += 1);
     }
     Ok(decision)
+}
+
+/// Returns the effects of some steps that have the receipt of another task, which has undone it
+/// since. A fork keeps the receipts that it has inherited.
+pub(crate) fn undone_elsewhere<'s>(
+    view: &View,
+    steps: &[&'s StepId],
+) -> Result<BTreeMap<(&'s StepId, String), u32>, DecideError> {
+    let mut reused = Vec::new();
+    for step in steps {
+        for (name, effect) in view.effects(step)? {
+            let is_inherited = effect.origin.is_some() && view.meta()?.parent.is_some();
+            if effect.is_confirmed() && (effect.reused_key.is_some() || is_inherited) {
+                let key = effect.key(view.task(), step, &name);
+                reused.push((key, ((*step, name), effect.generation)));
+            }
+        }
+    }
+    let undone = view.undone_keys(reused.iter().map(|(key, _)| key))?;
+    Ok(reused.into_iter().filter(|(key, _)| undone.contains(key)).map(|(_, it)| it).collect())
+}
+
+/// Drops the undone receipts of a step that is about to run, and releases it again.
+pub(crate) fn drop_undone_receipts(
+    view: &View,
+    step: &StepId,
+) -> Result<Option<Decision>, DecideError> {
+    let mut changes = Vec::new();
+    for ((_, name), generation) in undone_elsewhere(view, &[step])? {
+        let (step, how) = (step.clone(), NotAppliedReason::Undone);
+        changes.push(Change::EffectNotApplied { step, name, generation, how });
+    }
+    if changes.is_empty() {
+        return Ok(None);
+    }
+    changes.push(Change::StepReopened { step: step.clone() });
+    Ok(Some(changes.into()))
 }
 
 /// Returns the forks that inherited an effect which a rewind undoes. They keep its receipt.

@@ -220,10 +220,12 @@ fn confirmed_effects(
         }
     }
     view.require(with_effects.iter().map(|step| Key::Effects((*step).clone())))?;
+    let undone = undo::undone_elsewhere(view, &with_effects)?;
     let mut effects = Vec::new();
     for step in with_effects {
         for (name, effect) in view.effects(step)? {
             let undo = match numbered.get(&(step, &name)) {
+                _ if undone.contains_key(&(step, name.clone())) => continue,
                 _ if effect.is_confirmed() => undo::progress(view, step, &effect)?,
                 // Earlier generations remain, although the latest one was not sent.
                 Some(Some(progress)) => *progress,

@@ -88,7 +88,17 @@ pub(super) fn effect_not_applied(view: &mut View, event: &Event) -> Result<(), D
     };
     superseded::remove(view, step, name, *generation)?;
     let (at, how) = (event.at, *how);
-    edit(view, step, name, |effect| effect.status = EffectStatus::NotApplied { at, how })
+    edit(view, step, name, |effect| match effect.is_confirmed() {
+        true => next_generation(effect, at, how),
+        false => effect.status = EffectStatus::NotApplied { at, how },
+    })
+}
+
+/// Makes a confirmed effect one that has yet to be sent, under a new key.
+fn next_generation(effect: &mut Effect, at: Time, how: NotAppliedReason) {
+    effect.generation += 1;
+    (effect.origin, effect.reused_key) = (None, None);
+    effect.status = EffectStatus::NotApplied { at, how };
 }
 
 /// Reuses an effect's receipt for a different request.
@@ -130,9 +140,7 @@ pub(super) fn effect_undone(view: &mut View, of: &UndoOf, at: Time) -> Result<()
     }
     edit(view, &of.step, &of.name, |effect| {
         if effect.is_confirmed() && effect.generation == of.generation {
-            effect.generation += 1;
-            (effect.origin, effect.reused_key) = (None, None);
-            effect.status = EffectStatus::NotApplied { at, how: NotAppliedReason::Undone };
+            next_generation(effect, at, NotAppliedReason::Undone);
         }
     })
 }
@@ -142,9 +150,7 @@ pub(super) fn effect_undone(view: &mut View, of: &UndoOf, at: Time) -> Result<()
 pub(super) fn retire(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideError> {
     update(view, step, |effects| {
         for effect in effects.values_mut().filter(|effect| effect.is_confirmed()) {
-            effect.generation += 1;
-            (effect.origin, effect.reused_key) = (None, None);
-            effect.status = EffectStatus::NotApplied { at, how: NotAppliedReason::NotSent };
+            next_generation(effect, at, NotAppliedReason::NotSent);
         }
     })
 }
@@ -158,9 +164,7 @@ pub(super) fn give_up_receipt(
 ) -> Result<(), DecideError> {
     edit(view, &earlier.step, &earlier.name, |effect| {
         if effect.is_confirmed() && effect.generation == earlier.generation {
-            effect.generation += 1;
-            (effect.origin, effect.reused_key) = (None, None);
-            effect.status = EffectStatus::NotApplied { at, how: NotAppliedReason::NotSent };
+            next_generation(effect, at, NotAppliedReason::NotSent);
         }
     })
 }
