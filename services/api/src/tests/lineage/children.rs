@@ -125,3 +125,15 @@ async fn a_grant_keeps_a_detached_task_within_every_limit_of_its_starter() {
     };
     assert_eq!([limit("usd"), limit("tokens")], [json!(1_750_000), json!(50_000_000)]);
 }
+
+#[tokio::test]
+async fn a_detached_chain_shares_its_own_limit_with_the_tasks_that_it_detaches() {
+    let mut root = Function::start(json!({ "lease": { "limits": { "usd": 100 } } })).await;
+    let own = json!({ "lease": { "limits": { "usd": 1 } } });
+    root.start_task("watch", json!({}), "none", own, json!({})).await;
+    let mut first = Function::claim(&root.task).await;
+    let mut detached = first.child("notify", json!({}), "none").await;
+    let mut third = first.continue_as_new(json!({})).await.continue_as_new(json!({})).await;
+    assert!(detached.spend("a", 0.6).await);
+    assert!(!third.spend("a", 0.6).await);
+}

@@ -68,7 +68,7 @@ pub fn successor(
     // The task is not told when one of its child tasks starts a detached task.
     let is_shared = header.lineage().shares_budget
         || (has_dependents && view.lease()?.is_some_and(LeaseState::has_budget));
-    if lineage.budgets.is_empty() && is_shared {
+    if is_shared && !draws_on_own_chain(view, chain)? {
         lineage.budgets.push(view.task().clone());
     }
     let is_needed = |tasks: &[TaskId]| tasks.contains(view.task());
@@ -101,6 +101,13 @@ pub fn successor(
         prewritten: false,
     };
     Ok(Some(Successor { task: continuation.task.clone(), submission, is_pinned }))
+}
+
+/// Returns true if a task draws on the budget of an earlier generation, which covers its own.
+fn draws_on_own_chain(view: &View, chain: &Chain) -> Result<bool, DecideError> {
+    let Some(owner) = view.header()?.lineage().budgets.last() else { return Ok(false) };
+    Ok(matches!(view.get(&view.key_of(owner, Key::Header))?, Some(Record::Header(header))
+        if header.lineage().chain.as_ref().is_some_and(|it| it.first == chain.first)))
 }
 
 /// Builds the successor's plan from the call's. The task's options stay, unless the code set them.
