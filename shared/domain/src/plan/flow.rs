@@ -56,6 +56,7 @@ impl LimitPlan {
 impl StepPlan {
     /// Copies one kind of limit from a definition. A concurrency limit is passed first.
     pub(super) fn inherit_limit(&mut self, definition: &Self, kind: LimitKind) {
+        self.limits.retain(|it| it.terms.kind() != kind);
         self.limits.extend(definition.limits.iter().filter(|it| it.terms.kind() == kind).cloned());
         self.limits.sort_by_key(|limit| limit.terms.kind() == LimitKind::Rate);
     }

@@ -14,6 +14,7 @@ pub mod flow;
 mod grammar;
 pub mod graph;
 mod lease;
+mod overrides;
 pub mod read;
 mod rules;
 pub mod schema;
@@ -242,6 +243,10 @@ pub struct StepPlan {
     /// How an SDK encoded the input. The server only passes it on to the worker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encoding: Option<String>,
+    /// The options of a function that its caller has set instead of the definition's. They pass to
+    /// its continuations, whose other options follow the deployed code.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub overrides: BTreeSet<String>,
 }
 
 impl StepPlan {
@@ -271,6 +276,7 @@ impl StepPlan {
             priority: None,
             workspace: false,
             encoding: None,
+            overrides: BTreeSet::new(),
         }
     }
 

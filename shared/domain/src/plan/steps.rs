@@ -167,6 +167,9 @@ pub(super) fn read_options(
         definition.apply_to_step(&mut step, |option| fields.has(option));
     }
     check_function(fields, &mut step, faults);
+    if step.function {
+        step.note_overrides(definition.map(HandlerDefinition::step), |option| fields.has(option));
+    }
     super::workspace::restrict(fields, &mut step, faults);
     step
 }

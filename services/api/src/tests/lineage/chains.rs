@@ -208,3 +208,23 @@ async fn lists_and_reports_count_a_chain_once() {
     let total = &first.task.get("/v1/report").await["kinds"][0];
     assert_eq!(json!([total["completed"], total["cost_usd_micros"]]), json!([1, 250_000]));
 }
+
+#[tokio::test]
+async fn a_successor_keeps_the_options_of_its_starter_and_takes_the_others_from_the_code() {
+    let main = json!([{ "id": "main", "uses": "other", "function": true, "retry": 7,
+        "timeout": "1m", "concurrency": { "key": "shop", "max": 1 } }]);
+    let mut function = Function::claim(&super::Scenario::start(main).await).await;
+    for (timeout, millis) in [("1m", 60_000), ("2m", 120_000)] {
+        let worker = json!({ "worker": "w", "queues": ["default"],
+            "handlers": [{ "name": "other" }],
+            "functions": { "other": { "retry": 2, "timeout": timeout } } });
+        function.task.ok("worker", "/v1/workers", worker).await;
+        function = function.continue_as_new(json!({})).await;
+        let main = standfast_domain::ids::StepId::new("main").unwrap();
+        let (engine, id) = (function.task.world.api.engine(), function.task.id());
+        let step = engine.query(&id, |view| Ok(view.definition(&main)?.plan.clone()));
+        let step = step.await.unwrap();
+        assert_eq!((step.retry.max_attempts, step.limits[0].key.as_str()), (7, "shop"));
+        assert_eq!(json!(step.timeout.attempt), json!(standfast_domain::time::Span(millis)));
+    }
+}

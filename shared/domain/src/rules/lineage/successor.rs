@@ -121,6 +121,11 @@ fn plan(
     let is_set = |name: &str| options.explicit.contains(name);
     let called = &children.plan;
     let mut plan = Plan { input: children.input(&call.plan.with), ..called.clone() };
+    if let Some(function) = call.called_by() {
+        let own = &view.definition(function)?.plan;
+        let same = plan.steps.iter_mut().filter(|step| step.uses == own.uses);
+        same.for_each(|step| step.keep_overrides(own));
+    }
     macro_rules! inherit {
         ($($field:ident: $value:expr),*) => {
             $(if !is_set(stringify!($field)) { plan.$field = $value; })*

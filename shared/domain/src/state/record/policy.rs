@@ -99,7 +99,10 @@ impl Definition {
 
 fn has_policy_fields(step: &StepPlan) -> bool {
     let mut below = step.uses.children().into_iter().flat_map(|it| &it.plan.steps);
-    step.waives_approval || !step.defaults.is_empty() || below.any(has_policy_fields)
+    step.waives_approval
+        || !step.defaults.is_empty()
+        || !step.overrides.is_empty()
+        || below.any(has_policy_fields)
 }
 
 impl Record {
