@@ -119,3 +119,32 @@ async fn a_cancellation_lists_the_detached_tasks_of_earlier_generations() {
     assert!(report.contains("keep running") && report.contains(&late.task.task), "{report}");
     assert!(!report.contains(&early.task.task), "{report}");
 }
+
+#[tokio::test]
+async fn a_task_is_cancelled_if_one_that_it_replaces_is_deleted_before_the_collection() {
+    let mut parent = Function::begin().await;
+    let mut child = parent.child("order", json!({}), "all").await;
+    let mut detached = child.child("notify", json!({}), "none").await;
+    detached.pay("pay", 5).await;
+    detached.finish().await;
+    parent.task.rewind(json!({ "to": "start" })).await;
+    detached.expire().await;
+    child.task.complete(&child.claim, json!({})).await;
+    assert!(parent.task.claims_nothing().await);
+    parent.task.assert_state("cancelled").await;
+    let task = parent.task.get("").await.to_string();
+    assert!(task.contains(&format!("task {}, which it had started", detached.task.task)), "{task}");
+}
+
+#[tokio::test]
+async fn a_fork_cannot_rerun_the_child_tasks_of_a_deleted_source() {
+    let mut source = Function::begin().await;
+    let mut child = source.child("settle", json!({}), "all").await;
+    child.pay("pay", 5).await;
+    child.finish().await;
+    source.finish().await;
+    let fork = Function::claim(&source.task.fork(json!({ "from": "settle" })).await).await;
+    assert!(source.purge().await);
+    let response = fork.task.send("own", "POST", "rewind/plan", json!({ "to": "start" })).await;
+    assert!(response.json()["detail"].to_string().contains("has been deleted"));
+}

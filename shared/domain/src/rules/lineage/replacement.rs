@@ -7,6 +7,7 @@ use super::successor::{Records, numbered};
 use crate::error::DecideError;
 use crate::ids::{Principal, StepId, TaskId};
 use crate::plan::Plan;
+use crate::rules::effects::superseded::has_tasks_in_source;
 use crate::rules::fork::Inheritance;
 use crate::state::record::{
     CarriedState, Header, Key, Phase, Record, Restart, Signals, TaskOutcome,
@@ -23,6 +24,18 @@ pub fn replaced_tasks(view: &View) -> Result<Vec<ReplacedTasks>, DecideError> {
         return Ok(Vec::new());
     }
     Ok(view.superseded()?.into_iter().flat_map(|list| list.replaced.clone()).collect())
+}
+
+/// Returns the tasks from which some calls have inherited the results of child tasks.
+pub fn sources_of_calls(view: &View, steps: &[StepId]) -> Result<Vec<TaskId>, DecideError> {
+    view.require_steps(steps)?;
+    let mut sources = Vec::new();
+    for step in steps {
+        if has_tasks_in_source(view, step)? {
+            sources.extend(view.inherited(step)?.map(|it| it.task.clone()));
+        }
+    }
+    Ok(sources)
 }
 
 /// Turns the effects of a replaced task into entries of the ledger that replaces it, each with a

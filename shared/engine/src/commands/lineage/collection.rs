@@ -46,6 +46,9 @@ impl Engine {
             if replaced.is_collected {
                 self.collect_members(task, &replaced, &members, &mut part).await?;
             }
+            if !self.check_collected_tasks(task, &replaced).await? {
+                return Ok(());
+            }
             if replaced.is_stopped && replaced.successor.is_some() {
                 self.carry_back(task, &header, &members, &mut part).await?;
             }

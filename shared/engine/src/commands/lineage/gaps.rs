@@ -1,9 +1,12 @@
 //! Refuses a rewind or fork that could repeat the effects of tasks which no longer exist.
 
+use std::collections::BTreeSet;
+
 use async_recursion::async_recursion as boxed;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::rewind_plan::{RewindPlan, TasksChoice};
+use standfast_domain::rules::lineage::sources_of_calls;
 use standfast_domain::state::record::{Header, Key, Record};
 use standfast_domain::state::superseded::{ParentStep, ReplacedTasks};
 
@@ -11,6 +14,23 @@ use crate::{Engine, EngineError};
 
 /// The most generations that one rewind or fork replaces. It holds all their headers in memory.
 const REPLACED_GENERATIONS_MAX: usize = 10_000;
+
+/// Why the work of some tasks cannot be replaced.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Gap {
+    #[error(
+        "it depends on the budget or the side effects of task {0}, which has been deleted; submit \
+         a new task"
+    )]
+    Owner(TaskId),
+    #[error(
+        "task {0}, which it had started, has been deleted, so its side effects are unknown and \
+         could be repeated; submit a new task"
+    )]
+    Started(TaskId),
+    #[error("more than {REPLACED_GENERATIONS_MAX} generations follow it; use a later one")]
+    Generations,
+}
 
 /// A task to visit, and whether it is known to have been created.
 type Started = (TaskId, bool);
@@ -29,10 +49,32 @@ impl Engine {
             let parent = ParentStep::new(task, &tasks.step);
             replaced.push(ReplacedTasks::in_use(parent, tasks.successor.clone()));
         }
-        let owners = [header.lineage().budgets.as_slice(), &header.lineage().ledgers].concat();
+        let sources = self.query(task, |view| sources_of_calls(view, &plan.withdrawn)).await?;
+        let lineage = header.lineage();
+        let owners = [lineage.budgets.as_slice(), &lineage.ledgers, &sources].concat();
         match self.find_gap(&owners, &replaced).await? {
-            Some(why) => Err(CommandRejection::RewindRefused(why).into()),
+            Some(gap) => Err(CommandRejection::RewindRefused(gap.to_string()).into()),
             None => Ok(()),
+        }
+    }
+
+    /// Cancels a task if tasks that it replaces were deleted after its rewind or fork was accepted.
+    /// Returns false in that case.
+    pub(super) async fn check_collected_tasks(
+        &self,
+        task: &TaskId,
+        replaced: &ReplacedTasks,
+    ) -> Result<bool, EngineError> {
+        // The task's own calls that are kept or adopted do not run again.
+        if !replaced.is_collected || (replaced.round == 0 && replaced.parent.task == *task) {
+            return Ok(true);
+        }
+        match self.find_gap(&[], std::slice::from_ref(replaced)).await? {
+            None | Some(Gap::Generations) => Ok(true),
+            Some(gap) => {
+                self.cancel_as_system(task, format!("it cannot run again: {gap}")).await?;
+                Ok(false)
+            }
         }
     }
 
@@ -42,22 +84,21 @@ impl Engine {
         &self,
         owners: &[TaskId],
         replaced: &[ReplacedTasks],
-    ) -> Result<Option<String>, EngineError> {
-        for owner in owners {
+    ) -> Result<Option<Gap>, EngineError> {
+        let parents = replaced.iter().map(|it| &it.parent.task);
+        for owner in BTreeSet::from_iter(owners.iter().chain(parents)) {
             if self.read_header(owner).await?.is_none() {
-                return Ok(Some(format!(
-                    "it depends on the budget or the side effects of task {owner}, which has been \
-                     deleted; submit a new task"
-                )));
+                return Ok(Some(Gap::Owner(owner.clone())));
             }
         }
         let (mut level, mut generations) = (Vec::<Started>::new(), 0);
-        for ReplacedTasks { parent, successor, .. } in replaced {
+        for ReplacedTasks { parent, successor, round, .. } in replaced {
             if let Some(successor) = successor {
                 self.start_successor(&parent.task).await?;
                 level.push((successor.clone(), true));
             } else {
-                level.extend(self.started_by(&parent.task, vec![parent.step.clone()]).await?);
+                let steps = vec![parent.step.clone()];
+                level.extend(self.started_by(&parent.task, steps, *round > 0).await?);
             }
         }
         while !level.is_empty() {
@@ -67,10 +108,7 @@ impl Engine {
             {
                 let Some(Record::Header(header)) = record else {
                     if was_created {
-                        return Ok(Some(format!(
-                            "task {task}, which it had started, has been deleted, so its side \
-                             effects are unknown and could be repeated; submit a new task"
-                        )));
+                        return Ok(Some(Gap::Started(task)));
                     }
                     continue;
                 };
@@ -84,9 +122,7 @@ impl Engine {
                 }
             }
             if generations >= REPLACED_GENERATIONS_MAX {
-                return Ok(Some(format!(
-                    "more than {REPLACED_GENERATIONS_MAX} generations follow it; use a later one"
-                )));
+                return Ok(Some(Gap::Generations));
             }
         }
         Ok(None)
@@ -97,22 +133,25 @@ impl Engine {
         for chunk in 0.. {
             let order = self.read(task, &[Key::Order(chunk)]).await?;
             let Some(Record::Names(steps)) = order.into_values().flatten().next() else { break };
-            found.extend(self.started_by(task, steps).await?);
+            found.extend(self.started_by(task, steps, false).await?);
         }
         Ok(found)
     }
 
-    /// Returns the current tasks of these steps. Withdrawn calls are in a ledger already.
+    /// Returns the current tasks of these steps. Withdrawn calls are in a ledger already, unless
+    /// they are `being_collected`.
     async fn started_by(
         &self,
         task: &TaskId,
         steps: Vec<StepId>,
+        being_collected: bool,
     ) -> Result<Vec<Started>, EngineError> {
         let keys = Vec::from_iter(steps.into_iter().map(Key::Step));
         let mut found = Vec::new();
         for (key, record) in self.read(task, &keys).await? {
             let (Key::Step(step), Some(Record::Step(state))) = (key, record) else { continue };
-            let Some(children) = state.children.as_ref().filter(|_| !state.is_withdrawn()) else {
+            let is_due = being_collected || !state.is_withdrawn();
+            let Some(children) = state.children.as_ref().filter(|_| is_due) else {
                 continue;
             };
             // Other child tasks are deleted only with their parent.
