@@ -5,6 +5,7 @@ mod chains;
 mod children;
 mod ledger;
 mod retention;
+mod status;
 
 use serde_json::{Value, json};
 

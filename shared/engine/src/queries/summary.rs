@@ -94,15 +94,15 @@ impl TaskSummary {
         }
     }
 
-    /// Returns the number of active steps according to the header.
-    fn expected(&self) -> usize {
+    /// Returns true once it has as many held and active steps as the header counts. A step that has
+    /// settled since it was read must not end the search for a hold.
+    fn is_complete(&self) -> bool {
         let header = &self.records.header;
-        match header.phase {
-            Phase::Ended { .. } => 0,
-            Phase::Main | Phase::Closing { .. } | Phase::Undoing { .. } | Phase::Finally { .. } => {
-                (header.active + header.waiting + header.blocked) as usize
-            }
-        }
+        let is_held = |it: &&ActiveStep| matches!(it.state.status, StepStatus::Held { .. });
+        let holds = (header.waiting + header.blocked) as usize;
+        matches!(header.phase, Phase::Ended { .. })
+            || (self.active_steps.len() >= holds + header.active as usize
+                && self.active_steps.iter().filter(is_held).count() >= holds)
     }
 
     fn add_steps(&mut self, names: &[StepId], records: &mut RecordMap) {
@@ -158,8 +158,7 @@ pub(crate) async fn summarize_tasks(
         let wanting: Vec<usize> = (0..summaries.len())
             .filter(|at| {
                 let summary = &summaries[*at];
-                chunk < summary.records.header.order_chunks
-                    && summary.active_steps.len() < summary.expected()
+                chunk < summary.records.header.order_chunks && !summary.is_complete()
             })
             .collect();
         if wanting.is_empty() {
@@ -214,9 +213,12 @@ async fn read_active_steps(
     let found = read_records(engine, &wants).await?;
     for ((at, names), mut records) in wanting.iter().zip(&names).zip(found) {
         let summary = &mut summaries[*at];
-        // A small task's header, read together with its steps, agrees with them.
+        // A small task's header, read together with its steps, agrees with them, unless it counts
+        // steps that were added after their names had been read.
+        let known = summary.records.header.order_chunks;
         if names.len() * 2 + 2 <= BATCH_MAX
             && let Some(Record::Header(header)) = records.remove(&Key::Header)
+            && (header.order_chunks == known || chunks.end <= known)
         {
             summary.records.header = header;
             if let Some(Record::Gate(gate)) = records.remove(&Key::Gate) {
