@@ -6,10 +6,10 @@ use async_trait::async_trait;
 use serde_json::{Value, json};
 use standfast_brokers::in_process::InProcessBroker;
 use standfast_domain::commit::{Commit, IndexChange, IndexScope, Scope};
-use standfast_domain::ids::{Partition, TaskId};
-use standfast_domain::rules::TimerKind;
+use standfast_domain::ids::{Partition, Principal, TaskId};
+use standfast_domain::rules::{Command, TimerKind};
 use standfast_domain::state::index::{TIMERS, TimerEntry};
-use standfast_domain::state::record::{Key, Record, TaskState};
+use standfast_domain::state::record::{Key, Record, StopMode, TaskState};
 use standfast_domain::time::Time;
 use standfast_engine::ports::StoreError;
 use standfast_stores::redb::RedbStore;
@@ -167,5 +167,31 @@ async fn a_task_that_changes_during_its_removal_is_kept() {
     store.hook.resume.notify_one();
     until_timers(&world, &task, 0).await;
     assert!(world.header(&task).await.is_some() && world.output(&task, "run").await.is_some());
+    world.shut_down().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reused_key_does_not_start_from_the_cached_records_of_the_deleted_task() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut world = TestInstallation::open(directory.path()).await;
+    let mut leased = family("1s");
+    leased["lease"] = json!({ "limits": { "usd": 1 } });
+    let task = world.submit(leased.clone()).await.unwrap();
+    world.wait_for_state(&task, &[TaskState::Completed]).await;
+    let scope = Scope::Task(task.clone());
+    let interrupted = world.engine.new_commit(scope).remove(Key::Header.field());
+    world.engine.commit_raw(interrupted).await.unwrap();
+    // This command reads the records that the deletion has yet to remove.
+    let stop = Command::Stop { reason: None, mode: StopMode::Halt };
+    assert!(world.engine.execute(&task, stop, Principal::system(), Vec::new()).await.is_err());
+    world.start_scheduler();
+    until_timers(&world, &task, 0).await;
+
+    leased["retention"] = json!("1h");
+    leased["steps"] = json!([{ "id": "go", "uses": "signal", "with": { "name": "go" } }]);
+    assert_eq!(world.submit_keyed(leased).await.unwrap(), (task.clone(), true));
+    let gate = world.gate(&task).await;
+    assert!(gate.is_leased && !gate.closed, "{gate:?}");
+    world.wait_verified(&task, TaskState::Waiting).await;
     world.shut_down().await;
 }

@@ -137,3 +137,33 @@ async fn a_detached_chain_shares_its_own_limit_with_the_tasks_that_it_detaches()
     assert!(detached.spend("a", 0.6).await);
     assert!(!third.spend("a", 0.6).await);
 }
+
+#[tokio::test]
+async fn a_step_restarts_the_tasks_that_it_can_no_longer_adopt() {
+    let child = json!({ "kind": "test", "steps": [{ "id": "work", "uses": "echo" }] });
+    let steps = json!([{ "id": "fan", "uses": "task", "with": { "plan": child } }]);
+    let task = super::Scenario::start(steps).await;
+    task.idle().await;
+    let first = task.claim("work").await;
+    task.ok("own", "detach", json!({ "step": "fan" })).await;
+    task.complete(&first, json!({})).await;
+    let preview = task.rewind(json!({ "to": "fan", "all_tasks": "adopt" })).await;
+    assert_eq!(preview["tasks"][0]["choice"], "stop");
+    task.run("work", json!({})).await;
+    task.assert_state("completed").await;
+}
+
+#[tokio::test]
+async fn a_lease_can_be_renewed_while_its_task_waits_for_a_child_to_end() {
+    let child = json!({ "kind": "test", "steps": [{ "id": "work", "uses": "echo" }] });
+    let fan = json!({ "id": "fan", "uses": "task", "on_stop": "wait", "with": { "plan": child } });
+    let lease = json!({ "lease": { "limits": { "usd": 1 } } });
+    let task = super::Scenario::start_with(json!([fan]), lease).await;
+    task.idle().await;
+    task.ok("own", "stop", json!({})).await;
+    task.assert_state("cancelling").await;
+    let renewal = json!({ "action": "renew", "lease": { "limits": { "usd": 5 } } });
+    task.ok("own", "lease", renewal).await;
+    task.run("work", json!({})).await;
+    task.assert_state("cancelled").await;
+}
