@@ -242,11 +242,18 @@ pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
 
 /// Describes what the tasks of a rewound step have done.
 fn consequences(tasks: &RewoundTasks) -> impl Iterator<Item = String> {
-    let (step, RewoundTasks { effects, cancelled, .. }) = (text::plain(&tasks.step), tasks);
+    let RewoundTasks { step, open, effects, cancelled, choice, .. } = tasks;
+    let step = text::plain(step);
     let kept = format!("keep        their side effects ({effects}): will not be repeated");
     let stopped =
         format!("cancelled   {cancelled} of them; only a rewind to `{step}` reruns those");
-    (*effects > 0).then_some(kept).into_iter().chain((*cancelled > 0).then_some(stopped))
+    let running = format!(
+        "warning     {open} of them keep running, and the rerun can repeat their later effects"
+    );
+    let keeps_running = *open > 0 && *choice != TasksChoice::Stop;
+    [(*effects > 0, kept), (*cancelled > 0, stopped), (keeps_running, running)]
+        .into_iter()
+        .filter_map(|(applies, line)| applies.then_some(line))
 }
 
 #[cfg(test)]
