@@ -117,6 +117,15 @@ class StartCommand(StartTest):
         self.serve()
         self.assertTrue(self.start("countdown", "left=2", "--wait")[0].endswith('"liftoff"'))
 
+        first = self.start("countdown", "left=2")[0]
+
+        def output_of(command: str, *arguments: str) -> str:
+            line = [PROGRAM, command, first, *arguments]
+            return subprocess.check_output(line, cwd=self.server.folder.name, text=True).strip()
+
+        self.assertEqual(output_of("result"), '"liftoff"')
+        self.assertEqual(json.loads(output_of("status", "--json"))["lineage"]["generation"], 3)
+
     def test_without_a_terminal_nothing_is_approved(self) -> None:
         self.define_payment("piped")
         self.assertIn("approve", self.start("piped", "cents=5", "--wait", code=4)[0])

@@ -141,14 +141,18 @@ async fn a_detached_chain_shares_its_own_limit_with_the_tasks_that_it_detaches()
 #[tokio::test]
 async fn a_step_restarts_the_tasks_that_it_can_no_longer_adopt() {
     let child = json!({ "kind": "test", "steps": [{ "id": "work", "uses": "echo" }] });
-    let steps = json!([{ "id": "fan", "uses": "task", "with": { "plan": child } }]);
-    let task = super::Scenario::start(steps).await;
-    task.idle().await;
-    let first = task.claim("work").await;
-    task.ok("own", "detach", json!({ "step": "fan" })).await;
-    task.complete(&first, json!({})).await;
-    let preview = task.rewind(json!({ "to": "fan", "all_tasks": "adopt" })).await;
-    assert_eq!(preview["tasks"][0]["choice"], "stop");
+    let fan =
+        json!({ "id": "fan", "uses": "task", "on_stop": "detach", "with": { "plan": child } });
+    let check = json!({ "id": "check", "uses": "echo", "on_failure": "fail" });
+    let task = super::Scenario::start(json!([check, fan])).await;
+    let (check, work) = (task.claim("check").await, task.claim("work").await);
+    let failed = json!({ "status": "failed", "class": "permanent", "message": "no" });
+    task.complete(&check, failed).await;
+    task.assert_state("failed").await;
+    task.complete(&work, json!({})).await;
+    let preview = task.rewind(json!({ "all_tasks": "adopt" })).await;
+    assert_eq!(preview["tasks"][0]["choice"], "stop", "{preview}");
+    task.run("check", json!({})).await;
     task.run("work", json!({})).await;
     task.assert_state("completed").await;
 }
