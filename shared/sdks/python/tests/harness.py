@@ -25,9 +25,9 @@ T = TypeVar("T")
 os.environ["no_proxy"] = "127.0.0.1"
 
 
-def until(what: str, poll: Callable[[], T | None]) -> T:
+def until(what: str, poll: Callable[[], T | None], seconds: float = PATIENCE_SECONDS) -> T:
     """Polls for something that another process does."""
-    end = time.monotonic() + PATIENCE_SECONDS
+    end = time.monotonic() + seconds
     while time.monotonic() < end:
         if found := poll():
             return found

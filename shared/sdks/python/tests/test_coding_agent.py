@@ -116,7 +116,9 @@ class CodingAgent(unittest.TestCase):
 
     def approve(self, task: str, start: Any) -> str:
         """Checks the evidence, approves the push, and returns the pushed commit."""
-        item = until("the approval", lambda: next(iter(self.client.inbox()), None))
+        # The agent first creates a virtual environment and installs packages into it.
+        seconds = 4 * PATIENCE_SECONDS
+        item = until("the approval", lambda: next(iter(self.client.inbox()), None), seconds)
         self.assertEqual(item["hold"]["reason"], "approval", item)
         self.assertEqual(item["question"]["asked"]["input"]["files"], ["slugify.py"])
         self.assertEqual(self.git("branch", "--list", "agent/*"), "")
