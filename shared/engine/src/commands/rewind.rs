@@ -97,7 +97,9 @@ pub(crate) async fn execute_rewind(
     request: RewindRequest,
 ) -> Result<RewindOutcome, EngineError> {
     if let Some(header) = engine.read_header(task).await?
-        && (header.children > 0 || header.lineage.is_some())
+        && (header.children > 0
+            || header.lineage.is_some()
+            || engine.query(task, |view| Ok(view.meta()?.forked_from.is_some())).await?)
     {
         let preview = Command::Rewind(Box::new(RewindRequest { digest: None, ..request.clone() }));
         let refusal = change_task(engine, caller, task, preview).await.err();
