@@ -376,13 +376,15 @@ async fn a_kept_idempotent_step_does_not_send_its_request_after_another_rewind()
 #[tokio::test]
 async fn a_decision_about_the_payment_of_another_planned_step_does_not_cover_the_replacement() {
     for answer in ["send_also", "keep"] {
-        let task = Scenario::start(json!([step("order", &[]), step("fee", &["gate"]),
-            { "id": "gate", "uses": "signal", "with": { "name": "fee" } },
-        ]))
-        .await;
+        let gate = json!({ "id": "gate", "uses": "signal", "needs": ["start"],
+            "with": { "name": "fee" } });
+        let steps = [step("start", &[]), step("order", &["start"]), gate, step("fee", &["gate"])];
+        let task = Scenario::start(json!(steps)).await;
+        task.run("start", json!({})).await;
         task.add("order", json!([step("pay_1", &[])])).await;
         task.pay("pay_1", 5).await;
-        task.rewind(json!({ "to": "order" })).await;
+        task.rewind(json!({ "to": "start" })).await;
+        task.run("start", json!({})).await;
         let order = task.claim("order").await;
         task.ok("own", "signals", json!({ "name": "fee" })).await;
         task.add("fee", json!([step("pay_fee", &[])])).await;

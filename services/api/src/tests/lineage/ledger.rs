@@ -309,7 +309,7 @@ async fn a_decision_in_a_task_that_a_rewind_has_kept_does_not_cover_its_replacem
     assert_eq!(kept.pay("pay", 6).await["do"], "ended");
     kept.task.answer("own", "pay", "keep").await;
     kept.task.pay("pay", 6).await;
-    let mut replacement = parent.child("settle", json!({ "n": 2 }), "all").await;
+    let mut replacement = parent.child("other", json!({ "n": 2 }), "all").await;
     assert_eq!(replacement.pay("pay", 6).await["do"], "ended");
 }
 
@@ -357,7 +357,7 @@ async fn a_changed_payment_that_moves_to_an_unchanged_child_is_held_if_that_had_
             false => billing.suspend().await,
         }
         let mut parent = parent.restart().await;
-        let _order = parent.child("order", json!({ "n": 1 }), "all").await;
+        parent.child("order", json!({ "n": 1 }), "all").await.finish().await;
         let mut billing = parent.child("billing", json!({ "n": 2 }), "all").await;
         assert_eq!(billing.pay("pay", 6).await["do"], instruction);
     }
