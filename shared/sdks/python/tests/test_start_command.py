@@ -119,12 +119,14 @@ class StartCommand(StartTest):
 
         first = self.start("countdown", "left=2")[0]
 
-        def output_of(command: str, *arguments: str) -> str:
-            line = [PROGRAM, command, first, *arguments]
-            return subprocess.check_output(line, cwd=self.server.folder.name, text=True).strip()
+        def output_of(*command: str) -> str:
+            line, folder = [PROGRAM, *command, first], self.server.folder.name
+            return subprocess.check_output(line, cwd=folder, stderr=subprocess.STDOUT, text=True)
 
-        self.assertEqual(output_of("result"), '"liftoff"')
+        self.assertEqual(output_of("result").strip(), '"liftoff"')
         self.assertEqual(json.loads(output_of("status", "--json"))["lineage"]["generation"], 3)
+        self.assertIn('"liftoff"', output_of("run", "--resume"))
+        self.assertIn("one generation of a chain", output_of("effects"))
 
     def test_without_a_terminal_nothing_is_approved(self) -> None:
         self.define_payment("piped")

@@ -5,6 +5,7 @@ use standfast_protocol::problem::ProblemKind;
 use standfast_sdk::{Client, Error};
 
 use crate::failure::CliError;
+use crate::{output, text};
 
 /// Limits the search, because a chain may be very long or still growing.
 const HOPS_MAX: usize = 1_000;
@@ -36,6 +37,25 @@ pub async fn name_successor<T>(
 pub async fn latest_generation(client: &Client, task: &str) -> String {
     let lineage = client.get(task).await.ok().and_then(|view| view.lineage);
     lineage.and_then(|it| it.latest).unwrap_or_else(|| task.to_owned())
+}
+
+/// Returns the task to follow after one that has ended with this output, if it has continued.
+pub async fn next_to_follow(client: &Client, task: &str, output: Option<&Value>) -> Option<String> {
+    let next = successor(output?)?;
+    // An idempotency key may name a long chain, whose earlier generations have expired.
+    let latest = latest_generation(client, task).await;
+    Some(if latest == task { next.to_owned() } else { latest })
+}
+
+/// Tells the reader of one generation's records where the job has continued.
+pub async fn note_latest_generation(client: &Client, task: &str) {
+    let latest = latest_generation(client, task).await;
+    if latest != task {
+        output::note(&format!(
+            "this is one generation of a chain; the latest is task {}",
+            text::plain(&latest)
+        ));
+    }
 }
 
 /// Returns the ID of the next task, if a task with this output continued as new.

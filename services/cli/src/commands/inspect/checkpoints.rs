@@ -5,6 +5,7 @@ use standfast_protocol::checkpoints::{CheckpointPage, CheckpointQuery, Checkpoin
 use standfast_protocol::limits::PAGE_LIMIT_MAX;
 use standfast_sdk::Client;
 
+use crate::commands::control::continuation::note_latest_generation;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -34,6 +35,7 @@ pub struct CheckpointsArgs {
 pub async fn execute(args: CheckpointsArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let all = all_checkpoints(&connection.client, &args.task).await?;
+    note_latest_generation(&connection.client, &args.task).await;
     connection.close().await;
     match args.json {
         true => output::json(&CheckpointPage { checkpoints: all, next_cursor: None })?,

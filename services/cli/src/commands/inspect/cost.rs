@@ -6,6 +6,7 @@ use standfast_protocol::leases::LeaseView;
 use standfast_protocol::limits::PAGE_LIMIT_MAX;
 use standfast_protocol::steps::{StepQuery, StepView};
 
+use crate::commands::control::continuation::note_latest_generation;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -67,6 +68,7 @@ pub async fn execute(args: CostArgs) -> Result<Exit, CliError> {
             break;
         }
     }
+    note_latest_generation(&connection.client, &args.task).await;
     connection.close().await;
     if args.json {
         output::json(&TaskCost { lease, steps })?;

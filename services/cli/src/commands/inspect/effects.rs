@@ -5,6 +5,7 @@ use standfast_protocol::limits::PAGE_LIMIT_MAX;
 use standfast_protocol::task_effects::{EffectPage, EffectQuery, EffectView};
 use standfast_sdk::Client;
 
+use crate::commands::control::continuation::note_latest_generation;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -38,6 +39,7 @@ pub async fn execute(args: EffectsArgs) -> Result<Exit, CliError> {
         true => None,
         false => connection.client.explain(&args.task).await?.below,
     };
+    note_latest_generation(&connection.client, &args.task).await;
     connection.close().await;
     match args.json {
         true => output::json(&EffectPage { effects: all, next_cursor: None })?,

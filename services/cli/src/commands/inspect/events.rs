@@ -5,6 +5,7 @@ use standfast_protocol::events::{EventQuery, EventView};
 use standfast_protocol::limits::PAGE_LIMIT_MAX;
 use standfast_sdk::Client;
 
+use crate::commands::control::continuation::note_latest_generation;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -45,6 +46,7 @@ pub async fn execute(args: EventsArgs) -> Result<Exit, CliError> {
     } else {
         once(&connection.client, &args.task, after, args.json).await?;
     }
+    note_latest_generation(&connection.client, &args.task).await;
     connection.close().await;
     Ok(Exit::Completed)
 }

@@ -9,6 +9,7 @@ use standfast_protocol::logs::{LogPage, LogQuery};
 use standfast_protocol::steps::{StepState, StepView};
 use standfast_sdk::Client;
 
+use crate::commands::control::continuation::note_latest_generation;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -59,6 +60,7 @@ pub async fn execute(mut args: LogsArgs) -> Result<Exit, CliError> {
         Some(step) => reader.show(&connection.client.step(&args.task, step).await?).await?,
         None => reader.show_all().await?,
     }
+    note_latest_generation(&connection.client, &args.task).await;
     connection.close().await;
     Ok(Exit::Completed)
 }

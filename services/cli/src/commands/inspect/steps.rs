@@ -4,6 +4,7 @@ use clap::Args;
 use standfast_protocol::holds::HoldClass;
 use standfast_protocol::steps::{StepPage, StepState, StepView};
 
+use crate::commands::control::continuation::note_latest_generation;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -37,6 +38,7 @@ pub async fn execute(args: StepsArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let all = all_steps(&connection.client, &args.task).await?;
     let idle = connection.embedded.is_some() && all.iter().any(can_progress);
+    note_latest_generation(&connection.client, &args.task).await;
     connection.close().await;
     if idle {
         output::note(&args.server.idle_note(Some(&args.task)));

@@ -8,6 +8,7 @@ use standfast_domain::ids::{Principal, TaskId};
 use standfast_protocol::tasks::{TaskQuery, TaskState, TaskView};
 use standfast_sdk::Client;
 
+use crate::commands::control::continuation::next_to_follow;
 use crate::commands::start::submit::submit;
 use crate::commands::start::warnings;
 use crate::connect::{self, ApiConnection, ServerArgs, principal};
@@ -210,7 +211,8 @@ impl RunCommand<'_> {
         Ok(())
     }
 
-    /// Follows the task and prints its outcome. With `fresh`, all of its events are shown.
+    /// Follows the task and its continuations, and prints the outcome. With `fresh`, all events are
+    /// shown.
     async fn follow_to_end(
         &self,
         connection: &ApiConnection,
@@ -218,18 +220,26 @@ impl RunCommand<'_> {
         screen: &ProgressDisplay,
         fresh: bool,
     ) -> Result<Exit, CliError> {
-        let watch = FollowOptions {
-            client: &connection.client,
-            task,
-            is_new: fresh,
-            wait_for_people: self.args.wait_for_people,
-            prompts: Prompts {
-                unattended: self.args.yes,
-                ..Prompts::of_terminal(&self.style, self.args.json)
-            },
-            style: self.style,
+        let (client, mut task) = (&connection.client, task.to_owned());
+        let ended = loop {
+            let watch = FollowOptions {
+                client,
+                task: &task,
+                is_new: fresh,
+                wait_for_people: self.args.wait_for_people,
+                prompts: Prompts {
+                    unattended: self.args.yes,
+                    ..Prompts::of_terminal(&self.style, self.args.json)
+                },
+                style: self.style,
+            };
+            let ended = follow(&watch, screen).await?;
+            let output = ended.result.as_ref().map(|result| &result.output);
+            match next_to_follow(client, &task, output).await {
+                Some(next) => task = next,
+                None => break ended,
+            }
         };
-        let ended = follow(&watch, screen).await?;
         self.show(connection, &ended).await?;
         Ok(ended.exit)
     }

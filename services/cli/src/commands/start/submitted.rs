@@ -5,7 +5,7 @@ use std::time::Duration;
 use standfast_protocol::tasks::SubmitResponse;
 use standfast_sdk::Client;
 
-use crate::commands::control::continuation::{latest_generation, successor};
+use crate::commands::control::continuation::next_to_follow;
 use crate::connect::{ServerArgs, WAIT_RETRY_TIMEOUT, connect_to};
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -47,12 +47,11 @@ pub async fn follow(
     let mut task = task.to_owned();
     loop {
         let ended = follow_generation(client, &task, is_new, options).await?;
-        let Some(next) = ended.result.as_ref().and_then(|result| successor(&result.output)) else {
-            return Ok(ended);
-        };
-        // An idempotency key may name a long chain, whose earlier generations have expired.
-        let latest = latest_generation(client, &task).await;
-        task = if latest == task { next.to_owned() } else { latest };
+        let output = ended.result.as_ref().map(|result| &result.output);
+        match next_to_follow(client, &task, output).await {
+            Some(next) => task = next,
+            None => return Ok(ended),
+        }
     }
 }
 
