@@ -1,7 +1,7 @@
 // A chain of continuations is one job, for handles and in the test kit.
 
 import { existsSync, writeFileSync } from "node:fs";
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import {
   App,
   Client,
@@ -194,4 +194,24 @@ test("a caller's lease keeps the definition's approvals and thresholds", async (
   const child = app.task("guarded", pay, { lease: { approve: ["irreversible"] } });
   const parent = app.task("parent", () => child(undefined, { lease: { approve: [] } }));
   await expect(runTask(parent)).rejects.toThrow("would wait forever");
+});
+
+test("a handle lists the effects of all generations", async () => {
+  const app = rig.app();
+  const pay = app.step("pay_page", async ({ n }: { n: number }) => n, { effect: "irreversible" });
+  const job = app.task("paying", async ({ n }: { n: number }): Promise<number> => {
+    await pay({ n });
+    return n < 3 ? continueAsNew({ n: n + 1 }) : n;
+  });
+  rig.serve(app);
+  const task = await job.start({ n: 1 });
+  await task.result();
+  const effects = await task.effects();
+  expect(effects.map(({ receipt }) => receipt)).toEqual([1, 2, 3]);
+  expect(effects.at(-1)?.task).toBe((await task.status()).id);
+
+  const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
+  expect(await task.effects({ generations: 1 })).toMatchObject([{ receipt: 3 }]);
+  expect(warn).toHaveBeenCalledWith(expect.stringContaining("omit those of"));
+  warn.mockRestore();
 });

@@ -13,6 +13,8 @@ type Started = Pick<Schemas["Submitted"], "id" | "created">;
 /** A reader that is more generations behind skips to the current one. Each takes a few requests. */
 const GENERATIONS_BEHIND_MAX = 100;
 
+type Effect = Schemas["EffectView"] & { task?: string };
+
 /** A hold as the caller has seen it. An item of the inbox is one too. */
 export type Held = Pick<Schemas["InboxItem"], "task" | "hold" | "question">;
 
@@ -154,11 +156,29 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
     return this.#client.answer(held, answer, more);
   }
 
-  /** Lists the current generation's side effects, with their requests and receipts. */
-  async effects(): Promise<Schemas["EffectView"][]> {
-    const effects: Schemas["EffectView"][] = [];
-    for await (const effect of this.#client.effects(await this.#latest())) effects.push(effect);
-    return effects;
+  /**
+   * Lists the job's side effects, oldest first, with their requests and receipts. Those of another
+   * generation than the handle's own name their `task`. Warns if it omits earlier generations.
+   */
+  async effects({ generations = GENERATIONS_BEHIND_MAX } = {}): Promise<Effect[]> {
+    const pages: Effect[][] = [];
+    let task: string | undefined = await this.#latest();
+    while (task && pages.length < generations) {
+      const view: Schemas["TaskView"] | undefined = await this.#find(task);
+      if (!view) break;
+      const page: Effect[] = [];
+      for await (const effect of this.#client.effects(task)) {
+        page.push(task === this.id ? effect : { ...effect, task });
+      }
+      pages.unshift(page);
+      task = view.lineage?.previous ?? undefined;
+    }
+    if (task) {
+      console.warn(
+        `the effects of task ${this.id} omit those of ${task} and earlier generations, which were deleted or exceed \`generations\``,
+      );
+    }
+    return pages.flat();
   }
 
   /** Returns what a cancellation would stop, undo and leave in place. */
