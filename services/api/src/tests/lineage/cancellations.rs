@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Function, call};
+use super::{Function, Scenario, call};
 
 impl Function {
     /// Cancels this running function as an operator.
@@ -101,4 +101,50 @@ async fn an_outstanding_cancellation_passes_to_a_fork_and_to_an_outer_rewind() {
     let fork = second.task.fork(json!({ "from": "0" })).await;
     Function::claim(&fork).await.assert_starts_cancelled("notify").await;
     first.restart().await.assert_starts_cancelled("notify").await;
+}
+
+#[tokio::test]
+async fn the_latest_start_of_a_call_decides_whether_it_stays_cancelled() {
+    let mut parent = Function::begin().await;
+    parent.assert_starts_running("notify").await;
+    let mut parent = parent.restart().await;
+    let mut second = parent.child("notify", json!({}), "none").await;
+    second.pay("pay", 5).await;
+    second.cancel().await;
+    let mut parent = parent.restart().await;
+    parent.assert_starts_cancelled("notify").await;
+
+    parent.task.rewind(json!({ "to": "notify" })).await;
+    Function::claim(&parent.task).await.assert_starts_running("notify").await;
+    parent.restart().await.assert_starts_running("notify").await;
+}
+
+#[tokio::test]
+async fn an_outer_rewind_finds_one_cancellation_however_often_it_was_repeated() {
+    let mut first = Function::begin().await;
+    let mut second = first.continue_as_new(json!({})).await;
+    second.mark("start").await;
+    second.child("notify", json!({}), "none").await.cancel().await;
+    for _ in 0..2 {
+        second = second.restart().await;
+        second.assert_starts_cancelled("notify").await;
+    }
+    second.finish().await;
+    let mut first = first.restart().await;
+    first.assert_starts_cancelled("notify").await;
+    first.assert_starts_running("twin").await;
+}
+
+#[tokio::test]
+async fn a_chain_that_a_planned_step_had_detached_stays_cancelled() {
+    let main = json!([{ "id": "main", "uses": "other", "function": true }]);
+    let watch = json!({ "id": "watch", "uses": "task", "join": "none", "needs": ["a"],
+        "with": { "plan": { "kind": "test", "steps": main } } });
+    let task = Scenario::start(json!([{ "id": "a", "uses": "echo" }, watch])).await;
+    task.run("a", json!({})).await;
+    Function::claim(&task).await.continue_as_new(json!({})).await.cancel().await;
+    task.rewind(json!({ "to": "a" })).await;
+    task.run("a", json!({})).await;
+    assert!(task.claims_nothing().await);
+    task.assert_state("completed").await;
 }

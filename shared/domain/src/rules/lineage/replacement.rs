@@ -10,7 +10,8 @@ use crate::plan::Plan;
 use crate::rules::effects::superseded::has_tasks_in_source;
 use crate::rules::fork::Inheritance;
 use crate::state::record::{
-    CarriedState, Header, Key, Phase, Record, Restart, Signals, TaskOutcome,
+    CarriedState, ChildPosition, Header, Key, ParentLink, Phase, Record, Restart, Signals,
+    TaskOutcome,
 };
 use crate::state::superseded::{
     CancelledTask, ReceiptLocation, ReplacedTasks, Sender, SupersededEffect, start_digest,
@@ -97,11 +98,18 @@ pub fn carried_back(last: &View, rewound: &View) -> Result<(CarriedState, Record
 pub fn collect_cancellations(task: &View) -> Result<Vec<CancelledTask>, DecideError> {
     let listed = task.outstanding_cancellations()?.into_iter();
     let own = listed.filter(|(_, ledger)| ledger.is_none()).map(|(entry, _)| entry.clone());
-    Ok(own.chain(cancellation_of(task)?).collect())
+    let mut found = Vec::from_iter(own);
+    if let Some((cancelled, link)) = cancellation_of(task)?.filter(|(_, it)| it.item.is_none()) {
+        // If its step has started another task since, that one has reversed or repeated it.
+        let next = ChildPosition { start: link.position.start + 1, ..link.position.clone() };
+        let is_latest = task.get(&task.key_of(&next.task(link.parent()), Key::Header))?.is_none();
+        found.extend(is_latest.then_some(cancelled));
+    }
+    Ok(found)
 }
 
-/// Describes a task that a step has started and a person has cancelled.
-fn cancellation_of(task: &View) -> Result<Option<CancelledTask>, DecideError> {
+/// Describes a task that a step has started and a person has cancelled, in any generation.
+fn cancellation_of(task: &View) -> Result<Option<(CancelledTask, &ParentLink)>, DecideError> {
     let Some(stop) = task.gate()?.stop.filter(|stop| stop.by != Principal::system()) else {
         return Ok(None);
     };
@@ -110,14 +118,16 @@ fn cancellation_of(task: &View) -> Result<Option<CancelledTask>, DecideError> {
     let Some(Record::Meta(meta)) = task.get(&task.key_of(first, Key::Meta))? else {
         return Ok(None);
     };
-    Ok(meta.parent.as_ref().map(|link| CancelledTask {
+    let Some(link) = &meta.parent else { return Ok(None) };
+    let cancelled = CancelledTask {
         task: first.clone(),
         step: link.position.step.clone(),
         start_sha256: start_digest(&meta.kind, &meta.input),
         by: stop.by,
         reason: stop.reason,
         revivable_from: stop.at.max(restartable_from(header)),
-    }))
+    };
+    Ok(Some((cancelled, link)))
 }
 
 /// Returns the earliest time of a rewind that replaces a task. Clocks may go back, so the rewind
@@ -148,7 +158,7 @@ impl ChildRestart {
 }
 
 /// Decides how the replacement of a child task starts, unless its `plan` has another kind or input.
-/// `restart` is that of its parent.
+/// `earlier` is that task, or its last generation. `restart` is that of its parent.
 pub fn child_restart(
     earlier: &View,
     plan: &Plan,
@@ -156,11 +166,12 @@ pub fn child_restart(
     restart: Option<&Restart>,
 ) -> Result<Option<ChildRestart>, DecideError> {
     let (header, meta) = (earlier.header()?, earlier.meta()?);
-    if meta.kind != plan.kind || meta.input != plan.input {
-        return Ok(None);
+    if let Some((cancelled, _)) = cancellation_of(earlier)? {
+        let is_same = cancelled.start_sha256 == start_digest(&plan.kind, &plan.input);
+        return Ok(is_same.then(|| ChildRestart::after(cancelled, step, restart)));
     }
-    if let Some(cancelled) = cancellation_of(earlier)? {
-        return Ok(Some(ChildRestart::after(cancelled, step, restart)));
+    if meta.parent.is_none() || meta.kind != plan.kind || meta.input != plan.input {
+        return Ok(None);
     }
     let is_restarted = restart.is_some_and(|it| it.at >= restartable_from(header));
     let has_failed = matches!(header.phase, Phase::Ended { ending: TaskOutcome::Failed, .. });

@@ -65,7 +65,9 @@ impl View {
             return Ok(Vec::new());
         }
         let definition = self.definition(step)?;
-        let is_start = definition.call.is_some() && !definition.is_call(CallKind::Continue);
+        let is_start = definition.call.is_some()
+            && !definition.is_call(CallKind::Continue)
+            && definition.plan.with.get("each").is_none();
         let Some(children) = definition.plan.uses.children().filter(|_| is_start) else {
             return Ok(Vec::new());
         };

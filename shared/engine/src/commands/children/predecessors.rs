@@ -81,9 +81,17 @@ pub(super) async fn predecessors(
     let mut found = Vec::new();
     for (parent, next, item) in candidates.into_iter().rev().chain([(task, position.clone(), item)])
     {
+        let known = found.len();
         for start in 1..next.start {
             let before = ChildPosition { start, ..next.clone() }.task(parent);
-            if has_item(engine, &before, item, is_call).await? && !found.contains(&before) {
+            let view = engine.view(&before, &[Key::Header, Key::Meta]).await?;
+            let (Ok(header), Ok(meta)) = (view.header(), view.meta()) else { continue };
+            if is_call && header.lineage().superseded.is_some() {
+                // The ledger has collected it, together with the starts before it.
+                found.truncate(known);
+            } else if meta.parent.as_ref().is_some_and(|it| it.item.as_ref() == item)
+                && !found.contains(&before)
+            {
                 found.push(before);
             }
         }
@@ -126,7 +134,8 @@ pub(super) async fn inherit(
     // The nearest predecessor with the same input decides, unless the ledger knows more about it.
     let (nearest, mut how) = (predecessors.last(), None);
     if let Some(task) = nearest.filter(|task| cancelled.is_none_or(|it| it.task != **task)) {
-        how = match engine.query(task, |view| child_restart(view, plan, step, restart)).await {
+        let last = engine.latest_task(task).await?;
+        how = match engine.query(&last, |view| child_restart(view, plan, step, restart)).await {
             Err(EngineError::Refused(CommandRejection::TaskNotFound(_))) => None,
             how => how?,
         };
@@ -187,17 +196,4 @@ async fn with_results_of(
         blobs.link_workspace(task, child).await.map_err(StoreError::from)?;
     }
     Ok(all)
-}
-
-/// Returns true if a child task exists, was started for this item, and has not been collected.
-async fn has_item(
-    engine: &Engine,
-    task: &TaskId,
-    item: Option<&Value>,
-    is_call: bool,
-) -> Result<bool, EngineError> {
-    let view = engine.view(task, &[Key::Header, Key::Meta]).await?;
-    let (Ok(header), Ok(meta)) = (view.header(), view.meta()) else { return Ok(false) };
-    let is_collected = is_call && header.lineage().superseded.is_some();
-    Ok(!is_collected && meta.parent.as_ref().is_some_and(|parent| parent.item.as_ref() == item))
 }

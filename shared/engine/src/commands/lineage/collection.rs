@@ -117,7 +117,9 @@ impl Engine {
         let mut have_ended = true;
         for (member, header) in &members.tasks {
             let is_open = !header.state.is_final();
-            let has_work = header.effects + header.children > 0 || header.has_superseded;
+            let has_work = header.effects + header.children > 0
+                || header.has_superseded
+                || header.state == TaskState::Cancelled;
             let is_marked = header.lineage().chain.is_some()
                 || (replaced.is_collected && has_work)
                 || (is_open && !header.is_child);
