@@ -148,3 +148,18 @@ async fn a_fork_cannot_rerun_the_child_tasks_of_a_deleted_source() {
     let response = fork.task.send("own", "POST", "rewind/plan", json!({ "to": "start" })).await;
     assert!(response.json()["detail"].to_string().contains("has been deleted"));
 }
+
+#[tokio::test]
+async fn a_task_that_expires_after_the_collection_does_not_stop_the_rerun() {
+    let mut parent = Function::begin().await;
+    let mut child = parent.child("order", json!({}), "all").await;
+    let mut detached = child.child("notify", json!({}), "none").await;
+    detached.pay("pay", 5).await;
+    detached.finish().await;
+    child.finish().await;
+    let mut parent = parent.restart().await;
+    detached.expire().await;
+    let mut child = parent.child("order", json!({}), "all").await;
+    let mut again = child.child("notify", json!({}), "none").await;
+    assert_ne!(again.pay("pay", 5).await["do"], "send");
+}

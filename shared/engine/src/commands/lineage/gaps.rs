@@ -65,8 +65,13 @@ impl Engine {
         task: &TaskId,
         replaced: &ReplacedTasks,
     ) -> Result<bool, EngineError> {
-        // The task's own calls that are kept or adopted do not run again.
-        if !replaced.is_collected || (replaced.round == 0 && replaced.parent.task == *task) {
+        // Kept and adopted calls do not run again. A restarted child task also reads tasks that
+        // earlier rewinds have replaced, and whose effects are in a ledger already.
+        let was_checked = match replaced.parent.task == *task {
+            true => replaced.round > 0,
+            false => self.query(task, |view| Ok(view.meta()?.forked_from.is_some())).await?,
+        };
+        if !replaced.is_collected || !was_checked {
             return Ok(true);
         }
         match self.find_gap(&[], std::slice::from_ref(replaced)).await? {
