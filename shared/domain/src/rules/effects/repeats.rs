@@ -304,6 +304,9 @@ fn takes_place_of(
     if view.step(step)?.round > 1 && earlier.sender.is_none() {
         return Ok(false); // it already existed beside the earlier one
     }
+    if view.names(&Key::Order(0))?.len() == 1 {
+        return Ok(true); // one function, or one step, has added all others
+    }
     let steps = view.definitions()?.into_iter().filter(|it| it.step_group() == StepGroup::Main);
     let adders = BTreeMap::from_iter(steps.map(|it| (&it.plan.id, it.added_by.as_ref())));
     let planned_step_of = |step| {
@@ -314,10 +317,7 @@ fn takes_place_of(
     Ok(match planned_step_of(&earlier.step) {
         Some(planned) => planned_step_of(step) == Some(planned),
         // The earlier step belongs to the source of a fork.
-        None => {
-            view.definition(step)?.added_by.is_none()
-                || adders.values().filter(|it| it.is_none()).count() == 1
-        }
+        None => view.definition(step)?.added_by.is_none(),
     })
 }
 
