@@ -207,11 +207,11 @@ test("a handle lists the effects of all generations", async () => {
   const task = await job.start({ n: 1 });
   await task.result();
   const effects = await task.effects();
-  expect(effects.map(({ receipt }) => receipt)).toEqual([1, 2, 3]);
+  expect(effects.map(({ receipt }) => receipt?.value)).toEqual([1, 2, 3]);
   expect(effects.at(-1)?.task).toBe((await task.status()).id);
 
   const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
-  expect(await task.effects({ generations: 1 })).toMatchObject([{ receipt: 3 }]);
+  expect(await task.effects({ generations: 1 })).toMatchObject([{ receipt: { value: 3 } }]);
   expect(warn).toHaveBeenCalledWith(expect.stringContaining("omit those of"));
   warn.mockRestore();
 });
