@@ -228,3 +228,33 @@ async fn a_successor_keeps_the_options_of_its_starter_and_takes_the_others_from_
         assert_eq!(json!(step.timeout.attempt), json!(standfast_domain::time::Span(millis)));
     }
 }
+
+#[tokio::test]
+async fn a_cancellation_undoes_the_generations_that_rewinds_have_replaced() {
+    for continues_again in [true, false] {
+        let undo = || json!({ "undo": { "uses": "echo", "with": {} } });
+        let mut first = Function::begin().await;
+        first.pay_with("a", 1, undo()).await;
+        let mut second = first.continue_as_new(json!({})).await;
+        second.pay_with("b", 2, undo()).await;
+        let mut third = second.continue_as_new(json!({})).await;
+        third.pay_with("c", 3, undo()).await;
+        third.suspend().await;
+        let mut current = first.restart().await;
+        current.pay_with("a", 1, undo()).await;
+        if continues_again {
+            current = current.continue_as_new(json!({})).await;
+            assert_eq!(current.pay_with("b", 2, undo()).await["do"], "kept");
+        }
+        current.suspend().await;
+        let preview = first.task.get("stop-plan?mode=undo").await.to_string();
+        assert_eq!(preview.matches(r#""fate":"undone""#).count(), 3, "{preview}");
+        first.task.ok("own", "stop", json!({ "mode": "undo" })).await;
+        for step in ["a~undo-1", "c~undo-1", "b~undo-1"] {
+            first.task.run(step, json!({})).await;
+        }
+        current.task.assert_state("cancelled").await;
+        assert!(first.task.claims_nothing().await);
+        third.task.assert_state("cancelled").await;
+    }
+}

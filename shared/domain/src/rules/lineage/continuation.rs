@@ -65,7 +65,7 @@ pub fn awaited_generation(view: &View) -> Result<Option<TaskId>, DecideError> {
         && header.undo_open == 0
         && view.next_to_undo()?.is_none()
         && undo::awaited_children(view)?.is_none();
-    let next = header.lineage().chain.as_ref().and_then(|chain| chain.awaited().cloned());
+    let next = header.lineage().chain.as_ref().and_then(|chain| chain.awaited());
     Ok(if is_own_done && has_generations_to_undo(view)? { next } else { None })
 }
 
@@ -78,7 +78,8 @@ pub(crate) fn has_generations_to_undo(view: &View) -> Result<bool, DecideError> 
 
 pub(super) fn undo_generation(view: &View) -> Result<Decision, DecideError> {
     let header = view.header()?;
-    if !header.state.is_final() || header.continued().is_none() || view.gate()?.reopened_for_undo {
+    let is_current = header.continued().is_none() && header.lineage().superseded.is_none();
+    if !header.state.is_final() || is_current || view.gate()?.reopened_for_undo {
         return Ok(Decision::unchanged());
     }
     let reason = "its continuation was cancelled with `undo`".to_owned();

@@ -13,7 +13,7 @@ use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::rules::decision::Decision;
 use crate::state::event::{Change, Collected, LineageChange};
-use crate::state::record::{CarriedState, ContinuationStage, Key, Phase, Record};
+use crate::state::record::{CarriedState, Chain, ContinuationStage, Key, Phase, Record};
 use crate::state::superseded::{CancelledTask, ParentStep, SupersededEffect};
 use crate::state::view::View;
 use crate::time::Time;
@@ -38,8 +38,8 @@ pub enum LineageCommand {
     Supersede(TaskId, u32),
     /// Undo the effects of an earlier generation.
     UndoGeneration,
-    /// This generation is undone. The other is the next with effects to undo.
-    GenerationUndone(TaskId, Option<TaskId>),
+    /// This generation is undone. It leads to these others, the next one last.
+    GenerationUndone(TaskId, Vec<TaskId>),
     /// Keep an ended task until this time.
     Retain(Time),
     /// The child tasks of a step have read these versions of data sources.
@@ -79,9 +79,13 @@ pub(crate) fn decide(view: &View, command: &LineageCommand) -> Result<Decision, 
             .is_none()
             .then(|| LineageChange::Superseded { by: by.clone(), round: *round }),
         LineageCommand::UndoGeneration => return continuation::undo_generation(view),
-        LineageCommand::GenerationUndone(task, next) => (awaited_generation(view)?.as_ref()
-            == Some(task))
-        .then(|| LineageChange::GenerationUndone { next: next.clone() }),
+        LineageCommand::GenerationUndone(task, further) => {
+            let mut pending = lineage.chain.as_ref().map(Chain::pending).unwrap_or_default();
+            pending.pop();
+            pending.extend_from_slice(further);
+            (awaited_generation(view)?.as_ref() == Some(task))
+                .then_some(LineageChange::GenerationUndone { pending })
+        }
         LineageCommand::Retain(until) => header
             .remove_at
             .filter(|at| at < until)

@@ -50,13 +50,14 @@ pub fn successor(
     };
     let options = call.call.as_ref().and_then(|it| it.continuation.as_deref());
     let options = options.cloned().unwrap_or_default();
-    let has_undo = header.undo_top > 0 || has_undo_below;
+    let has_undo = header.undo_top > 0 || has_undo_below || !chain.replaced.is_empty();
     let mut lineage = Lineage {
         chain: Some(Chain {
             generation: chain.generation + 1,
             previous: Some(view.task().clone()),
             cost_usd_micros: header.chain_cost_usd_micros(),
             undo_next: has_undo.then(|| view.task().clone()).or(chain.undo_next.clone()),
+            replaced: Vec::new(),
             ..chain.clone()
         }),
         budgets: header.lineage().budgets.clone(),

@@ -44,7 +44,7 @@ pub enum LineageChange {
     /// A rewind has withdrawn a call that the code no longer makes.
     CallRemoved { call: StepId },
     /// An earlier generation is undone.
-    GenerationUndone { next: Option<TaskId> },
+    GenerationUndone { pending: Vec<TaskId> },
     /// Other tasks still need its records.
     RetentionExtended { until: Time },
     /// The child tasks of a step have read these versions of data sources, since these times.

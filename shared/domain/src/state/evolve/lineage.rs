@@ -45,8 +45,8 @@ pub(super) fn changed(view: &mut View, change: &LineageChange) -> Result<(), Dec
         LineageChange::CallRemoved { call } => {
             view.edit_lineage(|it| it.removed_call = Some(call.clone()))
         }
-        LineageChange::GenerationUndone { next } => {
-            edit_chain(view, |chain| chain.undone = Some(Undone { next: next.clone() }))
+        LineageChange::GenerationUndone { pending } => {
+            edit_chain(view, |chain| chain.undone = Some(Undone { pending: pending.clone() }))
         }
         LineageChange::RetentionExtended { until } => {
             view.edit_header(|header| header.remove_at = Some(*until))
@@ -78,6 +78,7 @@ fn sealed(view: &mut View) -> Result<(), DecideError> {
             created_at,
             cost_usd_micros: 0,
             undo_next: None,
+            replaced: Vec::new(),
             undone: None,
         });
         if let Some(continuation) = &mut it.continuation {
@@ -99,7 +100,10 @@ fn carried(view: &mut View, state: &CarriedState) -> Result<(), DecideError> {
         lease.spent.add(&state.spent);
         lease.calls.extend(state.calls.clone());
     })?;
-    edit_chain(view, |chain| chain.cost_usd_micros += state.cost_usd_micros)?;
+    edit_chain(view, |chain| {
+        chain.cost_usd_micros += state.cost_usd_micros;
+        chain.replaced.extend(state.replaced.clone());
+    })?;
     if let Some(carried) = &state.signals {
         let mut signals = view.signals()?;
         // A signal that returns from a successor may be older than those that stayed here.

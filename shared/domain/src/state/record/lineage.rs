@@ -77,6 +77,9 @@ pub struct Chain {
     /// The nearest earlier generation with effects that can be undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo_next: Option<TaskId>,
+    /// For each rewind of this generation, the latest replaced one that may have effects to undo.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced: Vec<TaskId>,
     /// How far a cancellation has undone the earlier generations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undone: Option<Undone>,
@@ -85,14 +88,24 @@ pub struct Chain {
 /// The progress of undoing earlier generations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Undone {
-    /// The next one to undo; `None` once all are.
-    pub next: Option<TaskId>,
+    /// The next one to undo is last. Each leads to [further ones](Chain::to_undo).
+    pub pending: Vec<TaskId>,
 }
 
 impl Chain {
-    /// Returns the nearest earlier generation that a cancellation has yet to undo.
-    pub fn awaited(&self) -> Option<&TaskId> {
-        self.undone.as_ref().map_or(&self.undo_next, |undone| &undone.next).as_ref()
+    /// Returns the generations that are undone after this one, the first of them last.
+    pub fn to_undo(&self) -> Vec<TaskId> {
+        self.undo_next.iter().chain(&self.replaced).cloned().collect()
+    }
+
+    /// Like [`Self::to_undo`], without those that a cancellation has undone already.
+    pub fn pending(&self) -> Vec<TaskId> {
+        self.undone.as_ref().map_or_else(|| self.to_undo(), |undone| undone.pending.clone())
+    }
+
+    /// Returns the next generation that a cancellation has to undo.
+    pub fn awaited(&self) -> Option<TaskId> {
+        self.pending().pop()
     }
 }
 
@@ -169,6 +182,9 @@ pub struct CarriedState {
     /// Former owners, who cannot approve where the owner may not.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub former_owners: Vec<Principal>,
+    /// An addition to [`Chain::replaced`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaced: Option<TaskId>,
 }
 
 /// The lineage of a task that is alone in its job.
@@ -205,6 +221,13 @@ impl Header {
         let has_successor =
             continuation.as_ref().is_some_and(|it| it.stage == ContinuationStage::Started);
         chain.is_none() || (!has_successor && superseded.is_none())
+    }
+
+    /// Returns false if a generation, its child tasks and those that it has replaced have nothing
+    /// to undo.
+    pub fn may_have_undo(&self) -> bool {
+        let chain = self.lineage().chain.as_ref();
+        self.undo_top > 0 || self.children > 0 || chain.is_some_and(|it| !it.replaced.is_empty())
     }
 
     /// Returns the cost of the task and of its earlier generations, in micro-dollars.

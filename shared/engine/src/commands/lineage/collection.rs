@@ -9,7 +9,7 @@ use standfast_domain::rules::lineage::{
     Collection, LineageCommand, carried_back, collect_cancellations, collect_effects,
     replaced_tasks,
 };
-use standfast_domain::state::record::{Header, Key, TaskState};
+use standfast_domain::state::record::{CarriedState, Header, Key, TaskState};
 use standfast_domain::state::superseded::ReplacedTasks;
 use standfast_domain::state::view::View;
 
@@ -136,8 +136,8 @@ impl Engine {
         Ok(have_ended)
     }
 
-    /// Gives a rewound generation the usage and the unread signals of its successors. If a person
-    /// cancelled those while the rewind was being confirmed, it is cancelled too.
+    /// Gives a rewound generation the usage, unread signals and undos of its successors. If a
+    /// person cancelled those while the rewind was being confirmed, it is cancelled too.
     async fn carry_back(
         &self,
         task: &TaskId,
@@ -145,10 +145,10 @@ impl Engine {
         members: &Members,
         part: &mut Collection,
     ) -> Result<(), EngineError> {
-        let chain = header.lineage().chain.as_ref();
-        let Some((last, _)) = chain.and_then(|chain| members.last_generation(&chain.first)) else {
+        let Some(first) = header.lineage().chain.as_ref().map(|chain| &chain.first) else {
             return Ok(());
         };
+        let Some(last) = members.last_generation(first, |_| true) else { return Ok(()) };
         let own = self.view(task, &[Key::Header, Key::Gate, Key::Lease, Key::Signals]).await?;
         let read = |view: &View| Ok((carried_back(view, &own)?, view.gate()?.stop));
         let ((carried, payloads), stop) = self.query(last, read).await?;
@@ -156,7 +156,8 @@ impl Engine {
             let command = Command::Stop { reason: stop.reason, mode: stop.mode };
             self.execute(task, command, stop.by, Vec::new()).await?;
         }
-        part.carried = Some(carried);
+        let replaced = members.last_generation(first, Header::may_have_undo).cloned();
+        part.carried = Some(CarriedState { replaced, ..carried });
         part.records.extend(payloads);
         Ok(())
     }

@@ -5,7 +5,7 @@ use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::rules::Submission;
 use standfast_domain::rules::lineage::{LineageCommand, Successor, awaited_generation, successor};
 use standfast_domain::state::index::CHAINS;
-use standfast_domain::state::record::{ContinuationStage, Header};
+use standfast_domain::state::record::{ContinuationStage, Header, Lineage};
 
 use crate::ports::StoreError;
 use crate::runtime::creation::prewrite_records;
@@ -121,10 +121,28 @@ impl Engine {
             if header.as_ref().is_some_and(|header| !header.state.is_final()) {
                 return Ok(()); // its end continues this task
             }
-            let next = header.and_then(|it| it.lineage().chain.as_ref()?.undo_next.clone());
-            self.command_lineage(task, LineageCommand::GenerationUndone(earlier, next)).await?;
+            let further = match &header {
+                Some(header) => self.undone_after(header).await?,
+                None => Vec::new(),
+            };
+            self.command_lineage(task, LineageCommand::GenerationUndone(earlier, further)).await?;
         }
         Ok(())
+    }
+
+    /// Returns the generations that are undone after one, the first of them last. Replaced ones
+    /// end where they branch off, because the rewound generation leads to the earlier ones.
+    async fn undone_after(&self, header: &Header) -> Result<Vec<TaskId>, EngineError> {
+        let Lineage { chain: Some(chain), superseded, .. } = header.lineage() else {
+            return Ok(Vec::new());
+        };
+        if let (Some(_), Some(earlier)) = (superseded, &chain.undo_next) {
+            let earlier = self.read_header(earlier).await?;
+            if earlier.is_none_or(|it| it.lineage().superseded != *superseded) {
+                return Ok(chain.replaced.clone());
+            }
+        }
+        Ok(chain.to_undo())
     }
 
     /// Returns the latest of the earlier generations that a cancellation with `undo` reopens, and
@@ -133,14 +151,13 @@ impl Engine {
         &self,
         header: &Header,
     ) -> Result<(Vec<(TaskId, Header)>, bool), EngineError> {
-        let next = |header: &Header| header.lineage().chain.as_ref()?.undo_next.clone();
-        let (mut found, mut earlier) = (Vec::new(), next(header));
-        while let Some(task) = earlier {
-            let Some(header) = self.read_header(&task).await? else { break };
+        let (mut found, mut pending) = (Vec::new(), self.undone_after(header).await?);
+        while let Some(task) = pending.pop() {
+            let Some(header) = self.read_header(&task).await? else { continue };
             if found.len() == GENERATIONS_LISTED_MAX {
                 return Ok((found, true));
             }
-            earlier = next(&header);
+            pending.extend(self.undone_after(&header).await?);
             found.push((task, header));
         }
         Ok((found, false))

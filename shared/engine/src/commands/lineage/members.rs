@@ -21,14 +21,21 @@ pub(super) struct Members {
 }
 
 impl Members {
-    /// Returns the last generation of a chain.
-    pub fn last_generation(&self, first: &TaskId) -> Option<&(TaskId, Header)> {
+    /// Returns the last generation of a chain that `is_wanted` selects.
+    pub fn last_generation(
+        &self,
+        first: &TaskId,
+        is_wanted: fn(&Header) -> bool,
+    ) -> Option<&TaskId> {
         let generation = |header: &Header| {
             let chain = header.lineage().chain.as_ref();
             chain.filter(|chain| chain.first == *first).map(|chain| chain.generation)
         };
-        let generations = self.tasks.iter().filter(|(_, header)| generation(header).is_some());
-        generations.max_by_key(|(_, header)| generation(header))
+        let generations = self
+            .tasks
+            .iter()
+            .filter(|(_, header)| generation(header).is_some() && is_wanted(header));
+        generations.max_by_key(|(_, header)| generation(header)).map(|(task, _)| task)
     }
 }
 
