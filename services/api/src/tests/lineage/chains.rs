@@ -258,3 +258,31 @@ async fn a_cancellation_undoes_the_generations_that_rewinds_have_replaced() {
         third.task.assert_state("cancelled").await;
     }
 }
+
+#[tokio::test]
+async fn a_generation_with_an_uncertain_effect_is_not_replaced_until_that_is_resolved() {
+    let mut first = Function::begin().await;
+    let mut second = first.continue_as_new(json!({})).await;
+    second.call("pay", json!(5), json!({}), json!({})).await;
+    let claim = second.task.claim("pay").await;
+    second.task.report(&claim, "effects/pay", json!({ "class": "irreversible" })).await;
+    let failed = json!({ "status": "failed", "class": "retryable", "message": "timed out" });
+    second.task.complete(&claim, failed).await;
+    let rewind = first.task.send("own", "POST", "rewind/plan", json!({ "to": "start" })).await;
+    assert!(rewind.json()["detail"].to_string().contains("uncertain"), "{}", rewind.json());
+    second.task.answer("own", "pay", "happened").await;
+    first.task.rewind(json!({ "to": "start" })).await;
+}
+
+#[tokio::test]
+async fn a_later_generation_is_not_forked_once_the_earlier_ones_are_undone() {
+    let mut first = Function::begin().await;
+    first.pay_with("a", 1, json!({ "undo": { "uses": "echo", "with": {} } })).await;
+    let mut second = first.continue_as_new(json!({})).await;
+    second.suspend().await;
+    first.task.ok("own", "stop", json!({ "mode": "undo" })).await;
+    first.task.run("a~undo-1", json!({})).await;
+    second.task.assert_state("cancelled").await;
+    let fork = first.task.send("own", "POST", "forks", json!({})).await.json();
+    assert!(fork["detail"].to_string().contains("--from 0"), "{fork}");
+}

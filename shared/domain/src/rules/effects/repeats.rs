@@ -87,12 +87,19 @@ pub(crate) fn hold_repeat(
         (None, Some(task)) => format!("{task}/{}", earlier.step),
         (None, None) => earlier.step.to_string(),
     };
-    let message = format!(
+    let mut message = format!(
         "effect `{name}` may repeat an earlier run: step `{sender}` {} `{}` with {} request",
         if earlier.receipt.is_some() { "sent" } else { "may have sent" },
         earlier.name,
         if new.has_request_of(&earlier) { "the same" } else { "a different" },
     );
+    if earlier.receipt.is_none() {
+        message += &format!(
+            ". No response was stored: check the target system for key {}, and answer `keep` only \
+             if it happened",
+            earlier.key
+        );
+    }
     let (name, key) = (name.to_owned(), earlier.key.clone());
     let request_sha256 = Some(request_sha256.to_owned());
     Ok(Some(Hold {

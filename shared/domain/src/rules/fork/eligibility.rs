@@ -6,7 +6,7 @@ use crate::plan::{Fault, Plan, StepPlan, Uses};
 use crate::state::ceiling::Ceiling;
 use crate::state::record::Header;
 
-/// Rejects a fork that could repeat effects which only other generations of its source know.
+/// Rejects a fork that could repeat, or rely on, effects which only other generations know.
 pub fn require_known_effects(source: &Header, has_new_plan: bool) -> Result<(), CommandRejection> {
     let lineage = source.lineage();
     let why = match (&lineage.superseded, &lineage.chain) {
@@ -14,6 +14,11 @@ pub fn require_known_effects(source: &Header, has_new_plan: bool) -> Result<(), 
         (None, Some(chain)) if has_new_plan && chain.generation > 1 => format!(
             "a new plan could repeat the side effects of earlier generations; change only the \
              input, or fork task {} with `--from`",
+            chain.first
+        ),
+        (None, Some(chain)) if chain.generation > 1 && chain.undone.is_some() => format!(
+            "it relies on side effects of earlier generations, which have been undone; fork task \
+             {} with `--from 0`",
             chain.first
         ),
         _ => return Ok(()),

@@ -35,6 +35,17 @@ pub(crate) enum Gap {
 /// A task to visit, and whether it is known to have been created.
 type Started = (TaskId, bool);
 
+/// Rejects the replacement of a generation that waits for a finding about one of its effects.
+fn require_known_outcomes((task, header): (TaskId, Header)) -> Result<(), CommandRejection> {
+    if header.effects_unresolved == 0 || (header.blocked == 0 && !header.state.is_final()) {
+        return Ok(());
+    }
+    Err(CommandRejection::RewindRefused(format!(
+        "its continuation {task} has an uncertain side effect; resolve that first: standfast \
+         explain {task}"
+    )))
+}
+
 impl Engine {
     /// Rejects a rewind unless all tasks that it replaces or depends on exist.
     #[boxed]
@@ -44,6 +55,9 @@ impl Engine {
         header: &Header,
         plan: &RewindPlan,
     ) -> Result<(), EngineError> {
+        if header.continued().is_some() {
+            require_known_outcomes(self.latest_generation(task, header).await?)?;
+        }
         let mut replaced = Vec::new();
         for tasks in plan.tasks.iter().filter(|it| it.choice != TasksChoice::Adopt) {
             let parent = ParentStep::new(task, &tasks.step);
