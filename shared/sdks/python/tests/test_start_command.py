@@ -128,6 +128,28 @@ class StartCommand(StartTest):
         self.assertIn('"liftoff"', output_of("run", "--resume"))
         self.assertIn("one generation of a chain", output_of("effects"))
 
+    def test_the_first_id_of_a_chain_reaches_its_pending_approval(self) -> None:
+        @self.app.step(effect="irreversible", approval=True)
+        async def pay_last_page() -> str:
+            return "paid"
+
+        @self.app.task
+        async def pages(left: int) -> str:
+            if left:
+                await continue_as_new(left - 1)
+            return await pay_last_page()
+
+        self.serve()
+        first = self.start("pages", "left=2")[0]
+
+        def output_of(*command: str) -> str:
+            line, folder = [PROGRAM, *command, first], self.server.folder.name
+            return subprocess.check_output(line, cwd=folder, stderr=subprocess.STDOUT, text=True)
+
+        output_of("approve", "--wait", "--yes")
+        self.assertEqual(output_of("result").strip(), '"paid"')
+        self.assertIn("pay_last_page", output_of("explain"))
+
     def test_without_a_terminal_nothing_is_approved(self) -> None:
         self.define_payment("piped")
         self.assertIn("approve", self.start("piped", "cents=5", "--wait", code=4)[0])

@@ -6,6 +6,7 @@ use standfast_protocol::questions::{AnswerBody, Question};
 use standfast_protocol::tasks::TaskState;
 
 use super::approve::find_question;
+use super::continuation::latest_target;
 use crate::confirm;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
@@ -66,8 +67,9 @@ pub struct AnswerArgs {
 
 /// Sends the answer and prints the resulting state.
 pub async fn execute(args: AnswerArgs) -> Result<Exit, CliError> {
-    let (task, step) = split(&args.held);
     let connection = connect(&args.server, IfMissing::Refuse).await?;
+    let target = latest_target(&connection.client, &args.held).await;
+    let (task, step) = split(&target);
     let mut request = AnswerBody {
         always: false,
         receipt: args.receipt.as_deref().map(|text| json("receipt", text)).transpose()?,
@@ -81,7 +83,7 @@ pub async fn execute(args: AnswerArgs) -> Result<Exit, CliError> {
     let (mut task, mut step) = (task.to_owned(), step.map(str::to_owned));
     if names_what && request.digest.is_none() {
         let question =
-            find_question(&connection.client, &args.held, &args.server, &request.answer).await?;
+            find_question(&connection.client, &target, &args.server, &request.answer).await?;
         if !confirm(&question, &request, args.yes)? {
             return Ok(Exit::Completed);
         }

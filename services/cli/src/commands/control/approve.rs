@@ -12,6 +12,7 @@ use standfast_protocol::tasks::TaskState;
 use standfast_sdk::Client;
 
 use super::answer::print_answered;
+use super::continuation::latest_target;
 use crate::confirm;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
@@ -110,7 +111,8 @@ async fn decide(
     if args.wait && connection.embedded.is_none() {
         wait_for_approval(client, &args.target).await?;
     }
-    let question = find_question(client, &args.target, &args.server, answer).await?;
+    let target = latest_target(client, &args.target).await;
+    let question = find_question(client, &target, &args.server, answer).await?;
     let card = questions::lines(&question, &OutputStyle::for_stdout());
     card.iter().for_each(|line| output::note(line));
     let (answer, digest) = (answer.to_owned(), digest(&question)?);
@@ -123,14 +125,16 @@ async fn decide(
 
 /// Waits until an approval is pending, or the task is blocked or has ended.
 async fn wait_for_approval(client: &Client, target: &str) -> Result<(), CliError> {
-    let (task, step) = split(target);
     loop {
+        let latest = latest_target(client, target).await;
+        let (task, step) = split(&latest);
         let state = client.get(task).await?.state;
         let is_pending = match step.filter(|step| !step.is_empty()) {
             Some(step) => client.question(task, step).await.is_ok(),
             None => !pending_approvals(client, vec![task.to_owned()]).await?.is_empty(),
         };
-        if is_pending || state == TaskState::Blocked || state.is_ended() {
+        let has_ended = state.is_ended() && latest_target(client, target).await == latest;
+        if is_pending || state == TaskState::Blocked || has_ended {
             return Ok(());
         }
         tokio::time::sleep(WAIT_INTERVAL).await;

@@ -39,6 +39,14 @@ pub async fn latest_generation(client: &Client, task: &str) -> String {
     lineage.and_then(|it| it.latest).unwrap_or_else(|| task.to_owned())
 }
 
+/// Replaces a `TASK` with its latest generation. A `TASK/STEP` names one generation's step.
+pub async fn latest_target(client: &Client, target: &str) -> String {
+    match target.contains('/') {
+        true => target.to_owned(),
+        false => latest_generation(client, target).await,
+    }
+}
+
 /// Returns the task to follow after one that has ended with this output, if it has continued.
 pub async fn next_to_follow(client: &Client, task: &str, output: Option<&Value>) -> Option<String> {
     let next = successor(output?)?;

@@ -14,6 +14,7 @@ use standfast_protocol::tasks::{TaskState, TaskView};
 use standfast_sdk::Client;
 
 use super::approve::open_children;
+use super::continuation::latest_target;
 use super::rewind_plan;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
@@ -79,7 +80,8 @@ pub async fn execute(args: RetryArgs) -> Result<Exit, CliError> {
 
 /// Returns the task afterwards, and each retried step as `TASK/STEP`.
 async fn retry(client: &Client, args: &RetryArgs) -> Result<(TaskView, Vec<String>), CliError> {
-    let (id, step) = values::split(&args.target);
+    let target = latest_target(client, &args.target).await;
+    let (id, step) = values::split(&target);
     let mut task = client.get(id).await?;
     let step = match step {
         Some("") => return Err(CliError::usage("expected a step ID after `/`")),

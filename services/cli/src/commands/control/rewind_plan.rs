@@ -242,11 +242,12 @@ pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
 
 /// Describes what the tasks of a rewound step have done.
 fn consequences(tasks: &RewoundTasks) -> impl Iterator<Item = String> {
-    let RewoundTasks { step, open, effects, cancelled, choice, .. } = tasks;
-    let step = text::plain(step);
-    let kept = format!("keep        their side effects ({effects}): will not be repeated");
-    let stopped =
-        format!("cancelled   {cancelled} of them; only a rewind to `{step}` reruns those");
+    let RewoundTasks { open, effects, cancelled, choice, .. } = tasks;
+    let kept = format!("keep        their side effects ({effects}): not repeated, unless undone");
+    let stopped = format!(
+        "cancelled   {cancelled} of them; with the same input they stay cancelled, unless the \
+         rewind names the step that started them"
+    );
     let running = format!(
         "warning     {open} of them keep running, and the rerun can repeat their later effects"
     );

@@ -2,6 +2,7 @@
 
 use clap::Args;
 
+use crate::commands::control::continuation::latest_generation;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -27,10 +28,11 @@ pub struct ExplainArgs {
 /// Prints the explanation, followed by the stack trace of any error.
 pub async fn execute(args: ExplainArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
-    let answers = connection.client.explain(&args.task).await?;
+    let task = latest_generation(&connection.client, &args.task).await;
+    let answers = connection.client.explain(&task).await?;
     let result = match args.json {
         true => None,
-        false => task_result(&connection.client, &args.task).await?,
+        false => task_result(&connection.client, &task).await?,
     };
     connection.close().await;
     match args.json {
