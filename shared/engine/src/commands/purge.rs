@@ -219,7 +219,7 @@ impl Purge<'_> {
         let mut preview = PurgePreview { next, ..PurgePreview::default() };
         for records in found.into_records() {
             preview.unfinished += u64::from(!records.header.state.is_final());
-            if records.header.continued().is_some_and(|it| it.is_pinned) {
+            if records.header.is_pinned() {
                 let (_, latest) =
                     self.engine.latest_generation(&records.task, &records.header).await?;
                 if latest.is_current_generation() {

@@ -230,6 +230,14 @@ impl Header {
         self.undo_top > 0 || self.children > 0 || chain.is_some_and(|it| !it.replaced.is_empty())
     }
 
+    /// Returns true if the current generation of its chain needs the task's records.
+    pub fn is_pinned(&self) -> bool {
+        match self.lineage().superseded {
+            Some(_) => self.lineage().chain.is_some() && self.may_have_undo(),
+            None => self.continued().is_some_and(|it| it.is_pinned),
+        }
+    }
+
     /// Returns the cost of the task and of its earlier generations, in micro-dollars.
     pub fn chain_cost_usd_micros(&self) -> u64 {
         let earlier = self.lineage().chain.as_ref().map_or(0, |chain| chain.cost_usd_micros);

@@ -24,11 +24,7 @@ impl Engine {
         let now = self.now().await?;
         let later = now.after(Span(now.since(header.created_at).0 / 10).max(EXTENSION_MIN));
         let mut until = None;
-        let is_pinned = match header.lineage().superseded {
-            Some(_) => header.lineage().chain.is_some() && header.may_have_undo(),
-            None => header.continued().is_some_and(|it| it.is_pinned),
-        };
-        if is_pinned {
+        if header.is_pinned() {
             let (latest, latest_header) = self.latest_generation(task, header).await?;
             let is_needed = latest != *task && latest_header.lineage().superseded.is_none();
             until = latest_header.remove_at.or(Some(later)).filter(|at| is_needed && *at > now);

@@ -50,11 +50,12 @@ pub(super) fn defer(core: &EngineCore, view: &View, events: &[Event]) {
 /// Continues the tasks that wait for the end of a generation or of a replaced task.
 fn notify_lineage(core: &EngineCore, view: &View) {
     let Some(header) = view.header().ok().filter(|header| header.state.is_final()) else { return };
-    if let Some((by, _)) = &header.lineage().superseded {
-        return core.defer(DeferredWork::Continue(by.clone()));
+    let superseded = header.lineage().superseded.as_ref();
+    if let Some((by, _)) = superseded {
+        core.defer(DeferredWork::Continue(by.clone()));
     }
     let Some(chain) = &header.lineage().chain else { return };
-    if header.continued().is_none() {
+    if header.continued().is_none() && superseded.is_none() {
         core.defer(DeferredWork::ReleaseKey(chain.first.clone()));
     } else if view.gate().is_ok_and(|gate| gate.reopened_for_undo) {
         core.defer(DeferredWork::ContinueLatest(view.task().clone()));
