@@ -116,7 +116,7 @@ impl Engine {
     ) -> Result<bool, EngineError> {
         let mut have_ended = true;
         for (member, header) in &members.tasks {
-            let is_open = !header.state.is_final();
+            let mut is_open = !header.state.is_final();
             let has_work = header.effects + header.children > 0
                 || header.has_superseded
                 || header.state == TaskState::Cancelled;
@@ -126,6 +126,11 @@ impl Engine {
             if is_marked && header.lineage().superseded.is_none() {
                 let mark = LineageCommand::Supersede(task.clone(), replaced.round);
                 self.command_lineage(member, mark).await?;
+                // Until now it could be rewound, and so reopened with other tasks below it.
+                if let Some(marked) = self.read_header(member).await? {
+                    have_ended &= marked.round == header.round;
+                    is_open |= !marked.state.is_final();
+                }
             }
             have_ended &= !is_open;
             // A parent stops its own child tasks.
