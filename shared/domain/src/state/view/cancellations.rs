@@ -29,7 +29,7 @@ impl View {
         Ok(self.cancellations_for(step)?.first().map(|(entry, _)| (*entry).clone()))
     }
 
-    /// Records that a call has started the replacement of a cancelled task, which now stands for it.
+    /// Records that a call has started the task that now stands for a cancelled one.
     pub(crate) fn take_cancellation(&mut self, step: &StepId) -> Result<(), DecideError> {
         let taken = self.cancellations_for(step)?.into_iter();
         let taken = taken.map(|(entry, ledger)| (matched_key(entry, ledger), entry.task.clone()));
