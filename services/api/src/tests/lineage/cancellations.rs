@@ -148,3 +148,18 @@ async fn a_chain_that_a_planned_step_had_detached_stays_cancelled() {
     assert!(task.claims_nothing().await);
     task.assert_state("completed").await;
 }
+
+#[tokio::test]
+async fn a_cancellation_applies_again_when_its_input_returns() {
+    let child = json!({ "kind": "test", "steps": [{ "id": "work", "uses": "echo" }] });
+    let fan = json!({ "id": "fan", "uses": "task", "on_child_failure": "continue",
+        "with": { "plan": child, "input": { "usd": "${{ input.usd }}" } } });
+    let task = Scenario::start(json!([fan])).await;
+    let claim = task.claim("work").await;
+    task.of(&claim["task"]).ok("ben", "stop", json!({})).await;
+    task.complete(&claim, json!({})).await;
+    task.rewind(json!({ "input": { "usd": 11 } })).await;
+    task.run("work", json!({})).await;
+    task.rewind(json!({ "input": { "usd": 10 } })).await;
+    assert!(task.claims_nothing().await);
+}

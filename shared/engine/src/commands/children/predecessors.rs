@@ -133,12 +133,18 @@ pub(super) async fn inherit(
     let (plan, step) = (&submission.plan, &link.position.step);
     // The nearest predecessor with the same input decides, unless the ledger knows more about it.
     let (nearest, mut how) = (predecessors.last(), None);
-    if let Some(task) = nearest.filter(|task| cancelled.is_none_or(|it| it.task != **task)) {
+    let is_unlisted = |task: &&TaskId| cancelled.is_none_or(|it| it.task != **task);
+    for task in predecessors.iter().rev().take_while(is_unlisted) {
         let last = engine.latest_task(task).await?;
         how = match engine.query(&last, |view| child_restart(view, plan, step, restart)).await {
             Err(EngineError::Refused(CommandRejection::TaskNotFound(_))) => None,
+            // Another task has run since, so its results may be outdated.
+            Ok(Some(ChildRestart::Resume)) if Some(task) != nearest => Some(ChildRestart::Afresh),
             how => how?,
         };
+        if how.is_some() {
+            break;
+        }
     }
     let how = how.or_else(|| cancelled.map(|it| ChildRestart::after(it.clone(), step, restart)));
     let how = how.unwrap_or(ChildRestart::Afresh);
