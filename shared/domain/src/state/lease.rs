@@ -320,7 +320,8 @@ impl LeaseState {
                     return Allowance::Wait(meter.clone());
                 }
                 Some(estimate) => reserved.set(name, estimate),
-                None if spent >= bound => return exceeded(taken + ONE),
+                // A grant covers what is needed, so a guess must not exceed a small limit.
+                None if spent >= bound => return exceeded(taken + bound.clamp(1, ONE)),
                 None if taken >= bound => return Allowance::Wait(meter.clone()),
                 None => {
                     let most = if name == SECONDS { need.span.0 * 1_000 } else { u64::MAX };

@@ -171,3 +171,13 @@ async fn a_lease_can_be_renewed_while_its_task_waits_for_a_child_to_end() {
     task.run("work", json!({})).await;
     task.assert_state("cancelled").await;
 }
+
+#[tokio::test]
+async fn a_grant_doubles_a_small_limit_that_a_step_without_an_estimate_has_reached() {
+    let mut function = Function::start(json!({ "lease": { "limits": { "usd": 0.1 } } })).await;
+    assert!(function.spend("think", 0.1).await);
+    function.call("unknown", json!(0), json!({}), json!({})).await;
+    assert!(function.task.claims_nothing().await);
+    function.task.ok("own", "answers", json!({ "answer": "grant" })).await;
+    assert_eq!(function.task.get("lease").await["limits"][0]["limit_micros"], 200_000);
+}
