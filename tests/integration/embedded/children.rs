@@ -157,6 +157,10 @@ async fn cancelling_a_root_cancels_all_descendants() {
     let task = world.submit(plan).await.unwrap();
     let ledger = || std::fs::read_to_string(directory.path().join("ledger")).unwrap_or_default();
     wait::until("some to run", async || (ledger().len() >= 16).then_some(())).await;
+    wait::until("the whole tree", async || {
+        (all_tasks(&world, &task).await.len() == 1 + 3 + 9 + 27).then_some(())
+    })
+    .await;
     let stop = Command::Stop { reason: Some("enough".to_owned()), mode: StopMode::Halt };
     assert!(world.execute(&task, stop).await.unwrap());
     world.wait_verified(&task, TaskState::Cancelled).await;
