@@ -378,3 +378,16 @@ async fn a_rerun_does_not_keep_a_receipt_that_its_sender_has_undone() {
     assert_eq!(parent.pay("moved", 5).await["do"], "send");
     parent.finish().await;
 }
+
+#[tokio::test]
+async fn a_rewound_fork_sends_again_what_its_source_has_undone_since() {
+    let mut source = Function::begin().await;
+    source.pay_with("pay", 5, json!({ "undo": { "uses": "echo", "with": {} } })).await;
+    source.finish().await;
+    let fork = Function::claim(&source.task.fork(json!({ "from": "pay" })).await).await;
+    source.task.ok("own", "stop", json!({ "mode": "undo" })).await;
+    source.task.run("pay~undo-1", json!({})).await;
+    let mut again = fork.restart().await;
+    assert_eq!(again.pay("pay", 5).await["do"], "send");
+    again.finish().await;
+}

@@ -201,15 +201,17 @@ pub(crate) fn before_rewind(
 }
 
 /// Returns the effects of some steps that have the receipt of another task, which has undone it
-/// since. A fork keeps the receipts that it has inherited.
+/// since. A fork keeps the receipts that it has inherited, unless their steps are rewound.
 pub(crate) fn undone_elsewhere<'s>(
     view: &View,
     steps: &[&'s StepId],
+    are_rewound: bool,
 ) -> Result<BTreeMap<(&'s StepId, String), u32>, DecideError> {
     let mut reused = Vec::new();
     for step in steps {
         for (name, effect) in view.effects(step)? {
-            let is_inherited = effect.origin.is_some() && view.meta()?.parent.is_some();
+            let is_inherited =
+                effect.origin.is_some() && (are_rewound || view.meta()?.parent.is_some());
             if effect.is_confirmed() && (effect.reused_key.is_some() || is_inherited) {
                 let key = effect.key(view.task(), step, &name);
                 reused.push((key, ((*step, name), effect.generation)));
@@ -226,7 +228,7 @@ pub(crate) fn drop_undone_receipts(
     step: &StepId,
 ) -> Result<Option<Decision>, DecideError> {
     let mut changes = Vec::new();
-    for ((_, name), generation) in undone_elsewhere(view, &[step])? {
+    for ((_, name), generation) in undone_elsewhere(view, &[step], view.step(step)?.round > 1)? {
         let (step, how) = (step.clone(), NotAppliedReason::Undone);
         changes.push(Change::EffectNotApplied { step, name, generation, how });
     }

@@ -220,7 +220,7 @@ fn confirmed_effects(
         }
     }
     view.require(with_effects.iter().map(|step| Key::Effects((*step).clone())))?;
-    let undone = undo::undone_elsewhere(view, &with_effects)?;
+    let undone = undo::undone_elsewhere(view, &with_effects, true)?;
     let mut effects = Vec::new();
     for step in with_effects {
         for (name, effect) in view.effects(step)? {
