@@ -126,7 +126,7 @@ impl Engine {
             if is_marked && header.lineage().superseded.is_none() {
                 let mark = LineageCommand::Supersede(task.clone(), replaced.round);
                 self.command_lineage(member, mark).await?;
-                // Until now it could be rewound, and so reopened with other tasks below it.
+                // A concurrent rewind may have reopened it and changed its child tasks.
                 if let Some(marked) = self.read_header(member).await? {
                     have_ended &= marked.round == header.round;
                     is_open |= !marked.state.is_final();
@@ -141,8 +141,8 @@ impl Engine {
         Ok(have_ended)
     }
 
-    /// Gives a rewound generation the usage, unread signals and undos of its successors. If a
-    /// person cancelled those while the rewind was being confirmed, it is cancelled too.
+    /// Transfers the usage, unread signals and undos of the successors to a rewound generation.
+    /// Cancels it if an operator cancelled them while the rewind was being confirmed.
     async fn carry_back(
         &self,
         task: &TaskId,
