@@ -391,3 +391,16 @@ async fn a_rewound_fork_sends_again_what_its_source_has_undone_since() {
     assert_eq!(again.pay("pay", 5).await["do"], "send");
     again.finish().await;
 }
+
+#[tokio::test]
+async fn the_id_of_an_undone_call_does_not_exempt_another_payment() {
+    for (usd, instruction) in [(6, "send"), (5, "kept"), (7, "ended")] {
+        let mut first = Function::begin().await;
+        first.pay("pay-1", 5).await;
+        first.pay_with("pay-2", 6, json!({ "undo": { "uses": "echo", "with": {} } })).await;
+        first.task.rewind(json!({ "to": "start", "undo": ["pay-2"] })).await;
+        first.task.run("pay-2~undo-1", json!({})).await;
+        let mut again = Function::claim(&first.task).await;
+        assert_eq!(again.pay("pay-2", usd).await["do"], instruction, "{usd}");
+    }
+}

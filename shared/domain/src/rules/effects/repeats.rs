@@ -76,12 +76,16 @@ pub(crate) fn hold_repeat(
     // For a changed request the step's own ledger decides, unless another step sent that request.
     let is_changed =
         own.as_ref().is_some_and(|own| own.is_confirmed() && own.request_sha256 != request_sha256);
-    let is_known = own.is_some_and(|own| own.is_confirmed() || own.is_open() || own.is_undone());
+    // An undone effect is meant to be sent again, but the ID of an added step may have shifted.
+    let undone = own.as_ref().filter(|own| own.is_undone());
+    let is_resent = undone.is_some_and(|own| own.sent_sha256() == request_sha256);
+    let is_known = own.as_ref().is_some_and(|own| own.is_confirmed() || own.is_open())
+        || (undone.is_some() && definition.added_by.is_none());
     if (is_known && !is_changed) || state.allowed_repeats.iter().any(|allowed| allowed == name) {
         return Ok(None);
     }
     let new = NewEffect { step: definition, name, request_sha256 };
-    let Some(earlier) = closest(view, new, is_changed)? else { return Ok(None) };
+    let Some(earlier) = closest(view, new, is_changed || is_resent)? else { return Ok(None) };
     let sender = match (&earlier.sender, &earlier.ledger) {
         (Some(sender), _) => format!("{}/{}", sender.task, sender.step),
         (None, Some(task)) => format!("{task}/{}", earlier.step),
