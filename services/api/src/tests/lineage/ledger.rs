@@ -404,3 +404,21 @@ async fn the_id_of_an_undone_call_does_not_exempt_another_payment() {
         assert_eq!(again.pay("pay-2", usd).await["do"], instruction, "{usd}");
     }
 }
+
+#[tokio::test]
+async fn a_fork_collects_a_payment_again_in_the_round_in_which_its_source_had() {
+    async fn settle(parent: &mut Function, id: &str, n: u32) -> Value {
+        let mut child = parent.child(id, json!({ "n": n }), "all").await;
+        let instruction = child.pay("pay", 5).await["do"].take();
+        child.finish().await;
+        instruction
+    }
+    let mut source = Function::begin().await;
+    settle(&mut source, "settle", 1).await;
+    let mut source = source.restart().await;
+    source.suspend().await;
+    let mut fork = Function::claim(&source.task.fork(json!({ "from": "0" })).await).await;
+    fork.mark("start").await;
+    assert_eq!(settle(&mut fork, "settle", 1).await, "kept");
+    assert_eq!(settle(&mut fork.restart().await, "other", 2).await, "kept");
+}

@@ -155,18 +155,23 @@ impl View {
         if matched == before { Ok(()) } else { self.put(key, Some(Record::Matched(matched))) }
     }
 
-    /// Forgets the earlier matches of effects that are listed again. The entries of a task that was
-    /// replaced have new IDs in each round, and need no reset.
+    /// Forgets the earlier matches of effects that are listed again. An entry of a replaced task that
+    /// is listed already comes from a duplicate of the same collection.
     pub(crate) fn forget_matches(
         &mut self,
         effects: &[SupersededEffect],
     ) -> Result<(), DecideError> {
-        let may_recur = |it: &&SupersededEffect| it.sender.as_ref().is_none_or(|it| it.round == 0);
         if !self.header()?.has_superseded {
             return Ok(());
         }
-        self.require(effects.iter().filter(may_recur).map(matched_key))?;
-        for effect in effects.iter().filter(may_recur) {
+        let keys = |it: &SupersededEffect| [matched_key(it), Key::Superseded(shard_of(&it.step))];
+        self.require(effects.iter().flat_map(keys))?;
+        for effect in effects {
+            let listed = self.superseded_shard(shard_of(&effect.step))?;
+            let is_replaced = effect.sender.as_ref().is_some_and(|it| it.round > 0);
+            if is_replaced && listed.is_some_and(|list| list.effects.contains(effect)) {
+                continue;
+            }
             self.edit_matches(matched_key(effect), |matched| {
                 matched.remove(&effect.id());
             })?;
