@@ -405,6 +405,7 @@ pub fn decide(
         _ => None,
     };
     effects::repeats::finish_holds(view, &mut decision, sent)?;
+    steps::binding::add_rounds(view, &mut decision)?;
     functions::cancel::after_return(view, &mut decision, given)?;
     if let Command::Restricted { ceiling, .. } = command {
         leases::restricted::check(view, ceiling, &decision)?;

@@ -415,6 +415,10 @@ pub struct Hold {
     /// A human-readable explanation.
     pub message: String,
     pub since: Time,
+    /// The task's round, if that is a later one and an operator has to answer. It tells this hold
+    /// from an equal one of an earlier round, even if the clock has not advanced.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub round: u32,
     /// When it ends automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub due: Option<Time>,
@@ -513,6 +517,7 @@ impl Hold {
             reason,
             message: message.into(),
             since,
+            round: 0,
             due: None,
             remind_at: None,
             reminders: 0,

@@ -2,8 +2,9 @@
 
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, TaskId};
-use crate::rules::decision::digest;
-use crate::state::hold::{Answer, Hold, HoldReason};
+use crate::rules::decision::{Decision, digest};
+use crate::state::event::Change;
+use crate::state::hold::{Answer, Hold, HoldClass, HoldReason};
 use crate::state::view::View;
 
 /// The minimum length of the digest prefix that an answer can name.
@@ -13,7 +14,24 @@ pub const DIGEST_CHARS_MIN: usize = 8;
 /// because that can be modified while the hold stays open.
 pub fn hold_digest(task: &TaskId, step: Option<&StepId>, hold: &Hold) -> Option<String> {
     let identity = (task, step.or(hold.by.as_ref()), hold.reason, hold.since, &hold.effect);
-    (hold.reason != HoldReason::Approval).then(|| digest(&identity))
+    (hold.reason != HoldReason::Approval).then(|| match hold.round {
+        0 => digest(&identity),
+        round => digest(&(identity, round)),
+    })
+}
+
+/// Records the round in the holds of a decision that wait for an answer.
+pub(crate) fn add_rounds(view: &View, decision: &mut Decision) -> Result<(), DecideError> {
+    for change in &mut decision.changes {
+        if let Change::StepHeld { hold, .. } = change
+            && hold.round == 0
+            && (hold.reason.class() == HoldClass::Blocked || hold.reason == HoldReason::Input)
+            && let round @ 2.. = view.header()?.round
+        {
+            hold.round = round;
+        }
+    }
+    Ok(())
 }
 
 /// Returns true if `seen` is the digest of a hold or of its request, or a long enough prefix.

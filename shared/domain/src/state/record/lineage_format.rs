@@ -48,7 +48,8 @@ impl SupersededEffect {
 
 impl Hold {
     pub(crate) fn needs_lineage_format(&self) -> bool {
-        self.effect.as_ref().is_some_and(|effect| effect.requests.is_some())
+        self.round > 0
+            || self.effect.as_ref().is_some_and(|effect| effect.requests.is_some())
             || self.repeats.as_deref().is_some_and(SupersededEffect::needs_lineage_format)
     }
 }
