@@ -1,6 +1,6 @@
 //! Child tasks and detached tasks of functions.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Function;
 
@@ -180,4 +180,26 @@ async fn a_grant_doubles_a_small_limit_that_a_step_without_an_estimate_has_reach
     assert!(function.task.claims_nothing().await);
     function.task.ok("own", "answers", json!({ "answer": "grant" })).await;
     assert_eq!(function.task.get("lease").await["limits"][0]["limit_micros"], 200_000);
+}
+
+#[tokio::test]
+async fn the_shares_below_a_detached_task_do_not_block_its_former_parent() {
+    let fan = |on_stop: &str, step: &Value| {
+        let plan = json!({ "kind": "test", "steps": [step] });
+        json!({ "id": "fan", "uses": "task", "on_stop": on_stop, "with": { "plan": plan } })
+    };
+    let cost = json!({ "estimate": { "usd": 1 } });
+    let mut step = fan("detach", &json!({ "id": "go", "uses": "signal", "with": { "name": "go" } }));
+    for _ in 0..2 {
+        step = fan("wait", &step);
+        let work = json!({ "id": "work", "uses": "echo", "cost": cost, "needs": ["nap"] });
+        let nap = json!({ "id": "nap", "uses": "signal", "with": { "name": "nap" } });
+        let lease = json!({ "lease": { "limits": { "usd": 5 } } });
+        let task = super::Scenario::start_with(json!([step, nap, work]), lease).await;
+        task.rewind(json!({ "to": "fan", "all_tasks": "keep" })).await;
+        task.idle().await;
+        task.ok("own", "signals", json!({ "name": "nap" })).await;
+        assert!(task.claims_nothing().await);
+        assert_eq!(task.get("").await["holds"][0]["reason"], "limit");
+    }
 }

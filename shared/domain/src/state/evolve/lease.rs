@@ -230,6 +230,7 @@ pub(super) fn allocate_shares(
     let all = share.times(tasks);
     if !all.is_empty() {
         edit_budgets_above(view, |lease| lease.below.reserved.add(&all))?;
+        edit_leases_above(view, |lease| lease.below.shares.add(&all))?;
     }
     view.edit_lease(|lease| lease.reserved_below.add(&all))
 }
@@ -243,10 +244,7 @@ pub(super) fn reclaim_shares(
 ) -> Result<(), DecideError> {
     let all = share.times(tasks);
     if !share.is_empty() {
-        edit_budgets_above(view, |lease| {
-            lease.below.settle(&all, spent);
-            lease.wake_next();
-        })?;
+        settle_shares_above(view, &all, spent)?;
     }
     view.edit_lease(|lease| {
         lease.reserved_below.subtract(&all);
@@ -256,4 +254,36 @@ pub(super) fn reclaim_shares(
         lease.spent.add(spent);
         lease.wake_next();
     })
+}
+
+/// Charges the shares that a task and its descendants have set aside to the budgets that it leaves.
+/// Nothing would release them there afterwards.
+pub(super) fn leave_budgets(view: &mut View) -> Result<(), DecideError> {
+    let Some(lease) = view.lease()? else { return Ok(()) };
+    let mut shares = lease.reserved_below.clone();
+    shares.add(&lease.below.shares);
+    if shares.is_empty() {
+        return Ok(());
+    }
+    edit_leases_above(view, |lease| {
+        lease.below.shares.subtract(&shares);
+        if lease.has_budget() {
+            lease.below.settle(&shares, &shares);
+            lease.wake_next();
+        }
+    })
+}
+
+fn settle_shares_above(view: &mut View, all: &Amounts, spent: &Amounts) -> Result<(), DecideError> {
+    edit_leases_above(view, |lease| lease.below.shares.subtract(all))?;
+    edit_budgets_above(view, |lease| {
+        lease.below.settle(all, spent);
+        lease.wake_next();
+    })
+}
+
+/// Edits the leases of the task's ancestors, including those without a budget.
+fn edit_leases_above(view: &mut View, edit: impl Fn(&mut LeaseState)) -> Result<(), DecideError> {
+    let tasks = Vec::from_iter(view.ancestor_leases()?.into_iter().map(|(task, _)| task.clone()));
+    tasks.iter().try_for_each(|task| view.edit_ancestor_lease(task, &edit))
 }

@@ -21,12 +21,15 @@ pub struct DescendantUsage {
     /// Spent by open child tasks. It moves to [`LeaseState::spent`] when they end.
     #[serde(default, skip_serializing_if = "Amounts::is_empty")]
     pub spent: Amounts,
+    /// The fixed shares that they have set aside. A lease with a budget also has them in `reserved`.
+    #[serde(default, skip_serializing_if = "Amounts::is_empty")]
+    pub shares: Amounts,
 }
 
 impl DescendantUsage {
     /// Returns true if nothing is reserved or spent.
     pub fn is_empty(&self) -> bool {
-        self.reserved.is_empty() && self.spent.is_empty()
+        self.reserved.is_empty() && self.spent.is_empty() && self.shares.is_empty()
     }
 
     /// Releases a reservation and records the actual cost.

@@ -11,6 +11,7 @@ impl Record {
             Self::Matched(_) => true,
             Self::Header(header) => header.lineage.is_some() || header.next_action.is_some(),
             Self::Definition(step) => definition_needs_format(step),
+            Self::Lease(lease) => !lease.below.shares.is_empty(),
             Self::Effects(effects) => effects_need_format(effects),
             Self::Superseded(list) => {
                 !list.replaced.is_empty()
