@@ -4,6 +4,7 @@ mod cancellations;
 mod chains;
 mod children;
 mod ledger;
+mod manual;
 mod retention;
 mod status;
 

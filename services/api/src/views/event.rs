@@ -72,6 +72,7 @@ mod tests {
             worker: WorkerId::new("w").unwrap(),
             target: Some("bob".to_owned()),
             says: None,
+            is_manual: false,
         };
         let view = show(Change::EffectIntended {
             step: StepId::new("pay").unwrap(),

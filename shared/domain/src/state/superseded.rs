@@ -179,6 +179,9 @@ pub struct SupersededEffect {
     /// Whether a named step with a declared effect sent it, if this task's records do not say.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_named: bool,
+    /// Whether an operator has completed its step.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_manual: bool,
     /// In a hold or an event: the task that lists it, if that is another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ledger: Option<TaskId>,

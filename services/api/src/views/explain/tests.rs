@@ -43,6 +43,7 @@ fn lines(status: StepStatus, edit: impl FnOnce(&mut TaskSummary)) -> String {
 fn effect(step: &str, edit: impl FnOnce(&mut Effect)) -> EffectDetails {
     let mut effect = Effect {
         is_running: false,
+        is_manual: false,
         class: EffectClass::Irreversible,
         generation: 1,
         status: EffectStatus::InFlight,

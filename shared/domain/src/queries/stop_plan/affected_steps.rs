@@ -182,7 +182,8 @@ impl AffectedSteps<'_> {
     fn remove_reused(&self, seen: &StepRecords<'_>, items: &mut Vec<PlanItem>) {
         for (name, effect) in seen.effects.into_iter().flatten() {
             // The ledger only counts reused generations. None of them has a confirmation.
-            let is_latest_reused = effect.origin.is_some() && effect.is_confirmed();
+            let is_latest_reused =
+                (effect.origin.is_some() || effect.is_manual) && effect.is_confirmed();
             let count = effect.inherited.saturating_sub(u32::from(is_latest_reused));
             let earlier = (1..effect.generation).map(|generation| seen.effect(name, generation));
             let reused = earlier.filter(|subject| self.confirmation(subject).is_none());

@@ -13,6 +13,7 @@ use crate::ids::StepId;
 use crate::plan::Uses;
 use crate::rules::attempts::running;
 use crate::rules::decision::{Decision, DecisionContext};
+use crate::rules::effects::assessment;
 use crate::rules::steps::transitions;
 use crate::rules::{children, stop};
 use crate::state::event::Change;
@@ -110,7 +111,9 @@ pub(crate) fn settle(
     let reason = hold.reason;
     let mut changes = vec![Change::HoldAnswered { step: Some(step.clone()), reason, answer, note }];
     changes.extend(children::leave(view, step, children::LeaveReason::Skipped)?);
-    let done = transitions::succeeded(definition, state, Payload::Inline(output.clone()));
+    let output = Payload::Inline(output.clone());
+    changes.extend(assessment::confirmed_by_hand(view, definition, state, &effects, &output)?);
+    let done = transitions::succeeded(definition, state, output);
     changes.extend(done.changes);
     changes.extend(transitions::unpause(view, step)?);
     Ok(Decision { changes, payloads: done.payloads })

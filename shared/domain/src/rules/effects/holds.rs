@@ -19,10 +19,11 @@ pub(crate) fn changed_hold(
     sha256: String,
     now: Time,
 ) -> Hold {
-    let message = format!(
-        "effect `{name}` was already sent with a different request and will not be resent \
-         automatically"
-    );
+    let how = match effect.is_manual {
+        true => "was completed by an operator",
+        false => "was already sent with a different request",
+    };
+    let message = format!("effect `{name}` {how} and will not be resent automatically");
     let key = effect.key(view.task(), step, name);
     let effect =
         HeldEffect { name: name.to_owned(), key, request_sha256: Some(sha256), requests: None };
@@ -55,7 +56,7 @@ pub(crate) fn changed_at_release(
     let plan = &definition.plan;
     let resends = plan.effect_class() == EffectClass::Idempotent && !plan.function;
     let is_changed = |effect: &&Effect| {
-        effect.request_sha256 != sha256 || (resends && effect.sent_sha256() != sha256)
+        effect.is_manual || effect.request_sha256 != sha256 || (resends && effect.sent_sha256() != sha256)
     };
     let Some(effect) = effects.get(MAIN_EFFECT).filter(is_changed) else { return Ok(None) };
     Ok(match &effect.status {

@@ -194,6 +194,7 @@ fn intended(
         principal: Some(claim.principal.clone()),
         target: intent.target.clone(),
         says: intent.says.clone(),
+        is_manual: false,
     };
     let change = Change::EffectIntended {
         step: at.step.clone(),

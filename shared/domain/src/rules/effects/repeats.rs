@@ -49,6 +49,7 @@ impl NewEffect<'_> {
         let is_last_check =
             self.name != MAIN_EFFECT || self.step.plan.effect_class() == EffectClass::Idempotent;
         match (is_declared(self.name), is_declared(&earlier.name)) {
+            _ if earlier.is_manual => self.name == MAIN_EFFECT,
             (true, true) => {
                 earlier.name == self.name || (self.step.call.is_some() && is_last_check)
             }
@@ -93,7 +94,11 @@ pub(crate) fn hold_repeat(
     };
     let mut message = format!(
         "effect `{name}` may repeat an earlier run: step `{sender}` {} `{}` with {} request",
-        if earlier.receipt.is_some() { "sent" } else { "may have sent" },
+        match earlier.receipt {
+            _ if earlier.is_manual => "was completed by an operator, who may have sent",
+            Some(_) => "sent",
+            None => "may have sent",
+        },
         earlier.name,
         if new.has_request_of(&earlier) { "the same" } else { "a different" },
     );
@@ -209,7 +214,7 @@ pub(crate) fn reuse(
     let definition = view.definition(step)?;
     let is_identical = held.request_sha256.as_ref() == Some(&earlier.request_sha256)
         && earlier.handler == definition.plan.uses.as_str();
-    if !is_identical || definition.call.is_none() || earlier.receipt.is_none() {
+    if !is_identical || definition.call.is_none() || earlier.receipt.is_none() || earlier.is_manual {
         return Ok(None);
     }
     if view.match_of(earlier)?.is_some_and(Match::is_inherited) {
@@ -339,19 +344,26 @@ fn stored_receipt(view: &View, key: Option<Key>) -> Result<Payload, DecideError>
     })
 }
 
-/// Returns true if a step's handler records no intent for a held effect, so that running it would
-/// send the request. The calls of a function are matched one by one instead.
-fn sends_when_run(definition: &Definition, hold: &Hold) -> bool {
-    hold.effect.as_ref().is_some_and(|held| held.name == MAIN_EFFECT)
-        && definition.plan.effect_class() == EffectClass::Idempotent
-        && (definition.call.is_some() || !definition.plan.function)
+/// Returns true if running a held step would send its request in spite of a receipt: its handler
+/// records no intent, or would not recognise an operator's output. The calls of a function are
+/// matched one by one instead.
+fn sends_when_run(view: &View, definition: &Definition, hold: &Hold) -> Result<bool, DecideError> {
+    if hold.effect.as_ref().is_none_or(|held| held.name != MAIN_EFFECT) {
+        return Ok(false);
+    }
+    let is_manual = match &hold.repeats {
+        Some(earlier) => earlier.is_manual,
+        None => view.effects(&definition.plan.id)?.get(MAIN_EFFECT).is_some_and(|it| it.is_manual),
+    };
+    Ok((is_manual || definition.plan.effect_class() == EffectClass::Idempotent)
+        && (definition.call.is_some() || !definition.plan.function))
 }
 
 /// Returns true if `keep` would complete a step without the steps that its earlier run had added.
 fn loses_steps(view: &View, step: &StepId, hold: &Hold) -> Result<bool, DecideError> {
     let definition = view.definition(step)?;
     let sender = hold.effect.as_ref().and_then(|held| sender_of(&held.key));
-    let is_completed = definition.call.is_none() && sends_when_run(definition, hold);
+    let is_completed = definition.call.is_none() && sends_when_run(view, definition, hold)?;
     let Some((task, sender)) = sender.filter(|_| is_completed) else { return Ok(false) };
     let key = |key: Key| view.key_of(&task, key);
     let Some(Record::Header(header)) = view.get(&key(Key::Header))? else { return Ok(false) };
@@ -368,7 +380,7 @@ fn loses_steps(view: &View, step: &StepId, hold: &Hold) -> Result<bool, DecideEr
     }))
 }
 
-/// Completes an idempotent step with the receipt that it keeps, without running its handler.
+/// Completes a step with the receipt that it keeps, if its handler must not run.
 pub(crate) fn complete_from_receipt(
     view: &View,
     step: &StepId,
@@ -376,7 +388,7 @@ pub(crate) fn complete_from_receipt(
     decision: &mut Decision,
 ) -> Result<(), DecideError> {
     let definition = view.definition(step)?;
-    if !sends_when_run(definition, hold) {
+    if !sends_when_run(view, definition, hold)? {
         return Ok(());
     }
     if loses_steps(view, step, hold)? {

@@ -137,7 +137,7 @@ pub(crate) fn progress(
     };
     let definition = view.definition(step)?;
     let has_undo = definition.plan.undo.is_some() && definition.revised == 0;
-    if effect.origin.is_some() || (confirmation.is_none() && !has_undo) {
+    if effect.origin.is_some() || effect.is_manual || (confirmation.is_none() && !has_undo) {
         return Ok(UndoProgress::Impossible);
     }
     let Some(number) = confirmation else { return Ok(UndoProgress::Possible) };

@@ -33,6 +33,9 @@ pub struct IntentRecord {
     /// The author's description of the effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub says: Option<String>,
+    /// True if an operator has completed the step instead of a worker.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_manual: bool,
 }
 
 /// A run of consecutive child tasks with the same outcome.

@@ -78,6 +78,8 @@ pub(super) fn effect_confirmed(view: &mut View, event: &Event) -> Result<(), Dec
         effect.status = EffectStatus::Confirmed { at, receipt_sha256, output_round, confirmation };
         if effect.origin.is_some() {
             effect.inherited = effect.generation;
+        } else if effect.is_manual {
+            effect.inherited += 1;
         }
     })
 }
@@ -186,6 +188,7 @@ pub(super) fn adopt(
         principal: None,
         target: None,
         says: Some(format!("reuses the receipt of {}", earlier.key)),
+        is_manual: earlier.is_manual,
     };
     let (receipt_sha256, origin) = (receipt_sha256.to_owned(), Some(view.task().clone()));
     let status =
@@ -204,7 +207,8 @@ pub(super) fn adopt(
 /// search. Returns its confirmation number. An effect that another task sent is undone there.
 fn confirmed(view: &mut View, confirmation: Confirmation) -> Result<Option<u32>, DecideError> {
     let step = &confirmation.step;
-    let is_own = view.effects(step)?.get(&confirmation.name).is_none_or(|it| it.origin.is_none());
+    let effect = view.effects(step)?.remove(&confirmation.name);
+    let is_own = effect.is_none_or(|it| it.origin.is_none() && !it.is_manual);
     if !is_own || view.definition(step)?.plan.undo.is_none() {
         return Ok(None);
     }
@@ -244,6 +248,7 @@ pub(crate) fn intended(
         settled_by,
         repeated: false,
         is_running: false,
+        is_manual: intent.is_manual,
         target: intent.target.clone(),
         says: intent.says.clone(),
         after_stop: false,

@@ -88,6 +88,10 @@ pub struct Effect {
     /// that the handler has returned.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_running: bool,
+    /// True if an operator has completed the step, and may have performed the effect by hand. A
+    /// rerun needs a decision, and the step's `undo` does not apply.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_manual: bool,
     /// The author's label for what the effect acts on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
@@ -111,7 +115,7 @@ pub struct Effect {
     /// The idempotency key of the earlier effect whose receipt it has taken.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reused_key: Option<String>,
-    /// The number of generations that happened in other tasks. They are not counted here.
+    /// The number of generations that happened in other tasks, or by hand. They are not counted.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub inherited: u32,
 }

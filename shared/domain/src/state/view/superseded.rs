@@ -245,6 +245,7 @@ impl View {
                     sender: None,
                     request: effect.sent_request.and_then(|sent| sent.shown),
                     is_named: false,
+                    is_manual: effect.is_manual,
                     ledger: None,
                 });
             }
