@@ -132,6 +132,9 @@ pub struct Sender {
     /// The child task that is, or has started, `task`. `None` for a successor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub child: Option<TaskId>,
+    /// The kind of `task`, if the effect was collected from that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<TaskKind>,
     /// The round in which the effect was collected.
     pub round: u32,
 }

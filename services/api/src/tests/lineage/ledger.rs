@@ -345,20 +345,27 @@ async fn two_holds_on_identical_payments_keep_one_receipt_each() {
 }
 
 #[tokio::test]
-async fn a_changed_payment_that_moves_to_an_unchanged_child_is_held_if_that_had_completed() {
-    for (had_completed, instruction) in [(true, "ended"), (false, "send")] {
+async fn a_changed_payment_in_an_unchanged_child_is_held_unless_it_finishes_a_fan_out() {
+    async fn start_billing(parent: &mut Function, kind: &str) -> Function {
+        let (input, plan) = (json!({ "n": 2 }), json!({ "kind": kind }));
+        parent.start_task("billing", input, "all", plan, json!({})).await;
+        Function::claim(&parent.task).await
+    }
+    for (had_completed, kind, instruction) in
+        [(true, "test", "ended"), (false, "billing", "ended"), (false, "test", "send")]
+    {
         let mut parent = Function::begin().await;
         let mut order = parent.child("order", json!({ "n": 1 }), "all").await;
         order.pay("pay", 5).await;
         order.finish().await;
-        let mut billing = parent.child("billing", json!({ "n": 2 }), "all").await;
+        let mut billing = start_billing(&mut parent, kind).await;
         match had_completed {
             true => billing.finish().await,
             false => billing.suspend().await,
         }
         let mut parent = parent.restart().await;
         parent.child("order", json!({ "n": 1 }), "all").await.finish().await;
-        let mut billing = parent.child("billing", json!({ "n": 2 }), "all").await;
+        let mut billing = start_billing(&mut parent, kind).await;
         assert_eq!(billing.pay("pay", 6).await["do"], instruction);
     }
 }

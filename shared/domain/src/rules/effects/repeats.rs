@@ -142,11 +142,17 @@ fn closest(
         // The code may have moved an effect out of the child task that has inherited it.
         let may_be_changed = is_call
             && !only_identical
-            && !view.header()?.lineage().finishes_work
             && !similar.iter().any(|it| it.ledger.is_none() && new.has_handler_of(it));
+        // A function that had not completed does for its own input what its siblings have done.
+        let unfinished = view.header()?.lineage().finishes_work.then(|| view.meta()).transpose()?;
+        let is_sibling = |it: &SupersededEffect| {
+            let kind = it.sender.as_ref().and_then(|sender| sender.kind.as_ref());
+            unfinished.is_some_and(|own| kind.is_none_or(|kind| *kind == own.kind))
+        };
         let inherited = view.inherited_effects(|it| {
             let is_same = new.has_request_of(it) && (is_call || new.has_handler_of(it));
-            new.is_comparable(it) && (is_same || (may_be_changed && new.has_handler_of(it)))
+            let is_changed = may_be_changed && new.has_handler_of(it) && !is_sibling(it);
+            new.is_comparable(it) && (is_same || is_changed)
         })?;
         let is_repeat =
             |it: &SupersededEffect| new.has_request_of(it) || may_replace(view, new, it);

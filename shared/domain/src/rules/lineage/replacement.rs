@@ -47,7 +47,7 @@ pub fn collect_effects(
 ) -> Result<Vec<(SupersededEffect, Records)>, DecideError> {
     let mut inherited = Inheritance::default();
     inherited.add_own_effects(task)?;
-    let mut entries = Vec::new();
+    let (kind, mut entries) = (&task.meta()?.kind, Vec::new());
     for effect in inherited.superseded().into_iter().flat_map(|list| &list.effects) {
         let receipt = receipt_key(effect).and_then(|key| inherited.record(&key));
         let sender = effect.sender.as_deref();
@@ -57,6 +57,7 @@ pub fn collect_effects(
                 task: sender.map_or(task.task(), |it| &it.task).clone(),
                 step: sender.map_or(&effect.step, |it| &it.step).clone(),
                 child: replaced.parent.child.clone(),
+                kind: sender.map_or(Some(kind), |it| it.kind.as_ref()).cloned(),
                 round: replaced.round,
             })),
             ..effect.clone()

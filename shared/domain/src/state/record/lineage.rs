@@ -36,7 +36,7 @@ pub struct Lineage {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ledgers: Vec<TaskId>,
     /// Whether it, or a task above it, replaces one that had not completed. Its new effects are the
-    /// rest of that work, and not changed versions of those that its siblings have inherited.
+    /// rest of that work, and not changed versions of those that other tasks of its kind inherit.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub finishes_work: bool,
     /// True until the tasks that it replaces have ended and their effects are in its ledger. No
