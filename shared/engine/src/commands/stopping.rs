@@ -71,7 +71,10 @@ impl Engine {
             view.require([Key::Header, Key::Gate, Key::Forks])?;
             Ok((stop_plan::plans(view, modes)?, view.header()?.clone(), view.forks()?.to_vec()))
         };
-        let ((own, header, forks), of_one_moment) = self.read_consistent(task, read).await?;
+        let ((own, header, mut forks), of_one_moment) = self.read_consistent(task, read).await?;
+        for (earlier, _) in self.generations_to_undo(&header).await?.0 {
+            forks.extend(self.query(&earlier, |view| Ok(view.forks()?.to_vec())).await?);
+        }
         let (children, omits_generations) = self.job_effects(task, &header).await?;
         let mut plans = Vec::new();
         let detached = self.open_detached_tasks(task, &header).await?;

@@ -286,3 +286,23 @@ async fn a_later_generation_is_not_forked_once_the_earlier_ones_are_undone() {
     let fork = first.task.send("own", "POST", "forks", json!({})).await.json();
     assert!(fork["detail"].to_string().contains("--from 0"), "{fork}");
 }
+
+#[tokio::test]
+async fn an_undo_names_the_forks_of_a_chain_and_admits_no_new_ones() {
+    let mut first = Function::begin().await;
+    first.pay_with("book", 5, json!({ "undo": { "uses": "echo", "with": {} } })).await;
+    let mut second = first.continue_as_new(json!({})).await;
+    let fork = Function::claim(&second.task.fork(json!({})).await).await;
+    let mut third = second.continue_as_new(json!({})).await;
+    third.suspend().await;
+    let preview = third.task.get("stop-plan?mode=undo").await.to_string();
+    assert!(preview.contains(&fork.task.task), "{preview}");
+    third.task.ok("own", "stop", json!({ "mode": "undo" })).await;
+    third.task.idle().await;
+    for request in [json!({}), json!({ "from": "book" })] {
+        let refusal = first.task.send("own", "POST", "forks", request).await.json();
+        assert!(refusal["detail"].as_str().unwrap().contains("undo"), "{refusal}");
+    }
+    first.task.run("book~undo-1", json!({})).await;
+    third.task.assert_state("cancelled").await;
+}

@@ -1,10 +1,11 @@
 //! The conditions under which a task can be forked.
 
 use super::Inheritance;
-use crate::error::CommandRejection;
+use crate::error::{CommandRejection, DecideError};
 use crate::plan::{Fault, Plan, StepPlan, Uses};
 use crate::state::ceiling::Ceiling;
-use crate::state::record::Header;
+use crate::state::record::{Header, StopMode};
+use crate::state::view::View;
 
 /// Rejects a fork that could repeat, or rely on, effects which only other generations know.
 pub fn require_known_effects(source: &Header, has_new_plan: bool) -> Result<(), CommandRejection> {
@@ -24,6 +25,17 @@ pub fn require_known_effects(source: &Header, has_new_plan: bool) -> Result<(), 
         _ => return Ok(()),
     };
     Err(CommandRejection::ForkRefused(why))
+}
+
+/// Rejects a fork that would inherit receipts which are about to be undone.
+pub fn require_no_pending_undo(source: &View) -> Result<(), DecideError> {
+    let header = source.header()?;
+    let undoes_all = source.gate()?.stop.is_some_and(|stop| stop.mode == StopMode::Undo);
+    if header.state.is_final() || (header.undo_open == 0 && !undoes_all) {
+        return Ok(());
+    }
+    let why = format!("task {} is undoing side effects; fork it afterwards", source.task());
+    Err(CommandRejection::ForkRefused(why).into())
 }
 
 impl Inheritance {

@@ -113,6 +113,7 @@ pub(crate) fn note_fork(
     if view.forks()?.iter().any(|fork| fork.task == *task) {
         return Ok(Decision::unchanged());
     }
+    super::eligibility::require_no_pending_undo(view)?;
     Ok(Change::TaskForked(Forking { task: task.clone(), checkpoint }).into())
 }
 

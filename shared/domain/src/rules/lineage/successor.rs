@@ -50,7 +50,9 @@ pub fn successor(
     };
     let options = call.call.as_ref().and_then(|it| it.continuation.as_deref());
     let options = options.cloned().unwrap_or_default();
-    let has_undo = header.undo_top > 0 || has_undo_below || !chain.replaced.is_empty();
+    // The preview of an undo names the forks of the generations that it visits.
+    let has_forks = chain.undo_next.is_some() && !view.forks()?.is_empty();
+    let has_undo = header.undo_top > 0 || has_undo_below || has_forks || !chain.replaced.is_empty();
     let mut lineage = Lineage {
         chain: Some(Chain {
             generation: chain.generation + 1,
