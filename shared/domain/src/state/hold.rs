@@ -72,6 +72,10 @@ pub enum Answer {
     Stop,
 }
 
+/// Introduces the rewind in the error of a cancelled child task. Functions pass that error on as
+/// text, so this is also how their holds are recognised.
+pub const REWIND_ADVICE: &str = "; to run it again, use ";
+
 /// The properties of a hold reason, shared by the rules, the API, the CLI and the docs test.
 #[derive(Clone, Copy, Debug)]
 pub struct HoldFacts {

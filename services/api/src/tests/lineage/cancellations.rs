@@ -163,3 +163,21 @@ async fn a_cancellation_applies_again_when_its_input_returns() {
     task.rewind(json!({ "input": { "usd": 10 } })).await;
     assert!(task.claims_nothing().await);
 }
+
+#[tokio::test]
+async fn the_hold_after_a_cancelled_child_suggests_the_rewind_that_runs_it() {
+    let child = json!({ "kind": "test", "steps": [{ "id": "work", "uses": "echo" }] });
+    let fan = json!({ "id": "fan", "uses": "task", "with": { "plan": child } });
+    let task = Scenario::start(json!([fan])).await;
+    let work = task.claim("work").await;
+    task.of(&work["task"]).ok("ben", "stop", json!({})).await;
+    task.complete(&work, json!({})).await;
+    task.idle().await;
+    let hold = &task.get("steps/fan").await["hold"];
+    let command = format!("`standfast rewind {}/fan`", task.task);
+    assert!(hold["message"].as_str().unwrap().ends_with(&command), "{hold}");
+    assert!(hold["suggested"].is_null(), "{hold}");
+    task.rewind(json!({ "to": "fan" })).await;
+    task.run("work", json!({})).await;
+    task.assert_state("completed").await;
+}

@@ -21,7 +21,7 @@ use crate::time::Time;
 pub use self::continuation::awaited_generation;
 pub use self::replacement::{
     ChildRestart, cancelled_again, carried_back, child_restart, collect_cancellations,
-    collect_effects, outlives_replacement, replaced_tasks, sources_of_calls,
+    collect_effects, describe_cancellation, outlives_replacement, replaced_tasks, sources_of_calls,
 };
 pub use self::successor::{Successor, child_lineage, successor};
 

@@ -9,6 +9,7 @@ use crate::ids::{Principal, StepId, TaskId};
 use crate::plan::Plan;
 use crate::rules::effects::superseded::has_tasks_in_source;
 use crate::rules::fork::Inheritance;
+use crate::state::hold::REWIND_ADVICE;
 use crate::state::record::{
     CarriedState, ChildPosition, Header, Key, ParentLink, Phase, Record, Restart, Signals,
     TaskOutcome,
@@ -205,9 +206,15 @@ fn has_run_cleanup(task: &View) -> Result<bool, DecideError> {
     Ok(task.definitions()?.into_iter().any(|step| step.is_cleanup_call()))
 }
 
+/// Describes a child task that a person has cancelled, which a retry does not run again.
+pub fn describe_cancellation(child: &View) -> Result<Option<String>, DecideError> {
+    let found = cancellation_of(child)?;
+    Ok(found.map(|(cancelled, link)| cancelled_again(&cancelled, link.parent(), &cancelled.step)))
+}
+
 /// Describes why a child task was cancelled before it started.
 pub fn cancelled_again(earlier: &CancelledTask, parent: &TaskId, step: &StepId) -> String {
-    let why = earlier.reason.as_deref().and_then(|reason| reason.split("; to run it").next());
+    let why = earlier.reason.as_deref().and_then(|reason| reason.split(REWIND_ADVICE).next());
     let why = why.map_or_else(|| format!("{} cancelled {}", earlier.by, earlier.task), Into::into);
-    format!("{why}; to run it again, use `standfast rewind {parent}/{step}`")
+    format!("{why}{REWIND_ADVICE}`standfast rewind {parent}/{step}`")
 }

@@ -7,7 +7,7 @@ use standfast_domain::commit::{IndexChange, IndexScope, Scope};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::results::{self, ResultStatus};
-use standfast_domain::rules::lineage::LineageCommand;
+use standfast_domain::rules::lineage::{LineageCommand, describe_cancellation};
 use standfast_domain::rules::{
     ChildrenCommand, EndedChild, TreeCommand, has_replaced_approved_output, is_guard,
 };
@@ -97,6 +97,19 @@ impl Engine {
         Ok(())
     }
 
+    /// Says how a child task that a person has cancelled can run again. The step's failure names
+    /// only the first one.
+    async fn add_advice(&self, parent: &TaskId, ended: &mut [EndedChild]) -> Result<(), EngineError> {
+        let cancelled = ended.iter_mut().filter(|it| it.outcome == TaskOutcome::Cancelled);
+        let Some(child) = cancelled.min_by_key(|it| it.position.index) else { return Ok(()) };
+        match self.query(&child.position.task(parent), describe_cancellation).await {
+            Ok(Some(message)) => child.message = Some(message),
+            Ok(None) | Err(EngineError::Refused(_)) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
     /// Records the data sources of completed child tasks in the step that uses their results.
     async fn pass_on_sources(
         &self,
@@ -155,6 +168,7 @@ impl Engine {
         let steps = ended.into_iter().map(|(step, mut ended)| async move {
             self.mark_steered(parent, &step, &mut ended).await?;
             self.add_error(parent, &step, &mut ended).await?;
+            self.add_advice(parent, &mut ended).await?;
             self.pass_on_sources(parent, &step, &ended).await?;
             self.command_children(parent, &step, ChildrenCommand::End(ended)).await
         });
