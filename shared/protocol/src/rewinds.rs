@@ -88,6 +88,9 @@ pub struct RewindPlan {
     /// Cleanup calls that have run. A resumed function may use something that they released.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cleaned_up: Vec<String>,
+    /// The waits whose signals are discarded. Send those again, with new deduplication IDs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub signals: Vec<String>,
     /// The steps among `steps` that will wait for a new approval before they run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub approvals: Vec<String>,

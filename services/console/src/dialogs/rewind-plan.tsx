@@ -151,14 +151,25 @@ function linesOf(plan: RewindPlan): Line[] {
   for (const { step, name } of effects.filter(({ undone }) => !undone)) {
     lines.push(["Keep", `effect ${name} of ${step} (not sent again)`]);
   }
-  lines.push(...tasks.flatMap(startedLines));
+  lines.push(...tasks.flatMap(startedLines), ...warningLines(plan));
   if (reopens) lines.push(["Reopen", "the finished task"]);
   return lines;
 }
 
+function warningLines({ signals = [], cleaned_up = [], forks = [] }: RewindPlan): Line[] {
+  const warnings: [string[], string][] = [
+    [signals, "These waits lose their signals. Send them again, with new IDs"],
+    [cleaned_up, "These cleanups have run, so the code may use something that they released"],
+    [forks, "These forks keep the receipts of undone side effects"],
+  ];
+  return warnings
+    .filter(([names]) => names.length > 0)
+    .map(([names, text]) => ["Warning", `${text}: ${namesOf(names)}`]);
+}
+
 /** Describes what happens to the tasks that a step has started. */
 function startedLines(tasks: Schemas["RewoundTasks"]): Line[] {
-  const { step, successor, effects = 0, cancelled = 0 } = tasks;
+  const { step, successor, open, choice, effects = 0, cancelled = 0 } = tasks;
   const lines: Line[] = [
     successor
       ? ["Replace", `the continuation ${successor} and all later generations`]
@@ -173,7 +184,13 @@ function startedLines(tasks: Schemas["RewoundTasks"]): Line[] {
   if (cancelled > 0) {
     lines.push([
       "Cancelled",
-      `${plural(cancelled, "task")} of ${step} (rerun only by a rewind to ${step})`,
+      `${plural(cancelled, "task")} of ${step} (rerun only with another input, or by a rewind to ${step})`,
+    ]);
+  }
+  if (open > 0 && choice !== "stop") {
+    lines.push([
+      "Warning",
+      `The rerun can repeat the later side effects of ${plural(open, "running task")} of ${step}`,
     ]);
   }
   return lines;

@@ -15,6 +15,8 @@ pub struct RewindPlan {
     pub resumed: Vec<StepId>,
     /// Cleanup calls that have run. The code may continue with something that they released.
     pub cleaned_up: Vec<StepId>,
+    /// The waits that have received a signal. It is not delivered again.
+    pub signals: Vec<StepId>,
     /// The steps among `steps` that will wait for approval. A separate dry run finds them, because
     /// that requires their expressions.
     pub approvals: Vec<StepId>,

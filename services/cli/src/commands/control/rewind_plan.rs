@@ -193,13 +193,7 @@ pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
     if !plan.withdrawn.is_empty() {
         lines.push(format!("remove      {}", named(&plan.withdrawn)));
     }
-    if !plan.cleaned_up.is_empty() {
-        lines.push(format!(
-            "warning     the cleanup {} has run, so the code may continue with something that it \
-             released; rewind to the step that acquired it instead",
-            named(&plan.cleaned_up)
-        ));
-    }
+    lines.extend(warnings(plan));
     if plan.kept > 0 {
         let steps = if plan.kept == 1 { "step" } else { "steps" };
         lines.push(format!("keep        {} other {steps}", plan.kept));
@@ -238,6 +232,22 @@ pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
     let digest: String = text::plain(&plan.digest).chars().take(DIGEST_CHARS).collect();
     lines.push(format!("digest      {digest}"));
     lines
+}
+
+/// Names what the rerun may expect, but will not find.
+fn warnings(plan: &RewindPlan) -> impl Iterator<Item = String> {
+    let cleanup = format!(
+        "warning     the cleanup {} has run, so the code may continue with something that it \
+         released; rewind to the step that acquired it instead",
+        named(&plan.cleaned_up)
+    );
+    let signals = format!(
+        "warning     the signals that {} received are discarded; send them again, with new IDs",
+        named(&plan.signals)
+    );
+    [(&plan.cleaned_up, cleanup), (&plan.signals, signals)]
+        .into_iter()
+        .filter_map(|(steps, line)| (!steps.is_empty()).then_some(line))
 }
 
 /// Describes what the tasks of a rewound step have done.
@@ -289,6 +299,7 @@ mod tests {
             withdrawn: Vec::new(),
             resumed: Vec::new(),
             cleaned_up: Vec::new(),
+            signals: vec!["paid".to_owned()],
             approvals: Vec::new(),
             kept: 3,
             effects,

@@ -32,12 +32,13 @@ use super::stop;
 use crate::canonical::digest_hex;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
+use crate::plan::Uses;
 use crate::queries::rewind_plan::{RewindPlan, RewoundEffect};
 use crate::rules::decision::{Decision, DecisionContext, digest};
 use crate::state::event::{Change, CorrectedValue, Rewinding, StepsRewound};
 use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::{FailureClass, truncate};
-use crate::state::record::{Key, Phase, Record, RoundFailure, TaskOutcome};
+use crate::state::record::{Key, Phase, Record, RoundFailure, StepStatus, TaskOutcome};
 use crate::state::view::View;
 
 /// The minimum length of the digest prefix that confirms a rewind.
@@ -277,6 +278,7 @@ fn plan(
         steps,
         resumed,
         cleaned_up,
+        signals: finished_waits(view, scope)?,
         approvals: Vec::new(),
         withdrawn,
         kept,
@@ -286,6 +288,19 @@ fn plan(
         reopens,
         digest,
     })
+}
+
+/// Returns the affected steps that have received a signal.
+fn finished_waits(view: &View, scope: &RewindScope) -> Result<Vec<StepId>, DecideError> {
+    let mut waits = Vec::new();
+    for step in scope.affected() {
+        if matches!(view.definition(step)?.plan.uses, Uses::Signal(_))
+            && matches!(view.step(step)?.status, StepStatus::Succeeded { .. })
+        {
+            waits.push(step.clone());
+        }
+    }
+    Ok(waits)
 }
 
 /// Sorts the steps, effects and child tasks in plan order.

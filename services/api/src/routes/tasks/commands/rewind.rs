@@ -120,6 +120,7 @@ fn view(plan: domain::RewindPlan) -> RewindPlan {
         approvals: plan.approvals.iter().map(StepId::to_string).collect(),
         resumed: plan.resumed.iter().map(StepId::to_string).collect(),
         cleaned_up: plan.cleaned_up.iter().map(StepId::to_string).collect(),
+        signals: plan.signals.iter().map(StepId::to_string).collect(),
         withdrawn: plan.withdrawn.iter().map(StepId::to_string).collect(),
         steps: plan.steps.iter().map(StepId::to_string).collect(),
         effects: effects.collect(),
