@@ -47,7 +47,7 @@ pub struct Release {
     /// The numbers in the names of the steps that pay even and odd orders.
     names: [usize; 2],
     pub class: &'static str,
-    has_undo: bool,
+    pub has_undo: bool,
     /// Whether the definitions of those steps require approval.
     has_approval: bool,
     /// Whether the lease of `bill` requires approval.

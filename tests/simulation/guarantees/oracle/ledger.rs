@@ -40,6 +40,29 @@ impl Oracle<'_> {
         for (attempt, payment) in &app.reuses {
             self.check_reuse(&app.attempts[*attempt], &app.payments[*payment]);
         }
+        for (task, stop) in self.events("stop_requested") {
+            let is_undo = stop.call.is_some() && stop.data["mode"] == "undo";
+            if is_undo && task.parent.is_none() && self.journal.is_app(task) {
+                self.check_undo(task, stop);
+            }
+        }
+    }
+
+    /// Every generation and its child tasks refund the payments that they had confirmed, unless an
+    /// operator skips an undo.
+    fn check_undo(&self, cancelled: &Task, stop: &Event) {
+        let (app, origin) = (&self.journal.app, self.journal.origin(cancelled).index);
+        for payment in app.payments.iter().filter(|it| it.is_executed && app.releases[0].has_undo) {
+            let (attempt, task) = self.payer(payment);
+            let is_attached = self.attached(task, u64::MAX).any(|it| it.parent.is_none());
+            let is_confirmed = attempt.succeeded.is_some_and(|at| at < stop.moment);
+            if is_attached && is_confirmed && self.journal.origin(task).index == origin {
+                let undo = format!("{}~undo", attempt.step);
+                let is_skipped = task.all("step_skipped").any(|it| it.step.starts_with(&undo));
+                let holds = is_skipped || self.refunded_at(payment).is_some();
+                self.require(Check::UndoCoversTheChain, holds, task, stop.moment, &payment.key);
+            }
+        }
     }
 
     fn payer(&self, payment: &Payment) -> (&Attempt, &Task) {

@@ -86,6 +86,7 @@ checks! {
     OrderIsPaidOnce,
     KeyNamesOnePayment,
     ReusedReceiptIsValid,
+    UndoCoversTheChain,
     DefinedApprovalIsGiven,
     DefinedLimitApplies,
     JobKeepsItsBudget,
