@@ -306,3 +306,12 @@ async fn an_undo_names_the_forks_of_a_chain_and_admits_no_new_ones() {
     first.task.run("book~undo-1", json!({})).await;
     third.task.assert_state("cancelled").await;
 }
+
+#[tokio::test]
+async fn a_rewind_names_the_signals_that_it_discards() {
+    let mut function = Function::begin().await;
+    function.wait_for("paid", "paid").await;
+    function.task.ok("own", "signals", json!({ "name": "paid" })).await;
+    function.suspend().await;
+    assert_eq!(function.task.rewind(json!({ "to": "start" })).await["signals"], json!(["paid"]));
+}

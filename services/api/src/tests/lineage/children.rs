@@ -189,7 +189,8 @@ async fn the_shares_below_a_detached_task_do_not_block_its_former_parent() {
         json!({ "id": "fan", "uses": "task", "on_stop": on_stop, "with": { "plan": plan } })
     };
     let cost = json!({ "estimate": { "usd": 1 } });
-    let mut step = fan("detach", &json!({ "id": "go", "uses": "signal", "with": { "name": "go" } }));
+    let mut step =
+        fan("detach", &json!({ "id": "go", "uses": "signal", "with": { "name": "go" } }));
     for _ in 0..2 {
         step = fan("wait", &step);
         let work = json!({ "id": "work", "uses": "echo", "cost": cost, "needs": ["nap"] });

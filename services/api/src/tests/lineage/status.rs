@@ -28,12 +28,3 @@ async fn a_pending_approval_stays_listed_while_its_function_suspends() {
         tokio::join!(suspend, poll);
     }
 }
-
-#[tokio::test]
-async fn a_rewind_names_the_signals_that_it_discards() {
-    let mut function = Function::begin().await;
-    function.wait_for("paid", "paid").await;
-    function.task.ok("own", "signals", json!({ "name": "paid" })).await;
-    function.suspend().await;
-    assert_eq!(function.task.rewind(json!({ "to": "start" })).await["signals"], json!(["paid"]));
-}

@@ -9,8 +9,8 @@ use crate::state::event::{Change, IntentRecord};
 use crate::state::hold::Hold;
 use crate::state::outcome::{EffectResult, Failure};
 use crate::state::record::{
-    Claim, Definition, Effect, EffectClass, EffectStatus, Effects, Key, MAIN_EFFECT, Payload, Record,
-    StepState,
+    Claim, Definition, Effect, EffectClass, EffectStatus, Effects, Key, MAIN_EFFECT, Payload,
+    Record, StepState,
 };
 use crate::state::view::{Attempt, View};
 use crate::time::Time;

@@ -220,7 +220,8 @@ pub(crate) fn reuse(
     let definition = view.definition(step)?;
     let is_identical = held.request_sha256.as_ref() == Some(&earlier.request_sha256)
         && earlier.handler == definition.plan.uses.as_str();
-    if !is_identical || definition.call.is_none() || earlier.receipt.is_none() || earlier.is_manual {
+    if !is_identical || definition.call.is_none() || earlier.receipt.is_none() || earlier.is_manual
+    {
         return Ok(None);
     }
     if view.match_of(earlier)?.is_some_and(Match::is_inherited) {

@@ -141,7 +141,8 @@ impl Inheritance {
             if let Some(task) = effect.ledger.take().filter(|_| effect.sender.is_none()) {
                 // Its step ID belongs to that task, and may name another effect in the new one.
                 let step = effect.step.clone();
-                effect.sender = Some(Box::new(Sender { task, step, child: None, kind: None, round: 0 }));
+                effect.sender =
+                    Some(Box::new(Sender { task, step, child: None, kind: None, round: 0 }));
             }
             // No effect name contains `~`, so the new task's own receipts cannot replace the copy.
             let copy = ReceiptLocation::Record(format!("{}~{number}", effect.name));

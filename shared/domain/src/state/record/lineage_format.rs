@@ -37,13 +37,20 @@ fn definition_needs_format(step: &Definition) -> bool {
 
 fn effects_need_format(effects: &Effects) -> bool {
     effects.values().any(|effect| {
-        effect.reused_key.is_some() || effect.sent_request.is_some() || effect.is_running || effect.is_manual
+        effect.reused_key.is_some()
+            || effect.sent_request.is_some()
+            || effect.is_running
+            || effect.is_manual
     })
 }
 
 impl SupersededEffect {
     pub(crate) fn needs_lineage_format(&self) -> bool {
-        self.sender.is_some() || self.is_manual || self.is_named || self.ledger.is_some() || self.request.is_some()
+        self.sender.is_some()
+            || self.is_manual
+            || self.is_named
+            || self.ledger.is_some()
+            || self.request.is_some()
     }
 }
 

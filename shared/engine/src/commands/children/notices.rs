@@ -99,7 +99,11 @@ impl Engine {
 
     /// Says how a child task that a person has cancelled can run again. The step's failure names
     /// only the first one.
-    async fn add_advice(&self, parent: &TaskId, ended: &mut [EndedChild]) -> Result<(), EngineError> {
+    async fn add_advice(
+        &self,
+        parent: &TaskId,
+        ended: &mut [EndedChild],
+    ) -> Result<(), EngineError> {
         let cancelled = ended.iter_mut().filter(|it| it.outcome == TaskOutcome::Cancelled);
         let Some(child) = cancelled.min_by_key(|it| it.position.index) else { return Ok(()) };
         match self.query(&child.position.task(parent), describe_cancellation).await {
