@@ -243,6 +243,17 @@ class Sdk(ServerTest):
         self.assertEqual(reserved, 500_000)
         self.assertIn("5.1", message)
 
+    def test_cost_has_a_short_form_in_start_and_add_step(self) -> None:
+        def delegate(input: Any, attempt: Attempt) -> None:
+            attempt.add_step({"id": "added", "uses": "rest", "cost": {"usd": 0.4}})
+
+        def rest(input: Any) -> None:
+            pass
+
+        self.work(delegate, rest)
+        handle = self.client.start("delegate", cost={"usd": 0.4})
+        self.assertEqual(self.client.wait(handle.id)["cost_usd_micros"], 800_000)
+
     def test_a_model_checks_the_input(self) -> None:
         try:
             from pydantic import BaseModel

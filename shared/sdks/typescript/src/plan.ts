@@ -6,6 +6,7 @@ import { ROOT_FLOW, type RootFlow, STEP_FLOW, type StepFlow } from "./flow.js";
 import type { InputOf } from "./handler.js";
 import type { Schemas } from "./types.js";
 import { packInput } from "./values/pack.js";
+import type { Cost } from "./worker/costs.js";
 
 /** A plan. See `docs/reference/plans.md` for all fields. */
 export interface Plan extends RootFlow, Pick<StepFlow, "priority"> {
@@ -73,8 +74,8 @@ export interface StepFieldOptions extends StepFlow {
   /** Requires approval before the handler runs. `false` overrides the definition. */
   approval?: boolean | Record<string, unknown>;
   effect?: Schemas["EffectClass"] | { class: Schemas["EffectClass"]; [field: string]: unknown };
-  /** The most that one attempt costs. It is charged if the attempt reports no cost. */
-  cost?: { estimate: Record<string, number> };
+  /** The most that one attempt costs, such as `{ usd: 0.4 }`. It is charged if none is reported. */
+  cost?: Cost | { estimate: Cost };
   /** Gives the handler the task's directory as `attempt.workspace`. */
   workspace?: boolean;
 }
@@ -206,6 +207,7 @@ function override<A extends object, B extends object>(defined: A, given: B): A &
 
 /** Converts the short form of one option. */
 export function expand(option: string, value: unknown): unknown {
+  if (option === "cost") return expandCost(value as StepFieldOptions["cost"]);
   if (value === undefined || (typeof value === "object" && !(value instanceof Date))) return value;
   switch (option) {
     case "approval":
@@ -227,6 +229,13 @@ export function expand(option: string, value: unknown): unknown {
     default:
       return value;
   }
+}
+
+/** Converts either form of `cost` to its plan field. */
+export function expandCost(cost: StepFieldOptions["cost"]): { estimate: Cost } | undefined {
+  if (cost === undefined || cost === null) return cost;
+  if (typeof cost !== "object") throw new TypeError("cost: expected amounts, such as { usd: 0.4 }");
+  return "estimate" in cost ? (cost as { estimate: Cost }) : { estimate: cost };
 }
 
 /** Rejects misspelled options, which JavaScript callers would otherwise not notice. */

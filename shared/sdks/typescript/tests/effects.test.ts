@@ -147,6 +147,17 @@ test("only an unreported cost is charged at its estimate", async () => {
   }
 });
 
+test("`cost` has a short form in `start` and `addStep`", async () => {
+  const cost = { usd: 0.4 };
+  await rig.work({
+    delegate: (_, attempt) => attempt.addStep({ id: "added", uses: "rest", cost }),
+    rest: () => null,
+  });
+  const task = await rig.client.start("delegate", {}, { cost });
+  await task.result();
+  expect((await task.status()).cost_usd_micros).toBe(800_000);
+});
+
 test("an effect cannot be denied while a handler runs on after a stray error", async () => {
   const events: string[] = [];
   const mayReturn = gate();

@@ -56,6 +56,22 @@ test("effects are listed, and a cancellation happens only as previewed", async (
   expect(released).toEqual(["rome-1", "rome-1"]);
 });
 
+test("`cost` has a short form in a step's definition and in its call", async () => {
+  const app = rig.app();
+  const think = app.step("think", (_: object) => null, { cost: { usd: 0.4 } });
+  const ponder = app.task("ponder", async () => {
+    await think({});
+    await think({}, { cost: { usd: 0.1 } });
+  });
+  expect((await runTask(ponder)).cost.usd).toBe(0.5);
+  rig.serve(app);
+  const task = await ponder.start();
+  await rig.result(task);
+  expect((await task.status()).cost_usd_micros).toBe(500_000);
+  // @ts-expect-error: an amount needs a meter
+  expect(() => app.step("guess", () => null, { cost: 0.4 })).toThrow("cost: expected amounts");
+});
+
 test("a handle hands over, escalates and takes", async () => {
   const app = rig.app();
   const echo = app.step("echo", () => "automatic");

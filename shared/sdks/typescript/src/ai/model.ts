@@ -7,7 +7,7 @@ import { activeAttempt, activeTask, type TaskScope } from "../functions/context.
 import { type StepOptions, stepFields } from "../functions/definitions.js";
 import type { Execution } from "../functions/execution.js";
 import { BUILT_IN } from "../functions/operations.js";
-import { checkOptions } from "../plan.js";
+import { checkOptions, expandCost } from "../plan.js";
 import { type Attempt, checkName } from "../worker/attempt.js";
 import { Costs } from "../worker/costs.js";
 import { Budget } from "./budget.js";
@@ -79,7 +79,7 @@ class ModelSteps {
     this.name = name;
     this.label = `${model.provider}/${model.modelId}`;
     this.fields = stepFields(rest);
-    this.estimate = cost?.estimate;
+    this.estimate = expandCost(cost)?.estimate;
     this.pricing = pricingOf(model, price);
   }
 

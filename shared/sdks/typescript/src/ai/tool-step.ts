@@ -12,7 +12,7 @@ import { type StepOptions, stepFields, taskFields } from "../functions/definitio
 import type { JournalEntry } from "../functions/protocol.js";
 import { runPlain } from "../functions/steps.js";
 import type { Handler } from "../handler.js";
-import { expand } from "../plan.js";
+import { expand, expandCost } from "../plan.js";
 import type { Attempt } from "../worker/attempt.js";
 import { FREE } from "./budget.js";
 import { type Delegate, delegateOf, isTask } from "./delegate.js";
@@ -68,7 +68,7 @@ export class ToolStep {
       );
     }
     const all = { throwOnFailure: true, ...target?.options, ...options } as StepOptions;
-    this.options = { ...all, cost: { estimate: { ...FREE, ...all.cost?.estimate } } };
+    this.options = { ...all, cost: { estimate: { ...FREE, ...expandCost(all.cost)?.estimate } } };
     stepFields(this.options);
   }
 

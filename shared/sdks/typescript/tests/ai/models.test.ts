@@ -55,6 +55,19 @@ test("an unknown price is an error under a dollar limit, before any request", as
   expect(requests).toEqual([]);
 });
 
+test("the short form of `cost` is the estimate of a model and of a tool", async () => {
+  const { model } = await scripted(() => reading(1));
+  const cost = { usd: 5 };
+  for (const [step, options] of [
+    ["model-1", { model: { price: PRICE, cost } }],
+    ["read-1", { ...priced, tools: { read: { cost } } }],
+  ] as const) {
+    const body = () => ask(durable({ model, tools }, options));
+    const task = rig.app().task("costly", body, budget(1));
+    await expect(runTask(task)).rejects.toThrow(`\`${step}\` cannot start: its lease allows 1 usd`);
+  }
+});
+
 test("a parent's dollar limit also needs a price", async () => {
   const { model } = await scripted(() => ({ text: "Hi" }));
   const app = rig.app();

@@ -173,6 +173,8 @@ def task_id(task: object) -> str:
 
 def _expand(name: str, value: Any) -> Any:
     """Converts the short form of an option to its plan field."""
+    if name == "cost" and "estimate" not in value:
+        return {"estimate": value}
     if isinstance(value, Mapping):
         return {k: _expand_field(name, k, v) for k, v in value.items()}
     match name, value:

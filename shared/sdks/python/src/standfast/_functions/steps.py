@@ -25,8 +25,6 @@ def step_fields(options: Mapping[str, Any]) -> Json:
     check_flag("interruptible", fields.pop("interruptible", False))
     if fields.pop("raise_on_failure", False):
         fields["on_failure"] = "continue"
-    if "cost" in fields and "estimate" not in fields["cost"]:
-        fields["cost"] = {"estimate": fields["cost"]}
     if "undo" in fields:
         if "effect" not in fields:
             raise TypeError('a step with `undo` needs an `effect`, such as effect="idempotent"')
