@@ -45,6 +45,40 @@ class Commands(FunctionTest):
         self.assertEqual(effect["receipt"], {"value": "rome-1"})
         self.assertEqual(list(self.client.effects(handle.id)), [effect])
 
+    def test_effects_include_those_of_descendants_on_request(self) -> None:
+        @self.app.step(effect="idempotent")
+        async def notify(who: str) -> str:
+            return who
+
+        @self.app.task
+        async def relay(depth: int) -> None:
+            await notify(f"depth {depth}")
+            if depth < 2:
+                await relay(depth + 1)
+
+        self.serve()
+        self.finish(handle := relay.start(0))
+        self.assertEqual(len(handle.effects()), 1)
+        own, child, grandchild = effects = handle.effects(children=True)
+        self.assertEqual(
+            [it["receipt"]["value"] for it in effects], ["depth 0", "depth 1", "depth 2"]
+        )
+        self.assertNotIn("task", own)
+        self.assertEqual(self.client.get(grandchild["task"])["parent"]["id"], child["task"])
+
+    def test_effects_of_children_are_read_from_every_page(self) -> None:
+        @self.app.step(effect="idempotent")
+        async def notify() -> None:
+            pass
+
+        self.serve()
+        count = 51  # A page has 50 items.
+        plan = {"kind": "one", "steps": [{"id": "send", "uses": "notify", "queue": self.queue}]}
+        steps = [{"id": f"s{n}", "uses": "timer", "with": {"for": "1ms"}} for n in range(count)]
+        fan = {"id": "fan", "uses": "task", "with": {"each": list(range(count)), "plan": plan}}
+        self.finish(handle := self.client.start_plan({"kind": "all", "steps": [*steps, fan]}))
+        self.assertEqual(len({it["task"] for it in handle.effects(children=True)}), count)
+
     def test_a_cancellation_happens_only_as_previewed(self) -> None:
         handle = self.trip()
         outdated = handle.preview_cancel(mode="undo")

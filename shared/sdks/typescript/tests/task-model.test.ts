@@ -72,6 +72,38 @@ test("`cost` has a short form in a step's definition and in its call", async () 
   expect(() => app.step("guess", () => null, { cost: 0.4 })).toThrow("cost: expected amounts");
 });
 
+test("effects include those of descendants on request", async () => {
+  const app = rig.app();
+  const notify = app.step("notify", ({ who }: { who: string }) => who, { effect: "idempotent" });
+  const leaf = app.task("leaf", () => notify({ who: "leaf" }));
+  const branch = app.task("branch", () => notify({ who: "branch" }).then(() => leaf()));
+  const trunk = app.task("trunk", () => branch().then(() => notify({ who: "trunk" })));
+  rig.serve(app);
+  const task = await trunk.start();
+  await rig.result(task);
+  expect(await task.effects()).toHaveLength(1);
+  const effects = await task.effects({ children: true });
+  expect(effects.map(({ receipt }) => receipt?.value)).toEqual(["trunk", "branch", "leaf"]);
+  const [own, child, grandchild] = effects;
+  expect(own).not.toHaveProperty("task");
+  expect((await rig.client.get(String(grandchild?.task))).parent?.id).toBe(child?.task);
+});
+
+test("effects of children are read from every page", async () => {
+  const app = rig.app();
+  app.step("ping", () => null, { effect: "idempotent" });
+  rig.serve(app);
+  await rig.online("ping");
+  const each = [...Array(51).keys()]; // a page has 50 items
+  const plan = { kind: "one", steps: [{ id: "send", uses: "ping" }] };
+  const timers = each.map((n) => ({ id: `s${n}`, uses: "timer", with: { for: "1ms" } }));
+  const steps = [...timers, { id: "fan", uses: "task", with: { each, plan } }];
+  const task = await rig.client.startPlan({ kind: "all", steps });
+  await rig.result(task);
+  const effects = await task.effects({ children: true });
+  expect(new Set(effects.map((effect) => effect.task)).size).toBe(each.length);
+});
+
 test("a handle hands over, escalates and takes", async () => {
   const app = rig.app();
   const echo = app.step("echo", () => "automatic");

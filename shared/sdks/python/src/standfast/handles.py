@@ -95,12 +95,18 @@ class TaskHandle(_Handle, Generic[R]):
         """
         return iterate(self._chain.stream(after))
 
-    def effects(self, *, generations: int = GENERATIONS_MAX) -> list[Effect]:
+    def effects(
+        self, *, generations: int = GENERATIONS_MAX, children: bool = False
+    ) -> list[Effect]:
         """Lists the task's side effects, with their requests and receipts.
+
+        `children` appends those of its child tasks and detached tasks at any depth, which name
+        their `task`. That takes a few requests per task, and omits tasks that a retry or a rewind
+        has replaced.
 
         Reads the last `generations` tasks of a chain, and logs a warning if that omits any.
         """
-        return block_on(self._chain.effects(generations))
+        return block_on(self._chain.effects(generations, children))
 
     def holds(self) -> list[InboxItem]:
         """Lists what the task waits for, with the requests for approval or input."""
@@ -171,9 +177,11 @@ class AsyncTaskHandle(_Handle, Generic[R]):
         """Yields the chunks that the task's steps emit. See `TaskHandle.stream`."""
         return self._chain.stream(after)
 
-    async def effects(self, *, generations: int = GENERATIONS_MAX) -> list[Effect]:
+    async def effects(
+        self, *, generations: int = GENERATIONS_MAX, children: bool = False
+    ) -> list[Effect]:
         """Lists the task's side effects. See `TaskHandle.effects`."""
-        return await self._chain.effects(generations)
+        return await self._chain.effects(generations, children)
 
     async def holds(self) -> list[InboxItem]:
         """Lists what the task waits for, with the requests for approval or input."""

@@ -213,12 +213,15 @@ export class Client {
   }
 
   /** Yields a task's side effects, with their requests and receipts. */
-  async *effects(task: string): AsyncGenerator<Schemas["EffectView"]> {
-    let query: Filter | undefined = {};
-    while (query) {
-      const page: Schemas["EffectPage"] = await this.read(["tasks", task, "effects"], query);
-      yield* page.effects;
-      query = page.next_cursor ? { cursor: page.next_cursor } : undefined;
+  effects(task: string): AsyncGenerator<Schemas["EffectView"]> {
+    return this.items("effects", ["tasks", task, "effects"]);
+  }
+
+  /** Yields the child tasks and detached tasks that a task's steps have started. */
+  async *children(task: string): AsyncGenerator<Schemas["ChildView"]> {
+    const steps = ["tasks", task, "steps"];
+    for await (const { id, children } of this.items<Schemas["StepView"]>("steps", steps)) {
+      if (children) yield* this.items<Schemas["ChildView"]>("children", [...steps, id, "children"]);
     }
   }
 
@@ -637,6 +640,16 @@ export class Client {
       }
       if (!next_cursor) return all as T;
       cursor = next_cursor;
+    }
+  }
+
+  /** Yields the items of a paged list, which each page has in the field `name`. */
+  private async *items<T>(name: string, path: string[]): AsyncGenerator<T> {
+    let query: Filter | undefined = {};
+    while (query) {
+      const page: Record<string, unknown> = await this.read(path, query);
+      yield* page[name] as T[];
+      query = page.next_cursor ? { cursor: page.next_cursor as string } : undefined;
     }
   }
 

@@ -159,26 +159,40 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
   /**
    * Lists the job's side effects, oldest first, with their requests and receipts. Those of another
    * generation than the handle's own name their `task`. Warns if it omits earlier generations.
+   *
+   * `children` appends those of its child tasks and detached tasks at any depth, which also name
+   * their `task`. That takes a few requests per task, and omits tasks that a retry or a rewind has
+   * replaced.
    */
-  async effects({ generations = GENERATIONS_BEHIND_MAX } = {}): Promise<Effect[]> {
-    const pages: Effect[][] = [];
-    let task: string | undefined = await this.#latest();
-    while (task && pages.length < generations) {
-      const view: Schemas["TaskView"] | undefined = await this.#find(task);
-      if (!view) break;
-      const page: Effect[] = [];
-      for await (const effect of this.#client.effects(task)) {
-        page.push(task === this.id ? effect : { ...effect, task });
+  async effects({
+    generations = GENERATIONS_BEHIND_MAX,
+    children = false,
+  } = {}): Promise<Effect[]> {
+    const effects: Effect[][] = [];
+    // The loop also visits the chains that it appends.
+    const chains = [await this.#latest()];
+    for (const latest of chains) {
+      const pages: Effect[][] = [];
+      let task: string | undefined = latest;
+      while (task && pages.length < generations) {
+        const view: Schemas["TaskView"] | undefined = await this.#find(task);
+        if (!view) break;
+        const page: Effect[] = [];
+        for await (const effect of this.#client.effects(task)) {
+          page.push(task === this.id ? effect : { ...effect, task });
+        }
+        pages.unshift(page);
+        if (children) for await (const child of this.#children(task)) chains.push(child);
+        task = view.lineage?.previous ?? undefined;
       }
-      pages.unshift(page);
-      task = view.lineage?.previous ?? undefined;
+      if (task) {
+        console.warn(
+          `the effects of task ${this.id} omit those of ${task} and earlier generations, which were deleted or exceed \`generations\``,
+        );
+      }
+      effects.push(pages.flat());
     }
-    if (task) {
-      console.warn(
-        `the effects of task ${this.id} omit those of ${task} and earlier generations, which were deleted or exceed \`generations\``,
-      );
-    }
-    return pages.flat();
+    return effects.flat();
   }
 
   /** Returns what a cancellation would stop, undo and leave in place. */
@@ -279,6 +293,18 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
     const latest = error instanceof ApiError && error.status === 404 ? await this.#latest() : task;
     if (latest === task) throw error;
     return { task: latest, skips: true };
+  }
+
+  /** Yields the latest generation of each task that a task's steps have started. */
+  async *#children(task: string): AsyncGenerator<string> {
+    for await (const { id, state } of this.#client.children(task)) {
+      const view = await this.#find(id);
+      if (view) yield view.lineage?.latest ?? id;
+      // A cancelled task may never have been created.
+      else if (state !== "cancelled") {
+        console.warn(`the effects of task ${this.id} omit those of ${id}, which you cannot view`);
+      }
+    }
   }
 
   #find(task: string): Promise<Schemas["TaskView"] | undefined> {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from typing import Any, TypeVar
 
@@ -80,23 +81,45 @@ class Chain:
             items.append(item)
         return items
 
-    async def effects(self, generations: int) -> list[Effect]:
+    async def effects(self, generations: int, children: bool) -> list[Effect]:
         effects: list[Effect] = []
-        id: str | None = await self.latest()
-        for _ in range(generations):
-            if not id or not (task := await _found(self._operations.get(id))):
-                break
-            own = [effect async for effect in self._operations.effects(id)]
-            effects[:0] = own if id == self._first else [{**it, "task": id} for it in own]
-            id = task["lineage"].get("previous") if "lineage" in task else None
-        if id:
-            log.warning(
-                "the effects of task %s omit those of %s and earlier generations, "
-                "which were deleted or exceed `generations`",
-                self._first,
-                id,
-            )
+        chains = deque([await self.latest()])
+        while chains:
+            id: str | None = chains.popleft()
+            start = len(effects)
+            for _ in range(generations):
+                if not id or not (task := await _found(self._operations.get(id))):
+                    break
+                own = [effect async for effect in self._operations.effects(id)]
+                named: list[Effect] = [{**it, "task": id} for it in own]
+                effects[start:start] = own if id == self._first else named
+                if children:
+                    chains += [child async for child in self._children(id)]
+                id = task["lineage"].get("previous") if "lineage" in task else None
+            if id:
+                log.warning(
+                    "the effects of task %s omit those of %s and earlier generations, "
+                    "which were deleted or exceed `generations`",
+                    self._first,
+                    id,
+                )
         return effects
+
+    async def _children(self, task: str) -> AsyncGenerator[str, None]:
+        """Yields the latest generation of each task that the task's steps have started."""
+        async for step in self._operations.steps(task):
+            if not step.get("children"):
+                continue
+            async for child in self._operations._children(task, step["id"]):
+                if found := await _found(self._operations.get(child["id"])):
+                    lineage = found.get("lineage")
+                    yield lineage.get("latest", found["id"]) if lineage else found["id"]
+                elif child["state"] != "cancelled":  # It may never have been created.
+                    log.warning(
+                        "the effects of task %s omit those of %s, which you cannot view",
+                        self._first,
+                        child["id"],
+                    )
 
     async def stream(self, after: int | None) -> AsyncGenerator[StreamEvent, None]:
         """Joins the tasks' streams. Only the last one's `end` event is passed on."""

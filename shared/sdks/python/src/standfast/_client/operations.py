@@ -189,6 +189,9 @@ class Operations:
         """Yields a task's side effects, with their requests and receipts."""
         return self._items("effects", "tasks", task, "effects")
 
+    def _children(self, task: str, step: str) -> AsyncIterator[Json]:
+        return self._items("children", "tasks", task, "steps", step, "children")
+
     async def journal(self, task: str, step: str = "main") -> types.Journal:
         """Returns a function's whole journal, for example for `standfast.testing.replay`."""
         entries: builtins.list[Json] = []

@@ -227,7 +227,7 @@ Effect = TypedDict(
 )
 """A side effect. `request` and `receipt` have a `value`, or a `blob` if they are large.
 
-After `continue_as_new`, a handle adds the `task` that `step` belongs to.
+For a child task, and after `continue_as_new`, a handle adds the `task` that `step` belongs to.
 """
 
 
