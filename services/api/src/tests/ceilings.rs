@@ -122,3 +122,30 @@ async fn a_correction_within_the_ceiling_reruns_the_steps_that_read_it() {
     let preview = fixture.send(1, "POST", "/rewind/plan", &json!({"input": {"n": 2}})).await;
     assert_eq!(preview.json()["steps"], json!(["done", "failed", "next"]));
 }
+
+#[tokio::test]
+async fn a_child_task_cannot_be_amended_to_feed_a_forbidden_step_of_its_parent() {
+    for (handler, status) in [("pay", 403), ("echo", 200)] {
+        let fixture = Fixture::start().await;
+        let child = json!({"kind": "test", "steps": [
+            {"id": "go", "uses": "signal", "with": {"name": "go"}},
+            {"id": "price", "uses": "echo", "needs": ["go"]},
+        ]});
+        let plan = json!({"kind": "test", "operators": ["user:op"], "wait_for_handlers": true,
+            "steps": [
+            {"id": "quote", "uses": "task", "with": {"plan": child}},
+            {"id": "use", "uses": handler, "needs": "quote"},
+        ]});
+        let admin = format!("Bearer {}", fixture.world.token(Role::Admin, "user:admin").await);
+        let headers = [JSON, ("authorization", admin.as_str())];
+        let submit = request("POST", "/v1/tasks", &headers, plan.to_string());
+        let parent = fixture.world.send(submit).await.json()["id"].as_str().unwrap().to_owned();
+        fixture.world.api.engine().finish_follow_ups(std::time::Duration::from_secs(60)).await;
+        let path = format!("/v1/tasks/{parent}/steps/quote/children");
+        let page = fixture.world.send(request("GET", &path, &headers, String::new())).await.json();
+        let task = page["children"][0]["id"].as_str().unwrap().to_owned();
+        let amend = json!({"inputs": {"price": {"n": 2}}});
+        let response = Fixture { task, ..fixture }.command(1, "/amend", amend).await;
+        assert_eq!(response.status, status, "{}", response.json());
+    }
+}

@@ -372,19 +372,8 @@ fn loses_steps(view: &View, step: &StepId, hold: &Hold) -> Result<bool, DecideEr
     let sender = hold.effect.as_ref().and_then(|held| sender_of(&held.key));
     let is_completed = definition.call.is_none() && sends_when_run(view, definition, hold)?;
     let Some((task, sender)) = sender.filter(|_| is_completed) else { return Ok(false) };
-    let key = |key: Key| view.key_of(&task, key);
-    let Some(Record::Header(header)) = view.get(&key(Key::Header))? else { return Ok(false) };
-    let chunks = Vec::from_iter((0..header.order_chunks).map(|chunk| key(Key::Order(chunk))));
-    view.require(chunks.iter().cloned())?;
-    let mut steps = Vec::new();
-    for chunk in &chunks {
-        steps.extend(view.names(chunk)?.iter().map(|it| key(Key::Definition(it.clone()))));
-    }
-    view.require(steps.iter().cloned())?;
-    Ok(steps.iter().any(|step| {
-        matches!(view.get(step), Ok(Some(Record::Definition(it)))
-            if it.added_by.as_ref().is_some_and(|by| by.as_str() == sender))
-    }))
+    let steps = view.definitions_of(&task)?;
+    Ok(steps.iter().any(|it| it.added_by.as_ref().is_some_and(|by| by.as_str() == sender)))
 }
 
 /// Completes a step with the receipt that it keeps, if its handler must not run.

@@ -9,7 +9,7 @@ use crate::rules::decision::Decision;
 use crate::state::ceiling::Ceiling;
 use crate::state::event::Change;
 use crate::state::hold::Answer;
-use crate::state::record::{CallKind, Key};
+use crate::state::record::{CallKind, Definition, Key, Record};
 use crate::state::view::View;
 
 /// Rejects a decision that runs, feeds or permits something beyond the ceiling.
@@ -29,12 +29,14 @@ pub(crate) fn check(
         if !ceiling.restricts_tools() {
             continue;
         }
-        let steps = affected_steps(view, change)?;
+        let mut steps = affected_steps(view, change)?;
+        if supplies_value(view, change)? {
+            steps.extend(unsettled_steps(view)?);
+            violation_above(view, ceiling)?.map_or(Ok(()), reject)?;
+        }
         view.require(steps.iter().cloned().map(Key::Definition))?;
         for step in steps {
-            if let Some(why) = ceiling.tool_violation(&view.definition(&step)?.plan)
-                && !view.definition(&step)?.is_call(CallKind::Value)
-            {
+            if let Some(why) = violation(ceiling, view.definition(&step)?) {
                 return reject(format!("this affects step `{step}`, and {why}"));
             }
         }
@@ -42,25 +44,16 @@ pub(crate) fn check(
     Ok(())
 }
 
-/// Returns the steps that a change runs again, or whose input it may alter.
+/// Returns the steps that a change runs again, or whose input it replaces.
 fn affected_steps(view: &View, change: &Change) -> Result<Vec<StepId>, DecideError> {
     Ok(match change {
-        // A step's input decides its output, which later steps read.
-        Change::TaskAmended(amendment) if !amendment.inputs.is_empty() => {
-            let amended = amendment.inputs.iter().map(|input| input.step.clone());
-            amended.chain(unsettled_steps(view)?).collect()
-        }
-        Change::InputModified(it) => [vec![it.step.clone()], unsettled_steps(view)?].concat(),
+        Change::TaskAmended(it) => it.inputs.iter().map(|input| input.step.clone()).collect(),
+        Change::InputModified(it) => vec![it.step.clone()],
         Change::HoldAnswered {
             step: Some(step),
             answer: Answer::Retry | Answer::SendAlso | Answer::NotHappened | Answer::Grant,
             ..
         } => vec![step.clone()],
-        // A receipt, or a value given in place of a handler's, becomes the step's output.
-        Change::HoldAnswered { answer: Answer::Happened, .. } => unsettled_steps(view)?,
-        Change::StepAnswered { step, .. } if !is_request_step(view, step)? => {
-            unsettled_steps(view)?
-        }
         Change::TaskRewound(rewinding) if rewinding.left > 0 => {
             view.step_ids()?.into_iter().cloned().collect()
         }
@@ -68,13 +61,54 @@ fn affected_steps(view: &View, change: &Change) -> Result<Vec<StepId>, DecideErr
             let mut steps: Vec<StepId> = rewinding.steps.iter().map(|it| it.0.clone()).collect();
             steps.extend_from_slice(&rewinding.added.withdrawn);
             if rewinding.corrected.is_some() {
-                steps.extend(unsettled_steps(view)?);
                 steps.extend(view.meta()?.finally.iter().cloned());
             }
             steps
         }
         _ => Vec::new(),
     })
+}
+
+/// Returns true if a change supplies a value that any later step may read.
+fn supplies_value(view: &View, change: &Change) -> Result<bool, DecideError> {
+    Ok(match change {
+        // A step's input decides its output.
+        Change::TaskAmended(amendment) => !amendment.inputs.is_empty(),
+        // A receipt, or a value given in place of a handler's, becomes the step's output.
+        Change::InputModified(_) | Change::HoldAnswered { answer: Answer::Happened, .. } => true,
+        Change::StepAnswered { step, .. } => !is_request_step(view, step)?,
+        Change::TaskRewound(rewinding) => rewinding.corrected.is_some(),
+        _ => false,
+    })
+}
+
+/// Describes an unfinished step of an ancestor that is beyond the ceiling. It may read the result of
+/// the child task that leads to this one.
+fn violation_above(view: &View, ceiling: &Ceiling) -> Result<Option<String>, DecideError> {
+    let (mut header, mut meta) = (view.header()?, view.meta()?);
+    while let Some(link) = meta.parent.as_ref().filter(|_| header.is_child) {
+        let task = link.parent();
+        let get = |key| view.get(&view.key_of(task, key));
+        let (Some(Record::Header(above)), Some(Record::Meta(its_meta))) =
+            (get(Key::Header)?, get(Key::Meta)?)
+        else {
+            break;
+        };
+        for step in view.definitions_of(task)? {
+            let id = &step.plan.id;
+            if let Some(why) = violation(ceiling, step).filter(|_| *id != link.position.step)
+                && !matches!(get(Key::Step(id.clone()))?, Some(Record::Step(it)) if it.is_settled())
+            {
+                return Ok(Some(format!("this affects step `{id}` of task {task}, and {why}")));
+            }
+        }
+        (header, meta) = (above, its_meta);
+    }
+    Ok(None)
+}
+
+fn violation(ceiling: &Ceiling, step: &Definition) -> Option<String> {
+    ceiling.tool_violation(&step.plan).filter(|_| !step.is_call(CallKind::Value))
 }
 
 /// Returns true for an approval, input or signal step.

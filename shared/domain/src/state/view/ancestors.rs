@@ -4,7 +4,7 @@ use super::View;
 use crate::error::DecideError;
 use crate::ids::TaskId;
 use crate::state::lease::LeaseState;
-use crate::state::record::{Gate, Key, Record};
+use crate::state::record::{Definition, Gate, Key, Record};
 
 impl View {
     /// Returns the ancestors whose leases would apply to this task, the root first.
@@ -60,6 +60,26 @@ impl View {
             }
         }
         Ok(found)
+    }
+
+    /// Returns the steps of any task, or none if it has been deleted.
+    pub(crate) fn definitions_of(&self, task: &TaskId) -> Result<Vec<&Definition>, DecideError> {
+        let key = |key: Key| self.key_of(task, key);
+        let Some(Record::Header(header)) = self.get(&key(Key::Header))? else {
+            return Ok(Vec::new());
+        };
+        let chunks = Vec::from_iter((0..header.order_chunks).map(|chunk| key(Key::Order(chunk))));
+        self.require(chunks.iter().cloned())?;
+        let mut keys = Vec::new();
+        for chunk in &chunks {
+            keys.extend(self.names(chunk)?.iter().map(|it| key(Key::Definition(it.clone()))));
+        }
+        self.require(keys.iter().cloned())?;
+        let found = keys.iter().filter_map(|key| match self.get(key) {
+            Ok(Some(Record::Definition(step))) => Some(&**step),
+            _ => None,
+        });
+        Ok(found.collect())
     }
 
     /// Changes an ancestor's lease in place, unless that task has been removed.
