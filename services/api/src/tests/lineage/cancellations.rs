@@ -181,3 +181,12 @@ async fn the_hold_after_a_cancelled_child_suggests_the_rewind_that_runs_it() {
     task.run("work", json!({})).await;
     task.assert_state("completed").await;
 }
+
+#[tokio::test]
+async fn a_cancelled_call_that_moves_to_the_id_of_the_rewound_one_stays_cancelled() {
+    let mut parent = Function::begin().await;
+    parent.child("task-1", json!({ "other": true }), "none").await.finish().await;
+    parent.child("task-2", json!({}), "none").await.cancel().await;
+    parent.task.rewind(json!({ "to": "task-1" })).await;
+    Function::claim(&parent.task).await.assert_starts_cancelled("task-1").await;
+}

@@ -153,8 +153,11 @@ pub enum ChildRestart {
 impl ChildRestart {
     /// Decides how the replacement of a cancelled task starts. `restart` is that of its parent.
     pub fn after(cancelled: CancelledTask, step: &StepId, restart: Option<&Restart>) -> Self {
-        let is_named = restart
-            .is_some_and(|it| it.step.as_ref() == Some(step) && it.at >= cancelled.revivable_from);
+        // A deployment may have moved the call to the ID that the operator meant for another one.
+        let is_named = cancelled.step == *step
+            && restart.is_some_and(|it| {
+                it.step.as_ref() == Some(step) && it.at >= cancelled.revivable_from
+            });
         if is_named { Self::Afresh } else { Self::Cancelled(Box::new(cancelled)) }
     }
 }
