@@ -139,8 +139,11 @@ async fn resend_earlier_answer(client: &Client, next: &Call) -> Option<()> {
 
 /// Allows payments in every ancestor, since a child task cannot be granted more than they have.
 async fn widen_leases(client: &Client, task: usize) -> Option<()> {
-    let ancestors: Vec<usize> =
-        client.journal().ancestry(task).skip(1).map(|it| it.index).collect();
+    let ancestors: Vec<usize> = {
+        let journal = client.journal();
+        let attached = journal.ancestry(task).take_while(|it| it.detached.is_none());
+        attached.filter_map(|it| it.parent).collect()
+    };
     for ancestor in ancestors.into_iter().rev() {
         let effects = ["idempotent", "checkable", "irreversible"];
         let tools = ["work", "pay", "check", "refund", "flow", "inline"].map(str::to_owned);
