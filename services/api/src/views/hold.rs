@@ -4,7 +4,7 @@ use standfast_domain::ids::StepId;
 use standfast_domain::plan::faults::added_step_faults;
 use standfast_domain::rules::hold_digest;
 use standfast_domain::rules::permissions::{Permission, TaskPrincipals};
-use standfast_domain::state::hold::{Answer, Hold, HoldClass as Class, HoldReason, REWIND_ADVICE};
+use standfast_domain::state::hold::{Answer, Hold, HoldClass as Class, HoldReason};
 use standfast_domain::state::record::{ChildrenState, MAIN_EFFECT, Phase};
 use standfast_domain::time::Time;
 use standfast_engine::queries::records::TaskRecords;
@@ -48,10 +48,8 @@ pub(crate) fn view(
         Class::Waiting => HoldClass::Waiting,
         Class::Blocked => HoldClass::Blocked,
     };
-    let facts = hold.reason.facts();
-    let suggests_first = facts.suggests_first && !hold.message.contains(REWIND_ADVICE);
-    let first = facts.answers.first().filter(|_| suggests_first);
-    let suggested = first.filter(|it| is_possible(base, hold, **it)).map(ToString::to_string);
+    let suggested =
+        hold.suggested().filter(|it| is_possible(base, hold, *it)).map(|it| it.to_string());
     let still = base.gate.is_hold_clock_paused(hold);
     let ends_at = base.gate.hold_ends_at(hold, now);
     let deadline = ends_at.filter(|_| !still).map(Time::rfc3339);

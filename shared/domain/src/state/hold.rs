@@ -74,7 +74,7 @@ pub enum Answer {
 
 /// Introduces the rewind in the error of a cancelled child task. Functions pass that error on as
 /// text, so this is also how their holds are recognised.
-pub const REWIND_ADVICE: &str = "; to run it again, use ";
+pub(crate) const REWIND_ADVICE: &str = "; to run it again, use ";
 
 /// The properties of a hold reason, shared by the rules, the API, the CLI and the docs test.
 #[derive(Clone, Copy, Debug)]
@@ -543,6 +543,13 @@ impl Hold {
     /// Returns the answers that this hold accepts. An approval cannot be settled by hand.
     pub fn answers(&self) -> &'static [Answer] {
         if self.unapproved { BLOCKED_STEP.answers } else { self.reason.answers() }
+    }
+
+    /// Returns the answer that usually resolves it. A retry keeps a person's cancellation.
+    pub fn suggested(&self) -> Option<Answer> {
+        let facts = self.reason.facts();
+        let suggests = facts.suggests_first && !self.message.contains(REWIND_ADVICE);
+        facts.answers.first().copied().filter(|_| suggests)
     }
 
     /// Returns true if the step would send exactly the request of the earlier effect.

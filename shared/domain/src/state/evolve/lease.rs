@@ -258,7 +258,7 @@ pub(super) fn reclaim_shares(
 
 /// Charges the shares that a task and its descendants have set aside to the budgets that it leaves.
 /// Nothing would release them there afterwards.
-pub(super) fn leave_budgets(view: &mut View) -> Result<(), DecideError> {
+pub(super) fn charge_shares_above(view: &mut View) -> Result<(), DecideError> {
     let Some(lease) = view.lease()? else { return Ok(()) };
     let mut shares = lease.reserved_below.clone();
     shares.add(&lease.below.shares);

@@ -91,7 +91,7 @@ pub(super) fn detached(view: &mut View) -> Result<(), DecideError> {
     owner.is_unlisted = false;
     view.create(Key::Listing, Record::Meta(Box::new(listing)));
     view.put(Key::Owner, Some(Record::Owner(owner)))?;
-    lease::leave_budgets(view)?;
+    lease::charge_shares_above(view)?;
     view.edit_header(|header| header.is_child = false)
 }
 
