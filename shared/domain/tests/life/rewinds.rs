@@ -6,18 +6,19 @@ use crate::model::plans::{effect, id, plan, redo, step, submission, tasks, undo}
 use crate::scenarios::{ROOM, broken, done, start_task};
 use serde_json::json;
 use standfast_domain::error::CommandRejection;
+use standfast_domain::ids::TaskId;
 use standfast_domain::plan::{EffectClass, Join, OnChildFailure, OnFailure, StepPlan};
 use standfast_domain::queries::rewind_plan::{
     RewindPlan, RewoundEffect, RewoundTasks, TasksChoice,
 };
 use standfast_domain::rules::{
     ChildrenCommand, Command, FailureFilter, RewindRequest, RewindTarget, TasksSelection,
-    UndoSelection,
+    UndoSelection, hold_digest,
 };
 use standfast_domain::state::hold::{Answer, HoldReason};
 use standfast_domain::state::outcome::FailureClass;
 use standfast_domain::state::record::{
-    JoinStatus, Key, Payload, Record, StopMode, TaskOutcome, TaskState,
+    JoinStatus, Key, Payload, Record, StepStatus, StopMode, TaskOutcome, TaskState,
 };
 use standfast_domain::time::Time;
 
@@ -420,4 +421,20 @@ fn another_process_finishes_a_large_rewind() {
     names[1..].iter().for_each(|name| world.work(name, done()));
     assert_eq!(world.header().state, TaskState::Completed);
     world.history_checker.fold(&world.task, &mut world.store);
+}
+
+#[test]
+fn equal_holds_of_two_rounds_have_different_digests() {
+    let mut world = start_task(vec![step("a", &[])]);
+    let digests = [(); 2].map(|()| {
+        assert_eq!(world.run(0, Command::TakeStep { step: id("a"), reason: None }), Ok(true));
+        let records = world.store.records();
+        let Record::Step(state) = &records[&Key::Step(id("a"))] else { panic!("no step") };
+        let StepStatus::Held { hold } = state.status.clone() else { panic!("{state:?}") };
+        rewind(&mut world, Some("a"));
+        let task = TaskId::parse("t07-4k9v2mq8r5x1c").unwrap();
+        (hold.since, hold_digest(&task, Some(&id("a")), &hold))
+    });
+    assert_eq!(digests[0].0, digests[1].0, "the clock has not advanced");
+    assert_ne!(digests[0].1, digests[1].1);
 }

@@ -54,3 +54,30 @@ async fn a_planned_step_is_previewed_and_held_but_never_undone() {
     task.ok("own", "stop", json!({ "mode": "undo" })).await;
     task.assert_state("cancelled").await;
 }
+
+#[tokio::test]
+async fn a_rerun_is_held_in_a_child_task_a_successor_and_a_fork() {
+    async fn enter(function: &mut Function, place: &str) -> Function {
+        match place {
+            "successor" => function.continue_as_new(json!({})).await,
+            _ => function.child("settle", json!({}), "none").await,
+        }
+    }
+    for place in ["child", "successor", "fork"] {
+        let mut root = Function::begin().await;
+        let mut payer = enter(&mut root, place).await;
+        payer.call("pay", json!(5), payment(), json!({})).await;
+        pay_by_hand(&payer.task, "pay").await;
+        payer.finish().await;
+        let mut root = match place {
+            "fork" => Function::claim(&root.task.fork(json!({ "from": "start" })).await).await,
+            _ => root.restart().await,
+        };
+        let mut again = enter(&mut root, place).await;
+        again.call("pay", json!(5), payment(), json!({})).await;
+        assert_eq!(again.task.status("pay").await, "effect_changed", "{place}");
+        again.task.answer("own", "pay", "keep").await;
+        assert_eq!(again.task.get("steps/pay").await["output"], "wire transfer", "{place}");
+        again.finish().await;
+    }
+}
