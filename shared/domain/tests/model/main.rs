@@ -127,7 +127,7 @@ fn parallel_steps_uphold_invariants_under_a_stop() {
 
 #[test]
 fn a_retried_step_upholds_invariants() {
-    check(scenarios::retry, 11_127);
+    check(scenarios::retry, 11_192);
 }
 
 #[test]
@@ -142,12 +142,12 @@ fn on_failure_fail_upholds_invariants() {
 
 #[test]
 fn on_failure_continue_upholds_invariants() {
-    check(scenarios::go_on, 6166);
+    check(scenarios::go_on, 6228);
 }
 
 #[test]
 fn on_failure_pause_upholds_invariants() {
-    check(scenarios::pause, 13_729);
+    check(scenarios::pause, 14_299);
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn overlapping_redos_uphold_invariants() {
 
 #[test]
 fn a_rewind_upholds_invariants() {
-    check(scenarios::rewound, 219_283);
+    check(scenarios::rewound, 219_285);
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn a_rewound_and_stopped_task_stays_stopped() {
 
 #[test]
 fn a_rewind_while_a_child_task_ends_upholds_invariants() {
-    check(scenarios::rewound_family, 81_146);
+    check(scenarios::rewound_family, 81_367);
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn a_deadline_that_pauses_upholds_invariants() {
 
 #[test]
 fn attempts_stay_within_the_lease_despite_crashes() {
-    check(scenarios::leased, 7254);
+    check(scenarios::leased, 13_869);
 }
 
 #[test]
@@ -217,37 +217,37 @@ fn a_failed_completion_check_upholds_invariants() {
 
 #[test]
 fn an_irreversible_effect_is_resent_only_by_an_operators_decision() {
-    check(scenarios::irreversible, 3364);
+    check(scenarios::irreversible, 3356);
 }
 
 #[test]
 fn a_stopped_attempt_upholds_invariants() {
-    check(scenarios::attempt_stopped, 14_742);
+    check(scenarios::attempt_stopped, 22_543);
 }
 
 #[test]
 fn an_irreversible_effect_is_sent_once_though_its_attempt_is_stopped() {
-    check(scenarios::irreversible_attempt_stopped, 10_593);
+    check(scenarios::irreversible_attempt_stopped, 19_030);
 }
 
 #[test]
 fn an_irreversible_effect_is_sent_once_under_a_stop() {
-    check(scenarios::irreversible_stopped, 9628);
+    check(scenarios::irreversible_stopped, 9863);
 }
 
 #[test]
 fn a_checkable_effect_is_sent_once() {
-    check(scenarios::checkable, 4643);
+    check(scenarios::checkable, 4675);
 }
 
 #[test]
 fn an_idempotent_effect_upholds_invariants() {
-    check(scenarios::idempotent, 6384);
+    check(scenarios::idempotent, 6448);
 }
 
 #[test]
 fn a_changed_effect_is_sent_only_by_an_operators_decision() {
-    check(scenarios::changed, 2450);
+    check(scenarios::changed, 2400);
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn a_failed_undo_waits_for_an_operator() {
 
 #[test]
 fn an_undo_with_an_unknown_outcome_is_uncertain() {
-    check(scenarios::undo_uncertain, 20_467);
+    check(scenarios::undo_uncertain, 20_469);
 }
 
 #[test]
@@ -292,5 +292,5 @@ fn no_step_runs_without_approval() {
 
 #[test]
 fn a_signal_is_consumed_once_regardless_of_timing() {
-    check(scenarios::signal, 13_655);
+    check(scenarios::signal, 15_021);
 }
