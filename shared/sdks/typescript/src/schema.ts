@@ -3666,6 +3666,8 @@ export interface components {
             reopens: boolean;
             /** @description The functions among `steps` that keep their calls, except the `withdrawn` ones. */
             resumed?: string[];
+            /** @description The waits whose signals are discarded. Send those again, with new deduplication IDs. */
+            signals?: string[];
             /** @description Steps that run again. */
             steps: string[];
             /** @description The child tasks of `steps`. */
