@@ -163,6 +163,7 @@ impl TaskOracle<'_> {
         for RecordedEvent { moment, event, .. } in &self.events {
             match &event.change {
                 Change::StopRequested { .. } => break,
+                Change::EffectConfirmed { intent: Some(intent), .. } if intent.is_manual => {}
                 Change::EffectConfirmed { step, name, .. }
                     if self.expectations.get(step.as_str()).is_some_and(|known| known.undo) =>
                 {

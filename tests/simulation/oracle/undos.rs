@@ -105,7 +105,8 @@ impl TaskOracle<'_> {
     pub(super) fn undos(&mut self) {
         let mut pile = UndoStack::default();
         for RecordedEvent { event, .. } in self.events.clone() {
-            if let Change::EffectConfirmed { step, name, generation, .. } = &event.change
+            if let Change::EffectConfirmed { step, name, generation, intent, .. } = &event.change
+                && intent.as_ref().is_none_or(|it| !it.is_manual)
                 && self.expectations.get(step.as_str()).is_some_and(|promise| promise.undo)
             {
                 let place = (step.clone(), name.clone(), *generation);
