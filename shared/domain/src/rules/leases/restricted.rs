@@ -82,8 +82,8 @@ fn supplies_value(view: &View, change: &Change) -> Result<bool, DecideError> {
     })
 }
 
-/// Describes an unfinished step of an ancestor that is beyond the ceiling. It may read the result of
-/// the child task that leads to this one.
+/// Describes an unfinished step of an ancestor that is beyond the ceiling. It may read the result
+/// of the child task that leads to this one.
 fn violation_above(view: &View, ceiling: &Ceiling) -> Result<Option<String>, DecideError> {
     let (mut header, mut meta) = (view.header()?, view.meta()?);
     while let Some(link) = meta.parent.as_ref().filter(|_| header.is_child) {

@@ -21,7 +21,7 @@ pub struct DescendantUsage {
     /// Spent by open child tasks. It moves to [`LeaseState::spent`] when they end.
     #[serde(default, skip_serializing_if = "Amounts::is_empty")]
     pub spent: Amounts,
-    /// The fixed shares that they have set aside. A lease with a budget also has them in `reserved`.
+    /// The fixed shares that they have set aside. A budget also has them in `reserved`.
     #[serde(default, skip_serializing_if = "Amounts::is_empty")]
     pub shares: Amounts,
 }

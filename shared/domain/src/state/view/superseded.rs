@@ -155,8 +155,8 @@ impl View {
         if matched == before { Ok(()) } else { self.put(key, Some(Record::Matched(matched))) }
     }
 
-    /// Forgets the earlier matches of effects that are listed again. An entry of a replaced task that
-    /// is listed already comes from a duplicate of the same collection.
+    /// Forgets the earlier matches of effects that are listed again. An entry of a replaced task
+    /// that is listed already comes from a duplicate of the same collection.
     pub(crate) fn forget_matches(
         &mut self,
         effects: &[SupersededEffect],
