@@ -10,8 +10,7 @@ fn payment() -> Value {
 
 async fn pay_by_hand(task: &Scenario, step: &str) {
     task.ok("own", &format!("steps/{step}/take"), json!({})).await;
-    let answer = json!({ "answer": "respond", "input": "wire transfer" });
-    assert_eq!(task.try_answer("own", step, answer).await.status, 200);
+    respond(task, step).await;
 }
 
 #[tokio::test]
@@ -79,5 +78,69 @@ async fn a_rerun_is_held_in_a_child_task_a_successor_and_a_fork() {
         again.task.answer("own", "pay", "keep").await;
         assert_eq!(again.task.get("steps/pay").await["output"], "wire transfer", "{place}");
         again.finish().await;
+    }
+}
+
+/// Runs a step whose handler fails to send an effect that the step does not declare.
+async fn decline(task: &Scenario, step: &str, class: &str) {
+    let claim = task.claim(step).await;
+    let intent = json!({ "class": "irreversible", "request": { "usd": 5 } });
+    assert_eq!(task.report(&claim, "effects/pay", intent).await["do"], "send");
+    task.report(&claim, "effects/pay/not-landed", json!({ "how": "refused" })).await;
+    task.complete(&claim, failure(class)).await;
+}
+
+fn failure(class: &str) -> Value {
+    json!({ "status": "failed", "class": class, "message": "declined" })
+}
+
+async fn respond(task: &Scenario, step: &str) {
+    let answer = json!({ "answer": "respond", "input": "wire transfer" });
+    let response = task.try_answer("own", step, answer).await;
+    assert_eq!(response.status, 200, "{}", response.json());
+}
+
+#[tokio::test]
+async fn an_undeclared_effect_that_had_failed_is_held_too() {
+    let mut run = Function::begin().await;
+    run.call("pay", json!({ "usd": 5 }), json!({}), json!({})).await;
+    decline(&run.task, "pay", "retryable").await;
+    pay_by_hand(&run.task, "pay").await;
+    for id in ["pay", "pay", "shifted"] {
+        run = run.restart().await;
+        assert_ne!(run.pay(id, 5).await["do"], "send");
+        let hold = &run.task.get(&format!("steps/{id}")).await["hold"];
+        assert!(hold["message"].as_str().unwrap().contains("by an operator"), "{hold}");
+        run.task.answer("own", id, "keep").await;
+        assert_eq!(run.task.get(&format!("steps/{id}")).await["output"], "wire transfer");
+    }
+    run = run.restart().await;
+    assert_ne!(run.pay("shifted", 5).await["do"], "send");
+    run.task.answer("own", "shifted", "send_also").await;
+    assert_eq!(run.task.pay("shifted", 5).await["do"], "send");
+    run.finish().await;
+}
+
+#[tokio::test]
+async fn completing_a_function_covers_its_failed_calls() {
+    for is_declared in [true, false] {
+        let mut run = Function::begin().await;
+        let step = if is_declared { payment() } else { json!({}) };
+        run.call("pay", json!({ "usd": 5 }), step.clone(), json!({})).await;
+        decline(&run.task, "pay", "permanent").await;
+        run.mark("log").await;
+        run.task.complete(&run.claim, failure("permanent")).await;
+        respond(&run.task, "main").await;
+        run.task.assert_state("completed").await;
+
+        let mut run = run.restart().await;
+        run.call("pay", json!({ "usd": 5 }), step, json!({})).await;
+        if !is_declared {
+            assert_ne!(run.task.pay("pay", 5).await["do"], "send");
+        }
+        assert_eq!(run.task.status("pay").await, "effect_changed");
+        run.task.answer("own", "pay", "keep").await;
+        assert_eq!(run.task.status("pay").await, "succeeded");
+        run.finish().await;
     }
 }

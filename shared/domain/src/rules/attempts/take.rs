@@ -13,7 +13,7 @@ use crate::ids::StepId;
 use crate::plan::Uses;
 use crate::rules::attempts::running;
 use crate::rules::decision::{Decision, DecisionContext};
-use crate::rules::effects::assessment;
+use crate::rules::effects::manual;
 use crate::rules::steps::transitions;
 use crate::rules::{children, stop};
 use crate::state::event::Change;
@@ -112,9 +112,10 @@ pub(crate) fn settle(
     let mut changes = vec![Change::HoldAnswered { step: Some(step.clone()), reason, answer, note }];
     changes.extend(children::leave(view, step, children::LeaveReason::Skipped)?);
     let output = Payload::Inline(output.clone());
-    changes.extend(assessment::confirmed_by_hand(view, definition, state, &effects, &output)?);
+    let Decision { changes: recorded, mut payloads } = manual::record(view, step, &output)?;
     let done = transitions::succeeded(definition, state, output);
-    changes.extend(done.changes);
+    changes.extend(recorded.into_iter().chain(done.changes));
+    payloads.extend(done.payloads);
     changes.extend(transitions::unpause(view, step)?);
-    Ok(Decision { changes, payloads: done.payloads })
+    Ok(Decision { changes, payloads })
 }

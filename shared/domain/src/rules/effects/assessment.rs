@@ -2,15 +2,15 @@
 
 use super::holds::uncertain;
 use crate::error::DecideError;
-use crate::ids::{StepId, WorkerId};
+use crate::ids::StepId;
 use crate::rules::attempts::running;
 use crate::rules::decision::{DecisionContext, digest};
 use crate::state::event::{Change, IntentRecord};
 use crate::state::hold::Hold;
 use crate::state::outcome::{EffectResult, Failure};
 use crate::state::record::{
-    Claim, Definition, Effect, EffectClass, EffectStatus, Effects, Key, MAIN_EFFECT, Payload,
-    Record, StepState,
+    Claim, Definition, Effect, EffectClass, EffectStatus, Effects, Key, MAIN_EFFECT, Record,
+    StepState,
 };
 use crate::state::view::{Attempt, View};
 use crate::time::Time;
@@ -171,42 +171,6 @@ fn claimed(
         says: labels.says,
         is_manual: false,
     })
-}
-
-/// Records the declared effect of a step that an operator completes, unless it has a receipt.
-pub(crate) fn confirmed_by_hand(
-    view: &View,
-    definition: &Definition,
-    state: &StepState,
-    effects: &Effects,
-    output: &Payload,
-) -> Result<Option<Change>, DecideError> {
-    let class = definition.plan.effect_class();
-    if class == EffectClass::None
-        || definition.plan.function
-        || effects.values().any(Effect::is_confirmed)
-    {
-        return Ok(None);
-    }
-    let intent = IntentRecord {
-        class,
-        request_sha256: input_digest(view, definition, state)?,
-        stored: false,
-        attempt: 0,
-        worker: WorkerId::new("operator").expect("a valid name"),
-        principal: None,
-        target: None,
-        says: Some("completed by an operator".to_owned()),
-        is_manual: true,
-    };
-    Ok(Some(Change::EffectConfirmed {
-        step: definition.plan.id.clone(),
-        name: MAIN_EFFECT.to_owned(),
-        generation: effects.get(MAIN_EFFECT).map_or(1, |effect| effect.generation),
-        receipt_sha256: digest(output),
-        output_round: Some(state.round),
-        intent: Some(intent),
-    }))
 }
 
 /// Returns the digest of the request that a step makes with its resolved input.

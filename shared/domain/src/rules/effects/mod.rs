@@ -13,6 +13,7 @@
 
 pub(crate) mod assessment;
 pub(crate) mod holds;
+pub(crate) mod manual;
 pub(crate) mod repeats;
 pub(crate) mod requests;
 pub(crate) mod superseded;
@@ -111,7 +112,7 @@ fn record_intent(
     };
     let same = effect.request_sha256 == sha256;
     match &effect.status {
-        EffectStatus::Confirmed { .. } if same => {
+        EffectStatus::Confirmed { .. } if same && !effect.is_manual => {
             let (step, name) = (at.step.clone(), intent.name.clone());
             Ok(match superseded::is_listed(view, &step, &name, effect)? {
                 true => {

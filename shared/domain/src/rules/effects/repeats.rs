@@ -49,7 +49,7 @@ impl NewEffect<'_> {
         let is_last_check =
             self.name != MAIN_EFFECT || self.step.plan.effect_class() == EffectClass::Idempotent;
         match (is_declared(self.name), is_declared(&earlier.name)) {
-            _ if earlier.is_manual => self.name == MAIN_EFFECT,
+            _ if earlier.is_manual && earlier.name == MAIN_EFFECT => self.name == MAIN_EFFECT,
             (true, true) => {
                 earlier.name == self.name || (self.step.call.is_some() && is_last_check)
             }
@@ -355,15 +355,14 @@ fn stored_receipt(view: &View, key: Option<Key>) -> Result<Payload, DecideError>
 /// records no intent, or would not recognise an operator's output. The calls of a function are
 /// matched one by one instead.
 fn sends_when_run(view: &View, definition: &Definition, hold: &Hold) -> Result<bool, DecideError> {
-    if hold.effect.as_ref().is_none_or(|held| held.name != MAIN_EFFECT) {
-        return Ok(false);
-    }
+    let Some(held) = &hold.effect else { return Ok(false) };
     let is_manual = match &hold.repeats {
         Some(earlier) => earlier.is_manual,
-        None => view.effects(&definition.plan.id)?.get(MAIN_EFFECT).is_some_and(|it| it.is_manual),
+        None => view.effects(&definition.plan.id)?.get(&held.name).is_some_and(|it| it.is_manual),
     };
-    Ok((is_manual || definition.plan.effect_class() == EffectClass::Idempotent)
-        && (definition.call.is_some() || !definition.plan.function))
+    let resends =
+        held.name == MAIN_EFFECT && definition.plan.effect_class() == EffectClass::Idempotent;
+    Ok((is_manual || resends) && (definition.call.is_some() || !definition.plan.function))
 }
 
 /// Returns true if `keep` would complete a step without the steps that its earlier run had added.
@@ -393,13 +392,14 @@ pub(crate) fn complete_from_receipt(
             .to_owned();
         return Err(CommandRejection::AnswerNotApplicable { answer: Answer::Keep, why }.into());
     }
-    let key = match (&hold.repeats, view.effects(step)?.get(MAIN_EFFECT)) {
+    let name = hold.effect.as_ref().map_or(MAIN_EFFECT, |held| &held.name);
+    let key = match (&hold.repeats, view.effects(step)?.get(name)) {
         (Some(earlier), _) => receipt_key(earlier),
         (None, Some(own)) => Some(match own.status {
             EffectStatus::Confirmed { output_round: Some(round), .. } => {
                 Key::Output(step.clone(), round)
             }
-            _ => Key::Receipt(step.clone(), MAIN_EFFECT.to_owned(), own.generation),
+            _ => Key::Receipt(step.clone(), name.to_owned(), own.generation),
         }),
         (None, None) => None,
     };
