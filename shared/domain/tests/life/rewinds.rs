@@ -398,6 +398,19 @@ fn kept_children_are_detached_and_replaced() {
 }
 
 #[test]
+fn a_step_restarts_after_the_detached_tasks_that_it_was_still_creating() {
+    for choice in [TasksChoice::Stop, TasksChoice::Keep] {
+        let mut world = starts_tasks(Join::None);
+        rewind_tasks(&mut world, choice);
+        world.work("a", done());
+        assert_eq!(world.children_of(&id("each")).round_before, 1, "{choice:?}");
+        assert_eq!(world.tell(&id("each"), ChildrenCommand::Start(3)), Ok(true));
+        let restarted = world.children_of(&id("each"));
+        assert_eq!((restarted.open(), restarted.rewound), (3, None), "{choice:?}");
+    }
+}
+
+#[test]
 fn another_process_finishes_a_large_rewind() {
     let names: Vec<String> = (0..40).map(|n| format!("s{n:02}")).collect();
     let needs = |n: usize| if n == 0 { Vec::new() } else { vec![names[n - 1].as_str()] };

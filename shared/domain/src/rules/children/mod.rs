@@ -267,11 +267,17 @@ fn created(
 /// Records that more child tasks have been created.
 fn start(view: &View, step: &StepId, through: u32) -> Result<Decision, DecideError> {
     let Some(children) = children(view, step)? else { return Ok(Decision::unchanged()) };
+    if through <= children.started || through > children.total {
+        return Ok(Decision::unchanged());
+    }
     let detached = starts_only(view, step)?;
-    Ok(match through > children.started && through <= children.total {
-        true => Change::ChildrenStarted { step: step.clone(), through, detached }.into(),
-        false => Decision::unchanged(),
-    })
+    let mut changes = vec![Change::ChildrenStarted { step: step.clone(), through, detached }];
+    if detached {
+        // They report no end, so a rewind that is waiting for them must continue now.
+        let detached = children.detached + through - children.started;
+        changes.extend(reopen_after_children(view, step, &ChildrenState { detached, ..children })?);
+    }
+    Ok(changes.into())
 }
 
 /// Returns true if the step does not wait for its child tasks.
