@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::client::{Client, UNAVAILABLE};
 use super::journal::{Journal, Task};
-use super::plans::{self, OWNER, Shape};
+use super::plans::{self, OWNER, Shape, stem};
 use super::{actions, archives};
 use crate::trace::pause;
 
@@ -78,12 +78,25 @@ async fn run_job(client: &Client, key: &str, shape: Shape, expires_soon: bool) -
         actions::rewind(client, client.begin(root, "rewind", body)).await;
     }
     wait_until(client, has_ended).await;
+    let can_undo_child = has_undoable_child(&client.journal(), job);
+    if can_undo_child && !expires_soon && world.chance(700) {
+        client.send(client.begin(root, "stop", json!({ "mode": "undo" }))).await;
+        wait_until(client, has_ended).await;
+    }
     if client.has_archives() && world.chance(500) {
         archives::wait_for_archive(client, root).await;
     }
     world.trace.count(&format!("shape {shape:?}"));
     verify_job(client, job).await;
     Some(root)
+}
+
+/// Random commands seldom undo a job after one of its child tasks has paid.
+fn has_undoable_child(journal: &Journal, job: usize) -> bool {
+    let has_undo =
+        |step| journal.jobs[job].steps.get(stem(step)).is_some_and(|it| it["undo"].is_object());
+    let mut children = journal.tasks.iter().filter(|it| it.job == job && it.parent.is_some());
+    children.any(|task| task.all("effect_landed").any(|event| has_undo(&event.step)))
 }
 
 pub async fn submit(client: &Client, key: &str, job: usize, plan: &Value) -> Option<usize> {

@@ -33,7 +33,7 @@ impl Oracle<'_> {
             let check = Check::RepeatedPaymentWasDecided;
             self.require(check, is_decided, self.task(run), payment.moment, detail);
         }
-        for (_, run) in self.requests("refund") {
+        for run in self.journal.runs.iter().filter(|run| run.handler == "refund") {
             let tasks = self.journal.ancestry(run.task);
             let events = tasks.flat_map(|task| task.between(0, run.claimed));
             let mut bodies = events.filter_map(|event| Some(&self.call(event)?.body));
