@@ -210,10 +210,11 @@ impl Oracle<'_> {
     fn check_undo_of_children(&self) {
         for (payment, run) in self.requests("pay") {
             let (task, root) = (self.task(run), self.journal.root(run.task));
-            let Some(stop) = root.all("stop_requested").find(|stop| stop.data["mode"] == "undo")
-            else {
-                continue;
-            };
+            let stop = root.events.iter().find(|it| {
+                (it.kind == "stop_requested" && it.data["mode"] == "undo")
+                    || it.data["change"] == "reopened_for_undo"
+            });
+            let Some(stop) = stop else { continue };
             let follows_root = self.journal.ancestry(run.task).all(|task| {
                 let on_stop = &self.definition(task, &task.parent_step)["on_stop"];
                 task.detached.is_none() && on_stop.is_null()
