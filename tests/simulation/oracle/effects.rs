@@ -385,7 +385,7 @@ impl TaskOracle<'_> {
             match &event.change {
                 Change::EffectIntended { step, name, generation, .. }
                 | Change::EffectConfirmed { step, name, generation, .. }
-                | Change::EffectReopened { step, name, generation } => {
+                | Change::EffectReopened { step, name, generation, .. } => {
                     newest.insert((step.clone(), name.clone()), *generation);
                 }
                 Change::StepHeld { step, hold } => {

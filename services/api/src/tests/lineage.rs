@@ -7,6 +7,7 @@ mod ledger;
 mod manual;
 mod retention;
 mod status;
+mod uncertain;
 
 use serde_json::{Value, json};
 

@@ -290,8 +290,38 @@ pub(super) fn retract(
     let (step, name) = (by.step.clone(), by.name.clone());
     let generation = effect.generation;
     let mut changes = vec![Change::EffectNotApplied { step, name, generation, how }];
+    changes.extend(made_own(&by.step, &by.name, &effect));
     changes.extend(released(view, &by.step, &by.name, false, given)?);
+    if effect.origin.is_some() && by.name == MAIN_EFFECT {
+        changes.extend(restart_under_new_key(view, by, given)?);
+    }
     Ok(changes.into())
+}
+
+/// Gives this task's key to an inherited effect that did not happen. Otherwise its next request
+/// would count as the other task's, and neither task could undo it.
+pub(crate) fn made_own(step: &StepId, name: &str, effect: &Effect) -> Option<Change> {
+    let (step, name, generation) = (step.clone(), name.to_owned(), effect.generation);
+    let reopened = Change::EffectReopened { step, name, generation, is_ruled_out: true };
+    effect.origin.is_some().then_some(reopened)
+}
+
+/// Replaces a running attempt, because its claim has the earlier key of the declared effect.
+fn restart_under_new_key(
+    view: &View,
+    by: &EffectReporter,
+    given: &DecisionContext,
+) -> Result<Vec<Change>, DecideError> {
+    let EffectReporter { step, attempt, epoch, worker, .. } = by.clone();
+    let at = Attempt { step, attempt, epoch, worker };
+    if running::held_claim(view, &at).is_err() || running::is_closing(&view.header()?.phase) {
+        return Ok(Vec::new());
+    }
+    let (definition, state) = (view.definition(&at.step)?, view.step(&at.step)?);
+    let next = StepState { attempt: state.attempt + 1, ..state.into_owned() };
+    let ready = transitions::ready(view, definition, &next, given.now, ReadyReason::NextAttempt)?;
+    let why = "the inherited effect did not happen, so it is sent under this task's key";
+    Ok(running::end_at_intent(view, &at, why, vec![ready])?.changes)
 }
 
 /// Returns the effect, if the reporter recorded its intent or currently holds the step's claim.

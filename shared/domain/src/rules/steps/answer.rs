@@ -202,6 +202,7 @@ fn settle_effect(
         changes.extend(restart_undo_allowance(view, given)?);
     }
     changes.push(truth);
+    changes.extend(effects::made_own(step, &name, effect).filter(|_| !happened));
     changes.extend(effects::released(view, step, &name, happened, given)?);
     let key = Key::Receipt(step.clone(), name, generation);
     let payloads = happened.then_some((key, Record::Payload(receipt))).into_iter().collect();
@@ -287,6 +288,7 @@ fn resolve_changed_request(
             step,
             name,
             generation,
+            is_ruled_out: false,
         }));
     }
     let request_sha256 = held.request_sha256.clone().unwrap_or_default();

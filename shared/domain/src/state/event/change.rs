@@ -241,12 +241,15 @@ pub enum Change {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         sent_request: Option<Box<SentRequest>>,
     },
-    /// An operator allowed a confirmed effect to be sent again, as a new generation.
+    /// An effect may be sent again under a new key, usually because an operator allowed that.
     EffectReopened {
         step: StepId,
         name: String,
         /// Its new generation.
         generation: u32,
+        /// True if another task's request is known not to have happened. The generation stays.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_ruled_out: bool,
     },
     /// A step is about to start child tasks.
     ChildrenPlanned {

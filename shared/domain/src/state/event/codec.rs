@@ -33,6 +33,7 @@ impl Change {
             Self::RepeatDecided(it) => it.takes_key || it.earlier.needs_lineage_format(),
             Self::ReceiptReused { sent_request, .. } => sent_request.is_some(),
             Self::EffectConfirmed { intent: Some(intent), .. } => intent.is_manual,
+            Self::EffectReopened { is_ruled_out, .. } => *is_ruled_out,
             Self::PeopleAsked { ask, .. } => ask.id.is_some(),
             Self::StepHeld { hold, .. } => hold.needs_lineage_format(),
             _ => false,

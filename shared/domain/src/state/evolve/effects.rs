@@ -119,7 +119,12 @@ pub(super) fn receipt_reused(view: &mut View, event: &Event) -> Result<(), Decid
 
 /// Starts a new generation of a confirmed effect, so that it can be sent again under a new key.
 pub(super) fn effect_reopened(view: &mut View, event: &Event) -> Result<(), DecideError> {
-    let Change::EffectReopened { step, name, generation } = &event.change else { return Ok(()) };
+    let Change::EffectReopened { step, name, generation, is_ruled_out } = &event.change else {
+        return Ok(());
+    };
+    if *is_ruled_out {
+        return edit(view, step, name, |effect| effect.origin = None);
+    }
     let (at, generation) = (event.at, *generation);
     superseded::sent_also(view, step, name, step, name, generation - 1)?;
     edit(view, step, name, |effect| {

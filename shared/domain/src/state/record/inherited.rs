@@ -128,6 +128,8 @@ impl Effect {
     /// Converts the effect for an inheriting task, which has neither its attempts nor its rounds.
     pub(crate) fn handed_down(self, from: &TaskId) -> Self {
         let inherited = self.generation - u32::from(!self.is_confirmed());
+        // The task that sends it undoes it, and its key names that task.
+        let may_be_sent = self.is_confirmed() || self.is_open();
         Self {
             inherited,
             request_attempt: self.request_attempt.map(|_| 0),
@@ -135,7 +137,7 @@ impl Effect {
             after_stop: false,
             intended_after_stop: false,
             uncertain_at_stop: None,
-            origin: self.origin.or_else(|| Some(from.clone())),
+            origin: self.origin.or_else(|| Some(from.clone())).filter(|_| may_be_sent),
             ..self
         }
     }

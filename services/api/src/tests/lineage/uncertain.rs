@@ -1,0 +1,50 @@
+//! An inherited effect that did not happen belongs to the task that sends it next.
+
+use serde_json::{Value, json};
+
+use super::Scenario;
+
+fn intent() -> Value {
+    json!({ "class": "checkable", "window_ms": 1, "request_timeout_ms": 1 })
+}
+
+/// Returns a task whose payment is uncertain.
+async fn uncertain() -> Scenario {
+    let effect = json!({ "class": "checkable", "check": { "uses": "echo", "with": {} } });
+    let undo = json!({ "uses": "echo", "with": { "key": "${{ effect.key }}" } });
+    let pay = json!({ "id": "pay", "uses": "echo", "effect": effect, "undo": undo, "retry": 1 });
+    let task = Scenario::start(json!([pay])).await;
+    let claim = task.claim("pay").await;
+    task.report(&claim, "effects/main", intent()).await;
+    task.complete(&claim, json!({ "status": "failed", "class": "timeout", "message": "slow" }))
+        .await;
+    task
+}
+
+/// Repeats an answer until the earlier request can no longer be in flight.
+async fn rule_out(task: &Scenario) {
+    let answer = json!({ "answer": "not_happened" });
+    while task.try_answer("own", "pay", answer.clone()).await.status == 409 {
+        tokio::task::yield_now().await;
+    }
+}
+
+#[tokio::test]
+async fn a_fork_undoes_the_payment_that_its_source_did_not_make() {
+    for by in ["operator", "check"] {
+        let fork = uncertain().await.fork(json!({})).await;
+        if by == "operator" {
+            rule_out(&fork).await;
+        } else {
+            let claim = fork.claim("pay").await;
+            fork.report(&claim, "effects/main/not-landed", json!({ "how": "checked" })).await;
+        }
+        let (claim, key) = (fork.claim("pay").await, format!("{}/pay/main/1", fork.task));
+        assert_eq!(claim["effect"]["key"], key, "{by}");
+        assert_eq!(fork.report(&claim, "effects/main", intent()).await["key"], key);
+        fork.complete(&claim, json!({})).await;
+        fork.ok("own", "stop", json!({ "mode": "undo" })).await;
+        assert_eq!(fork.run("pay~undo-1", json!({})).await["input"], json!({ "key": key }));
+        fork.assert_state("cancelled").await;
+    }
+}
