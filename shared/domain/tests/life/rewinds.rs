@@ -401,9 +401,9 @@ fn kept_children_are_detached_and_replaced() {
 fn a_step_restarts_after_the_detached_tasks_that_it_was_still_creating() {
     for choice in [TasksChoice::Stop, TasksChoice::Keep] {
         let mut world = starts_tasks(Join::None);
-        rewind_tasks(&mut world, choice);
-        world.work("a", done());
-        assert_eq!(world.children_of(&id("each")).round_before, 1, "{choice:?}");
+        let tasks = TasksSelection { all: choice, ..TasksSelection::default() };
+        rewind_as(&mut world, RewindRequest { tasks, ..to(Some("each")) });
+        assert!(world.children_of(&id("each")).rewound.is_some(), "{choice:?}");
         assert_eq!(world.tell(&id("each"), ChildrenCommand::Start(3)), Ok(true));
         let restarted = world.children_of(&id("each"));
         assert_eq!((restarted.open(), restarted.rewound), (3, None), "{choice:?}");
