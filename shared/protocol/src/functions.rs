@@ -11,7 +11,7 @@ use crate::is_false;
 use crate::results::ErrorDetails;
 
 /// A request from a running function. It has at most one of `calls`, `cancel`, `close`, `suspend`,
-/// `missing` and `wake`.
+/// `missing`, `changed` and `wake`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 #[serde(deny_unknown_fields)]
@@ -53,6 +53,9 @@ pub struct SyncRequest {
     /// The ID of a recorded call that the code did not make.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing: Option<String>,
+    /// The IDs of entries with `may_differ` that the code has received for other arguments.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changed: Vec<String>,
     /// Ends the suspension that ended this attempt, because the code has continued. HTTP only.
     #[serde(default, skip_serializing_if = "is_false")]
     pub wake: bool,
@@ -121,7 +124,7 @@ pub enum CallKind {
 pub struct SyncResponse {
     /// Whether the attempt continues.
     pub status: FunctionStatus,
-    /// Changes when the function is rewound, which invalidates cached state.
+    /// Changes when the function is rewound or moves to another build. Discard cached state then.
     pub run: String,
     /// The length of the journal.
     pub length: u32,
@@ -157,6 +160,9 @@ pub struct OpenCall {
     /// The hint with which the call was made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
+    /// The build that made the call, unless it is the worker's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_build: Option<String>,
 }
 
 /// The function that a cleanup step replays and then cancels.
@@ -197,6 +203,12 @@ pub struct JournalEntry {
     /// The hint with which the call was made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
+    /// The build that made the call, unless it is the worker's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_build: Option<String>,
+    /// Whether the code may receive the result although the call's arguments have changed.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub may_differ: bool,
     /// When the signal that the call received arrived, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal_at_ms: Option<i64>,

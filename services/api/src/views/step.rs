@@ -239,6 +239,7 @@ pub(crate) mod tests {
             reserved_above: Default::default(),
             permit: None,
             limited: Vec::new(),
+            build: Default::default(),
         }
     }
 

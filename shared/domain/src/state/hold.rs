@@ -461,9 +461,13 @@ pub struct Hold {
     /// Whether the step is an approval that was not granted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unapproved: bool,
-    /// True if `keep` is refused, because the receipt lacks the steps that its sender had added.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub loses_steps: bool,
+    /// True if `keep` is refused: the receipt lacks the steps that its sender had added, or the
+    /// mismatched call has no result yet.
+    #[serde(default, rename = "loses_steps", skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_keep: bool,
+    /// The last build that could not replay the function. Absent before format 15.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build: Option<crate::ids::Build>,
     /// The data source that the lease does not allow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
@@ -534,7 +538,8 @@ impl Hold {
             limit: None,
             repeats: None,
             unapproved: false,
-            loses_steps: false,
+            refuses_keep: false,
+            build: None,
             source: None,
             stale: Vec::new(),
         }

@@ -50,6 +50,8 @@ pub const GENERATIONS: &str = "generations";
 pub const DETACHED: &str = "detached";
 /// The index of open and failed tasks by the other tasks whose budgets and ledgers they use.
 pub const DEPENDENTS: &str = "dependents";
+/// The index of ready functions that some build cannot replay. Members are as in [`held_index`].
+pub const INCOMPATIBLE: &str = "incompatible";
 /// The index of all tasks by age.
 pub const TASKS: &str = "tasks";
 /// How long prewritten records are kept if their submission never creates the task.
@@ -538,7 +540,11 @@ fn step_entries(task: &TaskId, step: &StepId, state: &StepState, entries: &mut V
     let own = Some(step.clone());
     entries.extend(startable_entries(task, step, state));
     match &state.status {
-        StepStatus::Ready { .. } => {}
+        StepStatus::Ready { since, .. } => {
+            if state.function.as_ref().is_some_and(|it| !it.incompatible.is_empty()) {
+                entries.push((INCOMPATIBLE.to_owned(), held_member(*since, task, Some(step))));
+            }
+        }
         StepStatus::Retrying { at } => timer(task, own.clone(), TimerKind::Retry, *at, entries),
         StepStatus::Held { hold } => {
             held_entries(task, Some(step), hold, entries);

@@ -206,6 +206,7 @@ impl Repair<'_> {
             reserved_above: Default::default(),
             permit: None,
             limited: Vec::new(),
+            build: Default::default(),
         })
     }
 

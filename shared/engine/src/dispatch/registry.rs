@@ -1,5 +1,6 @@
 //! Tracks online workers and all handlers that have been registered.
 
+mod builds;
 mod handlers;
 
 use std::collections::BTreeMap;
@@ -9,7 +10,7 @@ use std::time::Duration;
 use async_recursion::async_recursion as boxed;
 use serde::{Deserialize, Serialize};
 use standfast_domain::commit::{CommitId, IndexChange, Scope};
-use standfast_domain::ids::{HandlerName, Principal, Queue, WorkerId};
+use standfast_domain::ids::{Build, HandlerName, Principal, Queue, WorkerId};
 use standfast_domain::plan::definition::Definitions;
 use standfast_domain::state::record::StepState;
 use standfast_domain::time::{Span, Time};
@@ -55,6 +56,8 @@ pub struct WorkerInfo {
 pub struct WorkerProcess {
     pub host: Option<String>,
     pub pid: Option<u32>,
+    #[serde(skip_serializing_if = "Build::is_default")]
+    pub build: Build,
     /// True if it also receives steps whose message another consumer has acknowledged.
     pub receives_referrals: bool,
     /// The API connection that announces it.

@@ -85,8 +85,16 @@ pub(crate) async fn entries(
             Err(error) => Err(error),
         };
         bytes += result.as_ref().map_or(0, standfast_expressions::json_bytes);
-        let JournalEntry { step, fingerprint, hint, signal_at, .. } = entry;
-        entries.push(JournalEntry { step, fingerprint, hint, signal_at, result });
+        let JournalEntry { step, fingerprint, hint, build, may_differ, signal_at, .. } = entry;
+        entries.push(JournalEntry {
+            step,
+            fingerprint,
+            hint,
+            build,
+            may_differ,
+            signal_at,
+            result,
+        });
         if bytes >= PAGE_FULL_BYTES {
             break;
         }

@@ -100,14 +100,16 @@ pub(crate) async fn execute(
         AttemptStatus::Ended => FunctionStatus::Ended,
     };
     (response.run, response.length) = (synced.run, synced.length);
-    response.entries = synced.entries.into_iter().map(views::journal::entry).collect();
+    let build = Some(&synced.build);
+    response.entries =
+        synced.entries.into_iter().map(|it| views::journal::entry(it, build)).collect();
     response.open = synced.open.iter().map(ToString::to_string).collect();
     response.claims = synced.claims.into_iter().map(|it| claim_view(it, now)).collect();
     response.is_root = context.is_root;
     (response.runtime, response.delivered) = (synced.runtime.0, synced.delivered);
     if describe {
         let open = api.engine().query(&task, |view| open_calls(view, &at.step)).await;
-        response.described = Some(views::journal::described(found_or_fenced(path, open)?));
+        response.described = Some(views::journal::described(found_or_fenced(path, open)?, build));
     }
     response.cleanup = synced.cleanup.map(cleanup_view);
     Ok(response)
@@ -135,15 +137,24 @@ fn cleanup_view(cleanup: Cleanup) -> FunctionCleanup {
 
 /// Checks a request's limits, and returns its action unless that is making calls.
 fn other_action(request: &SyncRequest) -> Result<Option<FunctionAction>, ApiError> {
-    let SyncRequest { from, calls, start, cancel, close, suspend, missing, wake, .. } = request;
-    let lengths = [("/calls", calls.len()), ("/start", start.len()), ("/cancel", cancel.len())];
+    let SyncRequest { from, calls, start, cancel, close, suspend, missing, changed, wake, .. } =
+        request;
+    let lengths = [
+        ("/calls", calls.len()),
+        ("/start", start.len()),
+        ("/cancel", cancel.len()),
+        ("/changed", changed.len()),
+    ];
     if let Some((field, found)) = lengths.into_iter().find(|(_, length)| *length > CALLS_MAX) {
         return Err(bad_parameter(field, format!("expected at most {CALLS_MAX}, found {found}")));
     }
-    let cancel: Vec<_> =
-        cancel.iter().map(|id| step_id("/cancel", id)).collect::<Result<_, _>>()?;
+    let ids = |pointer, ids: &[String]| {
+        ids.iter().map(|id| step_id(pointer, id)).collect::<Result<Vec<_>, _>>()
+    };
+    let (cancel, changed) = (ids("/cancel", cancel)?, ids("/changed", changed)?);
     let actions = [
         (!cancel.is_empty()).then_some(FunctionAction::Cancel(cancel)),
+        (!changed.is_empty()).then_some(FunctionAction::Changed(changed)),
         wake.then_some(FunctionAction::Wake),
         close.then_some(FunctionAction::Close),
         suspend.then_some(FunctionAction::Suspend(*from)),
@@ -154,7 +165,7 @@ fn other_action(request: &SyncRequest) -> Result<Option<FunctionAction>, ApiErro
             .map(FunctionAction::Missing),
     ];
     if actions.iter().flatten().count() + usize::from(!calls.is_empty()) > 1 {
-        let fields = "`calls`, `cancel`, `close`, `suspend`, `missing` and `wake`";
+        let fields = "`calls`, `cancel`, `close`, `suspend`, `missing`, `changed` and `wake`";
         return Err(ApiError::invalid(format!("expected at most one of {fields}")));
     }
     Ok(actions.into_iter().flatten().next())

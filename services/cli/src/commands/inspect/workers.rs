@@ -46,6 +46,7 @@ fn table(workers: &[WorkerView]) -> Table {
         ("WORKER", 40),
         ("HOST", 40),
         ("PID", 10),
+        ("BUILD", 40),
         ("LOAD", 12),
         ("QUEUES", 40),
         ("HANDLERS", 60),
@@ -60,6 +61,7 @@ fn table(workers: &[WorkerView]) -> Table {
             worker.worker.clone(),
             worker.host.as_deref().unwrap_or("-").to_owned(),
             number(worker.pid),
+            worker.build.as_deref().unwrap_or("-").to_owned(),
             format!("{}/{}", number(worker.running), number(worker.concurrency)),
             queues.collect::<Vec<_>>().join(","),
             worker.handlers.join(","),
@@ -79,6 +81,7 @@ mod tests {
     fn missing_details_are_dashes() {
         let workers: Vec<WorkerView> = from_value(json!([
             { "worker": "w-019ad0c5e2f87a31b6c4d2e8f0a1b3c5", "host": "build-1", "pid": 4711,
+              "build": "v41",
               "running": 3, "concurrency": 8, "queues": ["default"], "handlers": ["pay", "mail"] },
             { "worker": "script", "queues": ["gpu"], "handlers": ["train"] },
         ]))

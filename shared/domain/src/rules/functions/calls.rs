@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use super::adoption::{self, Progress};
 use super::sdk::{SdkSupport, invalid};
 use super::{cleanup, mismatch};
 use crate::error::DecideError;
@@ -128,10 +129,15 @@ pub(super) fn add(
             updates.extend(policy::at_repeated_call(view, stored, &sent)?);
         }
     }
+    let adopted = match adoption::decide(view, function, claim, &progress(calls, &new), given)? {
+        Ok(adopted) => adopted,
+        Err(mismatch) => return Ok(mismatch),
+    };
     check_limits(view, function, &new)?;
     let (mut steps, mut refused) = (Vec::with_capacity(new.len()), Vec::new());
     for (index, call) in new.iter().enumerate() {
         let mut definition = define(view, function, call, caller, index == 0)?;
+        definition.call.iter_mut().for_each(|call| call.build = claim.build.clone());
         if function.finally {
             cleanup::restrict(view, &function.plan.id, &mut definition, given)?;
         }
@@ -145,7 +151,7 @@ pub(super) fn add(
     }
     let mut decision = added_steps::store(view, function, steps)?
         .map_err(|mut errors| invalid(errors.remove(0).message))?;
-    decision.changes.extend(updates.into_iter().chain(refused));
+    decision.changes.extend(adopted.into_iter().chain(updates).chain(refused));
     if let Some(target) = function.plan.id.cleanup_target() {
         for call in new.iter().filter(|it| it.call.kind != CallKind::Value) {
             let message = cleanup::refusal(view, &target, &call.plan)?;
@@ -162,6 +168,15 @@ pub(super) fn add(
         decision.payloads.extend(recorded.payloads);
     }
     Ok(decision)
+}
+
+/// An SDK records its own timers as values, also before the code has made its open calls again.
+fn progress<'a>(calls: &'a [NewCall], new: &[&NewCall]) -> Progress<'a> {
+    let ids = calls.iter().map(|call| &call.plan.id);
+    Progress {
+        repeated: ids.filter(|id| new.iter().all(|call| call.plan.id != **id)).collect(),
+        goes_on: new.iter().any(|it| it.call.kind != CallKind::Value),
+    }
 }
 
 /// Fails a call that may not run.

@@ -2,20 +2,24 @@
 //!
 //! ```text
 //!   ready ──▶ running ──(returns)──▶ succeeded
-//!     ▲          │ └─(code differs from the journal)──▶ held
+//!     ▲          │ └─(code differs from the journal)──▶ ready for other builds, or held
 //!     │          ▼
 //!     └───── suspended: until a call settles or an inline call becomes ready
 //! ```
 
+pub(super) mod adoption;
+pub mod build_rule;
 mod calls;
 pub(super) mod cancel;
 pub(super) mod cleanup;
+pub mod connected;
 mod local_claims;
 mod mismatch;
 mod sdk;
 
 use std::sync::Arc;
 
+use self::adoption::Progress;
 pub use self::calls::{CALLS_MAX, NewCall};
 pub use self::cleanup::Cleanup;
 pub use self::sdk::SdkSupport;
@@ -73,6 +77,8 @@ pub enum FunctionAction {
     Suspend(u32),
     /// Reports that the code did not make a recorded call.
     Missing(StepId),
+    /// Reports the finished calls whose results the code has used for other arguments.
+    Changed(Vec<StepId>),
     /// Ends the suspension that ended this attempt, because the code has continued.
     Wake,
 }
@@ -121,11 +127,21 @@ pub(super) fn decide(
     match &request.action {
         FunctionAction::Call(new) => calls::add(view, function, claim, new, &caller, given),
         FunctionAction::Cancel(calls) => {
-            cancel::named(view, &at.step, calls, given).map(Decision::from)
+            let progress = Progress { repeated: calls.iter().collect(), goes_on: false };
+            Ok(match adoption::decide(view, function, claim, &progress, given)? {
+                Ok(adopted) => {
+                    let cancelled = cancel::named(view, &at.step, calls, given)?;
+                    Vec::from_iter(adopted.into_iter().chain(cancelled)).into()
+                }
+                Err(mismatch) => mismatch,
+            })
         }
         FunctionAction::Close => cancel::waits(view, &at.step, given).map(Decision::from),
         FunctionAction::Suspend(received) => suspend(view, at, claim, *received, given),
         FunctionAction::Missing(call) => mismatch::missing(view, function, claim, call, given),
+        FunctionAction::Changed(calls) => {
+            adoption::keep_results(view, function, claim, calls, given)
+        }
         FunctionAction::Wake => unreachable!("a wake needs no claim, and was decided above"),
     }
 }
@@ -171,6 +187,12 @@ fn suspend(
     if received != function.length || function.open.is_empty() {
         return Ok(Decision::unchanged());
     }
+    let progress = Progress { repeated: Vec::new(), goes_on: true };
+    let adopted = match adoption::decide(view, view.definition(&at.step)?, claim, &progress, given)?
+    {
+        Ok(adopted) => adopted,
+        Err(mismatch) => return Ok(mismatch),
+    };
     view.require(function.inline.iter().flat_map(crate::rules::decision::step_keys))?;
     for call in &function.inline {
         if matches!(view.step(call)?.status, StepStatus::Ready { .. })
@@ -188,5 +210,6 @@ fn suspend(
     }
     let Attempt { step, attempt, worker, .. } = at.clone();
     let started_at = claim.started_at;
-    Ok(Change::FunctionSuspended(Suspension { step, attempt, worker, started_at }).into())
+    let suspended = Change::FunctionSuspended(Suspension { step, attempt, worker, started_at });
+    Ok(Vec::from_iter(adopted.into_iter().chain([suspended])).into())
 }

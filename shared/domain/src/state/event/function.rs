@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{StepId, WorkerId};
-use crate::state::record::StepPolicy;
+use crate::ids::{Build, StepId, WorkerId};
+use crate::state::record::{Incompatibility, StepPolicy};
 use crate::time::Time;
 
 /// A function's attempt ended without counting, because all its branches are waiting.
@@ -45,7 +45,18 @@ pub enum JournalChange {
         step: StepId,
         /// The call.
         call: StepId,
+        /// Absent before format 15.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        incompatibility: Option<Box<Incompatibility>>,
     },
+    /// Another build has made some of the open calls again.
+    Repeated { step: StepId, attempt: u32, calls: Vec<StepId> },
+    /// Another build has made all of them again, so the function continues on that build.
+    Adopted { step: StepId, build: Build },
+    /// A build has used the results of these calls, although their arguments have changed.
+    ResultsKept { step: StepId, build: Build, calls: Vec<StepId> },
+    /// An operator has let the incompatible builds try again.
+    Retried { step: StepId },
     /// An operator accepted the journal for the changed code.
     Kept { step: StepId },
     /// The code continued after it was suspended, so it needs a worker again.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::amounts::Amounts;
-use crate::ids::{Principal, StepId, TaskId, WorkerId};
+use crate::ids::{Build, Principal, StepId, TaskId, WorkerId};
 use crate::queries::rewind_plan::TasksChoice;
 use crate::state::outcome::FailureClass;
 use crate::time::{Span, Time};
@@ -65,6 +65,9 @@ pub struct Claim {
     /// The meters that its leases limit, which the worker needs to know before a paid call.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub limited: Vec<crate::ids::Meter>,
+    /// The build of its worker.
+    #[serde(default, skip_serializing_if = "Build::is_default")]
+    pub build: Build,
 }
 
 /// The idempotency key of a claim request. Every retry gets the same claim, however often the

@@ -300,6 +300,9 @@ pub struct StepState {
     /// For a call, whether an operator kept it although the code has changed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_kept: bool,
+    /// For a call, whether a later build has used its result for other arguments.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_changed: bool,
     /// Its priority, and its progress past its limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flow: Option<Box<super::StepFlow>>,
@@ -358,6 +361,7 @@ impl StepState {
             position: None,
             signal_at: None,
             is_kept: false,
+            has_changed: false,
             flow: None,
             workspace: None,
             sources: BTreeMap::new(),

@@ -78,11 +78,18 @@ class App:
     """A set of tasks and steps. It connects on first use.
 
     `url` and `token` have the same defaults as for `Client`. `queue` is the tasks' default queue.
+    `build` names the version of the code, as for `Worker`.
     """
 
     def __init__(
-        self, url: str | None = None, token: str | None = None, *, queue: str = "default"
+        self,
+        url: str | None = None,
+        token: str | None = None,
+        *,
+        queue: str = "default",
+        build: str | None = None,
     ) -> None:
+        self._build = build
         self._url, self._token, self._queue = url, token, queue
         self._handlers: dict[str, StepHandler] = {}
         self._middleware: list[Layer] = []
@@ -225,7 +232,7 @@ class App:
         queues = [handler.queue or "default" for handler in self._handlers.values()]
         given: dict[str, Any] = {"queues": [self._queue, *queues], **options}
         cache = Cache(given.pop("cache_size", CACHE_SIZE), given.pop("cache_bytes", CACHE_BYTES))
-        worker = Worker(self._url, self._token, **given)
+        worker = Worker(self._url, self._token, build=self._build, **given)
         worker._handlers.update(self._handlers)
         worker._cache = cache
         if self._schedules:

@@ -54,6 +54,8 @@ export interface SyncRequest {
   close?: true;
   suspend?: true;
   missing?: string;
+  /** The entries with `may_differ` that the code has received for other arguments. */
+  changed?: string[];
   describe?: true;
 }
 
@@ -79,6 +81,8 @@ export interface Description {
   /** Absent once an operator has answered `keep`. */
   fingerprint?: string | undefined;
   hint?: string | undefined;
+  /** The build that made the call, unless it is this one. */
+  other_build?: string | undefined;
 }
 
 /** What a cleanup step unwinds. Its journal starts with the first `at` entries of `function`. */
@@ -106,6 +110,8 @@ export interface JournalEntry extends Description {
   note?: string | undefined;
   /** When the server accepted the signal that a wait has received. */
   signal_at_ms?: number | undefined;
+  /** Whether the code may receive it although the call's arguments have changed. */
+  may_differ?: boolean | undefined;
 }
 
 /** The recorded history of a function. */

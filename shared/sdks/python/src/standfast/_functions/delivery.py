@@ -6,8 +6,10 @@ Each method does at most one thing that the code can notice, so that it is idle 
 from __future__ import annotations
 
 import logging
+from typing import NoReturn
 
 from ..types import Json
+from .calls import Call
 from .cleanup import Cleanup
 from .events import Event, Job, Key, own_kind
 from .execution import Execution
@@ -79,11 +81,29 @@ class Delivery:
         else:
             if not call and (call := code.replay.find_changed(record)):
                 code.match(record, call)
-            if error := code.unexpected_error():
-                task = code.attempt.claim["task"]
-                message = "the replay of task %s raised this before it failed to repeat %s"
-                log.warning(message, task, id, exc_info=error)
-            raise Mismatch(id, {"calls": [call.message()]} if call and not code.cleanup else None)
+            if not call or not code.replay.changes.accept(entry, call):
+                self._report(id, call, code.unexpected_error())
+            code.deliver()
+            self._pacing.progressed()
+
+    def _report(self, id: str, call: Call | None, error: BaseException | None) -> NoReturn:
+        code = self.code
+        if error:
+            message = "the replay of task %s raised this before it failed to repeat %s"
+            log.warning(message, code.attempt.claim["task"], id, exc_info=error)
+        raise Mismatch(id, {"calls": [call.message()]} if call and not code.cleanup else None)
+
+    def report_insertion(self, call: Call) -> NoReturn:
+        self._report(call.id, call, None)
+
+    def check_failure(self, error: BaseException) -> None:
+        """Reports an exception as a mismatch if another build has got further without it."""
+        code = self.code
+        unmade = code.history() & code.replay.changes.of_other_builds
+        records = (code.replay.records[id] for id in code.replay.records if id in unmade)
+        id = next((record.id for record in records if record.fingerprint), None)
+        if id and not code.cleanup and not code.attempt.cancelled:
+            self._report(id, None, error)
 
     async def _deliver_own(self, entry: Json) -> None:
         """Handles the entry of a native timer or of a record of events."""

@@ -209,7 +209,10 @@ class Driver:
             pass
         elif self._ended:
             self._collect()
+        elif inserted := code.replay.changes.inserted:
+            self._delivery.report_insertion(inserted)
         elif code.returned and code.returned.error:
+            self._delivery.check_failure(code.returned.error)
             self._delivery.match_records()  # To cancel a call whose timeout has ended the code.
             if code.cancelled:
                 await self._cancel()
@@ -228,6 +231,9 @@ class Driver:
             await self._sync({})
         elif code.is_catching_up or code.replay.unmatched:
             await self._delivery.match_open_calls()
+        elif (changed := code.replay.changes.unreported) and not code.cleanup:
+            await self._sync({"changed": changed[:BATCH_CALLS_MAX]})
+            del changed[:BATCH_CALLS_MAX]
         elif event := self._due_event():
             self._fire(event)
         elif code.cancelled:

@@ -1,0 +1,34 @@
+//! Records which builds can replay a function.
+
+use crate::ids::StepId;
+use crate::state::record::{FunctionState, Incompatibility, RepeatedCalls, StepStatus};
+
+/// The number of incompatible builds that a function remembers. Fewer are connected at once.
+const INCOMPATIBLE_MAX: usize = 32;
+
+/// Returns true for a function that is held until a compatible build connects.
+pub(super) fn is_waiting(status: &StepStatus) -> bool {
+    matches!(status, StepStatus::Held { hold } if hold.build.is_some())
+}
+
+pub(super) fn add_incompatible(function: &mut FunctionState, found: &Incompatibility) {
+    function.incompatible.retain(|build| *build != found.build);
+    if function.incompatible.len() == INCOMPATIBLE_MAX {
+        function.incompatible.remove(0);
+    }
+    function.incompatible.push(found.build.clone());
+    (function.incompatibility, function.repeated) = (Some(Box::new(found.clone())), None);
+}
+
+/// Lets every build try again, because an operator or a rewind has changed what it must replay.
+pub(super) fn clear_incompatible(function: &mut FunctionState) {
+    function.incompatible.clear();
+    function.incompatibility = None;
+}
+
+pub(super) fn add_repeated(function: &mut FunctionState, attempt: u32, calls: &[StepId]) {
+    let earlier = function.repeated.take().filter(|it| it.attempt == attempt);
+    let mut all = earlier.map(|it| it.calls).unwrap_or_default();
+    all.extend_from_slice(calls);
+    function.repeated = Some(RepeatedCalls { attempt, calls: all });
+}
