@@ -53,6 +53,9 @@ pub struct SyncRequest {
     /// The ID of a recorded call that the code did not make.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing: Option<String>,
+    /// With `missing`: the error that the code raised instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
     /// The IDs of entries with `may_differ` that the code has received for other arguments.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed: Vec<String>,

@@ -96,6 +96,28 @@ async fn a_call_that_only_an_incompatible_build_asks_for_wakes_its_function() {
 }
 
 #[tokio::test]
+async fn a_timeout_is_cancelled_only_by_a_build_that_adopts_the_function() {
+    let task = Scenario::start(json!([{ "id": "main", "uses": "other", "function": true }])).await;
+    let [old, bad, good] = ["v1", "v2", "v3"].map(|build| Worker(&task, build));
+    old.announce().await;
+    let timer = json!({ "step": { "id": "timeout", "uses": "timer", "with": { "for": "1h" } } });
+    let calls = [payment(), with(call("timeout", 0, Value::Null), timer)];
+    let main = old.claim("main").await;
+    old.send(&main, "sync", json!({ "calls": calls })).await;
+    old.send(&main, "sync", json!({ "suspend": true })).await;
+    for (worker, next, status) in
+        [(bad, call("check", 0, json!(1)), "timer"), (good, payment(), "skipped")]
+    {
+        worker.announce().await;
+        let main = worker.claim("main").await;
+        worker.send(&main, "sync", json!({ "cancel": ["timeout"] })).await;
+        worker.send(&main, "sync", json!({ "calls": [next] })).await;
+        assert_eq!(task.status("timeout").await, status);
+    }
+    task.assert_state("running").await;
+}
+
+#[tokio::test]
 async fn a_build_that_makes_the_call_again_may_run_it() {
     let task = paying("v1").await;
     let new = Worker(&task, "v2");

@@ -116,6 +116,11 @@ macro_rules! hold_reasons {
         }
 
         impl HoldReason {
+    /// Returns true if an operator can resolve the hold by supplying the step's output.
+    pub(crate) fn accepts_manual_output(self) -> bool {
+        matches!(self, Self::Taken | Self::Failures | Self::WorkerDied)
+    }
+
             pub const ALL: &[Self] = &[$(Self::$reason),*];
 
             /// Returns the properties of this reason.

@@ -89,7 +89,11 @@ pub async fn answer_hold(
     }
     let command = match &step {
         Some(step) if is_approver_answer(request.answer) => {
+            let is_output = request.answer == Answer::Respond;
             let answer = approval_decision(engine, handlers, caller, &base, step, request).await?;
+            if is_output {
+                engine.record_manual_effects_below(&base.task, step).await?;
+            }
             Command::DecideApproval(Box::new(answer))
         }
         _ => Command::Answer {

@@ -158,11 +158,12 @@ fn other_action(request: &SyncRequest) -> Result<Option<FunctionAction>, ApiErro
         wake.then_some(FunctionAction::Wake),
         close.then_some(FunctionAction::Close),
         suspend.then_some(FunctionAction::Suspend(*from)),
-        missing
-            .as_ref()
-            .map(|id| step_id("/missing", id))
-            .transpose()?
-            .map(FunctionAction::Missing),
+        missing.as_ref().map(|id| step_id("/missing", id)).transpose()?.map(|call| match &request
+            .error
+        {
+            Some(error) => FunctionAction::Raised(call, error.clone()),
+            None => FunctionAction::Missing(call),
+        }),
     ];
     if actions.iter().flatten().count() + usize::from(!calls.is_empty()) > 1 {
         let fields = "`calls`, `cancel`, `close`, `suspend`, `missing`, `changed` and `wake`";

@@ -69,7 +69,7 @@ pub(crate) fn decide(
     }
     let definition = view.definition(&at.step)?;
     if definition.plan.function {
-        let progress = Progress { repeated: Vec::new(), goes_on: true };
+        let progress = Progress { goes_on: true, ..Progress::default() };
         if let Err(mismatch) = adoption::decide(view, definition, claim, &progress, given)? {
             return Ok(mismatch);
         }

@@ -175,6 +175,7 @@ fn progress<'a>(calls: &'a [NewCall], new: &[&NewCall]) -> Progress<'a> {
     let ids = calls.iter().map(|call| &call.plan.id);
     Progress {
         repeated: ids.filter(|id| new.iter().all(|call| call.plan.id != **id)).collect(),
+        cancelled: &[],
         goes_on: new.iter().any(|it| it.call.kind != CallKind::Value),
     }
 }

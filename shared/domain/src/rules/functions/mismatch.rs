@@ -54,6 +54,22 @@ pub(super) fn missing(
     hand_back(view, function, claim, call, found, given)
 }
 
+/// Ends an attempt whose code has raised an error before it reached a recorded call.
+pub(super) fn raised(
+    view: &View,
+    function: &Definition,
+    claim: &Claim,
+    call: &StepId,
+    error: &str,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    own_call(view, function, call)?;
+    let error = truncate(error, SHOWN_BYTES_MAX);
+    let found = incompatibility(claim, format!("was not reached, because the code raised {error}"));
+    let found = Incompatibility { is_open_call: !view.step(call)?.is_settled(), ..found };
+    hand_back(view, function, claim, call, found, given)
+}
+
 /// Returns a call that an SDK has named, or rejects the request.
 pub(super) fn own_call<'v>(
     view: &'v View,

@@ -77,6 +77,8 @@ pub enum FunctionAction {
     Suspend(u32),
     /// Reports that the code did not make a recorded call.
     Missing(StepId),
+    /// Like `Missing`, because the code has raised this error.
+    Raised(StepId, String),
     /// Reports the finished calls whose results the code has used for other arguments.
     Changed(Vec<StepId>),
     /// Ends the suspension that ended this attempt, because the code has continued.
@@ -127,18 +129,16 @@ pub(super) fn decide(
     match &request.action {
         FunctionAction::Call(new) => calls::add(view, function, claim, new, &caller, given),
         FunctionAction::Cancel(calls) => {
-            let progress = Progress { repeated: calls.iter().collect(), goes_on: false };
-            Ok(match adoption::decide(view, function, claim, &progress, given)? {
-                Ok(adopted) => {
-                    let cancelled = cancel::named(view, &at.step, calls, given)?;
-                    Vec::from_iter(adopted.into_iter().chain(cancelled)).into()
-                }
-                Err(mismatch) => mismatch,
-            })
+            let progress = Progress { cancelled: calls, ..Progress::default() };
+            let changes = adoption::decide(view, function, claim, &progress, given)?;
+            Ok(changes.map_or_else(|mismatch| mismatch, Decision::from))
         }
         FunctionAction::Close => cancel::waits(view, &at.step, given).map(Decision::from),
         FunctionAction::Suspend(received) => suspend(view, at, claim, *received, given),
         FunctionAction::Missing(call) => mismatch::missing(view, function, claim, call, given),
+        FunctionAction::Raised(call, error) => {
+            mismatch::raised(view, function, claim, call, error, given)
+        }
         FunctionAction::Changed(calls) => {
             adoption::keep_results(view, function, claim, calls, given)
         }
@@ -187,7 +187,7 @@ fn suspend(
     if received != function.length || function.open.is_empty() {
         return Ok(Decision::unchanged());
     }
-    let progress = Progress { repeated: Vec::new(), goes_on: true };
+    let progress = Progress { goes_on: true, ..Progress::default() };
     let adopted = match adoption::decide(view, view.definition(&at.step)?, claim, &progress, given)?
     {
         Ok(adopted) => adopted,
@@ -211,5 +211,5 @@ fn suspend(
     let Attempt { step, attempt, worker, .. } = at.clone();
     let started_at = claim.started_at;
     let suspended = Change::FunctionSuspended(Suspension { step, attempt, worker, started_at });
-    Ok(Vec::from_iter(adopted.into_iter().chain([suspended])).into())
+    Ok(Vec::from_iter([suspended].into_iter().chain(adopted)).into())
 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Build, StepId, WorkerId};
-use crate::state::record::{Incompatibility, StepPolicy};
+use crate::state::record::{Incompatibility, RepeatedCalls, StepPolicy};
 use crate::time::Time;
 
 /// A function's attempt ended without counting, because all its branches are waiting.
@@ -50,7 +50,7 @@ pub enum JournalChange {
         incompatibility: Option<Box<Incompatibility>>,
     },
     /// Another build has made some of the open calls again.
-    Repeated { step: StepId, attempt: u32, calls: Vec<StepId> },
+    Repeated { step: StepId, progress: RepeatedCalls },
     /// Another build has made all of them again, so the function continues on that build.
     Adopted { step: StepId, build: Build },
     /// A build has used the results of these calls, although their arguments have changed.

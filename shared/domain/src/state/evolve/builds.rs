@@ -1,6 +1,5 @@
 //! Records which builds can replay a function.
 
-use crate::ids::StepId;
 use crate::state::record::{FunctionState, Incompatibility, RepeatedCalls, StepStatus};
 
 /// The number of incompatible builds that a function remembers. Fewer are connected at once.
@@ -26,9 +25,12 @@ pub(super) fn clear_incompatible(function: &mut FunctionState) {
     function.incompatibility = None;
 }
 
-pub(super) fn add_repeated(function: &mut FunctionState, attempt: u32, calls: &[StepId]) {
-    let earlier = function.repeated.take().filter(|it| it.attempt == attempt);
-    let mut all = earlier.map(|it| it.calls).unwrap_or_default();
-    all.extend_from_slice(calls);
-    function.repeated = Some(RepeatedCalls { attempt, calls: all });
+pub(super) fn add_repeated(function: &mut FunctionState, more: &RepeatedCalls) {
+    match function.repeated.as_mut().filter(|it| it.attempt == more.attempt) {
+        Some(earlier) => {
+            earlier.calls.extend_from_slice(&more.calls);
+            earlier.deferred.extend_from_slice(&more.deferred);
+        }
+        None => function.repeated = Some(more.clone()),
+    }
 }

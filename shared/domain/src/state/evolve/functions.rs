@@ -185,8 +185,8 @@ pub(super) fn journal_changed(
             function.mismatch = Some(call.clone());
             incompatibility.iter().for_each(|found| builds::add_incompatible(function, found));
         }),
-        JournalChange::Repeated { step, attempt, calls } => {
-            edit(view, step, |function| builds::add_repeated(function, *attempt, calls))
+        JournalChange::Repeated { step, progress } => {
+            edit(view, step, |function| builds::add_repeated(function, progress))
         }
         JournalChange::Adopted { step, build } => {
             edit(view, step, |function| (function.build, function.repeated) = (build.clone(), None))

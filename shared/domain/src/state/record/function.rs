@@ -101,6 +101,9 @@ pub struct Incompatibility {
 pub struct RepeatedCalls {
     pub attempt: u32,
     pub calls: Vec<StepId>,
+    /// The waits that it has cancelled. They end when its build adopts the function.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deferred: Vec<StepId>,
 }
 
 impl FunctionState {

@@ -4,6 +4,7 @@ import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 import { decode } from "../codec.js";
 import type { Handler } from "../handler.js";
 import type { Schemas } from "../types.js";
+import { describe } from "../worker/diagnostics.js";
 import { runOutsideScope } from "../worker/process-guard.js";
 import type { Call } from "./call.js";
 import type { Cleanup } from "./cleanup.js";
@@ -200,7 +201,8 @@ export class Driver implements Runner {
     const unmade = ending && "error" in ending && this.callOfOtherBuild();
     if (unmade) {
       console.warn(`standfast: ${execution.task}: replay threw before ${unmade}:`, ending.error);
-      return this.reportMismatch(unmade);
+      const { type, message } = describe(ending.error);
+      return this.sync({ missing: unmade, error: `${type}: ${message}` });
     }
     if (ending && ("error" in ending || cleanup)) return this.flush(ending) ?? this.leave(ending);
     if (host.signal.aborted) return this.stop();

@@ -54,6 +54,8 @@ export interface SyncRequest {
   close?: true;
   suspend?: true;
   missing?: string;
+  /** With `missing`: the error that the code threw instead. */
+  error?: string;
   /** The entries with `may_differ` that the code has received for other arguments. */
   changed?: string[];
   describe?: true;

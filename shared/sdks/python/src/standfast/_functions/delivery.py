@@ -82,19 +82,21 @@ class Delivery:
             if not call and (call := code.replay.find_changed(record)):
                 code.match(record, call)
             if not call or not code.replay.changes.accept(entry, call):
-                self._report(id, call, code.unexpected_error())
+                if error := code.unexpected_error():
+                    self._warn(id, error)
+                self.report(id, call)
             code.deliver()
             self._pacing.progressed()
 
-    def _report(self, id: str, call: Call | None, error: BaseException | None) -> NoReturn:
-        code = self.code
-        if error:
-            message = "the replay of task %s raised this before it failed to repeat %s"
-            log.warning(message, code.attempt.claim["task"], id, exc_info=error)
-        raise Mismatch(id, {"calls": [call.message()]} if call and not code.cleanup else None)
+    def _warn(self, id: str, error: BaseException) -> None:
+        message = "the replay of task %s raised this before it failed to repeat %s"
+        log.warning(message, self.code.attempt.claim["task"], id, exc_info=error)
 
-    def report_insertion(self, call: Call) -> NoReturn:
-        self._report(call.id, call, None)
+    def report(self, id: str, changed: Call | None) -> NoReturn:
+        # A cleanup step may not send the calls of its function.
+        if changed and not self.code.cleanup:
+            raise Mismatch(id, {"calls": [changed.message()]})
+        raise Mismatch(id)
 
     def check_failure(self, error: BaseException) -> None:
         """Reports an exception as a mismatch if another build has got further without it."""
@@ -103,7 +105,8 @@ class Delivery:
         records = (code.replay.records[id] for id in code.replay.records if id in unmade)
         id = next((record.id for record in records if record.fingerprint), None)
         if id and not code.cleanup and not code.attempt.cancelled:
-            self._report(id, None, error)
+            self._warn(id, error)
+            raise Mismatch(id, {"missing": id, "error": f"{type(error).__name__}: {error}"[:200]})
 
     async def _deliver_own(self, entry: Json) -> None:
         """Handles the entry of a native timer or of a record of events."""

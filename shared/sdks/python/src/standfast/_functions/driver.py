@@ -210,7 +210,7 @@ class Driver:
         elif self._ended:
             self._collect()
         elif inserted := code.replay.changes.inserted:
-            self._delivery.report_insertion(inserted)
+            self._delivery.report(inserted.id, inserted)
         elif code.returned and code.returned.error:
             self._delivery.check_failure(code.returned.error)
             self._delivery.match_records()  # To cancel a call whose timeout has ended the code.
