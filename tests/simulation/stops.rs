@@ -254,6 +254,9 @@ fn is_final(settled: &SettledItem) -> bool {
             )
         }
         PlannedAction::Stays => became == ItemOutcome::Stays,
+        PlannedAction::MayBeUndone => {
+            matches!(became, ItemOutcome::Stays | ItemOutcome::Undone | ItemOutcome::LeftByAnswer)
+        }
         PlannedAction::Lapses => became == ItemOutcome::Lapsed,
         PlannedAction::Runs => matches!(
             became,

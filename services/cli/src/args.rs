@@ -14,8 +14,8 @@ use crate::commands::control::{
     rewind, signal, source, standing, stop, take,
 };
 use crate::commands::inspect::{
-    artifacts, checkpoints, children, cost, effects, events, explain, inbox, list, logs, queues,
-    report, status, steps, workers,
+    artifacts, check, checkpoints, children, cost, effects, events, explain, inbox, list, logs,
+    queues, report, status, steps, workers,
 };
 use crate::commands::serve::{api, dev, scheduler, worker};
 use crate::commands::start::{function, init, plan, result, run, submit};
@@ -52,8 +52,10 @@ pub enum CliCommand {
     Inbox(inbox::InboxArgs),
     /// List queues with their backlog, workers and throughput
     Queues(queues::QueuesArgs),
-    /// List the workers that are online
+    /// List the workers that are online, and the builds that tasks still need
     Workers(workers::WorkersArgs),
+    /// Check that your code can replay all open tasks, before you deploy it
+    Check(check::CheckArgs),
     /// Show a task's cost per step
     Cost(cost::CostArgs),
     /// Summarize outcomes and costs by function name or plan `kind`
@@ -177,6 +179,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "report",
             "queues",
             "workers",
+            "check",
         ],
     ),
     (

@@ -9,9 +9,9 @@ import type { Server } from "./server";
 const POLL_MS = 50;
 
 /** Resolves once the worker has announced its functions. Returns a function that stops it. */
-export async function startWorker(server: Server, file: string): Promise<() => Promise<void>> {
+export async function startWorker(server: Server, file: string, build = "v1"): Promise<() => Promise<void>> {
   const PYTHONPATH = resolve("../../shared/sdks/python/src");
-  const env = { ...process.env, PYTHONPATH, STANDFAST_URL: server.url };
+  const env = { ...process.env, PYTHONPATH, STANDFAST_URL: server.url, STANDFAST_BUILD: build };
   const python = process.env.STANDFAST_TEST_PYTHON ?? "python3";
   const worker = spawn(python, [resolve("tests", file)], { cwd: server.folder, env });
   let output = "";
@@ -19,7 +19,7 @@ export async function startWorker(server: Server, file: string): Promise<() => P
     output += bytes;
   });
   await once(worker, "spawn");
-  while (!(await (await fetch(`${server.url}/v1/workers`)).text()).includes('"py-')) {
+  while (!(await (await fetch(`${server.url}/v1/workers`)).text()).includes(`"pid":${worker.pid},`)) {
     if (worker.exitCode !== null) {
       throw new Error(`${file} exited; STANDFAST_TEST_PYTHON needs Pydantic AI:\n${output}`);
     }

@@ -6,6 +6,7 @@
 //! out among living schedulers to save work, never for correctness.
 
 mod archive;
+mod builds;
 mod context;
 mod dead_steps;
 mod index_scan;

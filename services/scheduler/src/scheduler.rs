@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::archive::Archiver;
+use crate::builds::BuildSweep;
 use crate::context::{PeriodicTask, SchedulerContext, SchedulerGauges, SchedulerSettings};
 use crate::dead_steps;
 use crate::limits::Limits;
@@ -83,6 +84,7 @@ impl Scheduler {
         duties.spawn(run_periodically(OutboxSweep, sweeps_every, job()));
         duties.spawn(run_periodically(Retention::default(), timers_every * 5, job()));
         duties.spawn(run_periodically(Limits, timers_every * 5, job()));
+        duties.spawn(run_periodically(BuildSweep::default(), timers_every * 5, job()));
         if let Some(after) = shared.settings.archive_after {
             // A backlog can take hours, and archiving is safe to interrupt.
             let archiver = run_periodically(Archiver::new(after), timers_every * 5, job());

@@ -205,6 +205,41 @@ name! {
     /// The ID of a worker process. It changes every time the process starts.
     WorkerId
 }
+
+/// A version of an application's code. Workers that announce none share the default.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Build(CompactString);
+
+text! { Build, Build::new }
+
+impl Build {
+    /// Leaves room for an image digest or a long tag.
+    const BYTES_MAX: usize = 128;
+    const UNVERSIONED: &str = "unversioned";
+
+    /// Validates a build, which may be any tag, version or digest.
+    pub fn new(text: impl AsRef<str>) -> Result<Self, NameError> {
+        let (text, most) = (text.as_ref(), Self::BYTES_MAX);
+        if (1..=most).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Ok(Self(text.into()));
+        }
+        let shown = excerpt(text);
+        Err(NameError(format!(
+            "expected 1 to {most} ASCII characters without spaces, found `{shown}`"
+        )))
+    }
+
+    pub fn is_default(&self) -> bool {
+        self.0 == Self::UNVERSIONED
+    }
+}
+
+impl Default for Build {
+    fn default() -> Self {
+        Self(CompactString::const_new(Self::UNVERSIONED))
+    }
+}
+
 name! {
     /// The kind of a task, such as `release-notes`, chosen by its author.
     TaskKind

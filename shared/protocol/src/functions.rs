@@ -11,7 +11,7 @@ use crate::is_false;
 use crate::results::ErrorDetails;
 
 /// A request from a running function. It has at most one of `calls`, `cancel`, `close`, `suspend`,
-/// `missing` and `wake`.
+/// `missing`, `changed` and `wake`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 #[serde(deny_unknown_fields)]
@@ -35,6 +35,9 @@ pub struct SyncRequest {
     /// The names of the app's cleanup steps. Absent if the SDK cannot run a cleanup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cleanup: Option<Vec<String>>,
+    /// Keeps the function on the build that makes its first call.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub pinned: bool,
     /// New calls, in the order in which the code made them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub calls: Vec<FunctionCall>,
@@ -53,6 +56,12 @@ pub struct SyncRequest {
     /// The ID of a recorded call that the code did not make.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing: Option<String>,
+    /// With `missing`: the error that the code raised instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// The IDs of calls with `may_differ` that the code has made with other arguments.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changed: Vec<String>,
     /// Ends the suspension that ended this attempt, because the code has continued. HTTP only.
     #[serde(default, skip_serializing_if = "is_false")]
     pub wake: bool,
@@ -121,7 +130,7 @@ pub enum CallKind {
 pub struct SyncResponse {
     /// Whether the attempt continues.
     pub status: FunctionStatus,
-    /// Changes when the function is rewound, which invalidates cached state.
+    /// Changes when the function is rewound or moves to another build. Discard cached state then.
     pub run: String,
     /// The length of the journal.
     pub length: u32,
@@ -157,6 +166,12 @@ pub struct OpenCall {
     /// The hint with which the call was made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
+    /// The build that made the call, unless it is the worker's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_build: Option<String>,
+    /// Whether the call may finish with its recorded arguments if the code has changed them.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub may_differ: bool,
 }
 
 /// The function that a cleanup step replays and then cancels.
@@ -197,6 +212,12 @@ pub struct JournalEntry {
     /// The hint with which the call was made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
+    /// The build that made the call, unless it is the worker's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_build: Option<String>,
+    /// Whether the code may receive the result although the call's arguments have changed.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub may_differ: bool,
     /// When the signal that the call received arrived, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal_at_ms: Option<i64>,

@@ -53,6 +53,9 @@ pub struct HoldView {
     /// The side effect that caused the hold.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effect: Option<HeldEffectView>,
+    /// For `replay_mismatch`: the call that the code does not repeat.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub call: Option<String>,
     /// The recommended answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suggested: Option<String>,

@@ -21,6 +21,7 @@
 
 pub mod artifacts;
 pub mod batches;
+pub mod builds;
 pub mod bulk;
 pub mod bulk_rewinds;
 pub mod bulk_stops;

@@ -164,6 +164,12 @@ pub const HEARTBEAT: &str = "/v1/claims/{task}/{step}/heartbeat";
 pub const RESERVE: &str = "/v1/claims/{task}/{step}/reserve";
 /// Makes the calls of a function and returns their results.
 pub const SYNC: &str = "/v1/claims/{task}/{step}/sync";
+/// The builds, and how many open functions each has.
+pub const BUILDS: &str = "/v1/builds";
+/// The open functions.
+pub const FUNCTIONS: &str = "/v1/functions";
+/// A trial replay of a function.
+pub const REPLAY: &str = "/v1/tasks/{id}/steps/{step}/replay";
 /// The journal of a function.
 pub const JOURNAL: &str = "/v1/tasks/{id}/steps/{step}/journal";
 /// Long-polls for an attempt's cancellation.

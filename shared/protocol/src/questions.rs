@@ -45,6 +45,9 @@ pub struct Question {
     /// Whether `standfast run --yes` may approve the request automatically.
     #[serde(default, skip_serializing_if = "crate::is_false")]
     pub unattended: bool,
+    /// The build whose code made the call, if its worker announced one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build: Option<String>,
     /// When the request was opened.
     pub since: String,
     /// When the request expires.

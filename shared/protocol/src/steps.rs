@@ -55,6 +55,9 @@ pub struct StepView {
     /// The ID of the worker that claimed the latest attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<String>,
+    /// That worker's build, if it announced one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build: Option<String>,
     /// Why the step cannot start, if it is `ready` but delayed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<WaitingFor>,

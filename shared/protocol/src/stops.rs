@@ -96,7 +96,8 @@ pub struct StopItem {
     /// The state at the time of the request: `landed`, `in_flight`, `uncertain`, `running`,
     /// `pending`, `ready`, `retrying`, `held` or `waiting`.
     pub now: String,
-    /// The expected outcome: `stays`, `may_land`, `undone`, `to_settle`, `stays_uncertain`,
+    /// The expected outcome: `stays`, `may_land`, `undone`, `may_be_undone`, `to_settle`,
+    /// `stays_uncertain`,
     /// `told_to_end`, `may_finish`, `will_not_happen`, `lapses` or `runs`.
     pub fate: String,
     /// The position in the undo order, starting at 1. The most recent effect is undone first.

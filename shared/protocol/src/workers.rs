@@ -45,6 +45,9 @@ pub struct Announcement {
     /// The worker's process ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pid: Option<u32>,
+    /// The version of the worker's code: up to 128 ASCII characters without spaces.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build: Option<String>,
 }
 
 /// Claims an attempt over HTTP.
@@ -70,6 +73,9 @@ pub struct ClaimPoll {
     /// message is obsolete and can be acknowledged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<StepMessage>,
+    /// The worker's build, as in its announcement.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build: Option<String>,
 }
 
 /// A worker that is online.
@@ -99,6 +105,9 @@ pub struct WorkerView {
     /// The worker's process ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pid: Option<u32>,
+    /// The version of the worker's code, if it announces one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build: Option<String>,
 }
 
 /// The online workers, ordered by ID.

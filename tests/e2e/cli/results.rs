@@ -109,10 +109,10 @@ async fn workers_are_listed_and_a_local_token_bypasses_the_proxy() {
         command.env("STANDFAST_TOKEN", format!("{}\n", dev.token)).args(arguments);
         let text = output_text(&command.output().unwrap());
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(
-            text.contains(&format!(" {} 0/3 default echo,parse", std::process::id())),
-            "{text}"
-        );
+        let build = dev.client.workers().await.unwrap().workers.into_iter().find_map(|it| it.build);
+        let (pid, build) = (std::process::id(), build.unwrap());
+        assert!(text.contains(&format!(" {pid} {build} 0/3 default echo,parse")), "{text}");
+        assert!(text.contains(&format!("{build} 1 0 current")), "{text}");
     }
     assert!(proxy.request_heads().is_empty());
     worker.stop().await;

@@ -532,3 +532,21 @@ fn a_chain_continues_from_a_data_directory_in_format_14() {
         assert!(run(&["verify", task]).contains("the hash chain is intact"));
     }
 }
+
+#[test]
+fn blocked_tasks_continue_from_a_data_directory_in_format_15() {
+    let run = runner("format-15/embedded");
+    let [function, manual] = ["support", "manual"].map(|kind| {
+        let page: Value = serde_json::from_str(&run(&["list", "--kind", kind, "--json"])).unwrap();
+        assert_eq!(page["tasks"][0]["state"], "blocked");
+        page["tasks"][0]["id"].as_str().unwrap().to_owned()
+    });
+    assert!(run(&["explain", &function]).contains("called by build `v2`"));
+    run(&["rewind", &format!("{function}/refund-1"), "--yes"]);
+    assert!(!run(&["list", "--state", "blocked"]).contains(&function));
+    run(&["answer", &format!("{manual}/pay"), "keep"]);
+    assert!(run(&["result", &manual]).contains("wire"));
+    for task in [function, manual] {
+        assert!(run(&["verify", &task]).contains("the hash chain is intact"));
+    }
+}

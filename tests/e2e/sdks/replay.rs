@@ -1,4 +1,4 @@
-//! Replay in the Python and TypeScript SDKs: generated programs, and journals of released versions.
+//! Replay in the Python and TypeScript SDKs: generated programs, released journals and rollouts.
 
 use std::path::Path;
 
@@ -32,4 +32,14 @@ fn open_tasks_of_the_released_python_sdk_finish() {
 #[test]
 fn open_tasks_of_the_released_typescript_sdk_finish() {
     run("journals.py", "typescript");
+}
+
+#[test]
+fn python_changes_roll_out_and_back_with_open_tasks() {
+    run("rollouts.py", "python");
+}
+
+#[test]
+fn typescript_changes_roll_out_and_back_with_open_tasks() {
+    run("rollouts.py", "typescript");
 }

@@ -8,7 +8,7 @@ use standfast_domain::rules::Command;
 
 use super::actions::Action;
 use super::app::{Edit, Entry};
-use super::journal::{Journal, text};
+use super::journal::{Event, Journal, text};
 use super::plans::{Block, role};
 use crate::trace::Trace;
 
@@ -74,6 +74,7 @@ table! {
     Detach: [DetachChildren, DetachChildren] "event detached",
     Tree: [] "event tree_changed",
     Function: [] "event function_suspended",
+    MatchBuilds: [] "hold replay_mismatch",
     Flow: [] "event step_throttled",
     DeclareSource: [] "source read",
     RevokeStanding: [] "standing revoked",
@@ -126,7 +127,8 @@ const COMBINATIONS: &[&str] = &[
     "succeeded inline",
     "succeeded value",
     "event journal_changed",
-    "hold replay_mismatch",
+    "journal adopted",
+    "build rolled back",
     "succeeded fallback",
     "hold limit",
     "hold lease",
@@ -170,6 +172,17 @@ pub fn count(journal: &Journal, trace: &Trace) {
     if let Some(entry) = journal.app.entry.filter(|_| !journal.app.payments.is_empty()) {
         trace.count(&format!("paid after {entry:?}"));
     }
+    for task in &journal.tasks {
+        let is_mismatch = |it: &Event| it.data["hold"]["reason"] == "replay_mismatch";
+        for held in task.events.iter().filter(|it| is_mismatch(it)) {
+            let mut later = task.between(held.moment, u64::MAX);
+            let end = later
+                .find(|it| it.call.is_some() || (it.step == held.step && it.kind == "step_ready"));
+            if end.is_some_and(|it| it.call.is_none()) {
+                trace.count("build rolled back");
+            }
+        }
+    }
     for event in journal.tasks.iter().flat_map(|task| &task.events) {
         trace.count(&format!("event {}", event.kind));
         let (name, detail) = match event.kind.as_str() {
@@ -178,6 +191,7 @@ pub fn count(journal: &Journal, trace: &Trace) {
             "hold_answered" => ("answer", text(&event.data["answer"])),
             "step_held" | "task_held" => ("hold", text(&event.data["hold"]["reason"])),
             "sources_changed" => ("source", text(&event.data["change"])),
+            "journal_changed" => ("journal", text(&event.data["change"])),
             "standing_approval" => ("standing", text(&event.data["change"])),
             "tree_changed" if event.data["lineage"].is_string() => {
                 ("lineage", text(&event.data["lineage"]))

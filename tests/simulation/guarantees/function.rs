@@ -116,10 +116,12 @@ impl<'a> Function<'a> {
         }
         start.retain(|call| role(call.as_str()) == "inline");
         let request = FunctionRequest {
+            connected: Default::default(),
             handlers: None,
             received: 0,
             recorded: 0,
             sdk: SdkSupport {
+                pins: false,
                 runtime: Runtime(2),
                 cleanup: Some(vec![HandlerName::new("tidy").unwrap()]),
             },

@@ -35,8 +35,8 @@ use crate::routes::tasks::queries::{
     steps, stream, task_effects, updates,
 };
 use crate::routes::workers::{
-    claims, connection, control, effects, functions, polls, progress, registration, uploads,
-    workspaces,
+    builds, claims, connection, control, effects, functions, polls, progress, registration,
+    uploads, workspaces,
 };
 
 /// Derives the router and the OpenAPI description from one list. Each handler declares its request
@@ -124,6 +124,9 @@ routes! {
     paths::SESSION => delete session::sign_out,
     paths::WORKERS => get registration::list,
     paths::WORKERS => post registration::announce,
+    paths::BUILDS => get builds::list,
+    paths::FUNCTIONS => get builds::open_functions,
+    paths::REPLAY => post builds::replay,
     paths::WORKER_CONNECT => get connection::connect,
     paths::QUEUES => get queues::list,
     paths::QUEUE => post queues::change,

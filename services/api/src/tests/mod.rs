@@ -8,6 +8,7 @@ mod attempts;
 mod automation;
 mod binding;
 mod bounds;
+mod builds;
 mod bulk_rewinds;
 mod bulk_stops;
 mod ceilings;

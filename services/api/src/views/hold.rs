@@ -87,6 +87,7 @@ pub(crate) fn view(
             earlier_request: effect.requests.as_ref().and_then(|it| it.earlier.clone()),
             request: effect.requests.as_ref().map(|it| it.new.clone()),
         }),
+        call: hold.call.as_ref().map(StepId::to_string),
         suggested,
     }
 }
@@ -177,7 +178,7 @@ fn is_possible(base: &TaskRecords, hold: &Hold, answer: Answer) -> bool {
     match (hold.reason, answer) {
         (HoldReason::Verification, Answer::Skip) => base.header.effects_unresolved == 0,
         (HoldReason::StaleData, Answer::Retry) => hold.stale.iter().all(|it| it.task.is_none()),
-        (HoldReason::EffectChanged, Answer::Keep) => !hold.loses_steps,
+        (_, Answer::Keep) => !hold.refuses_keep,
         (_, Answer::Stop) => matches!(base.header.phase, Phase::Main | Phase::Closing { .. }),
         _ => true,
     }

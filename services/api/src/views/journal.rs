@@ -3,22 +3,35 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use standfast_domain::ids::Build;
 use standfast_domain::queries::journal::{CallError, CallIdentity, JournalEntry as Stored};
 use standfast_protocol::functions::{CallStatus, JournalEntry, OpenCall};
 
-pub(crate) fn described(calls: Vec<CallIdentity>) -> BTreeMap<String, OpenCall> {
+/// Names the build that made a call, if a worker of another build is reading it.
+fn other_build(build: &Build, reader: Option<&Build>) -> Option<String> {
+    reader.filter(|own| *own != build).map(|_| build.to_string())
+}
+
+pub(crate) fn described(
+    calls: Vec<CallIdentity>,
+    reader: Option<&Build>,
+) -> BTreeMap<String, OpenCall> {
     let view = |call: CallIdentity| {
         let mut view = OpenCall::default();
         (view.fingerprint, view.hint) = (call.fingerprint, call.hint);
+        view.other_build = other_build(&call.build, reader);
+        view.may_differ = call.may_differ && view.other_build.is_some();
         (call.step.to_string(), view)
     };
     calls.into_iter().map(view).collect()
 }
 
-pub(crate) fn entry(stored: Stored<Value>) -> JournalEntry {
+pub(crate) fn entry(stored: Stored<Value>, reader: Option<&Build>) -> JournalEntry {
     let mut entry = JournalEntry::default();
     (entry.step, entry.fingerprint) = (stored.step.to_string(), stored.fingerprint);
     (entry.hint, entry.signal_at_ms) = (stored.hint, stored.signal_at.map(|at| at.0));
+    entry.other_build = other_build(&stored.build, reader);
+    entry.may_differ = stored.may_differ && entry.other_build.is_some();
     match stored.result {
         Ok(output) => entry.output = output,
         Err(CallError::Expired) => entry.status = CallStatus::Expired,

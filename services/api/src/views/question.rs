@@ -33,6 +33,9 @@ pub(crate) fn view(now: Time, request: PendingApprovalRequest) -> serde_json::Re
         has_earlier_changes: false,
         unattended: state.renewal.is_none()
             && plan.approval_request().is_some_and(|it| it.unattended),
+        build: (definition.call.as_ref().map(|call| &call.build))
+            .filter(|build| !build.is_default())
+            .map(ToString::to_string),
         since: hold.since.rfc3339(),
         expires_at: expires_at.map(Time::rfc3339),
         on_expiry: hold.then.as_ref().map(|then: &OnExpiry| then.as_str().to_owned()),

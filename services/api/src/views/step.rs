@@ -1,6 +1,6 @@
 //! Renders steps and artifacts.
 
-use standfast_domain::ids::StepId;
+use standfast_domain::ids::{Build, StepId};
 use standfast_domain::plan::Uses;
 use standfast_domain::state::outcome::Artifact;
 use standfast_domain::state::record::{
@@ -108,6 +108,8 @@ pub(crate) fn view(parts: StepDetails<'_>) -> StepView {
     let request = record.ask.as_ref().map(|it| it.digest.as_str());
     let word = state(phase, definition.step_group(), &record, claim.is_some());
     let since = since(base, word, &record, claim.as_ref());
+    let last = record.last.as_ref().map(|last| (&last.worker, &last.build));
+    let ran_on = claim.as_ref().map(|claim| (&claim.worker, &claim.build)).or(last);
     StepView {
         id: plan.id.to_string(),
         attempts_max: matches!(plan.uses, Uses::Handler(_)).then_some(plan.retry.max_attempts),
@@ -135,11 +137,8 @@ pub(crate) fn view(parts: StepDetails<'_>) -> StepView {
             (StepStatus::Retrying { at }, StepState::Retrying) => Some(at.rfc3339()),
             _ => None,
         },
-        worker: claim
-            .as_ref()
-            .map(|claim| &claim.worker)
-            .or(record.last.as_ref().map(|last| &last.worker))
-            .map(ToString::to_string),
+        worker: ran_on.map(|(worker, _)| worker.to_string()),
+        build: ran_on.map(|(_, build)| build).filter(|it| !it.is_default()).map(Build::to_string),
         waiting_for: waiting_for.and_then(self::waiting_for).filter(|_| word == StepState::Ready),
         throttled_by: (record.throttled_by().filter(|_| word == StepState::Ready))
             .map(|id| format!("{}:{}", id.kind.as_str(), id.key)),
@@ -239,6 +238,7 @@ pub(crate) mod tests {
             reserved_above: Default::default(),
             permit: None,
             limited: Vec::new(),
+            build: Default::default(),
         }
     }
 

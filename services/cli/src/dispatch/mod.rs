@@ -12,8 +12,8 @@ use crate::commands::control::{
     rewind, signal, source, standing, stop, take,
 };
 use crate::commands::inspect::{
-    artifacts, checkpoints, children, cost, effects, events, explain, inbox, list, logs, queues,
-    report, status, steps, workers,
+    artifacts, check, checkpoints, children, cost, effects, events, explain, inbox, list, logs,
+    queues, report, status, steps, workers,
 };
 use crate::commands::serve::{api, dev, scheduler, worker};
 use crate::commands::start::{function, init, plan, result, run, submit};
@@ -63,6 +63,7 @@ async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
         CliCommand::Inbox(args) => interruptible(inbox::execute(args)).await,
         CliCommand::Queues(args) => interruptible(queues::execute(args)).await,
         CliCommand::Workers(args) => interruptible(workers::execute(args)).await,
+        CliCommand::Check(args) => interruptible(check::execute(args)).await,
         CliCommand::Cost(args) => interruptible(cost::execute(args)).await,
         CliCommand::Report(args) => interruptible(report::execute(args)).await,
         CliCommand::Explain(args) => interruptible(explain::execute(args)).await,

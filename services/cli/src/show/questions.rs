@@ -135,6 +135,7 @@ mod tests {
 
     fn question() -> Question {
         Question {
+            build: None,
             task: "t07-4k9v2mq8r5x1c".to_owned(),
             step: "publish".to_owned(),
             reason: "approval".to_owned(),

@@ -51,6 +51,7 @@ pub fn step(id: &str, state: StepState) -> StepView {
     let begun = !matches!(state, StepState::Pending | StepState::Ready);
     let ended = matches!(state, StepState::Succeeded | StepState::Failed | StepState::Cancelled);
     StepView {
+        build: None,
         skip_reason: None,
         throttled_by: None,
         id: id.to_owned(),
@@ -92,6 +93,7 @@ pub fn hold(step: &str, reason: &str) -> HoldView {
         effect: effect.to_owned(),
     };
     HoldView {
+        call: None,
         digest: None,
         step: Some(step.to_owned()),
         reason: reason.to_owned(),

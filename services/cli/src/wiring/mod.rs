@@ -13,3 +13,4 @@ pub mod processes;
 pub mod retention;
 pub mod signals;
 pub mod stores;
+pub mod worker_process;

@@ -1,8 +1,8 @@
 // An open hold, with its approval details and answer buttons.
 
 import { useState } from "preact/hooks";
-import { escalate, renew } from "../lib/actions";
-import { client, type Schemas, unwrap } from "../lib/api";
+import { escalate, renew, sendAnswer } from "../lib/actions";
+import type { Schemas } from "../lib/api";
 import { json, minute, option, parseJson, sentence, words } from "../lib/text";
 import { Diffs, StandingOption, standingCommand } from "./approval";
 import { ChangedRequest, HeldEffect } from "./effect";
@@ -213,7 +213,7 @@ function Answer({ task, hold, question, answer, onAnswered, onCancel }: AnswerPr
       if (digest) body.digest = digest;
       if (hold.effect && OUTCOMES.has(answer.answer)) body.effect = hold.effect.name;
       if (data && text.trim() !== "") body[data.name] = parseJson(text);
-      await send(task, hold.step, body);
+      await sendAnswer(task, hold.step, body);
       onAnswered();
     });
   };
@@ -264,11 +264,4 @@ function commandOf(answer: Schemas["AnswerView"], text: string, name: string | u
   const [start = ""] = answer.command.split(` --${name} `);
   if (!name || text.trim() === "") return answer.command;
   return start + option(name, text);
-}
-
-function send(id: string, step: string | null | undefined, body: Schemas["AnswerRequest"]) {
-  if (!step)
-    return unwrap(client.POST("/v1/tasks/{id}/answers", { params: { path: { id } }, body }));
-  const path = { id, step };
-  return unwrap(client.POST("/v1/tasks/{id}/steps/{step}/answers", { params: { path }, body }));
 }

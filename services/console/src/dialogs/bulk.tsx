@@ -1,10 +1,12 @@
-// The dialog that previews and runs the cancellation or retry of many tasks.
+// The dialog that previews and runs a change to many tasks.
 
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { Dialog, Failure, useChange } from "../components/parts";
 import {
+  type HoldGroup,
   type Preview,
   previewCancel,
+  previewGroup,
   previewRetry,
   type Selection,
   type Skipped,
@@ -17,6 +19,12 @@ export type BulkAction = "cancel" | "retry";
 const WORDING = {
   cancel: { title: "Cancel tasks", verb: "Cancel", past: "Cancelled", button: "danger" },
   retry: { title: "Retry failed steps", verb: "Retry", past: "Retried", button: "primary" },
+  resolve: {
+    title: "Resolve identical holds",
+    verb: "Resolve",
+    past: "Resolved",
+    button: "primary",
+  },
 };
 const MODES: [StopMode, string, string][] = [
   ["halt", "Halt", "Interrupt running attempts."],
@@ -26,8 +34,8 @@ const MODES: [StopMode, string, string][] = [
 const SKIPPED_SHOWN = 100;
 
 interface BulkDialogProps {
-  action: BulkAction;
-  selection: Selection;
+  action: keyof typeof WORDING;
+  selection: Selection | HoldGroup;
   onClose: (hasRun: boolean) => void;
 }
 
@@ -91,16 +99,17 @@ export function BulkDialog({ action, selection, onClose }: BulkDialogProps) {
 }
 
 /** Loads the preview. The signal aborts when the dialog closes. */
-function usePreview(action: BulkAction, selection: Selection, mode: StopMode) {
+function usePreview(action: string, selection: Selection | HoldGroup, mode: StopMode) {
   const [found, setFound] = useState<{ signal: AbortSignal; preview?: Preview; error?: Error }>();
   const controller = useMemo(() => new AbortController(), [action, selection, mode]);
   const { signal } = controller;
   useEffect(() => {
-    const loading =
-      action === "cancel"
-        ? previewCancel(selection, mode, signal)
-        : previewRetry(selection, signal);
-    loading.then(
+    const load = (): Promise<Preview> => {
+      if ("like" in selection) return previewGroup(selection, signal);
+      if (action === "cancel") return previewCancel(selection, mode, signal);
+      return previewRetry(selection, signal);
+    };
+    load().then(
       (preview) => signal.aborted || setFound({ signal, preview }),
       (error) => signal.aborted || setFound({ signal, error }),
     );

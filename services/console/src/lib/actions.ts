@@ -339,3 +339,15 @@ export function triggerSchedule(name: string, onStarted: (task: string) => void)
     },
   };
 }
+
+/** Answers the hold of a step, or of the task itself. */
+export function sendAnswer(
+  id: string,
+  step: string | null | undefined,
+  body: Schemas["AnswerRequest"],
+) {
+  if (!step)
+    return unwrap(client.POST("/v1/tasks/{id}/answers", { params: { path: { id } }, body }));
+  const path = { id, step };
+  return unwrap(client.POST("/v1/tasks/{id}/steps/{step}/answers", { params: { path }, body }));
+}

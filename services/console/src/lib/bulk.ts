@@ -1,9 +1,12 @@
-// Previews and runs the cancellation or retry of many tasks.
+// Previews and runs the cancellation or retry of many tasks, and the answer to identical holds.
 
+import { sendAnswer } from "./actions";
 import { ApiError, client, type Schemas, unwrap } from "./api";
+import { groupKey, type InboxFilter, type InboxItem, readInbox } from "./inbox";
 import { plural } from "./text";
 
 type Task = Schemas["TaskView"];
+type Listed = Pick<Task, "id" | "goal" | "kind">;
 type Filter = Schemas["StopFilter"];
 export type Skipped = Schemas["StopRefused"];
 export type StopMode = Schemas["StopMode"];
@@ -11,13 +14,20 @@ export type StopMode = Schemas["StopMode"];
 /** Selected tasks, or all tasks that match a filter. */
 export type Selection = { tasks: Task[] } | { filter: Filter };
 
+/** The holds in the inbox that are identical to one, and what to do with them. */
+export interface HoldGroup {
+  like: InboxItem;
+  filter: InboxFilter;
+  remedy: Schemas["AnswerView"] | { rewindTo: string };
+}
+
 export interface Preview {
   /** The number of tasks that would change. */
   count: number;
   /** What would happen to them in total. */
   consequences: string[];
   /** Those tasks, if they were selected individually. */
-  tasks: Task[];
+  tasks: Listed[];
   skipped: Skipped[];
   /** Applies the change to the previewed tasks only. */
   run: (options: RunOptions) => Promise<void>;
@@ -46,6 +56,27 @@ export function previewRetry(selection: Selection, signal: AbortSignal) {
     : retryMatching(selection.filter, signal);
 }
 
+export async function previewGroup({ like, filter, remedy }: HoldGroup, signal: AbortSignal) {
+  const { entries } = await readInbox({ ...filter, waiting: like.hold.reason }, Infinity);
+  const identical = entries.filter((item) => groupKey(item) === groupKey(like));
+  const held = identical.map(({ task, goal = "", kind, hold }) => ({ id: task, goal, kind, hold }));
+  if ("rewindTo" in remedy) return rewindEach(held, signal, { to: remedy.rewindTo }, () => "");
+  const { answer, effect } = remedy;
+  const { previews, skipped } = await previewEach(held, signal, async ({ hold }) =>
+    hold.answers?.some((it) => it.answer === answer) ? hold : `Does not accept ${answer}`,
+  );
+  return {
+    count: previews.length,
+    consequences: [`Each is answered with ${answer}: ${effect}`],
+    tasks: previews.map(([task]) => task),
+    skipped,
+    run: (options) =>
+      changeEach(previews, options, (id, { step, digest }) =>
+        sendAnswer(id, step, { answer, digest: digest ?? null, note: options.note.reason ?? null }),
+      ),
+  } satisfies Preview;
+}
+
 async function cancelSelected(all: Task[], mode: StopMode, signal: AbortSignal): Promise<Preview> {
   const { previews, skipped } = await previewEach(all, signal, async ({ id, ended_at }) => {
     if (ended_at) return "Already finished";
@@ -67,6 +98,7 @@ async function cancelSelected(all: Task[], mode: StopMode, signal: AbortSignal):
       [count("attempt", "told_to_end"), "running attempt", "will be interrupted"],
       [count("attempt", "may_finish"), "running attempt", "may finish"],
       [count("effect", "undone"), "side effect", "will be undone"],
+      [count("effect", "may_be_undone"), "side effect", "may still be undone by a rewind"],
       [count("effect", "stays"), "side effect", "will not be undone"],
       [count("effect", "may_land", "to_settle", "stays_uncertain"), "side effect", "may occur"],
     ]).map((line) => (isPartial ? `At least ${line}` : line)),
@@ -81,12 +113,23 @@ async function cancelSelected(all: Task[], mode: StopMode, signal: AbortSignal):
   };
 }
 
-async function retrySelected(all: Task[], signal: AbortSignal): Promise<Preview> {
-  const { previews, skipped } = await previewEach(all, signal, async (task) => {
+function retrySelected(all: Task[], signal: AbortSignal): Promise<Preview> {
+  return rewindEach(all, signal, {}, (task) => {
     if (task.stop) return "Cancelled";
-    if (!task.steps.failed && task.state !== "blocked") return "No failed steps";
-    const params = { path: { id: task.id } };
-    return unwrap(client.POST("/v1/tasks/{id}/rewind/plan", { params, body: {}, signal }));
+    return !task.steps.failed && task.state !== "blocked" ? "No failed steps" : "";
+  });
+}
+
+/** `objection` returns why a task is skipped, or an empty string. */
+async function rewindEach<T extends Listed>(
+  all: T[],
+  signal: AbortSignal,
+  target: { to?: string },
+  objection: (task: T) => string,
+): Promise<Preview> {
+  const { previews, skipped } = await previewEach(all, signal, async (task) => {
+    const request = { params: { path: { id: task.id } }, body: target, signal };
+    return objection(task) || unwrap(client.POST("/v1/tasks/{id}/rewind/plan", request));
   });
   const plans = previews.map(([, plan]) => plan);
   return {
@@ -100,7 +143,7 @@ async function retrySelected(all: Task[], signal: AbortSignal): Promise<Preview>
     skipped,
     run: (options) =>
       changeEach(previews, options, (id, { digest }) => {
-        const body = { digest, ...options.note };
+        const body = { ...target, digest, ...options.note };
         return unwrap(client.POST("/v1/tasks/{id}/rewind", { params: { path: { id } }, body }));
       }),
   };
@@ -166,16 +209,16 @@ function describe(facts: [count: number, noun: string, outcome: string][]): stri
 }
 
 /** Previews each task. `preview` returns a string, or fails, to skip one. */
-async function previewEach<Plan extends object>(
-  tasks: Task[],
+async function previewEach<T extends Listed, Plan extends object>(
+  tasks: T[],
   signal: AbortSignal,
-  preview: (task: Task) => Promise<Plan | string>,
+  preview: (task: T) => Promise<Plan | string>,
 ) {
-  const results = new Map<Task, Plan | string>();
+  const results = new Map<T, Plan | string>();
   await forEach(tasks, signal, async (task) => {
     results.set(task, await preview(task).catch(rejection));
   });
-  const [previews, skipped]: [[Task, Plan][], Skipped[]] = [[], []];
+  const [previews, skipped]: [[T, Plan][], Skipped[]] = [[], []];
   for (const task of tasks) {
     const result = results.get(task);
     if (typeof result === "string") skipped.push({ id: task.id, why: result });
@@ -185,7 +228,7 @@ async function previewEach<Plan extends object>(
 }
 
 function changeEach<Plan>(
-  previews: [Task, Plan][],
+  previews: [Listed, Plan][],
   { signal, onProgress }: RunOptions,
   change: (id: string, plan: Plan) => Promise<unknown>,
 ): Promise<void> {

@@ -1,4 +1,5 @@
-// The inbox: holds that the signed-in user can answer, oldest first.
+// The inbox: holds that the signed-in user can answer. Approvals come first, and identical holds
+// share a row.
 
 import type { RefObject } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
@@ -14,7 +15,9 @@ import {
   TextFilter,
 } from "../components/page";
 import { Failure, useTitle } from "../components/parts";
-import { type InboxItem, useInbox } from "../lib/inbox";
+import { BulkDialog } from "../dialogs/bulk";
+import type { HoldGroup } from "../lib/bulk";
+import { grouped, type InboxGroup, type InboxItem, useInbox } from "../lib/inbox";
 import { answerKeys, openAnswer, useKeys } from "../lib/inbox-keys";
 import { useNow } from "../lib/live";
 import { linkTo } from "../lib/router";
@@ -37,6 +40,7 @@ export function Inbox() {
   const [enough, setEnough] = useState(PAGE);
   const { value, error, reload } = useInbox(filter, enough);
   useEffect(() => void (enough > PAGE && reload()), [enough, reload]);
+  const [resolving, setResolving] = useState<HoldGroup>();
   const search = useRef<HTMLInputElement>(null);
   useKeys({ "/": () => search.current?.focus() });
   const change = (changes: object) => route(linkTo("/inbox", { ...filter, ...changes }), true);
@@ -64,10 +68,18 @@ export function Inbox() {
       {!value && !error && <Loading />}
       {value && value.entries.length > 0 && (
         <Items
-          items={value.entries}
+          items={grouped(value.entries)}
+          onResolve={(like, remedy) => setResolving({ like, filter, remedy })}
           filter={filter}
           onAnswered={reload}
           onMore={value.more ? () => setEnough(enough + PAGE) : undefined}
+        />
+      )}
+      {resolving && (
+        <BulkDialog
+          action="resolve"
+          selection={resolving}
+          onClose={() => setResolving(undefined)}
         />
       )}
       {value?.entries.length === 0 && <NoItems isFiltered={!!(text || waiting) || value.more} />}
@@ -136,18 +148,21 @@ function useInboxKeys(items: InboxItem[], at: number, hrefOf: (item: InboxItem) 
   return { list, detail, resets, answers };
 }
 
+type OnResolve = (like: InboxItem, remedy: HoldGroup["remedy"]) => void;
+
 interface ItemsProps {
-  items: InboxItem[];
+  items: InboxGroup[];
+  onResolve: OnResolve;
   filter: Record<string, string>;
   onAnswered: () => void;
   onMore: (() => void) | undefined;
 }
 
-function Items({ items, filter, onAnswered, onMore }: ItemsProps) {
+function Items({ items, filter, onAnswered, onResolve, onMore }: ItemsProps) {
   const { query } = useLocation();
   const now = useNow(10_000);
   const at = useCurrent(items, query.item);
-  const current = items[at] as InboxItem;
+  const current = items[at] as InboxGroup;
   const hrefOf = (item: InboxItem) => linkTo("/inbox", { ...filter, item: idOf(item) });
   const { list, detail, resets, answers } = useInboxKeys(items, at, hrefOf);
   // A phone shows either the list or the requested item.
@@ -169,7 +184,7 @@ function Items({ items, filter, onAnswered, onMore }: ItemsProps) {
       </div>
       <Detail
         key={`${idOf(current)} ${current.hold.since} ${current.question?.digest} ${resets}`}
-        {...{ item: current, detail, onAnswered }}
+        {...{ item: current, detail, onAnswered, onResolve }}
         back={linkTo("/inbox", filter)}
       />
       <Shortcuts answers={answers} />
@@ -177,12 +192,24 @@ function Items({ items, filter, onAnswered, onMore }: ItemsProps) {
   );
 }
 
-function Row({ item, href, is, now }: { item: InboxItem; href: string; is: boolean; now: number }) {
+function Row({
+  item,
+  href,
+  is,
+  now,
+}: {
+  item: InboxGroup;
+  href: string;
+  is: boolean;
+  now: number;
+}) {
   const { hold } = item;
   return (
     <li>
       <a href={href} aria-current={is} tabIndex={is ? 0 : -1}>
-        <span class="inbox-title">{item.goal || item.kind}</span>
+        <span class="inbox-title">
+          {item.count > 1 ? `${item.count} tasks of ${item.kind}` : item.goal || item.kind}
+        </span>
         <Age at={hold.since} now={now} />
         <span class="inbox-summary">
           <b class={`state-${hold.class}`}>{sentence(hold.reason)}</b> {summaryOf(item)}
@@ -201,13 +228,14 @@ function summaryOf({ hold, question }: InboxItem): string {
 }
 
 interface DetailProps {
-  item: InboxItem;
+  item: InboxGroup;
+  onResolve: OnResolve;
   detail: RefObject<HTMLElement | null>;
   back: string;
   onAnswered: () => void;
 }
 
-function Detail({ item, detail, back, onAnswered }: DetailProps) {
+function Detail({ item, detail, back, onAnswered, onResolve }: DetailProps) {
   const { task, kind, goal, owner, hold, question } = item;
   return (
     <article class="inbox-detail" ref={detail}>
@@ -215,6 +243,7 @@ function Detail({ item, detail, back, onAnswered }: DetailProps) {
         <Glyph name="back" />
         All items
       </a>
+      {item.count > 1 && <GroupActions {...{ item, onResolve }} />}
       <h2>
         <a href={`/tasks/${task}`}>{goal || kind}</a>
       </h2>
@@ -223,6 +252,31 @@ function Detail({ item, detail, back, onAnswered }: DetailProps) {
       </p>
       <Hold {...{ task, hold, question, onAnswered }} />
     </article>
+  );
+}
+
+function GroupActions({ item, onResolve }: { item: InboxGroup; onResolve: OnResolve }) {
+  const { answers = [], call } = item.hold;
+  return (
+    <section aria-label="Identical holds">
+      <p>
+        <strong>{item.count} tasks have this hold.</strong> The oldest is shown below.
+      </p>
+      <div class="buttons">
+        {call && (
+          <button type="button" onClick={() => onResolve(item, { rewindTo: call })}>
+            Rewind all to {call}
+          </button>
+        )}
+        {answers
+          .filter(({ answer }) => answer !== "respond")
+          .map((answer) => (
+            <button type="button" key={answer.answer} onClick={() => onResolve(item, answer)}>
+              {sentence(answer.answer)} all
+            </button>
+          ))}
+      </div>
+    </section>
   );
 }
 

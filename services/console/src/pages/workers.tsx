@@ -1,5 +1,6 @@
 // The queues and the online workers. These are gauges, which change without events, so they poll.
 
+import { Builds } from "../components/builds";
 import { Limits } from "../components/limits";
 import { EmptyState, PageHeading } from "../components/page";
 import { Failure, Table, useTitle } from "../components/parts";
@@ -8,7 +9,7 @@ import { client, unwrap } from "../lib/api";
 import { useLive } from "../lib/live";
 import { useSession } from "../lib/session";
 
-const COLUMNS = ["Worker", "Host", "PID", "Load", "Queues", "Handlers", "Principal"];
+const COLUMNS = ["Worker", "Host", "PID", "Build", "Load", "Queues", "Handlers", "Principal"];
 
 export function Workers() {
   useTitle("Queues and workers");
@@ -34,6 +35,7 @@ export function Workers() {
               </td>
               <td>{worker.host}</td>
               <td>{worker.pid}</td>
+              <td>{worker.build}</td>
               <td>
                 <Load running={worker.running ?? 0} slots={worker.concurrency} />
               </td>
@@ -49,6 +51,7 @@ export function Workers() {
           ))}
         </Table>
       )}
+      <Builds />
       {isAdmin && <Limits />}
     </div>
   );

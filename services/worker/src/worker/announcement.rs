@@ -26,7 +26,7 @@ impl WorkerRuntime {
             host: Some(rustix::system::uname().nodename().to_string_lossy().into_owned()),
             pid: Some(std::process::id()),
             receives_referrals: true,
-            connection: None,
+            ..WorkerProcess::default()
         };
         loop {
             let known = worker.gauges.queues();

@@ -3,6 +3,7 @@
 
 pub mod dry_run;
 mod prefetch;
+pub mod trial;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

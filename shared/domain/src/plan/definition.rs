@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use super::grammar::{Inherited, PLAN, STEP};
 use super::{EffectClass, FREE_HANDLERS, Plan, StepPlan};
-use crate::ids::{HandlerName, Principal, Queue};
+use crate::ids::{Build, HandlerName, Principal, Queue};
 use crate::state::lease::Lease;
 
 /// The options of a function or step, as its worker announced them.
@@ -152,23 +152,38 @@ impl Definitions {
     }
 }
 
-/// What a worker presents with a claim: its handlers and their definitions.
+/// What a worker presents with a claim: its handlers, their definitions and its build.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HandlerSet {
     /// `None` if the worker is known to have the handler of the claimed step.
     names: Option<BTreeSet<HandlerName>>,
     definitions: Arc<Definitions>,
+    build: Build,
 }
 
 impl HandlerSet {
     /// Creates the set of a function's worker, which asks only for calls that it can run.
     pub fn for_calls(definitions: Arc<Definitions>) -> Self {
-        Self { names: None, definitions }
+        Self { names: None, definitions, build: Build::default() }
     }
 
     #[must_use]
     pub fn with_definitions(self, definitions: Arc<Definitions>) -> Self {
         Self { definitions, ..self }
+    }
+
+    #[must_use]
+    pub fn with_build(self, build: Build) -> Self {
+        Self { build, ..self }
+    }
+
+    pub fn build(&self) -> &Build {
+        &self.build
+    }
+
+    /// Returns true if the worker runs a function from a queue.
+    pub fn serves(&self, queue: &Queue, function: &HandlerName) -> bool {
+        self.contains(function) && self.definitions.on(function.as_str(), queue).is_some()
     }
 
     pub fn contains(&self, name: &HandlerName) -> bool {
@@ -192,6 +207,6 @@ impl<const N: usize> From<[HandlerName; N]> for HandlerSet {
 
 impl FromIterator<HandlerName> for HandlerSet {
     fn from_iter<I: IntoIterator<Item = HandlerName>>(names: I) -> Self {
-        Self { names: Some(names.into_iter().collect()), definitions: Arc::default() }
+        Self { names: Some(names.into_iter().collect()), ..Self::for_calls(Arc::default()) }
     }
 }

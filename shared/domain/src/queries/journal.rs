@@ -1,7 +1,7 @@
 //! Reads the results of a function's calls.
 
 use crate::error::DecideError;
-use crate::ids::StepId;
+use crate::ids::{Build, StepId};
 use crate::state::outcome::FailureClass;
 use crate::state::record::{Key, LastFailure, Payload, SkipReason, StepStatus};
 use crate::state::view::View;
@@ -17,6 +17,10 @@ pub struct JournalEntry<O> {
     /// The fingerprint that the code must reproduce; `None` if any is accepted.
     pub fingerprint: Option<String>,
     pub hint: Option<String>,
+    /// The build that made the call.
+    pub build: Build,
+    /// Whether another build may use its result for other arguments.
+    pub may_differ: bool,
     /// When the signal that it received arrived.
     pub signal_at: Option<Time>,
     /// Its output, or why it has none.
@@ -67,8 +71,17 @@ pub fn page(
             }
             _ => break, // a rewind has withdrawn it since the journal was read
         };
-        let CallIdentity { step, fingerprint, hint } = identity(view, call)?;
-        entries.push(JournalEntry { step, fingerprint, hint, signal_at: state.signal_at, result });
+        let CallIdentity { step, fingerprint, hint, build, may_differ } = identity(view, call)?;
+        let signal_at = state.signal_at;
+        entries.push(JournalEntry {
+            step,
+            fingerprint,
+            hint,
+            build,
+            may_differ,
+            signal_at,
+            result,
+        });
     }
     Ok(entries)
 }
@@ -80,6 +93,10 @@ pub struct CallIdentity {
     /// `None` if any is accepted.
     pub fingerprint: Option<String>,
     pub hint: Option<String>,
+    /// The build that made it.
+    pub build: Build,
+    /// Whether another build may use its result for other arguments.
+    pub may_differ: bool,
 }
 
 /// Describes the open calls of a function. A cleanup step also replays those of its function.
@@ -94,6 +111,8 @@ pub fn open_calls(view: &View, function: &StepId) -> Result<Vec<CallIdentity>, D
 
 fn identity(view: &View, step: &StepId) -> Result<CallIdentity, DecideError> {
     let fingerprint = view.expected_fingerprint(step)?.map(str::to_owned);
-    let hint = view.definition(step)?.call.as_ref().and_then(|call| call.hint.clone());
-    Ok(CallIdentity { step: step.clone(), fingerprint, hint })
+    let call = view.definition(step)?.call.as_ref();
+    let (hint, build) = call.map(|it| (it.hint.clone(), it.build.clone())).unwrap_or_default();
+    let may_differ = view.may_keep_result(step)?;
+    Ok(CallIdentity { step: step.clone(), fingerprint, hint, build, may_differ })
 }

@@ -6,6 +6,7 @@ use serde_json::Value;
 use super::approvals::{self, StepReads, ask};
 use super::attempts::end_attempt;
 use super::effects::{repeats, undo};
+use super::functions::build_rule::{BuildRule, BuildVerdict};
 use super::leases::{self, StartPermit};
 use super::steps::signal;
 use super::steps::transitions::Resolution;
@@ -20,7 +21,7 @@ use crate::rules::attempts::running;
 use crate::rules::decision::{Decision, DecisionContext, digest};
 use crate::rules::effects::holds;
 use crate::rules::steps::transitions;
-use crate::state::event::Change;
+use crate::state::event::{Change, JournalChange};
 use crate::state::lease::call_digest;
 use crate::state::outcome::{Failure, FailureClass};
 use crate::state::record::{
@@ -34,9 +35,10 @@ type Verdict = Result<Option<Decision>, DecideError>;
 
 /// Approvers are asked only about work that the lease allows. Budgets and limits come last, so
 /// that a step reserves nothing unless it starts.
-const CHECKS: [Check; 12] = [
+const CHECKS: [Check; 13] = [
     stop,
     eligibility,
+    build,
     worker_policy,
     approval,
     lease,
@@ -151,6 +153,25 @@ fn eligibility(it: &mut Candidate<'_>) -> Verdict {
             }
             Ok(None)
         }
+    }
+}
+
+/// The worker's build must be able to replay the function, or have made the call.
+fn build(it: &mut Candidate<'_>) -> Verdict {
+    let Candidate { view, definition, .. } = *it;
+    let Stage::Claim { handlers: Some(handlers), .. } = it.stage else { return Ok(None) };
+    if definition.call.as_ref().is_some_and(|call| call.build == *handlers.build()) {
+        return Ok(None);
+    }
+    let rule = BuildRule::of(view, &definition.plan.id)?;
+    let verdict = rule.map(|it| it.verdict(handlers.build(), |on, name| handlers.serves(on, name)));
+    match (verdict, definition.called_by()) {
+        (None | Some(BuildVerdict::Run), _) => Ok(None),
+        (Some(BuildVerdict::Replay), Some(function)) => {
+            let woken = JournalChange::Woken { step: function.clone() };
+            Ok(Some(Change::JournalChanged(woken).into()))
+        }
+        (Some(_), _) => it.reject_claim(Some("is waiting for another build")),
     }
 }
 

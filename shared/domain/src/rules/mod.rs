@@ -32,6 +32,7 @@ mod workspace;
 
 use std::sync::Arc;
 
+use self::approvals::standing::revoke;
 use self::attempts::claim::ClaimParams;
 use self::attempts::take;
 use self::decision::step_keys;
@@ -257,6 +258,8 @@ pub enum Command {
     Tree(TreeCommand),
     /// Handle a request from a running function.
     Function(Box<functions::FunctionRequest>),
+    /// Hold or release a function, depending on whether a connected build may replay it.
+    MatchBuilds(functions::offers::BuildMatch),
     /// Throttle or wake a step, or start a delayed task.
     Flow(Box<flow::FlowCommand>),
     /// Record that a step reads a data source.
@@ -374,6 +377,7 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
             keys.push(Key::Effects(by.step.clone()));
         }
         Command::Function(it) => keys.extend(step_keys(&it.at.step).into_iter().chain([Key::Meta])),
+        Command::MatchBuilds(it) => keys.extend(step_keys(&it.step)),
         Command::DeclareSource(it) => keys.extend(step_keys(&it.at.step)),
         Command::Signal(_) => keys.extend([Key::Signals, Key::Meta]),
         Command::DecideApproval(said) => {
@@ -482,11 +486,10 @@ fn decide_command(
         Command::NoteFork { task, checkpoint } => fork::inherit::note_fork(view, task, *checkpoint),
         Command::RequestResult(queue) => tasks::results::request(view, queue),
         Command::DeclareSource(declared) => sources::declare(view, declared, given),
-        Command::RevokeStanding { tool, may_revoke_all } => {
-            approvals::standing::revoke(view, tool, *may_revoke_all, given)
-        }
+        Command::RevokeStanding { tool, may_revoke_all: all } => revoke(view, tool, *all, given),
         Command::Detach => children::detach::decide(view),
         Command::Function(request) => functions::decide(view, request, given),
+        Command::MatchBuilds(request) => functions::offers::decide(view, request, given),
         Command::Tree(command) => children::tree::decide(view, command, given),
         Command::Restricted { command, .. } => decide_command(view, command, given),
         Command::IndexEntriesCleared => index_entries_cleared(view),

@@ -7,6 +7,7 @@ mod added;
 mod amend;
 mod approval_request;
 mod attempts;
+mod builds;
 mod children;
 mod effects;
 mod flow;
@@ -254,6 +255,9 @@ fn leave_status(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideEr
     {
         count_wait(view, hold.since, at)?;
     }
+    if builds::is_waiting(&view.step(step)?.status) {
+        view.edit_header(|header| decrement(&mut header.mismatched))?;
+    }
     match status_counter(&view.step(step)?.status) {
         Some(place) => view.edit_header(|header| decrement(place(header))),
         None => Ok(()),
@@ -269,6 +273,9 @@ fn count_wait(view: &mut View, since: Time, at: Time) -> Result<(), DecideError>
 /// Sets a step's status and increments the matching header counter.
 fn enter_status(view: &mut View, step: &StepId, status: StepStatus) -> Result<(), DecideError> {
     signal::begin_wait(view, step, &status)?;
+    if builds::is_waiting(&status) {
+        view.edit_header(|header| header.mismatched += 1)?;
+    }
     if let Some(place) = status_counter(&status) {
         view.edit_header(|header| *place(header) += 1)?;
     }
@@ -486,8 +493,10 @@ fn reopen(view: &mut View, step: &StepId, round: u32, remaining: u32) -> Result<
         state.added_guards.clear();
         state.allowed_repeats.clear();
         (state.position, state.signal_at, state.is_kept) = (None, None, false);
+        state.has_changed = false;
         if let Some(function) = &mut state.function {
             function.is_suspended = false;
+            builds::clear_incompatible(function);
         }
         if state.ask.as_ref().is_some_and(|request| request.renewal.is_some()) {
             state.inputs_given = state.last_modified_input();

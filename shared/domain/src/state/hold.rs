@@ -116,6 +116,11 @@ macro_rules! hold_reasons {
         }
 
         impl HoldReason {
+            /// Returns true if an operator can resolve the hold by supplying the step's output.
+            pub(crate) fn accepts_manual_output(self) -> bool {
+                matches!(self, Self::Taken | Self::Failures | Self::WorkerDied)
+            }
+
             pub const ALL: &[Self] = &[$(Self::$reason),*];
 
             /// Returns the properties of this reason.
@@ -461,9 +466,13 @@ pub struct Hold {
     /// Whether the step is an approval that was not granted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unapproved: bool,
-    /// True if `keep` is refused, because the receipt lacks the steps that its sender had added.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub loses_steps: bool,
+    /// True if `keep` is refused: the receipt lacks the steps that its sender had added, or the
+    /// mismatched call has no result yet.
+    #[serde(default, rename = "loses_steps", skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_keep: bool,
+    /// The call that no connected build can replay. Absent before format 15.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub call: Option<StepId>,
     /// The data source that the lease does not allow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
@@ -534,7 +543,8 @@ impl Hold {
             limit: None,
             repeats: None,
             unapproved: false,
-            loses_steps: false,
+            refuses_keep: false,
+            call: None,
             source: None,
             stale: Vec::new(),
         }

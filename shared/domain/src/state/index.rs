@@ -3,7 +3,7 @@
 //! Entries are hints: readers must check the record before acting.
 
 use crate::canonical::digest_hex;
-use crate::ids::{Principal, Queue, StepId, TaskId};
+use crate::ids::{Build, Principal, Queue, StepId, TaskId};
 use crate::rules::TimerKind;
 use crate::state::evolve::header_follow_up;
 use crate::state::hold::{Hold, HoldReason, SignalName};
@@ -50,6 +50,10 @@ pub const GENERATIONS: &str = "generations";
 pub const DETACHED: &str = "detached";
 /// The index of open and failed tasks by the other tasks whose budgets and ledgers they use.
 pub const DEPENDENTS: &str = "dependents";
+/// The index of ready functions that only some builds may claim. Members are as in [`held_index`].
+pub const RESTRICTED: &str = "restricted";
+/// The index of open functions that have made a call, by build.
+pub const FUNCTIONS: &str = "functions";
 /// The index of all tasks by age.
 pub const TASKS: &str = "tasks";
 /// How long prewritten records are kept if their submission never creates the task.
@@ -213,6 +217,26 @@ pub fn parse_step_member(member: &str) -> Option<(TaskId, Option<StepId>)> {
         step => Some(StepId::new(step).ok()?),
     };
     Some((TaskId::parse(task).ok()?, step))
+}
+
+/// Returns a step's entry in [`FUNCTIONS`]. A space ends the build, which may contain the separator.
+pub fn function_entry(task: &TaskId, step: &StepId, state: &StepState) -> Option<IndexEntry> {
+    let is_open = !state.is_settled() && !step.is_cleanup();
+    let function = state.function.as_ref().filter(|it| is_open && !it.is_empty())?;
+    let member = [function.build.as_str(), " ", task.as_str(), SEPARATOR, step.as_str()];
+    Some((FUNCTIONS.to_owned(), member.concat()))
+}
+
+/// Parses a member of [`FUNCTIONS`].
+pub fn parse_function_member(member: &str) -> Option<(Build, TaskId, StepId)> {
+    let (build, rest) = member.split_once(' ')?;
+    let (task, step) = parse_step_member(rest)?;
+    Some((Build::new(build).ok()?, task, step?))
+}
+
+/// Returns the exclusive bounds of a build's members in [`FUNCTIONS`].
+pub fn build_range(build: &Build) -> (String, String) {
+    (format!("{build} "), format!("{build}!"))
 }
 
 /// Formats a member of [`INBOX`]. It sorts by parent.
@@ -537,8 +561,13 @@ pub(crate) fn startable_entries(
 fn step_entries(task: &TaskId, step: &StepId, state: &StepState, entries: &mut Vec<IndexEntry>) {
     let own = Some(step.clone());
     entries.extend(startable_entries(task, step, state));
+    entries.extend(function_entry(task, step, state));
     match &state.status {
-        StepStatus::Ready { .. } => {}
+        StepStatus::Ready { since, .. } => {
+            if state.function.as_ref().is_some_and(|it| it.is_restricted()) {
+                entries.push((RESTRICTED.to_owned(), held_member(*since, task, Some(step))));
+            }
+        }
         StepStatus::Retrying { at } => timer(task, own.clone(), TimerKind::Retry, *at, entries),
         StepStatus::Held { hold } => {
             held_entries(task, Some(step), hold, entries);

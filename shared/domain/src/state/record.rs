@@ -64,7 +64,10 @@ pub use effect::effect_key;
 pub(crate) use effect::sender_of;
 pub use effect::{HANDLER_EFFECT, MAIN_EFFECT};
 pub use flow::StepFlow;
-pub use function::{Call, CallKind, Delta, FunctionState, JOURNAL_CHUNK, Rejection, Runtime};
+pub use function::{
+    Call, CallKind, Delta, FunctionState, Incompatibility, JOURNAL_CHUNK, Rejection, RepeatedCalls,
+    Runtime,
+};
 pub use gate::{Gate, Stop, StopMode};
 pub use header::FIRST_HASH;
 pub use header::Header;
@@ -110,7 +113,7 @@ pub use crate::state::outcome::NotAppliedReason;
 pub use crate::state::outcome::Payload;
 
 /// The highest format version that this program reads. A higher one fails with an error naming it.
-pub const FORMAT: u32 = 14;
+pub const FORMAT: u32 = 15;
 /// The format that the first release can read and write back without loss.
 pub const FIRST_FORMAT: u32 = 1;
 /// The format of timers that a pause has suspended: an older program would never resume them.
@@ -145,6 +148,9 @@ pub const CLEANUP_FORMAT: u32 = 13;
 /// The format of lineages and of policies that change with the code. An older program would run a
 /// step under an approval that no longer covers it.
 pub const LINEAGE_FORMAT: u32 = 14;
+/// The format of builds. An older program would send an effect on a build that has not replayed its
+/// function.
+pub const BUILDS_FORMAT: u32 = 15;
 /// The maximum number of guards that a step stores. The nearest ones are kept.
 pub const GUARDS_MAX: usize = 16;
 /// The number of dependents stored in a step's definition. The rest are stored in chunks of this

@@ -5,6 +5,7 @@ use standfast_domain::ids::HandlerName;
 use standfast_domain::plan::{ApprovalRequestPlan, EffectClass, Retry, StepPlan, Uses};
 use standfast_domain::queries::journal;
 use standfast_domain::queries::stop_plan::{self, PlannedAction, StopSubject};
+use standfast_domain::rules::functions::offers::BuildMatch;
 use standfast_domain::rules::functions::{FunctionAction, FunctionRequest, NewCall, SdkSupport};
 use standfast_domain::rules::{Command, TimerKind};
 use standfast_domain::state::outcome::FailureClass;
@@ -36,11 +37,12 @@ impl Function {
         let cleanup = Some(
             cleanup.iter().map(|name| HandlerName::new(name).expect("a valid name")).collect(),
         );
-        Self { world, sdk: SdkSupport { runtime: Runtime(2), cleanup } }
+        Self { world, sdk: SdkSupport { runtime: Runtime(2), cleanup, pins: false } }
     }
 
     fn request(&mut self, at: Attempt, action: FunctionAction) -> CommandResult {
         let request = FunctionRequest {
+            connected: Default::default(),
             handlers: None,
             at,
             action,
@@ -215,6 +217,10 @@ fn a_replay_mismatch_fails_a_cleanup_instead_of_blocking_the_cancellation() {
     let mut function = waiting(&["release"]);
     function.cancel();
     assert_eq!(function.sync(CLEANUP, FunctionAction::Missing(id("wait"))), Ok(true));
+    assert_eq!(function.world.status_name(CLEANUP), "ready", "another build may replay it");
+    let request =
+        BuildMatch { step: id(CLEANUP), connected: <_>::default(), follows_mismatch: true };
+    assert_eq!(function.world.run(0, Command::MatchBuilds(request)), Ok(true));
     function.world.sweep_all();
     assert_eq!(function.world.status_name(CLEANUP), "failed");
     assert_eq!(function.world.header().state, TaskState::Cancelled);

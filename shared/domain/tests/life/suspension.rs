@@ -219,6 +219,7 @@ fn call((name, kind): (&str, CallKind)) -> NewCall {
 fn sync(at: &Attempt, action: FunctionAction, start: &[&str]) -> Command {
     let (at, start) = (at.clone(), start.iter().map(|name| id(name)).collect());
     Command::Function(Box::new(FunctionRequest {
+        connected: Default::default(),
         handlers: None,
         received: 0,
         recorded: 0,

@@ -87,6 +87,7 @@ pub async fn answer_hold(
         require_stopped_sender(engine, registry, &base.task, step, request.effect.as_deref())
             .await?;
     }
+    let answer = request.answer;
     let command = match &step {
         Some(step) if is_approver_answer(request.answer) => {
             let answer = approval_decision(engine, handlers, caller, &base, step, request).await?;
@@ -105,7 +106,20 @@ pub async fn answer_hold(
         let done = change_task(engine, caller, &base.task, command).await?;
         return Ok(AnsweredHold { task: base.task, state: done.header.state, step: None });
     };
-    let done = change_step(engine, caller, &base, &step, command.within(&caller.ceiling)).await?;
+    let command = command.within(&caller.ceiling);
+    match (answer, registry) {
+        (Answer::Respond, _) => {
+            engine
+                .record_manual_effects_below(&base.task, &step, &command, &caller.principal)
+                .await?
+        }
+        // Another application may run the call, so a new build must see its function first.
+        (Answer::Approve | Answer::Modify, Some(registry)) => {
+            registry.offer_caller(&base.task, &step).await?
+        }
+        _ => {}
+    }
+    let done = change_step(engine, caller, &base, &step, command).await?;
     Ok(AnsweredHold {
         task: base.task,
         state: done.step.header.state,

@@ -5,6 +5,7 @@
 mod collection;
 mod continuation;
 mod gaps;
+mod manual;
 mod members;
 mod retention;
 

@@ -12,7 +12,6 @@ mod copies;
 use std::collections::BTreeSet;
 
 use async_recursion::async_recursion as boxed;
-use standfast_domain::amounts::Amounts;
 use standfast_domain::commit::{Commit, Scope};
 use standfast_domain::ids::{Principal, StepId, TaskId, WorkerId};
 use standfast_domain::state::index::{IndexEntry, entries_beside_claim};
@@ -185,28 +184,10 @@ impl Repair<'_> {
         let view = &self.check.log.view;
         let state = view.step(step).ok()?;
         let StepStatus::Ready { .. } = state.status else { return None };
-        let length = self.request.claim_length;
-        let expires_at = self.now.after(length);
-        Some(Claim {
-            worker: WorkerId::new(UNKNOWN_WORKER).expect("the placeholder is a valid worker ID"),
-            principal: self.request.by.clone(),
-            attempt: state.attempt,
-            epoch: view.gate().ok()?.epoch,
-            started_at: self.now,
-            expires_at,
-            ends_at: expires_at,
-            length,
-            details: None,
-            last_alive_at: None,
-            heartbeat: None,
-            request: None,
-            reserved: Amounts::default(),
-            cost: None,
-            is_over_limit: false,
-            reserved_above: Default::default(),
-            permit: None,
-            limited: Vec::new(),
-        })
+        let worker = WorkerId::new(UNKNOWN_WORKER).expect("the placeholder is a valid worker ID");
+        let (epoch, length) = (view.gate().ok()?.epoch, self.request.claim_length);
+        let claim = Claim::new(worker, state.attempt, epoch, self.now, length);
+        Some(Claim { principal: self.request.by.clone(), ..claim })
     }
 
     /// Returns the index entries of a record. Steps have none once their task has ended.

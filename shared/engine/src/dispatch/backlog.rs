@@ -160,6 +160,8 @@ mod tests {
             queue: Queue::new("q").unwrap(),
             handler: HandlerName::new(handler).unwrap(),
             approvers: Vec::new(),
+            is_call: false,
+            builds: None,
         }
     }
 

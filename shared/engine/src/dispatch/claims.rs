@@ -24,7 +24,7 @@ use standfast_domain::state::index::{
     CLAIM_REQUESTS, claim_request_range, parse_claim_request_member,
 };
 use standfast_domain::state::outcome::Artifact;
-use standfast_domain::state::record::{ClaimRequestId, Key, Record, WorkspaceHead};
+use standfast_domain::state::record::{Claim, ClaimRequestId, Key, Record, WorkspaceHead};
 use standfast_domain::state::view::{Attempt, View};
 use standfast_domain::time::{Span, Time};
 
@@ -60,6 +60,22 @@ pub struct StepClaimRequest {
     pub handlers: Option<Arc<HandlerSet>>,
     /// Makes the claim idempotent: a retry after a lost response returns the same claim.
     pub request: Option<ClaimRequestId>,
+}
+
+impl StepClaimRequest {
+    /// Describes a claim that exists already, to assemble its attempt.
+    fn of(task: &TaskId, step: &StepId, claim: &Claim) -> Self {
+        Self {
+            task: task.clone(),
+            step: step.clone(),
+            attempt: None,
+            worker: claim.worker.clone(),
+            principal: claim.principal.clone(),
+            length: claim.length,
+            handlers: None,
+            request: None,
+        }
+    }
 }
 
 /// A claimed attempt, with the data that its worker needs to run it.

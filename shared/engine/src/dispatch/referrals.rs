@@ -7,8 +7,10 @@
 use std::time::Duration;
 
 use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::rules::functions::offers::BuildMatch;
 
 use super::ready_step::{ReadyStep, StepMessage};
+use super::registry::WorkerInfo;
 use super::{Claimant, Dispatcher};
 use crate::EngineError;
 use crate::ports::Topic;
@@ -39,7 +41,13 @@ impl Dispatcher {
             return Ok(());
         }
         self.broadcast(&step);
-        if self.needs_message(&step).await? {
+        let workers = self.registry.workers().await?;
+        if step.is_call && !workers.iter().any(|it| it.serves(&step.queue, &step.handler)) {
+            let (connected, call) = (self.registry.connected_builds().await?, message.step.clone());
+            let request = BuildMatch { step: call, connected, follows_mismatch: false };
+            return self.registry.match_builds(&message.task, request).await;
+        }
+        if self.needs_message(&step, &workers) {
             tokio::time::sleep(REPUBLISH_DELAY).await;
             self.engine().resend_wakes(&[step.message.wake(&step.queue)]).await;
         }
@@ -60,11 +68,12 @@ impl Dispatcher {
     }
 
     /// Returns whether a worker that can run the step may depend on step messages alone.
-    async fn needs_message(&self, step: &ReadyStep) -> Result<bool, EngineError> {
-        Ok(self.registry.workers().await?.iter().any(|worker| {
+    fn needs_message(&self, step: &ReadyStep, workers: &[WorkerInfo]) -> bool {
+        workers.iter().any(|worker| {
             worker.serves(&step.queue, &step.handler)
+                && step.admits(&worker.process.build, |queue, name| worker.serves(queue, name))
                 && !worker.process.receives_referrals
                 && !self.is_polling(&worker.worker)
-        }))
+        })
     }
 }

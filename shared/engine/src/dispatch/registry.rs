@@ -1,5 +1,6 @@
 //! Tracks online workers and all handlers that have been registered.
 
+mod builds;
 mod handlers;
 
 use std::collections::BTreeMap;
@@ -9,8 +10,9 @@ use std::time::Duration;
 use async_recursion::async_recursion as boxed;
 use serde::{Deserialize, Serialize};
 use standfast_domain::commit::{CommitId, IndexChange, Scope};
-use standfast_domain::ids::{HandlerName, Principal, Queue, WorkerId};
+use standfast_domain::ids::{Build, HandlerName, Principal, Queue, WorkerId};
 use standfast_domain::plan::definition::Definitions;
+use standfast_domain::rules::functions::connected::ConnectedBuilds;
 use standfast_domain::state::record::StepState;
 use standfast_domain::time::{Span, Time};
 
@@ -55,6 +57,8 @@ pub struct WorkerInfo {
 pub struct WorkerProcess {
     pub host: Option<String>,
     pub pid: Option<u32>,
+    #[serde(skip_serializing_if = "Build::is_default")]
+    pub build: Build,
     /// True if it also receives steps whose message another consumer has acknowledged.
     pub receives_referrals: bool,
     /// The API connection that announces it.
@@ -139,6 +143,7 @@ pub struct WorkerRegistry {
     engine: Engine,
     handlers: TimedCache<Arc<AnnouncedHandlers>>,
     workers: TimedCache<Vec<WorkerInfo>>,
+    builds: TimedCache<Arc<ConnectedBuilds>>,
     /// The definitions of the workers that have recently polled this process.
     presented: TimedCache<PresentedCache>,
 }
@@ -149,6 +154,7 @@ impl WorkerRegistry {
             engine,
             handlers: Mutex::new(None),
             workers: Mutex::new(None),
+            builds: Mutex::new(None),
             presented: Mutex::new(None),
         }
     }
@@ -251,6 +257,13 @@ impl WorkerRegistry {
         if let Some(known) = self.cached(&self.workers) {
             return Ok(known);
         }
+        let alive = self.load_workers().await?;
+        self.store_cached(&self.workers, alive.clone());
+        Ok(alive)
+    }
+
+    #[boxed]
+    async fn load_workers(&self) -> Result<Vec<WorkerInfo>, EngineError> {
         let now = self.engine.now().await?;
         let mut alive = Vec::new();
         for names in self.engine.installation_members(WORKERS).await?.chunks(BATCH_MAX) {
@@ -269,7 +282,6 @@ impl WorkerRegistry {
                 }
             }
         }
-        self.store_cached(&self.workers, alive.clone());
         Ok(alive)
     }
 
@@ -285,6 +297,7 @@ impl WorkerRegistry {
     /// Invalidates the cached workers after a change by this process.
     fn forget_workers(&self) {
         *self.workers.lock().expect("no panic while held") = None;
+        *self.builds.lock().expect("no panic while held") = None;
     }
 
     fn store_cached<T>(&self, cache: &TimedCache<T>, value: T) {

@@ -72,8 +72,16 @@ pub(crate) async fn entries(
     from: u32,
     to: u32,
 ) -> Result<Vec<JournalEntry<Value>>, EngineError> {
+    load_outputs(blobs, engine.query(task, |view| page(view, function, from, to)).await?).await
+}
+
+/// Reads the outputs of as many entries as fit into a page.
+pub(crate) async fn load_outputs(
+    blobs: &BlobStore,
+    stored: Vec<JournalEntry<Option<Payload>>>,
+) -> Result<Vec<JournalEntry<Value>>, EngineError> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
-    for entry in engine.query(task, |view| page(view, function, from, to)).await? {
+    for entry in stored {
         let result = match entry.result {
             Ok(Some(Payload::Blob { name, .. })) => {
                 let json = blobs.get(&name).await.map_err(StoreError::from)?;
@@ -85,8 +93,16 @@ pub(crate) async fn entries(
             Err(error) => Err(error),
         };
         bytes += result.as_ref().map_or(0, standfast_expressions::json_bytes);
-        let JournalEntry { step, fingerprint, hint, signal_at, .. } = entry;
-        entries.push(JournalEntry { step, fingerprint, hint, signal_at, result });
+        let JournalEntry { step, fingerprint, hint, build, may_differ, signal_at, .. } = entry;
+        entries.push(JournalEntry {
+            step,
+            fingerprint,
+            hint,
+            build,
+            may_differ,
+            signal_at,
+            result,
+        });
         if bytes >= PAGE_FULL_BYTES {
             break;
         }

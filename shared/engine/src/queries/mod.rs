@@ -5,6 +5,7 @@ pub mod approval_requests;
 pub mod approvals;
 pub mod artifacts;
 pub mod attempts;
+pub mod builds;
 pub mod checkpoints;
 pub mod children;
 pub mod effects;

@@ -3,6 +3,7 @@
 mod agents;
 mod background;
 mod batches;
+mod builds;
 mod flow;
 mod handle;
 mod journal;

@@ -122,6 +122,10 @@ impl std::fmt::Debug for HttpClient {
 
 impl HttpClient {
     pub(crate) fn new(url: &str, token: &str) -> Result<Self, Error> {
+        // `standfast check` must reach a worker that has the production URL in its code.
+        let [check_url, check_token] =
+            ["STANDFAST_CHECK_URL", "STANDFAST_CHECK_TOKEN"].map(|name| std::env::var(name).ok());
+        let (url, token) = check_url.as_deref().zip(check_token.as_deref()).unwrap_or((url, token));
         let base_url = parse_url(url)?;
         Ok(Self {
             token: bearer(token)?,

@@ -97,6 +97,7 @@ pub(super) fn announcement(worker: &RunningWorker) -> Announcement {
     let handlers = worker.handler_names().into_iter();
     let mut body = Announcement::default();
     body.worker = worker.id.clone();
+    body.build.clone_from(&worker.build());
     body.queues = worker.queues.clone();
     body.handlers = handlers.map(|name| AnnouncedHandler { name }).collect();
     let functions = worker.functions.definitions.values();
@@ -125,8 +126,10 @@ async fn announce_once(worker: &RunningWorker, leaving: bool) -> Result<Duration
     let response: AnnounceResponse = match http.fetch(call.clone().json(&body)?).await {
         // An older API rejects these fields.
         Err(Error::Problem(problem)) if problem.status == 422 => {
-            (body.host, body.pid) = (None, None);
-            http.fetch(call.json(&body)?).await?
+            (body.host, body.pid, body.build) = (None, None, None);
+            let response = http.fetch(call.json(&body)?).await?;
+            *worker.build() = None;
+            response
         }
         response => response?,
     };

@@ -7,6 +7,7 @@
 mod announce;
 mod answers;
 mod attempt;
+mod build;
 mod cancel_notices;
 mod cancel_poll;
 mod connection;
@@ -73,6 +74,7 @@ const GRACE: Duration = Duration::from_secs(20);
 pub struct Worker {
     http: HttpClient,
     id: String,
+    build: Option<String>,
     queues: Vec<String>,
     concurrency: usize,
     grace: Duration,
@@ -100,6 +102,8 @@ pub(crate) struct RunningWorker {
     transport: Transport,
     has_older_api: AtomicBool,
     id: String,
+    /// `None` if the API predates builds.
+    build: Mutex<Option<String>>,
     queues: Vec<String>,
     concurrency: usize,
     handlers: BTreeMap<String, ErasedHandler>,
@@ -121,6 +125,7 @@ impl Worker {
         Ok(Self {
             http: HttpClient::new(url, token.as_ref())?,
             id: format!("w-{}", uuid::Uuid::now_v7().simple()),
+            build: None,
             queues: Vec::new(),
             concurrency: 1,
             grace: GRACE,
@@ -129,6 +134,14 @@ impl Worker {
             functions: Functions::default(),
             default_queues: BTreeSet::new(),
         })
+    }
+
+    /// Names the version of the code. The default is `STANDFAST_BUILD`, or else a digest of the
+    /// executable.
+    #[must_use]
+    pub fn build(mut self, build: impl Into<String>) -> Self {
+        self.build = Some(build.into());
+        self
     }
 
     /// Adds a queue to consume. If none is added, the worker consumes the queues of its tasks and
@@ -235,6 +248,7 @@ impl Worker {
             self.queues.extend(self.default_queues);
         }
         let (broker, grace) = (self.broker?, self.grace);
+        let build = Mutex::new(build::resolve(self.build)?);
         let transport = Transport { http: self.http, link: Link::new(self.concurrency) };
         let worker = Arc::new(RunningWorker {
             heartbeats: HeartbeatThread::start(&transport, shutdown.force.clone())?,
@@ -243,6 +257,7 @@ impl Worker {
             transport,
             has_older_api: AtomicBool::new(false),
             id: self.id,
+            build,
             queues: self.queues,
             concurrency: self.concurrency,
             handlers: self.handlers,
@@ -268,6 +283,10 @@ impl Worker {
 }
 
 impl RunningWorker {
+    fn build(&self) -> std::sync::MutexGuard<'_, Option<String>> {
+        self.build.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
     async fn receive(self: Arc<Self>, broker: Option<AMQPUri>) {
         let ended = match broker {
             Some(uri) => deliveries::receive(&self, &uri).await,

@@ -95,6 +95,7 @@ pub(crate) async fn claim(
     let (http, mut body) = (worker.heartbeats.http(), ClaimPoll::default());
     (body.worker, body.handlers) = (worker.id.clone(), worker.handler_names());
     (body.wait_ms, body.step) = (wait_ms, step);
+    body.build.clone_from(&worker.build());
     match queues {
         [queue] => body.queue = Some(queue.clone()),
         _ => body.queues = queues.to_vec(),

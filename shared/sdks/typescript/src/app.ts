@@ -38,6 +38,7 @@ import { STEP_FIELDS } from "./plan.js";
 import type { Schema, SchemaInput, SchemaOutput } from "./values/schema.js";
 import { unpack } from "./values/unpack.js";
 import { checkName } from "./worker/attempt.js";
+import { Sources } from "./worker/build.js";
 import { type ServeOptions, Worker, type WorkerOptions } from "./worker/worker.js";
 
 type AsyncMethod = (...values: never[]) => Promise<unknown>;
@@ -54,12 +55,15 @@ export interface MethodDecorator {
 
 type AnyValueOptions = ValueOptions<Schema | undefined, OutputOption>;
 
+export type AppOptions = ClientOptions & Pick<WorkerOptions, "build">;
+
 /** A set of tasks and steps. Connects on first use. */
 export class App {
   readonly client: Client;
 
   // Truly private, so that logging an app does not reveal its token.
-  readonly #options: ClientOptions;
+  readonly #options: AppOptions;
+  private readonly sources = new Sources();
   private readonly registry: Registry = {
     steps: new Map(),
     tasks: new Map(),
@@ -68,7 +72,7 @@ export class App {
   };
   private readonly names = new Set<string>();
 
-  constructor(options: ClientOptions = {}) {
+  constructor(options: AppOptions = {}) {
     this.#options = options;
     this.client = new Client(options);
   }
@@ -94,6 +98,7 @@ export class App {
     // Outside a function, no code could handle the step's failure.
     const { on_failure: _, ...fields } = stepFields(options);
     this.reserve("step", name);
+    this.sources.add(body, this.step);
     const handlerFor = (code: Handler) => stepHandler(contract, code, this.registry);
     const approved: Handler = (input, attempt) => {
       checkDefaults(body, input);
@@ -183,6 +188,7 @@ export class App {
       registry: this.registry,
     };
     this.reserve("task", name);
+    this.sources.add(body, this.task);
     this.registry.tasks.set(name, task);
     const start = (input: object, overrides: TaskStartOptions = {}) => {
       checkOneInput(`${name}.start`, overrides);
@@ -217,6 +223,7 @@ export class App {
     // The app's token is not sent to a server other than its own.
     const owner = options.url === undefined ? this.#options : undefined;
     for (const task of tasks.values()) worker.task(task, owner);
+    worker.sources.replaceWith(this.sources);
     return worker;
   }
 

@@ -1,6 +1,6 @@
 // The Standfast SDK: define durable functions, start tasks and run workers.
 
-export { App, type MethodDecorator } from "./app.js";
+export { App, type AppOptions, type MethodDecorator } from "./app.js";
 export { Client, type ClientOptions, type LogOptions } from "./client/client.js";
 export type {
   CancelOptions,

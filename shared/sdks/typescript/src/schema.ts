@@ -1710,6 +1710,8 @@ export interface components {
         };
         /** @description Announces a worker. An announcement expires unless it is repeated. */
         Announce: {
+            /** @description The version of the worker's code: up to 128 ASCII characters without spaces. */
+            build?: string | null;
             /**
              * Format: int32
              * @description The maximum number of concurrent attempts. Without it, the worker never counts as full.
@@ -2150,6 +2152,8 @@ export interface components {
         };
         /** @description Claims an attempt over HTTP. */
         ClaimRequest: {
+            /** @description The worker's build, as in its announcement. */
+            build?: string | null;
             /** @description The worker's handlers. Only steps that use one of them are claimed. */
             handlers: string[];
             /** @description The queue to take a step from. Either `queue` or `queues` is required. */
@@ -2908,10 +2912,14 @@ export interface components {
             fingerprint?: string | null;
             /** @description The hint with which the call was made. */
             hint?: string | null;
+            /** @description Whether the code may receive the result although the call's arguments have changed. */
+            may_differ?: boolean;
             /** @description The error message. */
             message?: string | null;
             /** @description That approver's note. */
             note?: string | null;
+            /** @description The build that made the call, unless it is the worker's own. */
+            other_build?: string | null;
             /** @description The output of a successful call; otherwise null. */
             output?: unknown;
             /**
@@ -3244,6 +3252,8 @@ export interface components {
             fingerprint?: string | null;
             /** @description The hint with which the call was made. */
             hint?: string | null;
+            /** @description The build that made the call, unless it is the worker's own. */
+            other_build?: string | null;
         };
         /** @description The outcome of an attempt, as reported by its worker. */
         Outcome: {
@@ -4522,7 +4532,7 @@ export interface components {
         };
         /**
          * @description A request from a running function. It has at most one of `calls`, `cancel`, `close`, `suspend`,
-         *     `missing` and `wake`.
+         *     `missing`, `changed` and `wake`.
          */
         SyncRequest: {
             /**
@@ -4534,6 +4544,8 @@ export interface components {
             calls?: components["schemas"]["FunctionCall"][];
             /** @description The IDs of calls to cancel. */
             cancel?: string[];
+            /** @description The IDs of entries with `may_differ` that the code has received for other arguments. */
+            changed?: string[];
             /** @description The names of the app's cleanup steps. Absent if the SDK cannot run a cleanup. */
             cleanup?: string[] | null;
             /** @description Cancels waiting calls, because the code has returned. */
@@ -4597,7 +4609,7 @@ export interface components {
             length: number;
             /** @description The IDs of the calls that have not settled. */
             open: string[];
-            /** @description Changes when the function is rewound, which invalidates cached state. */
+            /** @description Changes when the function is rewound or moves to another build. Cached state is then invalid. */
             run: string;
             /**
              * Format: int32
@@ -4894,6 +4906,8 @@ export interface components {
         };
         /** @description A worker that is online. */
         WorkerView: {
+            /** @description The version of the worker's code, if it announces one. */
+            build?: string | null;
             /**
              * Format: int32
              * @description The maximum number of concurrent attempts, if reported.

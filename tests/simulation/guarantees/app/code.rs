@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::random::SimulationRng;
+use crate::state::digest;
 
 pub const QUEUE: &str = "app";
 /// The handlers that every release has, besides those that pay.
@@ -177,6 +178,11 @@ impl Release {
         all.extend([self.payer(0), self.payer(1)]);
         all.dedup();
         all
+    }
+
+    /// Returns a digest of the code, so that a rollback has the build of the earlier release.
+    pub fn build(&self) -> String {
+        format!("{:x}", digest(format!("{self:?}").as_bytes()))
     }
 
     pub fn requires_approval(&self) -> bool {

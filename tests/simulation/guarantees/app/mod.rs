@@ -9,6 +9,9 @@ mod entry;
 mod replay;
 mod worker;
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 pub use self::code::{Edit, Release};
@@ -46,6 +49,12 @@ pub struct App {
     pub releases: Vec<Release>,
     /// How many of the releases have been announced.
     pub announced: usize,
+    /// Whether its workers name their builds. Older SDKs do not.
+    pub has_builds: bool,
+    /// When each release was last announced.
+    pub seen_at: BTreeMap<usize, Duration>,
+    /// The build and ID of each call that the code has sent.
+    pub called: BTreeSet<(String, String)>,
     pub attempts: Vec<Attempt>,
     /// The provider's ledger.
     pub payments: Vec<Payment>,
@@ -67,6 +76,8 @@ pub struct Attempt {
     pub step: String,
     pub release: usize,
     pub claim: Value,
+    /// Whether its function was open, and no operator had kept the call for other code.
+    pub is_awaited: bool,
     /// When the server acknowledged its success.
     pub succeeded: Option<u64>,
 }
@@ -106,8 +117,8 @@ pub async fn run(client: &Client, entry: Entry) {
     {
         let mut journal = client.journal();
         journal.jobs.push(Job { plan: plan.clone(), ..Job::default() });
-        journal.app =
-            App { job: Some(job), entry: Some(entry), starts_early: is_early, ..App::default() };
+        let (job, entry, has_builds) = (Some(job), Some(entry), world.chance(700));
+        journal.app = App { job, entry, starts_early: is_early, has_builds, ..App::default() };
     }
     if !is_early {
         deploy(client, first.clone()).await;

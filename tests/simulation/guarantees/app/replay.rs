@@ -148,6 +148,7 @@ impl<'a> Replay<'a> {
         let Work { client, task, release, code, .. } = self.work;
         let is_step = code.handlers().iter().any(|name| call["step"]["uses"] == *name);
         let start = Vec::from_iter((is_step && client.world.chance(500)).then_some(id));
+        client.journal().app.called.insert((code.build(), id.to_owned()));
         let requested = Requested::now(client);
         let response = self.sync(json!({ "calls": [call], "start": start })).await?;
         for mut claim in items(&response["claims"]).cloned() {

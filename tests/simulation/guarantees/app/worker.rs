@@ -12,13 +12,15 @@ use serde_json::{Value, json};
 
 use super::code::{QUEUE, Release};
 use super::replay::Replay;
-use super::{Attempt, Payment};
+use super::{App, Attempt, Payment};
 use crate::guarantees::client::{Client, UNAVAILABLE};
 use crate::guarantees::journal::text;
 use crate::trace::pause;
 
 pub const WORKER: &str = "worker:app";
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a replaced release keeps working after its last announcement, which lasts longer.
+const OVERLAP: Duration = Duration::from_secs(25);
 const SCAN_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay before a failed request is repeated, or a ready step is claimed again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -37,6 +39,12 @@ fn worker_id(release: usize) -> String {
     format!("app.{release}")
 }
 
+/// Adds a release's build to its request.
+fn with_build(app: &App, release: usize, mut body: Value) -> Value {
+    body["build"] = json!(app.has_builds.then(|| app.releases[release].build()));
+    body
+}
+
 async fn announce(client: &Client) {
     let mut due = Duration::ZERO;
     loop {
@@ -45,13 +53,17 @@ async fn announce(client: &Client) {
             let is_new = app.announced < app.releases.len();
             let is_due = app.announced > 0 && due <= client.world.trace.elapsed();
             let number = (is_new || is_due).then(|| app.announced - usize::from(!is_new));
-            number.map(|number| (number, app.releases[number].announcement(&worker_id(number))))
+            number.map(|number| {
+                let body = app.releases[number].announcement(&worker_id(number));
+                (number, with_build(app, number, body))
+            })
         };
         if let Some((number, body)) = next {
             match client.request(WORKER, "/v1/workers", "", &body).await {
                 (200, _) => {
-                    client.journal().app.announced = number + 1;
-                    due = client.world.trace.elapsed() + ANNOUNCE_INTERVAL;
+                    let (now, app) = (client.world.trace.elapsed(), &mut client.journal().app);
+                    app.seen_at.insert(number, now);
+                    (app.announced, due) = (number + 1, now + ANNOUNCE_INTERVAL);
                 }
                 (UNAVAILABLE, _) => pause(RETRY_DELAY).await,
                 (_, problem) => panic!("the announcement was refused: {problem}"),
@@ -97,19 +109,15 @@ fn ready_steps(client: &Client) -> Vec<(usize, String, u64)> {
 async fn claim_and_run(client: &Client, (task, step, attempt): (usize, String, u64)) -> Option<()> {
     let (release, body) = {
         let journal = client.journal();
-        let releases = &journal.app.releases[..journal.app.announced];
-        // A call of a step that has since been renamed runs on the last worker that has it.
-        let name = step.split('-').next().filter(|_| !step.contains('~')).unwrap_or_default();
-        let old = releases.iter().rposition(|it| it.handlers().iter().any(|own| own == name));
-        let release = old.unwrap_or(releases.len() - 1);
+        let release = choose_release(client, &journal.app, &step);
         let id = &journal.tasks[task].id;
         let body = json!({
             "worker": worker_id(release),
             "queue": QUEUE,
-            "handlers": releases[release].handlers(),
+            "handlers": journal.app.releases[release].handlers(),
             "step": { "task": id, "step": step, "epoch": 1, "attempt": attempt },
         });
-        (release, body)
+        (release, with_build(&journal.app, release, body))
     };
     let requested = Requested::now(client);
     let (status, claim) = client.request(WORKER, "/v1/claims", "", &body).await;
@@ -119,6 +127,22 @@ async fn claim_and_run(client: &Client, (task, step, attempt): (usize, String, u
         "bill" | "settle" => Replay::run(&work).await,
         _ => work.run_step().await,
     }
+}
+
+/// Returns the release whose worker receives a step.
+fn choose_release(client: &Client, app: &App, step: &str) -> usize {
+    let (releases, now) = (&app.releases[..app.announced], client.world.trace.elapsed());
+    let online = app.seen_at.iter().filter(|(_, at)| now < **at + OVERLAP).map(|it| *it.0);
+    if app.has_builds
+        && client.world.chance(500)
+        && let Some(release) = client.pick_any(online)
+    {
+        return release;
+    }
+    // A call of a step that has since been renamed runs on the last worker that has it.
+    let name = step.split('-').next().filter(|_| !step.contains('~')).unwrap_or_default();
+    let old = releases.iter().rposition(|it| it.handlers().iter().any(|own| own == name));
+    old.unwrap_or(releases.len() - 1)
 }
 
 /// When a claim was requested.
@@ -154,7 +178,14 @@ impl<'a> Work<'a> {
         claim: Value,
         requested: Requested,
     ) -> Self {
-        let (moment, app) = (client.moment(), &mut client.journal().app);
+        let (moment, mut journal) = (client.moment(), client.journal());
+        let record = |step: &str| journal.tasks[task].records.get(&format!("step/{step}"));
+        let is_awaited = journal.tasks[task].caller(text(&claim["step"])).is_some_and(|caller| {
+            let is_open = |it: &Value| ["pending", "ready", "held"].contains(&text(&it["status"]));
+            record(caller).is_some_and(is_open)
+                && record(text(&claim["step"])).is_some_and(|it| it["is_kept"].is_null())
+        });
+        let app = &mut journal.app;
         app.attempts.push(Attempt {
             moment,
             requested: requested.moment,
@@ -162,6 +193,7 @@ impl<'a> Work<'a> {
             step: text(&claim["step"]).to_owned(),
             release,
             claim: claim.clone(),
+            is_awaited,
             succeeded: None,
         });
         let (code, number) = (app.releases[release].clone(), app.attempts.len() - 1);

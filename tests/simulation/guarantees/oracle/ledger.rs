@@ -26,6 +26,11 @@ impl Oracle<'_> {
             if !payment.is_executed {
                 continue;
             }
+            if app.has_builds && attempt.is_awaited {
+                let call = (app.releases[attempt.release].build(), attempt.step.clone());
+                let holds = app.called.contains(&call);
+                self.require(Check::PayingBuildMadeTheCall, holds, task, payment.moment, &call.1);
+            }
             if app.releases[attempt.release].requires_approval() {
                 self.check_approval_of(payment);
             }

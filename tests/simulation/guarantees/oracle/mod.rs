@@ -84,6 +84,7 @@ checks! {
     WorkspaceHasKeptSteps,
     StaleDataBlocksEffects,
     OrderIsPaidOnce,
+    PayingBuildMadeTheCall,
     KeyNamesOnePayment,
     ReusedReceiptIsValid,
     UndoCoversTheChain,

@@ -8,13 +8,16 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use standfast_domain::ids::{HandlerName, StepId, TaskId};
 use standfast_domain::plan::definition::{Definitions, HandlerSet};
-use standfast_domain::queries::journal::open_calls;
+use standfast_domain::queries::journal::{CallIdentity, open_calls};
 use standfast_domain::rules::functions::{
     CALLS_MAX, Cleanup, FunctionAction, FunctionRequest, SdkSupport,
 };
 use standfast_domain::state::record::{Call, CallKind as Kind, ContinueOptions, Runtime};
 use standfast_domain::state::view::Attempt;
-use standfast_engine::dispatch::claims::functions::{AttemptStatus, FunctionContext, RawCall};
+use standfast_domain::time::Time;
+use standfast_engine::dispatch::claims::functions::{
+    AttemptStatus, FunctionContext, RawCall, Synced,
+};
 use standfast_protocol::functions::{
     CallKind, FunctionCall, FunctionCleanup, FunctionStatus, SyncRequest, SyncResponse,
 };
@@ -90,9 +93,24 @@ pub(crate) async fn execute(
         recorded,
         sdk,
         handlers: Some(Arc::new(HandlerSet::for_calls(definitions))),
+        connected: api.registry().connected_builds().await?,
     };
     let synced = claims.sync(&task, request, from, caller.principal().clone()).await;
     let (synced, now) = (found_or_fenced(path, synced)?, api.engine().now().await?);
+    let open = match describe {
+        true => Some(api.engine().query(&task, |view| open_calls(view, &at.step)).await),
+        false => None,
+    };
+    let open = open.map(|open| found_or_fenced(path, open)).transpose()?;
+    Ok(sync_response(synced, open, context.is_root, now))
+}
+
+pub(super) fn sync_response(
+    synced: Synced,
+    described: Option<Vec<CallIdentity>>,
+    is_root: bool,
+    now: Time,
+) -> SyncResponse {
     let mut response = SyncResponse::default();
     response.status = match synced.status {
         AttemptStatus::Running => FunctionStatus::Running,
@@ -100,22 +118,22 @@ pub(crate) async fn execute(
         AttemptStatus::Ended => FunctionStatus::Ended,
     };
     (response.run, response.length) = (synced.run, synced.length);
-    response.entries = synced.entries.into_iter().map(views::journal::entry).collect();
+    let build = Some(&synced.build);
+    response.entries =
+        synced.entries.into_iter().map(|it| views::journal::entry(it, build)).collect();
     response.open = synced.open.iter().map(ToString::to_string).collect();
     response.claims = synced.claims.into_iter().map(|it| claim_view(it, now)).collect();
-    response.is_root = context.is_root;
+    response.is_root = is_root;
     (response.runtime, response.delivered) = (synced.runtime.0, synced.delivered);
-    if describe {
-        let open = api.engine().query(&task, |view| open_calls(view, &at.step)).await;
-        response.described = Some(views::journal::described(found_or_fenced(path, open)?));
-    }
+    response.described = described.map(|open| views::journal::described(open, build));
     response.cleanup = synced.cleanup.map(cleanup_view);
-    Ok(response)
+    response
 }
 
-fn sdk_support(request: &SyncRequest) -> Result<SdkSupport, ApiError> {
+pub(super) fn sdk_support(request: &SyncRequest) -> Result<SdkSupport, ApiError> {
     let runtime = Runtime(request.runtime.unwrap_or_default()).max(Runtime::default());
-    let Some(names) = &request.cleanup else { return Ok(SdkSupport { runtime, cleanup: None }) };
+    let sdk = SdkSupport { runtime, cleanup: None, pins: request.pinned };
+    let Some(names) = &request.cleanup else { return Ok(sdk) };
     if names.len() > CLEANUP_STEPS_MAX {
         let message = format!("expected at most {CLEANUP_STEPS_MAX} steps, found {}", names.len());
         return Err(bad_parameter("/cleanup", message));
@@ -123,7 +141,7 @@ fn sdk_support(request: &SyncRequest) -> Result<SdkSupport, ApiError> {
     let handlers: Result<Vec<_>, _> = names.iter().map(HandlerName::new).collect();
     let mut handlers = handlers.map_err(|error| bad_parameter("/cleanup", error.to_string()))?;
     handlers.sort();
-    Ok(SdkSupport { runtime, cleanup: Some(handlers) })
+    Ok(SdkSupport { cleanup: Some(handlers), ..sdk })
 }
 
 fn cleanup_view(cleanup: Cleanup) -> FunctionCleanup {
@@ -134,33 +152,42 @@ fn cleanup_view(cleanup: Cleanup) -> FunctionCleanup {
 }
 
 /// Checks a request's limits, and returns its action unless that is making calls.
-fn other_action(request: &SyncRequest) -> Result<Option<FunctionAction>, ApiError> {
-    let SyncRequest { from, calls, start, cancel, close, suspend, missing, wake, .. } = request;
-    let lengths = [("/calls", calls.len()), ("/start", start.len()), ("/cancel", cancel.len())];
+pub(super) fn other_action(request: &SyncRequest) -> Result<Option<FunctionAction>, ApiError> {
+    let SyncRequest { from, calls, start, cancel, close, suspend, missing, changed, wake, .. } =
+        request;
+    let lengths = [
+        ("/calls", calls.len()),
+        ("/start", start.len()),
+        ("/cancel", cancel.len()),
+        ("/changed", changed.len()),
+    ];
     if let Some((field, found)) = lengths.into_iter().find(|(_, length)| *length > CALLS_MAX) {
         return Err(bad_parameter(field, format!("expected at most {CALLS_MAX}, found {found}")));
     }
-    let cancel: Vec<_> =
-        cancel.iter().map(|id| step_id("/cancel", id)).collect::<Result<_, _>>()?;
+    let ids = |pointer, ids: &[String]| {
+        ids.iter().map(|id| step_id(pointer, id)).collect::<Result<Vec<_>, _>>()
+    };
+    let (cancel, changed) = (ids("/cancel", cancel)?, ids("/changed", changed)?);
+    let missing = missing.as_ref().map(|id| step_id("/missing", id)).transpose()?;
     let actions = [
         (!cancel.is_empty()).then_some(FunctionAction::Cancel(cancel)),
+        (!changed.is_empty()).then_some(FunctionAction::Changed(changed)),
         wake.then_some(FunctionAction::Wake),
         close.then_some(FunctionAction::Close),
         suspend.then_some(FunctionAction::Suspend(*from)),
-        missing
-            .as_ref()
-            .map(|id| step_id("/missing", id))
-            .transpose()?
-            .map(FunctionAction::Missing),
+        missing.map(|call| match &request.error {
+            Some(error) => FunctionAction::Raised(call, error.clone()),
+            None => FunctionAction::Missing(call),
+        }),
     ];
     if actions.iter().flatten().count() + usize::from(!calls.is_empty()) > 1 {
-        let fields = "`calls`, `cancel`, `close`, `suspend`, `missing` and `wake`";
+        let fields = "`calls`, `cancel`, `close`, `suspend`, `missing`, `changed` and `wake`";
         return Err(ApiError::invalid(format!("expected at most one of {fields}")));
     }
     Ok(actions.into_iter().flatten().next())
 }
 
-fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
+pub(super) fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
     let continuation = continue_options(&sent)?;
     let FunctionCall {
         step,

@@ -1,5 +1,6 @@
 //! Routes that SDK workers call.
 
+pub(crate) mod builds;
 pub(crate) mod claims;
 pub(crate) mod connection;
 pub(crate) mod control;

@@ -99,6 +99,7 @@ impl Criteria {
             let step = names.one("/step/step", StepId::new(message.step));
             Some((task.zip(step)?, message.attempt))
         });
+        let build = names.build(poll.build);
         let Some(worker) = worker else { return Err(names.into_fail()) };
         names.check()?;
         let mut located = placed("/queues", &queues);
@@ -109,10 +110,11 @@ impl Criteria {
         let id = key.map(|key| digest_hex(&json!([worker.as_str(), key])));
         let request = id.map(|id| ClaimRequestId { id, indexed: named.is_none() });
         let definitions = api.registry().presented(&worker).await?;
+        let handlers = HandlerSet::from_iter(handlers).with_definitions(definitions);
         let claimant = Claimant {
             worker,
             principal: caller.principal().clone(),
-            handlers: Arc::new(HandlerSet::from_iter(handlers).with_definitions(definitions)),
+            handlers: Arc::new(handlers.with_build(build)),
             length: api.settings().claim_length,
         };
         Ok(Self { claimant, queues, named, request })

@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use serde_json::{Map, Value};
-use standfast_domain::ids::{HandlerName, NameError, Principal, Queue, WorkerId};
+use standfast_domain::ids::{Build, HandlerName, NameError, Principal, Queue, WorkerId};
 use standfast_domain::plan::definition::HandlerSet;
 use standfast_engine::dispatch::registry::{
     ANNOUNCEMENT_TTL, DefinedHandler, Definer, Options, WorkerAnnouncement, WorkerInfo, WorkerLoad,
@@ -54,6 +54,7 @@ fn view(info: WorkerInfo) -> WorkerView {
         concurrency: info.load.map(|load| load.concurrency),
         host: info.process.host,
         pid: info.process.pid,
+        build: (!info.process.build.is_default()).then(|| info.process.build.to_string()),
     }
 }
 
@@ -108,14 +109,16 @@ impl Registration {
         let queues = names.all("/queues", request.queues.into_iter().map(Queue::new));
         let handlers = request.handlers.into_iter().map(|handler| HandlerName::new(handler.name));
         let handlers = names.all("/handlers", handlers);
+        let build = names.build(request.build);
         let Some(worker) = worker else { return Err(names.into_fail()) };
         let defined = read_definitions(request.functions, request.steps, &handlers, &mut names.0);
         names.check()?;
         let host = request.host.map(|host| line(&host, HOST_CHARS_MAX));
-        let process = WorkerProcess { host, pid: request.pid, ..WorkerProcess::default() };
+        let process = WorkerProcess { host, pid: request.pid, build, ..WorkerProcess::default() };
         let (principal, ceiling) = (caller.principal().clone(), caller.identity.ceiling.clone());
+        let build = process.build.clone();
         let definer =
-            Definer { queues: queues.clone(), handlers: handlers.clone(), defined, ceiling };
+            Definer { queues: queues.clone(), handlers: handlers.clone(), defined, ceiling, build };
         let registration = Self { worker, queues, handlers, process, definer, principal };
         registration.require_within_ceiling(caller)?;
         Ok(registration)
@@ -145,10 +148,16 @@ impl Registration {
         Ok(api.registry().define(&self.definer).await?)
     }
 
+    /// Restores the worker's definitions if a newer build has left, or an older one has raced it.
+    pub async fn redefine_functions(&self, api: &Api) -> Result<(), ApiError> {
+        Ok(api.registry().redefine(&self.definer).await?)
+    }
+
     /// Returns what the worker presents with its claims.
     pub fn handler_set(&self) -> HandlerSet {
         let names = HandlerSet::from_iter(self.handlers.iter().cloned());
-        names.with_definitions(Arc::new(self.definer.definitions()))
+        let build = self.process.build.clone();
+        names.with_definitions(Arc::new(self.definer.definitions())).with_build(build)
     }
 
     fn id_in_use(&self) -> ApiError {
@@ -208,6 +217,11 @@ impl NameValidator {
                 None
             }
         }
+    }
+
+    /// Takes a worker's optional build.
+    pub fn build(&mut self, build: Option<String>) -> Build {
+        build.and_then(|build| self.one("/build", Build::new(build))).unwrap_or_default()
     }
 
     /// Takes a list of names.

@@ -144,3 +144,27 @@ async fn completing_a_function_covers_its_failed_calls() {
         run.finish().await;
     }
 }
+
+#[tokio::test]
+async fn completing_a_function_covers_the_failed_calls_of_its_child_tasks() {
+    let mut parent = Function::begin().await;
+    let mut child = parent.child("settle", json!({}), "all").await;
+    child.call("pay", json!({ "usd": 5 }), payment(), json!({})).await;
+    decline(&child.task, "pay", "permanent").await;
+    child.task.complete(&child.claim, failure("permanent")).await;
+    parent.task.idle().await;
+    parent.task.complete(&parent.claim, failure("permanent")).await;
+    let before = child.task.get("events").await;
+    let stale = json!({ "answer": "respond", "input": 1, "digest": "00000000" });
+    assert_eq!(parent.task.send("own", "POST", "steps/main/answers", stale).await.status, 409);
+    assert_eq!(child.task.get("events").await, before, "a refused answer marks nothing");
+    respond(&parent.task, "main").await;
+    child.task.assert_state("failed").await;
+
+    let mut parent = parent.restart().await;
+    let mut again = parent.child("settle", json!({}), "all").await;
+    again.call("pay", json!({ "usd": 5 }), payment(), json!({})).await;
+    assert_eq!(again.task.status("pay").await, "effect_changed");
+    let text = again.task.get("explain").await["why"]["text"].to_string();
+    assert!(text.contains("an operator may have performed"), "{text}");
+}

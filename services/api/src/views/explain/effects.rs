@@ -89,14 +89,16 @@ pub(super) fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Option<
             (lines, &seen.answers)
         }
         false => {
-            let (_, since) = effect_status(&seen.effect);
+            let at = clock(effect_status(&seen.effect).1, facts.now());
+            let step = hold.step.as_deref().unwrap_or_default();
             let lines = vec![
-                format!(
-                    "`{}` would send a request that differs from the one confirmed at {} with \
-                     key {key}.",
-                    hold.step.as_deref().unwrap_or_default(),
-                    clock(since, facts.now())
-                ),
+                match seen.effect.is_manual {
+                    true => manual_line(step, &at),
+                    false => format!(
+                        "`{step}` would send a request that differs from the one confirmed at \
+                         {at} with key {key}."
+                    ),
+                },
                 requests(hold)
                     .unwrap_or_else(|| format!("Earlier request: {}.", seen.request_text())),
                 "Nothing is sent automatically. No deadline.".to_owned(),
@@ -137,6 +139,7 @@ fn repeat_lines(facts: &ExplainContext<'_>, view: &HoldView) -> Option<Vec<Strin
     );
     let mut lines = vec![
         match hold.repeats_same_request() {
+            _ if earlier.is_manual => manual_line(step, &clock(earlier.at, facts.now())),
             true => format!("`{step}` would repeat a side effect: the same request {sent}."),
             false => format!("`{step}` would send a request that differs from one that {sent}."),
         },
@@ -147,6 +150,13 @@ fn repeat_lines(facts: &ExplainContext<'_>, view: &HoldView) -> Option<Vec<Strin
     lines.splice(1..1, requests(view));
     lines.extend(command_lines(&view.answers));
     Some(lines)
+}
+
+fn manual_line(step: &str, at: &str) -> String {
+    format!(
+        "`{step}` would send a side effect that an operator may have performed at {at}, when they \
+         completed its work. Answer `keep` if they did, and `send_also` if not."
+    )
 }
 
 /// Shows the two requests of a hold. One that an earlier version created has neither.

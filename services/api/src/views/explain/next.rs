@@ -2,7 +2,7 @@
 
 use standfast_domain::ids::StepId;
 use standfast_domain::rules::{Forecast, forecast};
-use standfast_domain::state::hold::{Hold, HoldReason};
+use standfast_domain::state::hold::{Answer, Hold, HoldReason};
 use standfast_domain::state::record::StepStatus;
 use standfast_domain::time::Time;
 use standfast_engine::queries::summary::ActiveStep;
@@ -77,7 +77,7 @@ fn after_answers(
     let Some(definition) = facts.definitions.get(&live.step) else { return String::new() };
     let from = |step: &StepId| [vec![step.clone()], facts.following_steps(step)].concat();
     let mut text = Vec::new();
-    for answer in hold.answers() {
+    for answer in hold.answers().iter().filter(|it| **it != Answer::Keep || !hold.refuses_keep) {
         let next = match forecast(definition, &live.state, &facts.summary.records.header, *answer) {
             None => continue,
             Some(Forecast::Runs) => Ok(from(&live.step)),

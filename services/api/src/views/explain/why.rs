@@ -258,6 +258,7 @@ fn not_starting_lines(
         (_, None) if facts.summary.records.gate.paused_by_ancestor => {
             vec![format!("`{name}` is ready, but a parent task is paused")]
         }
+        (_, None) if let Some(why) = build_line(facts, live) => vec![why],
         (_, None) if let Some(id) = live.state.throttled_by() => {
             flow::limit_lines(facts, name.as_str(), id)
         }
@@ -358,4 +359,19 @@ fn signal_command(facts: &ExplainContext<'_>, view: &HoldView) -> Option<String>
         signal.key.as_deref().map_or_else(String::new, |key| format!(" --key={}", shell_word(key)));
     let (name, task) = (shell_word(&signal.name), &facts.summary.records.task);
     Some(format!("  standfast signal {name}{key} --task {task}  (add --payload to send data)"))
+}
+
+/// Explains a ready step that not every build may run.
+fn build_line(facts: &ExplainContext<'_>, live: &ActiveStep) -> Option<String> {
+    let name = &live.step;
+    if let Some(build) = live.state.function.as_ref().and_then(|it| it.offered_to.as_ref()) {
+        return Some(format!("`{name}` is waiting for a worker of build `{build}` to replay it"));
+    }
+    if let Some(last) = live.state.function.as_ref().and_then(|it| it.incompatibility.as_ref()) {
+        let why = format!("`{}` cannot replay it", last.build);
+        return Some(format!("`{name}` is waiting for a worker of a compatible build: {why}"));
+    }
+    let build = &facts.definitions.get(name)?.call.as_ref()?.build;
+    let is_blocked = facts.summary.records.header.mismatched > 0;
+    is_blocked.then(|| format!("`{name}` is ready, but was called by build `{build}`"))
 }

@@ -215,6 +215,7 @@ fn planned_line(base: &TaskRecords, item: &PlanItem, mode: StopMode, now: Time) 
         PlannedAction::Undone { position: 1 } => "will be undone first".to_owned(),
         PlannedAction::Undone { position } => format!("will be undone in position {position}"),
         PlannedAction::NeedsAnswer => "an operator must resolve it".to_owned(),
+        PlannedAction::MayBeUndone => "its undo is running and may still succeed".to_owned(),
         PlannedAction::StaysUncertain => stays_uncertain(item),
         PlannedAction::AskedToEnd => "will be interrupted".to_owned(),
         PlannedAction::MayFinish => "may finish".to_owned(),

@@ -6,7 +6,10 @@ use standfast_protocol::questions::{AnswerBody, Question};
 use standfast_protocol::tasks::TaskState;
 
 use super::approve::find_question;
+use super::bulk;
 use super::continuation::latest_target;
+use super::remedies::{self, BulkOptions, Remedy};
+use crate::commands::inspect::list::FilterArgs;
 use crate::confirm;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
@@ -27,12 +30,15 @@ Examples:
   standfast answer t07-4k9v2mq8r5x1c/region respond --input '{\"region\": \"eu\"}'
   standfast answer t2c-81hx0qm4z6w3e/pay happened --receipt '{\"id\": \"ch_55\"}'
   standfast answer t2c-81hx0qm4z6w3e/pay not_happened
+  standfast answer keep --waiting replay_mismatch --step draft-1
 
-`standfast explain TASK` lists the answers that apply and what each one does.")]
+`standfast explain TASK` lists the answers that apply and what each one does. With filters, the
+command shows a preview and asks for confirmation. Each answer applies only to the hold shown.")]
+#[command(allow_missing_positional = true)]
 pub struct AnswerArgs {
-    /// Task ID, with the step ID unless the whole task is blocked
+    /// Task ID, with the step ID unless the whole task is blocked. Omit to use filters
     #[arg(value_name = "TASK[/STEP]")]
-    held: String,
+    held: Option<String>,
     /// One of retry, skip, stop (cancel the task), approve, modify (approve with new input),
     /// reject, respond (provide the output) or grant (raise a limit). If the outcome of a side
     /// effect is unknown: happened or not_happened. If a rerun step would send a different request:
@@ -44,9 +50,9 @@ pub struct AnswerArgs {
     note: Option<String>,
     /// The digest (checksum) of the request or hold that you reviewed. Skips confirmation, and
     /// fails if another one is open by now
-    #[arg(long)]
+    #[arg(long, requires = "held")]
     digest: Option<String>,
-    /// For approve and modify: skip confirmation
+    /// For approve, modify and filters: skip confirmation
     #[arg(long, short)]
     yes: bool,
     /// For modify: the step's new input. For respond: the step's output
@@ -58,6 +64,14 @@ pub struct AnswerArgs {
     /// For happened and not_happened: the side effect, if several are uncertain
     #[arg(long, value_name = "NAME")]
     effect: Option<String>,
+    /// With filters: show what would be answered, without changing anything
+    #[arg(long, alias = "count", conflicts_with_all = ["held", "yes"])]
+    preview: bool,
+    /// Only holds of this step, or replay mismatches of this call
+    #[arg(long, help_heading = "Filters", conflicts_with = "held")]
+    step: Option<String>,
+    #[command(flatten)]
+    filter: FilterArgs,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -67,9 +81,6 @@ pub struct AnswerArgs {
 
 /// Sends the answer and prints the resulting state.
 pub async fn execute(args: AnswerArgs) -> Result<Exit, CliError> {
-    let connection = connect(&args.server, IfMissing::Refuse).await?;
-    let target = latest_target(&connection.client, &args.held).await;
-    let (task, step) = split(&target);
     let mut request = AnswerBody {
         always: false,
         receipt: args.receipt.as_deref().map(|text| json("receipt", text)).transpose()?,
@@ -79,6 +90,16 @@ pub async fn execute(args: AnswerArgs) -> Result<Exit, CliError> {
         effect: args.effect,
         digest: args.digest,
     };
+    let filter = bulk::filter(args.filter);
+    let Some(held) = bulk::single_target(args.held.as_deref(), &filter)? else {
+        let AnswerArgs { step, preview, yes, json, server, .. } = args;
+        let options =
+            BulkOptions { filter, step, reason: request.note.clone(), preview, yes, json };
+        return remedies::execute(&Remedy::Answer(Box::new(request)), &options, &server).await;
+    };
+    let connection = connect(&args.server, IfMissing::Refuse).await?;
+    let target = latest_target(&connection.client, held).await;
+    let (task, step) = split(&target);
     let names_what = matches!(&*request.answer, "approve" | "modify");
     let (mut task, mut step) = (task.to_owned(), step.map(str::to_owned));
     if names_what && request.digest.is_none() {

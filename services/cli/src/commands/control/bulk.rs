@@ -1,8 +1,9 @@
-//! Filters and output shared by bulk cancellation and bulk rewind.
+//! Filters and output shared by the bulk commands.
 
 use standfast_protocol::bulk::{BulkFilter, RefusedTask};
 
 use crate::commands::inspect::list::FilterArgs;
+use crate::failure::CliError;
 use crate::output;
 use crate::show::quantities;
 use crate::text;
@@ -23,6 +24,20 @@ pub fn filter(args: FilterArgs) -> BulkFilter {
         waiting: query.waiting,
         older_ms: query.older_ms,
         as_of: None,
+    }
+}
+
+/// Returns the one task that a command is for, or `None` if it has filters instead.
+pub fn single_target<'t>(
+    target: Option<&'t str>,
+    filter: &BulkFilter,
+) -> Result<Option<&'t str>, CliError> {
+    match (target, filter.is_empty()) {
+        (Some(_), false) => Err(CliError::usage("specify a task ID or filters, not both")),
+        (None, true) => Err(CliError::usage(
+            "specify a task ID, or filters such as --waiting, --kind or --label",
+        )),
+        (target, _) => Ok(target),
     }
 }
 

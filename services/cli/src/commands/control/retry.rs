@@ -8,14 +8,16 @@ use clap::Args;
 use serde_json::json;
 use standfast_domain::state::hold::HoldReason;
 use standfast_protocol::questions::AnswerBody;
-use standfast_protocol::rewinds::{RewindRequest, TasksChoice};
 use standfast_protocol::steps::{StepState, StepView};
 use standfast_protocol::tasks::{TaskState, TaskView};
 use standfast_sdk::Client;
 
 use super::approve::open_children;
 use super::continuation::latest_target;
-use super::rewind_plan;
+use super::remedies::{self, BulkOptions, Remedy};
+use super::retry_plan::{RetryPlan, plan_retry};
+use super::{bulk, rewind_plan};
+use crate::commands::inspect::list::FilterArgs;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -30,17 +32,27 @@ use crate::{confirm, text, values};
 Examples:
   standfast retry t07-4k9v2mq8r5x1c
   standfast retry t07-4k9v2mq8r5x1c/draft --reason \"fixed the API key\"
+  standfast retry --waiting failures --kind support --preview
 
 Steps that are blocked after their last attempt get a new set of attempts, also in child tasks. A
 failed task is reopened and continues from its failed steps. The command asks for confirmation if
 that reruns a step that has succeeded or has caused a side effect.
 
 Recorded side effects are not repeated, and those with an unknown outcome must be resolved with
-`standfast answer`. Cancelled tasks stay cancelled. To retry in bulk, use `standfast rewind`.")]
+`standfast answer`. Cancelled tasks stay cancelled. With filters, it shows a preview and asks for
+confirmation.")]
 pub struct RetryArgs {
-    /// Task ID. Add a step ID to retry only that step
+    /// Task ID. Add a step ID to retry only that step. Omit to use filters
     #[arg(value_name = "TASK[/STEP]")]
-    target: String,
+    target: Option<String>,
+    /// With filters: show what would be retried, without changing anything
+    #[arg(long, alias = "count", conflicts_with_all = ["target", "yes"])]
+    preview: bool,
+    /// Only holds and failures of this step or call
+    #[arg(long, help_heading = "Filters", conflicts_with = "target")]
+    step: Option<String>,
+    #[command(flatten)]
+    filter: FilterArgs,
     /// Reason to record in the task's history
     #[arg(long, alias = "note")]
     reason: Option<String>,
@@ -56,8 +68,14 @@ pub struct RetryArgs {
 
 /// Retries the failed steps and prints them.
 pub async fn execute(args: RetryArgs) -> Result<Exit, CliError> {
+    let filter = bulk::filter(args.filter.clone());
+    let Some(target) = bulk::single_target(args.target.as_deref(), &filter)? else {
+        let RetryArgs { step, reason, preview, yes, json, server, .. } = args;
+        let options = BulkOptions { filter, step, reason, preview, yes, json };
+        return remedies::execute(&Remedy::Retry, &options, &server).await;
+    };
     let connection = connect(&args.server, IfMissing::Refuse).await?;
-    let outcome = retry(&connection.client, &args).await;
+    let outcome = retry(&connection.client, target, &args).await;
     let is_idle = connection.embedded.is_some();
     connection.close().await;
     let (task, retried) = outcome?;
@@ -79,8 +97,12 @@ pub async fn execute(args: RetryArgs) -> Result<Exit, CliError> {
 }
 
 /// Returns the task afterwards, and each retried step as `TASK/STEP`.
-async fn retry(client: &Client, args: &RetryArgs) -> Result<(TaskView, Vec<String>), CliError> {
-    let target = latest_target(client, &args.target).await;
+async fn retry(
+    client: &Client,
+    target: &str,
+    args: &RetryArgs,
+) -> Result<(TaskView, Vec<String>), CliError> {
+    let target = latest_target(client, target).await;
     let (id, step) = values::split(&target);
     let mut task = client.get(id).await?;
     let step = match step {
@@ -98,7 +120,7 @@ async fn retry(client: &Client, args: &RetryArgs) -> Result<(TaskView, Vec<Strin
     };
     let retried =
         match has_failed || (step.is_none() && has_uncaught_failure(client, &task).await?) {
-            true => rewind(client, args).await?,
+            true => rewind(client, &target, args).await?,
             false => answer_holds(client, task.clone(), args).await?,
         };
     if retried.is_empty() {
@@ -166,25 +188,10 @@ async fn answer_holds(
 }
 
 /// Reruns failed steps and their dependents.
-async fn rewind(client: &Client, args: &RetryArgs) -> Result<Vec<String>, CliError> {
-    let (task, step) = values::split(&args.target);
-    let mut request = RewindRequest {
-        to: step.map(str::to_owned),
-        reason: args.reason.clone(),
-        ..RewindRequest::default()
-    };
-    let mut preview = client.rewind_preview(task, &request).await?;
-    let steps = all_steps(client, task).await?.into_iter();
-    let succeeded: BTreeSet<String> = steps
-        .filter(|it| it.state == StepState::Succeeded && !it.finally)
-        .map(|it| it.id)
-        .collect();
-    // By default a rewind would also restart the child tasks that completed.
-    let parents = preview.tasks.iter().filter(|it| !succeeded.contains(&it.step));
-    request.tasks = parents.map(|it| (it.step.clone(), TasksChoice::Adopt)).collect();
-    if !request.tasks.is_empty() {
-        preview = client.rewind_preview(task, &request).await?;
-    }
+async fn rewind(client: &Client, target: &str, args: &RetryArgs) -> Result<Vec<String>, CliError> {
+    let (task, step) = values::split(target);
+    let RetryPlan { mut request, preview, succeeded } =
+        plan_retry(client, task, step, args.reason.clone()).await?;
     let repeats_work =
         preview.steps.iter().chain(&preview.withdrawn).any(|it| succeeded.contains(it));
     if repeats_work || !preview.effects.is_empty() || !preview.cleaned_up.is_empty() {

@@ -6,6 +6,7 @@ use standfast_domain::state::outcome::FailureClass;
 use standfast_protocol::rewinds::RewindRequest;
 
 use super::bulk;
+use super::remedies::{self, BulkOptions, Remedy};
 use super::rewind_many::{self, BulkRewindOptions};
 use super::rewind_plan::{RewindPlanArgs, follow};
 use crate::commands::inspect::list::FilterArgs;
@@ -24,19 +25,20 @@ Examples:
   standfast rewind t07-4k9v2mq8r5x1c/book --undo --keep mail
   standfast rewind --label team=tools --class timeout --count
   standfast rewind --state failed --step fetch --per-second 20
+  standfast rewind --waiting replay_mismatch --to refund-1 --preview
 
 Reruns a step and its dependents, or all steps that finished after a checkpoint. Completed side
 effects are not repeated unless you undo them. Completed and failed tasks are reopened; cancelled
 tasks cannot be rewound.
 
-With filters, reruns the failed steps of all matching tasks after showing a count and asking for
-confirmation. If it is interrupted, run the same command again to continue.")]
+With filters, reruns the failed steps of all matching tasks, or with --to that step, after showing a
+count and asking for confirmation.")]
 pub struct RewindArgs {
     /// Task ID and the first step to rerun, by default the failed steps. Omit to use filters
     #[arg(value_name = "TASK[/STEP]")]
     target: Option<String>,
     /// First step to rerun, or a checkpoint number or name
-    #[arg(long, value_name = "STEP|CHECKPOINT", requires = "target")]
+    #[arg(long, value_name = "STEP|CHECKPOINT", conflicts_with_all = ["step", "class", "per_second"])]
     to: Option<String>,
     #[command(flatten)]
     plan: RewindPlanArgs,
@@ -67,7 +69,13 @@ pub async fn execute(args: RewindArgs) -> Result<Exit, CliError> {
             return Err(CliError::usage(format!("{option} requires a task ID")));
         }
         let RewindArgs { step, class, per_second, count, .. } = args;
-        let RewindPlanArgs { reason, yes, json, server, .. } = args.plan;
+        let RewindPlanArgs { reason, preview, yes, json, server, .. } = args.plan;
+        let count = count || preview;
+        if let Some(to) = args.to {
+            bulk::single_target(None, &filter)?;
+            let options = BulkOptions { filter, step, reason, preview: count, yes, json };
+            return remedies::execute(&Remedy::RewindTo(to), &options, &server).await;
+        }
         let how = BulkRewindOptions { step, class, reason, per_second, count, yes, json };
         return rewind_many::execute(filter, how, &server).await;
     };

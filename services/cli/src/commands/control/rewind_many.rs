@@ -7,6 +7,7 @@ use standfast_protocol::bulk::{BulkFilter, RefusedTask};
 use standfast_protocol::bulk_rewinds::{
     CountRewindsRequest, RewindManyRequest, RewindManyResponse,
 };
+use standfast_protocol::tasks::TaskQuery;
 use standfast_sdk::Client;
 use tokio::time::{Instant, sleep_until};
 
@@ -61,6 +62,9 @@ pub async fn execute(
     }
     let connection = connect(place, IfMissing::Refuse).await?;
     let found = count(&connection.client, &mut filter, &how).await?;
+    if found.tasks == 0 && found.refused.is_empty() {
+        explain_no_match(&connection.client, &filter, how.count).await?;
+    }
     let done = match proceed(&found, &how)? {
         false => None,
         true => Some(rewind(&connection.client, filter, &how, &found).await?),
@@ -107,6 +111,32 @@ async fn count(
             return Ok(found);
         }
     }
+}
+
+/// Says why nothing would be rewound. Fails if the filter asks for holds that this cannot resolve.
+async fn explain_no_match(
+    client: &Client,
+    filter: &BulkFilter,
+    only_counts: bool,
+) -> Result<(), CliError> {
+    let query = TaskQuery { as_of: None, ..filter.to_query() };
+    let tasks = client.list(&query).await?.tasks;
+    let call = tasks.iter().flat_map(|task| &task.holds).find_map(|hold| hold.call.as_ref());
+    let why = match (call, tasks.is_empty()) {
+        (Some(call), _) => format!(
+            "the matching tasks have no failed step, but a replay mismatch; to run the current code \
+             from that call, add --to {call}"
+        ),
+        (None, false) => {
+            "no matching task has such a failed step; to rerun another, add --to STEP".to_owned()
+        }
+        (None, true) => "no task with a failed step matches the filters".to_owned(),
+    };
+    if call.is_some() && !only_counts {
+        return Err(CliError::new("nothing was rewound").and(why));
+    }
+    output::note(&why);
+    Ok(())
 }
 
 /// Prints the count and returns whether to proceed.

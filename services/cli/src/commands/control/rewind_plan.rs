@@ -33,7 +33,7 @@ pub struct RewindPlanArgs {
     tasks: Vec<(Option<String>, TasksChoice)>,
     /// Show which steps would rerun, without changing anything
     #[arg(long, conflicts_with_all = ["digest", "reason", "yes"])]
-    preview: bool,
+    pub preview: bool,
     /// The digest (checksum) printed by --preview, at least 8 characters. Skips confirmation, and
     /// fails if the preview has changed
     #[arg(long)]
@@ -57,7 +57,6 @@ impl RewindPlanArgs {
         let typed = [
             ("--undo", !self.undo.is_empty()),
             ("--tasks", !self.tasks.is_empty()),
-            ("--preview", self.preview),
             ("--digest", self.digest.is_some()),
         ];
         typed.into_iter().find_map(|(option, is_typed)| is_typed.then_some(option))

@@ -99,6 +99,9 @@ fn proceed(counted: &StopCount, how: &BulkStopOptions) -> Result<bool, CliError>
         return Ok(false);
     }
     output::note(&would);
+    if tasks == 0 && counted.refused.is_empty() {
+        output::note("no task that could still be cancelled matches the filters");
+    }
     name_refused(&counted.refused);
     if how.yes || tasks == 0 {
         return Ok(true);

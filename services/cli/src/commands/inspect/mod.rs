@@ -1,6 +1,7 @@
 //! Commands that inspect tasks, queues and workers.
 
 pub mod artifacts;
+pub mod check;
 pub mod checkpoints;
 pub mod children;
 pub mod cost;

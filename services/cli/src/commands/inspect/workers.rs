@@ -1,23 +1,32 @@
-//! `standfast workers`: lists the workers that are online.
+//! `standfast workers`: lists the workers that are online, and the builds that tasks are on.
 
 use clap::Args;
+use serde_json::json;
+use standfast_protocol::builds::BuildView;
 use standfast_protocol::workers::WorkerView;
+use standfast_sdk::{Client, Error};
 
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
 use crate::show::table::Table;
+use crate::text;
 
 /// The arguments of `standfast workers`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   standfast workers
+  standfast workers --build v41      # the tasks that are still on that build
   standfast workers --json | jq '.workers[] | select(.running == .concurrency)'
 
-LOAD is the number of running attempts and the worker's concurrency.")]
+LOAD is the number of running attempts and the worker's concurrency. TASKS is the number of open
+tasks that have not moved to a newer build.")]
 pub struct WorkersArgs {
+    /// List the open tasks on this build instead, and why they have not moved
+    #[arg(long)]
+    build: Option<String>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -28,17 +37,72 @@ pub struct WorkersArgs {
 /// Lists the workers by host and PID.
 pub async fn execute(args: WorkersArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
-    let mut found = connection.client.workers().await?;
+    let listed = match &args.build {
+        Some(build) => list_tasks(&connection.client, build, args.json).await,
+        None => list_workers(&connection.client, args.json).await,
+    };
     connection.close().await;
-    found.workers.sort_by_key(|worker| (worker.host.clone(), worker.pid));
-    if args.json {
-        output::json(&found)?;
-    } else if found.workers.is_empty() {
-        output::note("no workers are online");
-    } else {
-        output::lines(table(&found.workers).lines(&OutputStyle::for_stdout()))?;
+    listed.map(|()| Exit::Completed)
+}
+
+async fn list_workers(client: &Client, json: bool) -> Result<(), CliError> {
+    let mut workers = client.workers().await?.workers;
+    let builds = match client.builds().await {
+        Err(Error::Problem(problem)) if problem.status == 404 => Vec::new(), // an older server
+        list => list?.builds,
+    };
+    workers.sort_by_key(|worker| (worker.host.clone(), worker.pid));
+    if json {
+        return output::json(&json!({ "workers": workers, "builds": builds }));
     }
-    Ok(Exit::Completed)
+    let style = OutputStyle::for_stdout();
+    match workers.is_empty() {
+        true => output::note("no workers are online"),
+        false => output::lines(table(&workers).lines(&style))?,
+    }
+    if !builds.is_empty() {
+        output::lines([String::new()].into_iter().chain(build_table(&builds).lines(&style)))?;
+    }
+    Ok(())
+}
+
+async fn list_tasks(client: &Client, build: &str, json: bool) -> Result<(), CliError> {
+    let open = client.open_functions(Some(build)).await?;
+    if json {
+        return output::json(&open);
+    }
+    let mut table = Table::new(&[("TASK", 40), ("FUNCTION", 40), ("LAST MISMATCH", 200)]);
+    for function in &open.functions {
+        let why = function.mismatch.as_ref().map_or("-".to_owned(), |it| {
+            format!("{}: call `{}` {}", it.build, it.call, it.problem)
+        });
+        table.row(vec![function.task.clone(), function.function.clone(), why]);
+    }
+    if !open.functions.is_empty() {
+        output::lines(table.lines(&OutputStyle::for_stdout()))?;
+    }
+    match (open.functions.len(), open.hidden) {
+        (0, 0) => output::note(&format!("no open task is on build {}", text::plain(build))),
+        (_, 0) => {}
+        (_, hidden) => output::note(&format!("{hidden} more are not visible to you")),
+    }
+    Ok(())
+}
+
+fn build_table(builds: &[BuildView]) -> Table {
+    let mut table = Table::new(&[("BUILD", 40), ("WORKERS", 8), ("TASKS", 10), ("STATUS", 70)]);
+    for build in builds {
+        let status = match build.status.as_str() {
+            "needed" if build.draining => "draining: its tasks need it",
+            "needed" => "its tasks are moving to the newer build",
+            "safe_to_stop" => "safe to stop",
+            "offline" => "offline: its tasks need it or a compatible build",
+            other => other,
+        };
+        let tasks = format!("{}{}", build.tasks, if build.has_more_tasks { "+" } else { "" });
+        table.row(vec![build.build.clone(), build.workers.to_string(), tasks, status.to_owned()]);
+    }
+    table
 }
 
 fn table(workers: &[WorkerView]) -> Table {
@@ -46,6 +110,7 @@ fn table(workers: &[WorkerView]) -> Table {
         ("WORKER", 40),
         ("HOST", 40),
         ("PID", 10),
+        ("BUILD", 40),
         ("LOAD", 12),
         ("QUEUES", 40),
         ("HANDLERS", 60),
@@ -60,6 +125,7 @@ fn table(workers: &[WorkerView]) -> Table {
             worker.worker.clone(),
             worker.host.as_deref().unwrap_or("-").to_owned(),
             number(worker.pid),
+            worker.build.as_deref().unwrap_or("-").to_owned(),
             format!("{}/{}", number(worker.running), number(worker.concurrency)),
             queues.collect::<Vec<_>>().join(","),
             worker.handlers.join(","),
@@ -70,7 +136,7 @@ fn table(workers: &[WorkerView]) -> Table {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{from_value, json};
+    use serde_json::from_value;
 
     use super::*;
     use crate::output::samples::terminal;
@@ -79,6 +145,7 @@ mod tests {
     fn missing_details_are_dashes() {
         let workers: Vec<WorkerView> = from_value(json!([
             { "worker": "w-019ad0c5e2f87a31b6c4d2e8f0a1b3c5", "host": "build-1", "pid": 4711,
+              "build": "v41",
               "running": 3, "concurrency": 8, "queues": ["default"], "handlers": ["pay", "mail"] },
             { "worker": "script", "queues": ["gpu"], "handlers": ["train"] },
         ]))

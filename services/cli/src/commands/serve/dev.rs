@@ -4,9 +4,9 @@
 mod edits;
 mod file_watcher;
 mod loop_guard;
+mod mismatches;
 mod sources;
 mod supervisor;
-mod worker_process;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -81,7 +81,10 @@ pub async fn execute(args: DevArgs) -> Result<Exit, CliError> {
     let serve = async {
         // The server outlives the worker, which needs it to hand back its attempts.
         let supervised = match supervisor {
-            Some(supervisor) => supervisor.run(embedded.endpoint(), &shutdown).await,
+            Some(supervisor) => tokio::select! {
+                result = supervisor.run(embedded.endpoint(), &shutdown) => result,
+                () = mismatches::report(embedded.endpoint()) => Ok(()),
+            },
             None => {
                 shutdown.cancelled().await;
                 Ok(())

@@ -11,6 +11,7 @@ use standfast_domain::state::index::{DELIVERIES, held_index};
 use standfast_domain::state::record::TaskState;
 use standfast_domain::time::Time;
 use standfast_engine::dispatch::registry::WorkerRegistry;
+use standfast_engine::queries::builds::{BuildStatus, summarize_builds};
 use standfast_engine::{Engine, EngineError, ReadySteps};
 
 type Samples = Result<Vec<GaugeSample>, EngineError>;
@@ -36,10 +37,11 @@ impl GaugeSource for InstallationGauges {
             queues(engine),
             tasks(engine),
             workers(engine, registry),
+            builds(engine, registry),
             webhooks(engine)
         );
         let mut samples = Vec::new();
-        for group in <[Samples; 4]>::from(groups) {
+        for group in <[Samples; 5]>::from(groups) {
             match group {
                 Ok(group) => samples.extend(group),
                 Err(error) => tracing::debug!(%error, "failed to read gauges"),
@@ -98,6 +100,35 @@ async fn workers(engine: &Engine, registry: &WorkerRegistry) -> Samples {
             sample("standfast_queue_workers", "Online workers", label, *online),
             sample("standfast_queue_slots", "Total concurrency of those workers", label, *slots),
             sample("standfast_queue_slots_busy", "Attempts that those workers run", label, *busy),
+        ]
+    });
+    Ok(samples.collect())
+}
+
+async fn builds(engine: &Engine, registry: &WorkerRegistry) -> Samples {
+    let builds = summarize_builds(engine, registry).await?;
+    let samples = builds.iter().flat_map(|it| {
+        let (label, is_safe) =
+            (Some(("build", it.build.as_str())), it.status == BuildStatus::SafeToStop);
+        [
+            sample(
+                "standfast_build_tasks",
+                "Open functions on the build",
+                label,
+                it.count.functions,
+            ),
+            sample(
+                "standfast_build_workers",
+                "Online workers of the build",
+                label,
+                it.workers as u64,
+            ),
+            sample(
+                "standfast_build_safe_to_stop",
+                "1 if a newer build has all its tasks",
+                label,
+                is_safe.into(),
+            ),
         ]
     });
     Ok(samples.collect())

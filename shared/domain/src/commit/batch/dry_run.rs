@@ -1,10 +1,11 @@
-//! Applies a rewind or a fork to a scratch view, to predict which steps will wait for approval.
+//! Applies a command to a scratch view, to predict its consequences.
 
 use super::{BatchContext, Evaluator, add_input_readers, apply_command};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{Principal, StepId, TaskId};
+use crate::rules::lineage::covered_parent_steps;
 use crate::rules::tasks::submit::definition_records;
-use crate::rules::{Command, RewindRequest, Submission, steps_to_approve};
+use crate::rules::{Command, DecisionContext, RewindRequest, Submission, decide, steps_to_approve};
 use crate::state::record::Key;
 use crate::state::view::View;
 use crate::time::Time;
@@ -12,7 +13,7 @@ use crate::time::Time;
 /// Large enough to rewind the largest task in one batch. Nothing is committed.
 const CHANGES_MAX: usize = 1 << 24;
 
-fn apply(
+pub(super) fn apply(
     view: &mut View,
     command: &Command,
     now: Time,
@@ -20,6 +21,21 @@ fn apply(
 ) -> Result<(), DecideError> {
     let context = BatchContext { now, changes_max: CHANGES_MAX, evaluator, notifies: false };
     apply_command(view, command, &Principal::system(), &context, &mut Vec::new())
+}
+
+/// Returns the steps whose child tasks a manual completion stands in for. Rejects it like the
+/// command itself, so that nothing is recorded in those tasks for a caller who may not answer.
+pub fn steps_covered_by(
+    view: &View,
+    completion: &Command,
+    step: &StepId,
+    given: &DecisionContext,
+) -> Result<Vec<StepId>, DecideError> {
+    let steps = covered_parent_steps(view, step)?;
+    if !steps.is_empty() {
+        decide(view, completion, given)?;
+    }
+    Ok(steps)
 }
 
 /// Returns the steps that will wait for approval after a rewind. `rerun` is from its preview.

@@ -169,10 +169,16 @@ impl AffectedSteps<'_> {
             items.retain(|item| item.state == ItemState::Confirmed);
         }
         for item in &mut items {
-            if let (ItemState::Confirmed, StopMode::Undo, Some(number)) =
-                (item.state, mode, self.confirmation(&item.subject))
-            {
+            let (ItemState::Confirmed, Some(number)) =
+                (item.state, self.confirmation(&item.subject))
+            else {
+                continue;
+            };
+            let undo = self.find_step(&seen.step.undo_run(number));
+            if mode == StopMode::Undo {
                 item.action = PlannedAction::Undone { position: number };
+            } else if undo.is_some_and(|undo| undo.running_attempt(moment).is_some()) {
+                item.action = PlannedAction::MayBeUndone;
             }
         }
         items

@@ -73,6 +73,8 @@ pub enum PlannedAction {
         /// The position in the undo order, starting at 1.
         position: u32,
     },
+    /// A rewind is undoing the effect, and that attempt may still succeed.
+    MayBeUndone,
     /// An operator must determine whether the effect has happened.
     #[serde(rename = "to_settle")]
     NeedsAnswer,
@@ -220,6 +222,7 @@ impl PlannedAction {
             Self::MayBeConfirmed => "may_land",
             Self::Undone { .. } => "undone",
             Self::NeedsAnswer => "to_settle",
+            Self::MayBeUndone => "may_be_undone",
             Self::StaysUncertain => "stays_uncertain",
             Self::AskedToEnd => "told_to_end",
             Self::MayFinish => "may_finish",

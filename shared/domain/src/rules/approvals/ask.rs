@@ -104,7 +104,7 @@ pub(crate) fn decide(
         binding::require_named(view, Some(step), Some(hold), answer, decision.digest.as_deref())?;
     }
     if let (Verdict::Respond(output), true) =
-        (&decision.verdict, take::accepts_manual_output(hold.reason))
+        (&decision.verdict, hold.reason.accepts_manual_output())
     {
         require_approver(hold, &decision.groups, decision.may_answer, given)?;
         return take::settle(view, definition, &state, hold, output, &decision.note);

@@ -123,6 +123,7 @@ fn assume_success(
             state.attempts += 1;
             state.last = Some(LastAttempt {
                 worker: WorkerId::new("forecast").expect("a valid name"),
+                build: Default::default(),
                 started_at: at,
                 ended_at: at,
                 attempt: state.attempt,

@@ -92,6 +92,7 @@ pub(crate) fn claim(
         reserved_above: permit.reserved_above,
         permit: request.permit.cloned().map(Box::new),
         limited: permit.limited,
+        build: request.handlers.map(|it| it.build().clone()).unwrap_or_default(),
     };
     let claimed = Change::StepClaimed { step: step.clone(), claim };
     if header.started {

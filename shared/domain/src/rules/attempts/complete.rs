@@ -8,6 +8,7 @@ use crate::plan::faults::added_steps_message;
 use crate::rules::attempts::running;
 use crate::rules::decision::{Decision, DecisionContext, digest};
 use crate::rules::effects::assessment;
+use crate::rules::functions::adoption::{self, Progress};
 use crate::rules::steps::added_steps::{AddedStepInfo, add_steps};
 use crate::rules::tasks::results;
 use crate::rules::{leases, sources, workspace};
@@ -65,6 +66,13 @@ pub(crate) fn decide(
         let message = "the workspace changed while the step was running";
         let failure = Failure { effect, ..Failure::new(FailureClass::Retryable, message) };
         return end_attempt::after_failure(view, &at.step, claim, &failure, cost, given);
+    }
+    let definition = view.definition(&at.step)?;
+    if definition.plan.function {
+        let progress = Progress { goes_on: true, ..Progress::default() };
+        if let Err(mismatch) = adoption::decide(view, definition, claim, &progress, given)? {
+            return Ok(mismatch);
+        }
     }
     match succeed(view, at, success, added, cost)? {
         Ok(decision) => Ok(decision),
@@ -194,6 +202,7 @@ fn succeed(
         attempt: at.attempt,
         round,
         worker: claim.worker.clone(),
+        build: claim.build.clone(),
         started_at: claim.started_at,
         output_sha256,
         artifacts: artifacts.iter().map(ArtifactSummary::from).collect(),

@@ -62,6 +62,7 @@ pub(crate) fn attempt_failed(
         step: step.clone(),
         attempt: claim.attempt,
         worker: claim.worker.clone(),
+        build: claim.build.clone(),
         started_at: claim.started_at,
         class: failure.class,
         message: truncate(&failure.message, MESSAGE_BYTES_MAX),

@@ -74,11 +74,6 @@ pub(crate) fn decide(
     Ok(Decision { changes, payloads })
 }
 
-/// Returns true for holds that an operator can resolve by supplying the step's output.
-pub(crate) fn accepts_manual_output(reason: HoldReason) -> bool {
-    matches!(reason, HoldReason::Taken | HoldReason::Failures | HoldReason::WorkerDied)
-}
-
 /// Completes a step with the output that an operator supplied.
 pub(crate) fn settle(
     view: &View,

@@ -12,7 +12,8 @@ use crate::rules::decision::{Decision, digest};
 use crate::state::event::{Change, IntentRecord};
 use crate::state::outcome::FailureClass;
 use crate::state::record::{
-    Effect, EffectClass, Key, MAIN_EFFECT, Payload, Record, StepState, StepStatus,
+    Effect, EffectClass, Key, MAIN_EFFECT, Payload, Record, StepGroup, StepState, StepStatus,
+    TaskState,
 };
 use crate::state::view::View;
 
@@ -32,16 +33,51 @@ pub(crate) fn record(
         let confirmed = unsent(view, step)?.map(|it| it.confirmed(output, Some(state.round)));
         return Ok(Vec::from_iter(confirmed).into());
     }
-    let mut decision = Decision::unchanged();
-    let Some(function) = &state.function else { return Ok(decision) };
-    let calls = view.journal(step, function.length.saturating_sub(CALLS_MAX)..u32::MAX)?;
-    view.require_steps(calls.iter().copied())?;
-    let receipt = Payload::Inline(Value::Null);
-    for call in calls {
-        if has_failed(&*view.step(call)?)
-            && let Some(effect) = unsent(view, call)?
-        {
-            let key = Key::Receipt(call.clone(), effect.name.clone(), effect.generation);
+    record_failed(view, failed_calls(view, step)?)
+}
+
+/// Records the unsent effects of a failed task, because an operator is completing a step above it.
+pub(crate) fn record_task(view: &View) -> Result<Decision, DecideError> {
+    if view.header()?.state != TaskState::Failed {
+        return Ok(Decision::unchanged());
+    }
+    let steps = view.definitions()?.into_iter().filter(|it| it.step_group() == StepGroup::Main);
+    record_failed(view, last_failed(view, steps.map(|it| &it.plan.id).collect())?)
+}
+
+/// Returns the steps whose child tasks an operator stands in for if they complete `step` now.
+pub(crate) fn covered_parent_steps(view: &View, step: &StepId) -> Result<Vec<StepId>, DecideError> {
+    view.require_steps([step])?;
+    let is_open = matches!(&view.step(step)?.status,
+        StepStatus::Held { hold } if hold.reason.accepts_manual_output());
+    let mut steps = if is_open { failed_calls(view, step)? } else { return Ok(Vec::new()) };
+    steps.push(step);
+    steps.retain(|it| view.step(it).is_ok_and(|state| state.children.is_some()));
+    Ok(steps.into_iter().cloned().collect())
+}
+
+fn failed_calls<'v>(view: &'v View, step: &StepId) -> Result<Vec<&'v StepId>, DecideError> {
+    let length = view.step(step)?.function.as_ref().map_or(0, |function| function.length);
+    match length {
+        0 => Ok(Vec::new()),
+        _ => last_failed(view, view.journal(step, length.saturating_sub(CALLS_MAX)..length)?),
+    }
+}
+
+fn last_failed<'v>(
+    view: &View,
+    mut steps: Vec<&'v StepId>,
+) -> Result<Vec<&'v StepId>, DecideError> {
+    view.require_steps(steps.iter().copied())?;
+    steps.retain(|step| view.step(step).is_ok_and(|state| has_failed(&state)));
+    Ok(steps.split_off(steps.len().saturating_sub(CALLS_MAX as usize)))
+}
+
+fn record_failed(view: &View, steps: Vec<&StepId>) -> Result<Decision, DecideError> {
+    let (mut decision, receipt) = (Decision::unchanged(), Payload::Inline(Value::Null));
+    for step in steps {
+        if let Some(effect) = unsent(view, step)? {
+            let key = Key::Receipt(step.clone(), effect.name.clone(), effect.generation);
             decision.payloads.push((key, Record::Payload(receipt.clone())));
             decision.changes.push(effect.confirmed(&receipt, None));
         }
@@ -74,6 +110,9 @@ fn unsent(view: &View, step: &StepId) -> Result<Option<UnsentEffect>, DecideErro
         return Ok(None);
     }
     let effects = view.effects(step)?;
+    if state.is_settled() && effects.values().any(|it| it.is_manual && it.is_confirmed()) {
+        return Ok(None);
+    }
     if class != EffectClass::None && !effects.values().any(|it| it.is_confirmed() || it.is_open()) {
         return Ok(Some(UnsentEffect {
             step: step.clone(),

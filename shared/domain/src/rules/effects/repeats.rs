@@ -431,7 +431,7 @@ pub(crate) fn finish_holds(
         let compared = compare(view, &step, &hold, &decision.payloads, sent)?;
         hold.message = format!("{}. {}", hold.message, compared.describe());
         hold.effect.iter_mut().for_each(|held| held.requests = Some(Box::new(compared.clone())));
-        hold.loses_steps = loses_steps(view, &step, &hold)?;
+        hold.refuses_keep = loses_steps(view, &step, &hold)?;
         decision.changes.insert(index, Change::StepHeld { step, hold });
     }
     Ok(())

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use super::adoption::{self, Progress};
 use super::sdk::{SdkSupport, invalid};
 use super::{cleanup, mismatch};
 use crate::error::DecideError;
@@ -118,8 +119,10 @@ pub(super) fn add(
             new.push(call);
         } else if view.definition(id)?.called_by() != Some(&function.plan.id) {
             return Err(invalid(format!("the plan already has a step `{id}`; rename one of them")));
-        } else if view.expected_fingerprint(id)?.is_some_and(|it| it != call.call.fingerprint) {
-            return mismatch::changed(view, function, claim, &call.plan, &call.delta, given);
+        } else if let Some(input) = changed_input(view, call)?
+            && !adoption::keeps_open_call(view, claim, id, &input)?
+        {
+            return mismatch::changed(view, function, claim, id, &input, given);
         } else if call.call.kind != CallKind::Value && !view.step(id)?.is_settled() {
             let stored = view.definition(id)?;
             let (call, approve) = (Some(call.call.clone()), function.approve.clone());
@@ -128,10 +131,15 @@ pub(super) fn add(
             updates.extend(policy::at_repeated_call(view, stored, &sent)?);
         }
     }
+    let adopted = match adoption::decide(view, function, claim, &progress(calls, &new), given)? {
+        Ok(adopted) => adopted,
+        Err(mismatch) => return Ok(mismatch),
+    };
     check_limits(view, function, &new)?;
     let (mut steps, mut refused) = (Vec::with_capacity(new.len()), Vec::new());
     for (index, call) in new.iter().enumerate() {
         let mut definition = define(view, function, call, caller, index == 0)?;
+        definition.call.iter_mut().for_each(|call| call.build = claim.build.clone());
         if function.finally {
             cleanup::restrict(view, &function.plan.id, &mut definition, given)?;
         }
@@ -145,7 +153,7 @@ pub(super) fn add(
     }
     let mut decision = added_steps::store(view, function, steps)?
         .map_err(|mut errors| invalid(errors.remove(0).message))?;
-    decision.changes.extend(updates.into_iter().chain(refused));
+    decision.changes.extend(adopted.into_iter().chain(updates).chain(refused));
     if let Some(target) = function.plan.id.cleanup_target() {
         for call in new.iter().filter(|it| it.call.kind != CallKind::Value) {
             let message = cleanup::refusal(view, &target, &call.plan)?;
@@ -162,6 +170,24 @@ pub(super) fn add(
         decision.payloads.extend(recorded.payloads);
     }
     Ok(decision)
+}
+
+/// Returns the whole arguments of a repeated call, if it differs from its record.
+fn changed_input(view: &View, call: &NewCall) -> Result<Option<Value>, DecideError> {
+    if view.expected_fingerprint(&call.plan.id)?.is_none_or(|it| it == call.call.fingerprint) {
+        return Ok(None);
+    }
+    call.delta.clone().map_or(Ok(call.plan.with.clone()), |delta| view.expand(delta)).map(Some)
+}
+
+/// An SDK records its own timers as values, also before the code has made its open calls again.
+fn progress<'a>(calls: &'a [NewCall], new: &[&NewCall]) -> Progress<'a> {
+    let ids = calls.iter().map(|call| &call.plan.id);
+    Progress {
+        repeated: ids.filter(|id| new.iter().all(|call| call.plan.id != **id)).collect(),
+        cancelled: &[],
+        goes_on: new.iter().any(|it| it.call.kind != CallKind::Value),
+    }
 }
 
 /// Fails a call that may not run.
@@ -237,6 +263,7 @@ fn define(
     let Definition { mut plan, approve, .. } = governed;
     let mut call = new.call.clone();
     call.runtime = sdk.runtime_of(view, &function.plan.id)?;
+    call.pins = sdk.pins && is_first && view.function(&function.plan.id)?.is_empty();
     call.may_replace = caller.removed_handlers(view, function, &plan)?;
     call.is_cleanup = call.kind != CallKind::Value
         && sdk.cleanup.iter().flatten().any(|name| name.as_str() == plan.uses.as_str());

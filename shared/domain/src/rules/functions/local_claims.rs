@@ -1,11 +1,14 @@
 //! Claims a function's calls for the worker that runs the function.
 
+use std::sync::Arc;
+
 use super::FunctionRequest;
 use crate::error::DecideError;
 use crate::ids::StepId;
+use crate::plan::definition::HandlerSet;
 use crate::rules::attempts::running;
 use crate::rules::{Command, flow};
-use crate::state::record::{CallKind, StepStatus};
+use crate::state::record::{CallKind, Claim, StepStatus};
 use crate::state::view::View;
 
 impl FunctionRequest {
@@ -22,10 +25,16 @@ impl FunctionRequest {
             attempt: None,
             worker: self.at.worker.clone(),
             length: held.length,
-            handlers: self.handlers.clone(),
+            handlers: self.handlers_of(held),
             request: Some(self.claim_request()),
             permit: None,
         }))
+    }
+
+    /// Returns what the worker that holds a function's claim presents for its calls.
+    pub fn handlers_of(&self, function: &Claim) -> Option<Arc<HandlerSet>> {
+        let handlers = self.handlers.as_deref().cloned()?;
+        Some(Arc::new(handlers.with_build(function.build.clone())))
     }
 
     /// Returns true if a call would be claimed for the function's worker, once it has a permit.

@@ -1,4 +1,4 @@
-//! Holds a function whose code no longer makes its recorded calls.
+//! Takes a function back from a build whose code does not make its recorded calls.
 
 use serde_json::Value;
 
@@ -6,14 +6,11 @@ use super::sdk::invalid;
 use crate::amounts::Amounts;
 use crate::error::DecideError;
 use crate::ids::StepId;
-use crate::plan::StepPlan;
 use crate::rules::attempts::end_attempt;
-use crate::rules::attempts::running;
 use crate::rules::decision::{Decision, DecisionContext};
 use crate::state::event::{Change, JournalChange};
-use crate::state::hold::{Hold, HoldReason};
 use crate::state::outcome::{Failure, FailureClass, truncate};
-use crate::state::record::{Claim, Definition, Delta};
+use crate::state::record::{Call, Claim, Definition, Incompatibility};
 use crate::state::view::View;
 
 /// The number of bytes of a differing value, or of its path, that the hold shows.
@@ -21,23 +18,22 @@ const SHOWN_BYTES_MAX: usize = 160;
 /// The number of equal bytes that are shown before a difference.
 const CONTEXT_BYTES: usize = 40;
 
-/// Holds a function that repeated a call with other arguments.
+/// Ends an attempt that repeated a call with other arguments.
 pub(super) fn changed(
     view: &View,
     function: &Definition,
     claim: &Claim,
-    plan: &StepPlan,
-    delta: &Option<Delta>,
+    id: &StepId,
+    input: &Value,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    let (id, recorded) = (&plan.id, view.definition(&plan.id)?);
-    let input = delta.clone().map_or(Ok(plan.with.clone()), |delta| view.expand(delta))?;
-    let found = difference("args", Some(&*view.defined_input(recorded)?), Some(&input));
+    let found = difference("args", Some(&*view.defined_input(view.definition(id)?)?), Some(input));
     let found = found.unwrap_or_else(|| "its target or prompt differs".to_owned());
-    hold(view, function, claim, id, &format!("changed on replay: {found}"), given)
+    let problem = format!("changed on replay: {found}");
+    hand_back(view, function, claim, id, incompatibility(claim, problem), given)
 }
 
-/// Holds a function that did not repeat a call.
+/// Ends an attempt that did not repeat a call.
 pub(super) fn missing(
     view: &View,
     function: &Definition,
@@ -45,50 +41,84 @@ pub(super) fn missing(
     call: &StepId,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    view.require_steps([call])?;
-    let callers = [Some(function.plan.id.clone()), function.plan.id.cleanup_target()];
-    let caller = view.definition(call).ok().and_then(Definition::called_by);
-    if !callers.iter().flatten().any(|own| Some(own) == caller) {
-        return Err(invalid(format!("`{call}` is not a call of this function")));
-    }
-    hold(view, function, claim, call, "is recorded, but the code did not make it on replay", given)
+    let is_other_build = own_call(view, function, call)?.build != claim.build;
+    let is_open_call = is_other_build && !view.step(call)?.is_settled();
+    let problem = match is_open_call {
+        true => "is open, but the code went on without making it",
+        false => "is recorded, but the code did not make it on replay",
+    };
+    let found = Incompatibility { is_open_call, ..incompatibility(claim, problem.to_owned()) };
+    hand_back(view, function, claim, call, found, given)
 }
 
-fn hold(
+/// Ends an attempt whose code has raised an error before it reached a recorded call.
+pub(super) fn raised(
     view: &View,
     function: &Definition,
     claim: &Claim,
     call: &StepId,
-    problem: &str,
+    error: &str,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    let (task, step) = (view.task(), function.plan.id.clone());
-    if function.finally {
-        // An ending task cannot be rewound, so there is nothing to wait for.
-        let message = format!(
-            "the cleanup could not run, because the code no longer makes call `{call}` as it was \
-             recorded; release the task's resources manually"
-        );
-        let failure = Failure::new(FailureClass::Permanent, message);
-        return end_attempt::after_failure(
-            view,
-            &step,
-            claim,
-            &failure,
-            &Amounts::default(),
-            given,
-        );
+    own_call(view, function, call)?;
+    let error = truncate(error, SHOWN_BYTES_MAX);
+    let found = incompatibility(claim, format!("was not reached, because the code raised {error}"));
+    let found = Incompatibility { is_open_call: !view.step(call)?.is_settled(), ..found };
+    hand_back(view, function, claim, call, found, given)
+}
+
+/// Ends the attempt of a build other than the one to which the function is pinned.
+pub(super) fn pinned(
+    view: &View,
+    function: &Definition,
+    claim: &Claim,
+    given: &DecisionContext,
+) -> Result<Option<Decision>, DecideError> {
+    let journal = view.function(&function.plan.id)?;
+    if !journal.is_pinned || journal.build == claim.build {
+        return Ok(None);
     }
-    let message = format!(
-        "call `{call}` {problem}. The code has changed or is not deterministic. To run the current \
-         code from that call, use `standfast rewind {task}/{call}`"
-    );
-    let failure = Failure::new(FailureClass::Cancelled, &message);
-    Ok(Decision::from(vec![
-        running::attempt_failed(&step, claim, &failure, &Amounts::default(), false),
-        Change::JournalChanged(JournalChange::Mismatch { step: step.clone(), call: call.clone() }),
-        Change::StepHeld { step, hold: Hold::new(HoldReason::ReplayMismatch, message, given.now) },
-    ]))
+    let first = view.journal(&function.plan.id, 0..journal.length.min(1))?;
+    let Some(call) = first.into_iter().chain(&journal.open).next() else { return Ok(None) };
+    let found = incompatibility(claim, format!("has pinned the task to build `{}`", journal.build));
+    hand_back(view, function, claim, call, found, given).map(Some)
+}
+
+/// Returns a call that an SDK has named, or rejects the request.
+pub(super) fn own_call<'v>(
+    view: &'v View,
+    function: &Definition,
+    call: &StepId,
+) -> Result<&'v Call, DecideError> {
+    view.require_steps([call])?;
+    let callers = [Some(function.plan.id.clone()), function.plan.id.cleanup_target()];
+    let is_own = |it: &&Definition| callers.iter().flatten().any(|own| Some(own) == it.called_by());
+    let found = view.definition(call).ok().filter(is_own).and_then(|it| it.call.as_ref());
+    found.ok_or_else(|| invalid(format!("`{call}` is not a call of this function")))
+}
+
+fn incompatibility(claim: &Claim, problem: String) -> Incompatibility {
+    let (build, attempt) = (claim.build.clone(), claim.attempt);
+    Incompatibility { build, attempt, problem, is_open_call: false }
+}
+
+/// Leaves the function to other builds. It is [held](super::offers) if none is connected.
+fn hand_back(
+    view: &View,
+    function: &Definition,
+    claim: &Claim,
+    call: &StepId,
+    found: Incompatibility,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let (step, call) = (function.plan.id.clone(), call.clone());
+    let Incompatibility { build, problem, .. } = &found;
+    let message = format!("build `{build}` cannot replay it: call `{call}` {problem}");
+    let (failure, cost) = (Failure::new(FailureClass::Cancelled, message), Amounts::default());
+    let mut decision = end_attempt::end_without_charge(view, &step, claim, &failure, &cost, given)?;
+    let mismatch = JournalChange::Mismatch { step, call, incompatibility: Some(Box::new(found)) };
+    decision.changes.insert(0, Change::JournalChanged(mismatch));
+    Ok(decision)
 }
 
 /// Describes the first difference between two values.

@@ -2,22 +2,28 @@
 //!
 //! ```text
 //!   ready ──▶ running ──(returns)──▶ succeeded
-//!     ▲          │ └─(code differs from the journal)──▶ held
+//!     ▲          │ └─(code differs from the journal)──▶ ready for other builds, or held
 //!     │          ▼
 //!     └───── suspended: until a call settles or an inline call becomes ready
 //! ```
 
+pub(super) mod adoption;
+pub mod build_rule;
 mod calls;
 pub(super) mod cancel;
 pub(super) mod cleanup;
+pub mod connected;
 mod local_claims;
 mod mismatch;
+pub mod offers;
 mod sdk;
 
 use std::sync::Arc;
 
+use self::adoption::Progress;
 pub use self::calls::{CALLS_MAX, NewCall};
 pub use self::cleanup::Cleanup;
+use self::connected::ConnectedBuilds;
 pub use self::sdk::SdkSupport;
 use self::sdk::invalid;
 use super::attempts::{claim, end_attempt};
@@ -58,6 +64,7 @@ pub struct FunctionRequest {
     pub sdk: SdkSupport,
     /// The definitions that the function's worker has announced.
     pub handlers: Option<Arc<HandlerSet>>,
+    pub connected: Arc<ConnectedBuilds>,
 }
 
 /// What a running function does.
@@ -73,6 +80,10 @@ pub enum FunctionAction {
     Suspend(u32),
     /// Reports that the code did not make a recorded call.
     Missing(StepId),
+    /// Like `Missing`, because the code has raised this error.
+    Raised(StepId, String),
+    /// Reports the calls whose results the code uses for other arguments.
+    Changed(Vec<StepId>),
     /// Ends the suspension that ended this attempt, because the code has continued.
     Wake,
 }
@@ -117,15 +128,29 @@ pub(super) fn decide(
     if request.relies_on_lost_calls(view)? {
         return end_attempt::hand_back(view, at, "the store has lost some of its calls", given);
     }
+    if let Some(mismatch) = mismatch::pinned(view, function, claim, given)? {
+        return Ok(mismatch);
+    }
+    if let Some(offer) = offers::pass_on(view, function, at, &request.connected, given)? {
+        return Ok(offer);
+    }
     let caller = calls::Caller { sdk: &request.sdk, handlers: request.handlers.as_deref() };
     match &request.action {
         FunctionAction::Call(new) => calls::add(view, function, claim, new, &caller, given),
         FunctionAction::Cancel(calls) => {
-            cancel::named(view, &at.step, calls, given).map(Decision::from)
+            let progress = Progress { cancelled: calls, ..Progress::default() };
+            let changes = adoption::decide(view, function, claim, &progress, given)?;
+            Ok(changes.map_or_else(|mismatch| mismatch, Decision::from))
         }
         FunctionAction::Close => cancel::waits(view, &at.step, given).map(Decision::from),
         FunctionAction::Suspend(received) => suspend(view, at, claim, *received, given),
         FunctionAction::Missing(call) => mismatch::missing(view, function, claim, call, given),
+        FunctionAction::Raised(call, error) => {
+            mismatch::raised(view, function, claim, call, error, given)
+        }
+        FunctionAction::Changed(calls) => {
+            adoption::keep_results(view, function, claim, calls, given)
+        }
         FunctionAction::Wake => unreachable!("a wake needs no claim, and was decided above"),
     }
 }
@@ -171,6 +196,12 @@ fn suspend(
     if received != function.length || function.open.is_empty() {
         return Ok(Decision::unchanged());
     }
+    let progress = Progress { goes_on: true, ..Progress::default() };
+    let adopted = match adoption::decide(view, view.definition(&at.step)?, claim, &progress, given)?
+    {
+        Ok(adopted) => adopted,
+        Err(mismatch) => return Ok(mismatch),
+    };
     view.require(function.inline.iter().flat_map(crate::rules::decision::step_keys))?;
     for call in &function.inline {
         if matches!(view.step(call)?.status, StepStatus::Ready { .. })
@@ -187,6 +218,8 @@ fn suspend(
         }
     }
     let Attempt { step, attempt, worker, .. } = at.clone();
-    let started_at = claim.started_at;
-    Ok(Change::FunctionSuspended(Suspension { step, attempt, worker, started_at }).into())
+    let (build, started_at) = (claim.build.clone(), claim.started_at);
+    let suspended =
+        Change::FunctionSuspended(Suspension { step, attempt, worker, build, started_at });
+    Ok(Vec::from_iter([suspended].into_iter().chain(adopted)).into())
 }

@@ -12,13 +12,15 @@ pub struct SdkSupport {
     pub runtime: Runtime,
     /// The app's cleanup steps. `None` if the SDK cannot run a cleanup.
     pub cleanup: Option<Vec<HandlerName>>,
+    /// Whether a function that starts on this build must stay on it.
+    pub pins: bool,
 }
 
 impl SdkSupport {
     /// Returns the version that applies to a function: its journal's, or the SDK's for a new one.
     pub fn runtime_of(&self, view: &View, step: &StepId) -> Result<Runtime, DecideError> {
         let function = view.function(step)?;
-        let is_new = function.length == 0 && function.open.is_empty() && !step.is_cleanup();
+        let is_new = function.is_empty() && !step.is_cleanup();
         Ok(if is_new { self.runtime } else { function.runtime })
     }
 

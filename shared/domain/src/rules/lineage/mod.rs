@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::rules::decision::Decision;
+use crate::rules::effects::manual;
 use crate::state::event::{Change, Collected, LineageChange};
 use crate::state::record::{CarriedState, Chain, ContinuationStage, Key, Phase, Record};
 use crate::state::superseded::{CancelledTask, ParentStep, SupersededEffect};
@@ -24,6 +25,7 @@ pub use self::replacement::{
     collect_effects, describe_cancellation, outlives_replacement, replaced_tasks, sources_of_calls,
 };
 pub use self::successor::{Successor, child_lineage, successor};
+pub(crate) use crate::rules::effects::manual::covered_parent_steps;
 
 /// A command that links a task to the other tasks of its job.
 #[derive(Clone, Debug, PartialEq)]
@@ -40,6 +42,8 @@ pub enum LineageCommand {
     UndoGeneration,
     /// This generation is undone. It leads to these others, the next one last.
     GenerationUndone(TaskId, Vec<TaskId>),
+    /// An operator is completing a step above this failed task, and may have done its work.
+    CompletedManually,
     /// Keep an ended task until this time.
     Retain(Time),
     /// The child tasks of a step have read these versions of data sources.
@@ -86,6 +90,7 @@ pub(crate) fn decide(view: &View, command: &LineageCommand) -> Result<Decision, 
             (awaited_generation(view)?.as_ref() == Some(task))
                 .then_some(LineageChange::GenerationUndone { pending })
         }
+        LineageCommand::CompletedManually => return manual::record_task(view),
         LineageCommand::Retain(until) => header
             .remove_at
             .filter(|at| at < until)

@@ -6,9 +6,9 @@ use crate::error::{CommandRejection, DecideError};
 use crate::plan::Join;
 use crate::queries::rewind_plan::{RewoundTasks, TasksChoice};
 use crate::rules::effects::superseded::has_tasks_in_source;
+use crate::rules::functions::build_rule::is_mismatched;
 use crate::state::event::{Change, LineageChange};
-use crate::state::hold::HoldReason;
-use crate::state::record::{Phase, Restart, StepStatus};
+use crate::state::record::{Phase, Restart, StepState};
 use crate::state::superseded::{ParentStep, ReplacedTasks};
 use crate::state::view::View;
 use crate::time::{Span, Time};
@@ -77,11 +77,14 @@ pub(super) fn changes(
     }
     for function in &scope.journals.affected {
         let state = view.step(function)?;
-        let is_mismatched = matches!(&state.status,
-            StepStatus::Held { hold } if hold.reason == HoldReason::ReplayMismatch);
+        let is_removed = is_mismatched(&state) || is_waiting_for_build(&state);
         let call = state.function.as_ref().and_then(|it| it.mismatch.clone());
-        changes
-            .extend(call.filter(|_| is_mismatched).map(|call| LineageChange::CallRemoved { call }));
+        changes.extend(call.filter(|_| is_removed).map(|call| LineageChange::CallRemoved { call }));
     }
     Ok(changes.into_iter().map(Change::from).collect())
+}
+
+/// Returns true for a function that another build could not replay. That build may run it next.
+fn is_waiting_for_build(state: &StepState) -> bool {
+    state.function.as_ref().is_some_and(|it| !it.incompatible.is_empty())
 }

@@ -88,6 +88,9 @@ fn apply(
             if let Some(rewind) = rewind::retry_calls(view, step, said.note, given)? {
                 return Ok(rewind);
             }
+            if view.step(step)?.function.as_ref().is_some_and(|it| !it.incompatible.is_empty()) {
+                changes.push(Change::JournalChanged(JournalChange::Retried { step: step.clone() }));
+            }
             changes.extend(retry(view, step, given)?);
             changes.extend(transitions::unpause(view, step)?);
         }
@@ -97,7 +100,7 @@ fn apply(
             changes.extend(transitions::unpause(view, step)?);
         }
         (Some(step), Answer::Keep) if hold.reason == HoldReason::ReplayMismatch => {
-            changes.extend(keep_journal(view, step, given)?);
+            changes.extend(keep_journal(view, step, &hold, given)?);
         }
         (Some(step), Answer::Keep | Answer::SendAlso) => {
             return resolve_changed_request(view, step, &hold, answer, changes, given);
@@ -246,10 +249,18 @@ fn effect_finding(
 fn keep_journal(
     view: &View,
     step: &StepId,
+    hold: &Hold,
     given: &DecisionContext,
 ) -> Result<Vec<Change>, DecideError> {
-    // The code may make the kept call again later, with its original arguments.
     let call = view.function(step)?.mismatch.clone();
+    if let Some(call) = call.as_ref().filter(|_| hold.refuses_keep) {
+        let why = format!(
+            "call `{call}` is still open, or has pinned the task; use `standfast rewind {}/{call}`",
+            view.task()
+        );
+        return Err(CommandRejection::AnswerNotApplicable { answer: Answer::Keep, why }.into());
+    }
+    // The code may make the kept call again later, with its original arguments.
     let mut changes = superseded::keep_call(view, call.as_ref())?;
     changes.push(Change::JournalChanged(JournalChange::Kept { step: step.clone() }));
     changes.extend(retry(view, step, given)?);

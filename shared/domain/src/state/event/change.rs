@@ -10,7 +10,7 @@ use super::{
     WorkspaceSaved,
 };
 use crate::amounts::Amounts;
-use crate::ids::{Principal, Queue, StepId, TaskId, TaskKind, WorkerId};
+use crate::ids::{Build, Principal, Queue, StepId, TaskId, TaskKind, WorkerId};
 use crate::plan::OnStop;
 use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::lease::DeferredStart;
@@ -102,6 +102,9 @@ pub enum Change {
         attempt: u32,
         round: u32,
         worker: WorkerId,
+        /// The build of its worker.
+        #[serde(default, skip_serializing_if = "Build::is_default")]
+        build: Build,
         started_at: Time,
         /// Digest of its output.
         output_sha256: String,
@@ -146,6 +149,9 @@ pub enum Change {
         step: StepId,
         attempt: u32,
         worker: WorkerId,
+        /// The build of its worker.
+        #[serde(default, skip_serializing_if = "Build::is_default")]
+        build: Build,
         started_at: Time,
         class: FailureClass,
         message: String,

@@ -11,9 +11,9 @@ use crate::plan::OnStop;
 use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::FailureClass;
 use crate::state::record::{
-    AGENTS_FORMAT, APPROVALS_FORMAT, CHILDREN_FORMAT, CLEANUP_FORMAT, DecodeError, FIRST_FORMAT,
-    FIRST_HASH, FLOW_FORMAT, FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT, GUARDS_FORMAT, LEASE_FORMAT,
-    LINEAGE_FORMAT, RESULTS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason,
+    AGENTS_FORMAT, APPROVALS_FORMAT, BUILDS_FORMAT, CHILDREN_FORMAT, CLEANUP_FORMAT, DecodeError,
+    FIRST_FORMAT, FIRST_HASH, FLOW_FORMAT, FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT, GUARDS_FORMAT,
+    LEASE_FORMAT, LINEAGE_FORMAT, RESULTS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason,
 };
 
 impl Change {
@@ -53,6 +53,22 @@ impl Change {
     /// Returns the lowest format version that can represent the change.
     fn format(&self) -> u32 {
         match self {
+            Self::JournalChanged(
+                JournalChange::Mismatch { incompatibility: Some(_), .. }
+                | JournalChange::Repeated { .. }
+                | JournalChange::Adopted { .. }
+                | JournalChange::ResultsKept { .. }
+                | JournalChange::Offered { .. }
+                | JournalChange::Retried { .. },
+            ) => BUILDS_FORMAT,
+            Self::StepHeld { hold, .. } if hold.call.is_some() => BUILDS_FORMAT,
+            Self::StepSucceeded { build, .. }
+            | Self::AttemptFailed { build, .. }
+            | Self::FunctionSuspended(super::Suspension { build, .. })
+                if !build.is_default() =>
+            {
+                BUILDS_FORMAT
+            }
             Self::PolicyChanged(_) => LINEAGE_FORMAT,
             _ if self.needs_lineage_format() => LINEAGE_FORMAT,
             _ if self.needs_cleanup_format() => CLEANUP_FORMAT,

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{StepId, WorkerId};
-use crate::state::record::StepPolicy;
+use crate::ids::{Build, StepId, WorkerId};
+use crate::state::record::{Incompatibility, RepeatedCalls, StepPolicy};
 use crate::time::Time;
 
 /// A function's attempt ended without counting, because all its branches are waiting.
@@ -12,6 +12,9 @@ pub struct Suspension {
     pub step: StepId,
     pub attempt: u32,
     pub worker: WorkerId,
+    /// The build of its worker.
+    #[serde(default, skip_serializing_if = "Build::is_default")]
+    pub build: Build,
     pub started_at: Time,
 }
 
@@ -45,7 +48,20 @@ pub enum JournalChange {
         step: StepId,
         /// The call.
         call: StepId,
+        /// Absent before format 15.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        incompatibility: Option<Box<Incompatibility>>,
     },
+    /// Another build has made some of the open calls again.
+    Repeated { step: StepId, progress: RepeatedCalls },
+    /// Another build has made all of them again, so the function continues on that build.
+    Adopted { step: StepId, build: Build },
+    /// A build has used the results of these calls, although their arguments have changed.
+    ResultsKept { step: StepId, build: Build, calls: Vec<StepId> },
+    /// Only this build may replay the function next. `None` withdraws the offer.
+    Offered { step: StepId, build: Option<Build> },
+    /// An operator has let the incompatible builds try again, and has unpinned the function.
+    Retried { step: StepId },
     /// An operator accepted the journal for the changed code.
     Kept { step: StepId },
     /// The code continued after it was suspended, so it needs a worker again.

@@ -4,7 +4,7 @@ use super::lease::{AttemptResult, SpentAttempt};
 use super::{effects, enter_status, functions, lease, leave_status, settle, superseded, timers};
 use crate::amounts::{Amounts, USD};
 use crate::error::DecideError;
-use crate::ids::{Principal, StepId, WorkerId};
+use crate::ids::{Build, Principal, StepId, WorkerId};
 use crate::state::event::{Change, ClaimRenewal, Event, LateResult, Suspension};
 use crate::state::record::{
     Claim, EffectClass, Key, LastAttempt, LastFailure, MAIN_EFFECT, Record, StepStatus,
@@ -54,9 +54,9 @@ pub(super) fn step_ready(view: &mut View, event: &Event) -> Result<(), DecideErr
 }
 
 pub(super) fn suspended(view: &mut View, at: Time, event: &Suspension) -> Result<(), DecideError> {
-    let Suspension { step, attempt, worker, started_at } = event.clone();
+    let Suspension { step, attempt, worker, build, started_at } = event.clone();
     let (taken_from, result) = (None, AttemptResult::Suspended);
-    let ran = FinishedAttempt { worker, started_at, attempt, taken_from, result };
+    let ran = FinishedAttempt { worker, build, started_at, attempt, taken_from, result };
     attempt_ended(view, &step, ran, at, &Amounts::default())?;
     functions::suspend(view, &step, at)
 }
@@ -93,6 +93,7 @@ pub(super) fn step_succeeded(view: &mut View, event: &Event) -> Result<(), Decid
         step,
         attempt,
         worker,
+        build,
         started_at,
         cost_usd_micros,
         meters,
@@ -105,7 +106,8 @@ pub(super) fn step_succeeded(view: &mut View, event: &Event) -> Result<(), Decid
     let at = event.at;
     let (worker, started_at, attempt) = (worker.clone(), *started_at, *attempt);
     let (taken_from, result) = (None, AttemptResult::Succeeded);
-    let ran = FinishedAttempt { worker, started_at, attempt, taken_from, result };
+    let ran =
+        FinishedAttempt { worker, build: build.clone(), started_at, attempt, taken_from, result };
     attempt_ended(view, step, ran, at, &meters.with_usd(*cost_usd_micros))?;
     lease::count_idle(view, checkpoint.is_some())?;
     effects::mark_uncertain(view, step, attempt, at)?;
@@ -143,6 +145,7 @@ pub(super) fn attempt_failed(view: &mut View, event: &Event) -> Result<(), Decid
         step,
         attempt,
         worker,
+        build,
         started_at,
         class,
         message,
@@ -160,7 +163,14 @@ pub(super) fn attempt_failed(view: &mut View, event: &Event) -> Result<(), Decid
     let taken_from = claimed_by.clone();
     let (worker, started_at) = (worker.clone(), *started_at);
     let result = if *charged { AttemptResult::Failed } else { AttemptResult::Uncharged };
-    let ran = FinishedAttempt { worker, started_at, attempt: *attempt, taken_from, result };
+    let ran = FinishedAttempt {
+        worker,
+        build: build.clone(),
+        started_at,
+        attempt: *attempt,
+        taken_from,
+        result,
+    };
     attempt_ended(view, step, ran, event.at, &meters.with_usd(*cost_usd_micros))?;
     effects::mark_uncertain(view, step, *attempt, event.at)?;
     if error.as_ref().is_some_and(|error| error.is_still_running()) {
@@ -207,6 +217,7 @@ pub(super) fn late_result_refused(view: &mut View, event: &Event) -> Result<(), 
 /// An attempt that has ended.
 struct FinishedAttempt {
     worker: WorkerId,
+    build: Build,
     started_at: Time,
     attempt: u32,
     /// The principal that held the claim, if it was revoked.
@@ -222,12 +233,13 @@ fn attempt_ended(
     ended_at: Time,
     cost: &Amounts,
 ) -> Result<(), DecideError> {
-    let FinishedAttempt { worker, started_at, attempt, taken_from, result } = ran;
+    let FinishedAttempt { worker, build, started_at, attempt, taken_from, result } = ran;
     let cost_usd_micros = cost.get(USD);
     let counts = result != AttemptResult::Suspended;
     let gate = view.gate()?;
     let last = LastAttempt {
         worker,
+        build,
         started_at,
         ended_at,
         attempt,

@@ -3,7 +3,7 @@
 //! A call is journaled, and its function woken, by the same event that settles it. No wake-up can
 //! be lost between two commits.
 
-use super::{enter_status, leave_status, timers};
+use super::{builds, enter_status, leave_status, timers};
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::Uses;
@@ -27,9 +27,12 @@ pub(super) fn call_added(view: &mut View, step: &StepId) -> Result<(), DecideErr
         return Ok(());
     };
     let (is_inline, runtime) = (call.kind == CallKind::Inline, call.runtime);
-    let cleanup = call.cleanup.clone();
+    let (cleanup, build, pins) = (call.cleanup.clone(), call.build.clone(), call.pins);
     view.edit_step(step, |state| state.failure = None)?;
     edit(view, &function, |function| {
+        if function.is_empty() {
+            (function.build, function.is_pinned, function.offered_to) = (build, pins, None);
+        }
         function.open.push(step.clone());
         function.inline.extend(is_inline.then(|| step.clone()));
         function.runtime = runtime;
@@ -139,7 +142,7 @@ pub(super) fn suspend(view: &mut View, step: &StepId, at: Time) -> Result<(), De
         state.attempt += 1;
         (state.remaining, state.start_by, state.failure) = (1, None, None);
         let function = state.function.get_or_insert_default();
-        (function.is_suspended, function.fired_timer) = (true, None);
+        (function.is_suspended, function.fired_timer, function.offered_to) = (true, None, None);
         if !function.runtime.is_default() {
             function.delivered = function.length;
         }
@@ -172,19 +175,40 @@ pub(super) fn journal_changed(
                 (function.length, function.tail, function.open) = (*length, tail, open.clone());
                 function.inline.retain(|call| open.contains(call));
                 function.kept_until = function.kept_until.min(*length);
+                builds::clear_incompatible(function);
                 (function.delivered, function.fired_timer) =
                     (function.delivered.min(*length), None);
             })?;
             kept.iter().try_for_each(|call| append(view, step, call))
         }
-        JournalChange::Mismatch { step, call } => {
-            edit(view, step, |function| function.mismatch = Some(call.clone()))
+        JournalChange::Mismatch { step, call, incompatibility } => edit(view, step, |function| {
+            function.mismatch = Some(call.clone());
+            incompatibility.iter().for_each(|found| builds::add_incompatible(function, found));
+        }),
+        JournalChange::Repeated { step, progress } => {
+            edit(view, step, |function| builds::add_repeated(function, progress))
         }
+        JournalChange::Adopted { step, build } => edit(view, step, |function| {
+            (function.build, function.repeated, function.offered_to) = (build.clone(), None, None);
+        }),
+        JournalChange::Offered { step, build } => {
+            edit(view, step, |function| function.offered_to.clone_from(build))
+        }
+        JournalChange::ResultsKept { calls, .. } => {
+            calls.iter().try_for_each(|call| view.edit_step(call, |state| state.has_changed = true))
+        }
+        JournalChange::Retried { step } => edit(view, step, |function| {
+            function.is_pinned = false;
+            builds::clear_incompatible(function);
+        }),
         JournalChange::Kept { step } => {
             if let Some(call) = view.function(step)?.mismatch.clone() {
                 view.edit_step(&call, |state| state.is_kept = true)?;
             }
-            edit(view, step, |function| function.kept_until = function.length)
+            edit(view, step, |function| {
+                function.kept_until = function.length;
+                builds::clear_incompatible(function);
+            })
         }
         JournalChange::Woken { step } => wake(view, step, at),
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::amounts::Amounts;
-use crate::ids::{Principal, StepId, TaskId, WorkerId};
+use crate::ids::{Build, Principal, StepId, TaskId, WorkerId};
 use crate::queries::rewind_plan::TasksChoice;
 use crate::state::outcome::FailureClass;
 use crate::time::{Span, Time};
@@ -65,6 +65,9 @@ pub struct Claim {
     /// The meters that its leases limit, which the worker needs to know before a paid call.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub limited: Vec<crate::ids::Meter>,
+    /// The build of its worker.
+    #[serde(default, skip_serializing_if = "Build::is_default")]
+    pub build: Build,
 }
 
 /// The idempotency key of a claim request. Every retry gets the same claim, however often the
@@ -79,6 +82,31 @@ pub struct ClaimRequestId {
 }
 
 impl Claim {
+    /// Creates a claim that no worker has requested. It reserves nothing.
+    pub fn new(worker: WorkerId, attempt: u32, epoch: u32, now: Time, length: Span) -> Self {
+        Self {
+            worker,
+            principal: Principal::system(),
+            attempt,
+            epoch,
+            started_at: now,
+            expires_at: now.after(length),
+            ends_at: now.after(length),
+            length,
+            details: None,
+            last_alive_at: None,
+            heartbeat: None,
+            request: None,
+            reserved: Amounts::default(),
+            cost: None,
+            is_over_limit: false,
+            reserved_above: BTreeMap::new(),
+            permit: None,
+            limited: Vec::new(),
+            build: Build::default(),
+        }
+    }
+
     /// Returns when the handler was last known to be alive. The attempt's start counts.
     pub fn last_alive_at(&self) -> Time {
         self.last_alive_at.unwrap_or(self.started_at)

@@ -91,6 +91,9 @@ impl Record {
     /// Returns the lowest format version that can represent the record, so that older programs can
     /// read as much as possible.
     fn format(&self) -> u32 {
+        if self.needs_builds_format() {
+            return super::BUILDS_FORMAT;
+        }
         if self.needs_policy_format() || self.needs_lineage_format() {
             return super::LINEAGE_FORMAT;
         }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{Definition, LastFailure, Record, is_zero};
-use crate::ids::{HandlerName, Principal, StepId};
+use crate::ids::{Build, HandlerName, Principal, StepId};
 use crate::plan::StepPlan;
 
 /// The number of entries in one journal record. The unfinished chunk is rewritten with every call.
@@ -69,9 +69,60 @@ pub struct FunctionState {
     /// The position of the last timer that has fired since then. Not maintained for version 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fired_timer: Option<u32>,
+    /// The build that made its first call, or that has adopted it since.
+    #[serde(skip_serializing_if = "Build::is_default")]
+    pub build: Build,
+    /// The builds that have failed to replay it, oldest first. They are not offered it again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub incompatible: Vec<Build>,
+    /// Why the last of them failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub incompatibility: Option<Box<Incompatibility>>,
+    /// The only build that may claim it, until that build has replayed it or has disconnected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub offered_to: Option<Build>,
+    /// Whether it must stay on its build.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_pinned: bool,
+    /// The progress of another build whose open calls do not fit into one request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repeated: Option<RepeatedCalls>,
+}
+
+/// Why a build cannot replay a function.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Incompatibility {
+    pub build: Build,
+    /// The attempt that found it.
+    pub attempt: u32,
+    /// What is wrong with the call, as a phrase that follows its ID.
+    pub problem: String,
+    /// Whether the code has passed over an open call of another build, which has no result to keep.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_open_call: bool,
+}
+
+/// The open calls that an attempt has made again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepeatedCalls {
+    pub attempt: u32,
+    pub calls: Vec<StepId>,
+    /// The waits that it has cancelled. They end when its build adopts the function.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deferred: Vec<StepId>,
 }
 
 impl FunctionState {
+    /// Returns true if it has no calls, so that any code can run it.
+    pub fn is_empty(&self) -> bool {
+        self.length == 0 && self.open.is_empty()
+    }
+
+    /// Returns true if only some builds may claim it.
+    pub fn is_restricted(&self) -> bool {
+        !self.incompatible.is_empty() || self.offered_to.is_some()
+    }
+
     /// Returns true if its app declares any cleanup step.
     pub fn has_cleanup_steps(&self) -> bool {
         self.cleanup.as_ref().is_some_and(|handlers| !handlers.is_empty())
@@ -111,6 +162,12 @@ pub struct Call {
     /// The version that made it.
     #[serde(default, skip_serializing_if = "Runtime::is_default")]
     pub runtime: Runtime,
+    /// The build that made it.
+    #[serde(default, skip_serializing_if = "Build::is_default")]
+    pub build: Build,
+    /// Whether it pins its function to that build. Only a function's first call can.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pins: bool,
     /// Helps the SDK to recognise it on replay. Unlike the fingerprint, it is never compared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
@@ -160,6 +217,31 @@ pub struct Rejection {
 }
 
 impl Record {
+    /// Returns true if it contains a field that [`super::BUILDS_FORMAT`] introduced.
+    pub(super) fn needs_builds_format(&self) -> bool {
+        let names_build = |step: &Definition| {
+            step.call.as_ref().is_some_and(|it| it.pins || !it.build.is_default())
+        };
+        let tracks_builds = |it: &FunctionState| {
+            !it.build.is_default()
+                || !it.incompatible.is_empty()
+                || it.repeated.is_some()
+                || it.offered_to.is_some()
+                || it.is_pinned
+        };
+        match self {
+            Self::Header(header) => header.mismatched > 0,
+            Self::Definition(step) => names_build(step),
+            Self::Step(state) => {
+                state.has_changed
+                    || state.last.as_ref().is_some_and(|it| !it.build.is_default())
+                    || state.function.as_deref().is_some_and(tracks_builds)
+            }
+            Self::Inherited(step) => step.call.as_deref().is_some_and(names_build),
+            _ => false,
+        }
+    }
+
     /// Returns true if it contains a field that [`super::FUNCTIONS_FORMAT`] introduced.
     pub(super) fn needs_functions_format(&self) -> bool {
         match self {

@@ -186,6 +186,9 @@ pub struct Header {
     /// The number of task-level holds, which are stored in the gate.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub task_holds: u32,
+    /// The functions that no connected build can replay. Their ready calls cannot start either.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub mismatched: u32,
     /// True while the task is paused, which suspends its deadline.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
@@ -362,6 +365,7 @@ impl Header {
             waiting: 0,
             blocked: 0,
             task_holds: 0,
+            mismatched: 0,
             paused: false,
             suspended_timers: 0,
             succeeded: 0,
@@ -419,8 +423,8 @@ impl Header {
         self.open + self.undo_open + self.children_open + self.task_holds == 0
     }
 
-    /// Computes the displayed state by precedence: ended, cancelling, a task-level hold, running,
-    /// blocked, waiting, queued.
+    /// Computes the displayed state by precedence: ended, cancelling, a task-level hold or a replay
+    /// mismatch, running, blocked, waiting, queued.
     pub fn shown(&self) -> TaskState {
         match self.phase {
             Phase::Ended { ending: TaskOutcome::Completed, .. } => return TaskState::Completed,
@@ -431,7 +435,7 @@ impl Header {
             | Phase::Finally { ending: TaskOutcome::Cancelled } => return TaskState::Cancelling,
             Phase::Main | Phase::Closing { .. } | Phase::Finally { .. } => {}
         }
-        if self.task_holds > 0 {
+        if self.task_holds + self.mismatched > 0 {
             TaskState::Blocked
         } else if !self.started && self.waiting == 0 && self.blocked == 0 {
             TaskState::Queued

@@ -9,7 +9,7 @@ use super::{
     is_zero_u64, one,
 };
 use crate::amounts::Amounts;
-use crate::ids::{Principal, Queue, StepId, WorkerId};
+use crate::ids::{Build, Principal, Queue, StepId, WorkerId};
 use crate::state::hold::Hold;
 use crate::state::outcome::{ErrorDetails, FailureClass};
 use crate::time::{Span, Time};
@@ -121,6 +121,9 @@ pub struct LastFailure {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastAttempt {
     pub worker: WorkerId,
+    /// The build of its worker.
+    #[serde(default, skip_serializing_if = "Build::is_default")]
+    pub build: Build,
     pub started_at: Time,
     pub ended_at: Time,
     #[serde(default = "one", skip_serializing_if = "is_one")]
@@ -300,6 +303,9 @@ pub struct StepState {
     /// For a call, whether an operator kept it although the code has changed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_kept: bool,
+    /// For a call, whether a later build has used its result for other arguments.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_changed: bool,
     /// Its priority, and its progress past its limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flow: Option<Box<super::StepFlow>>,
@@ -358,6 +364,7 @@ impl StepState {
             position: None,
             signal_at: None,
             is_kept: false,
+            has_changed: false,
             flow: None,
             workspace: None,
             sources: BTreeMap::new(),

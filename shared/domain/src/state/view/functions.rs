@@ -48,14 +48,20 @@ impl View {
         let (Some(call), Some(function)) = (&definition.call, &definition.added_by) else {
             return Ok(None);
         };
-        let is_pure = definition.plan.effect_class() == EffectClass::None
-            && definition.plan.approval_request().is_none()
-            && definition.plan.uses.children().is_none()
-            && state.effects == 0;
         let kept_until = self.function(function)?.kept_until;
-        let is_kept =
-            state.is_kept || (is_pure && state.position.is_some_and(|it| it < kept_until));
+        let is_covered = state.position.is_some_and(|it| it < kept_until);
+        let is_kept = state.is_kept || (is_covered && self.may_keep_result(step)?);
         Ok((!is_kept).then_some(&call.fingerprint))
+    }
+
+    /// Returns true for a call whose result can stand for other arguments, because it has no side
+    /// effect and nobody decides about it.
+    pub fn may_keep_result(&self, step: &StepId) -> Result<bool, DecideError> {
+        let (plan, state) = (&self.definition(step)?.plan, self.step(step)?);
+        Ok(plan.effect_class() == EffectClass::None
+            && plan.approval_request().is_none()
+            && plan.uses.children().is_none()
+            && state.effects == 0)
     }
 
     /// Returns the input in a step's definition, including the parts shared with earlier calls.

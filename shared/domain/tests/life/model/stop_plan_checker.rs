@@ -167,14 +167,15 @@ fn assert_final(settled: &SettledItem) {
                 ItemOutcome::Succeeded | ItemOutcome::Failed(_) | ItemOutcome::Cancelled
             )
         }
-        // An undo that a rewind had already started may still finish.
-        PlannedAction::Stays => match settled.item.undo {
-            Some(_) => matches!(
-                settled.outcome,
-                ItemOutcome::Stays | ItemOutcome::Undone | ItemOutcome::LeftByAnswer
-            ),
-            None => settled.outcome == ItemOutcome::Stays,
-        },
+        // An operator may have skipped the failed undo of an earlier rewind.
+        PlannedAction::Stays => {
+            settled.outcome == ItemOutcome::Stays
+                || (settled.outcome == ItemOutcome::LeftByAnswer && settled.item.undo.is_some())
+        }
+        PlannedAction::MayBeUndone => matches!(
+            settled.outcome,
+            ItemOutcome::Stays | ItemOutcome::Undone | ItemOutcome::LeftByAnswer
+        ),
         PlannedAction::Lapses => settled.outcome == ItemOutcome::Lapsed,
         PlannedAction::Runs => matches!(
             settled.outcome,

@@ -1,6 +1,7 @@
 //! Handles the requests of running functions.
 
 mod calls;
+mod trials;
 
 use std::collections::BTreeMap;
 
@@ -8,16 +9,18 @@ use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::commit::batch::claim_keys;
 use standfast_domain::commit::stage::Wake;
-use standfast_domain::error::CommandRejection;
-use standfast_domain::ids::{Principal, StepId, TaskId};
+use standfast_domain::error::{CommandRejection, DecideError};
+use standfast_domain::ids::{Build, Principal, StepId, TaskId};
 use standfast_domain::queries::journal::JournalEntry;
 use standfast_domain::rules::Command;
 use standfast_domain::rules::flow::needs_permit;
-use standfast_domain::rules::functions::{Cleanup, FunctionAction, FunctionRequest};
+use standfast_domain::rules::functions::offers::BuildMatch;
+use standfast_domain::rules::functions::{Cleanup, FunctionAction, FunctionRequest, SdkSupport};
 use standfast_domain::state::record::{ClaimRequestId, Key, Runtime};
 use standfast_domain::state::view::{Attempt, View};
 
 pub use self::calls::{FunctionContext, RawCall};
+pub use self::trials::TrialState;
 use super::{ClaimService, ClaimedAttempt, OutcomeReport, StepClaimRequest, view_error};
 use crate::EngineError;
 use crate::queries::journal;
@@ -54,6 +57,58 @@ pub struct Synced {
     pub delivered: u32,
     /// Set in a cleanup step.
     pub cleanup: Option<Cleanup>,
+    /// The build of the attempt, while it runs.
+    pub build: Build,
+}
+
+impl Synced {
+    /// Describes a function after a request, without its entries and claims.
+    fn of(view: &View, request: &FunctionRequest, suspends: bool) -> Result<Self, DecideError> {
+        let at = &request.at;
+        let (state, function) = (view.step(&at.step)?, view.function(&at.step)?);
+        // A suspension that was turned into a hand-back must not leave the code cached.
+        let is_current = request.received <= function.length
+            && request.recorded as usize <= function.length as usize + function.open.len()
+            && !has_mismatch(view, at)?;
+        let status = match (state.attempt == at.attempt, suspends && is_current) {
+            (true, _) => AttemptStatus::Running,
+            (false, true) => AttemptStatus::Suspended,
+            (false, false) => AttemptStatus::Ended,
+        };
+        Self::new(view, &at.step, &request.sdk, status)
+    }
+
+    fn new(
+        view: &View,
+        step: &StepId,
+        sdk: &SdkSupport,
+        status: AttemptStatus,
+    ) -> Result<Self, DecideError> {
+        let (state, function) = (view.step(step)?, view.function(step)?);
+        let mut run = format!("{}.{}", view.header()?.created_at.0, state.round);
+        if !function.build.is_default() {
+            // Cached code of another build must replay, so that it makes the open calls again.
+            run = format!("{run}.{}", function.build);
+        }
+        Ok(Self {
+            status,
+            run,
+            length: function.length,
+            entries: Vec::new(),
+            open: function.open.clone(),
+            claims: Vec::new(),
+            runtime: sdk.runtime_of(view, step)?,
+            delivered: function.delivered.max(function.replayed),
+            cleanup: Cleanup::of(view, step)?,
+            build: view.claim(step)?.map(|claim| claim.build.clone()).unwrap_or_default(),
+        })
+    }
+}
+
+/// Returns true if an attempt has ended because its build cannot replay the function.
+fn has_mismatch(view: &View, at: &Attempt) -> Result<bool, DecideError> {
+    let last = view.function(&at.step)?.incompatibility.as_ref();
+    Ok(last.is_some_and(|it| it.attempt == at.attempt))
 }
 
 impl ClaimService {
@@ -68,6 +123,7 @@ impl ClaimService {
     ) -> Result<Synced, EngineError> {
         let (at, id, start) = (request.at.clone(), request.claim_request(), request.start.clone());
         let suspends = matches!(request.action, FunctionAction::Suspend(_));
+        let has_raised = matches!(request.action, FunctionAction::Raised(..));
         let mut sent = BTreeMap::new();
         if let FunctionAction::Call(calls) = &request.action {
             sent.extend(calls.iter().map(|it| (it.plan.id.clone(), it.call.fingerprint.clone())));
@@ -85,28 +141,13 @@ impl ClaimService {
             recorded,
             sdk: request.sdk.clone(),
             handlers: request.handlers.clone(),
+            connected: request.connected.clone(),
         };
         let view = self.execute_request(task, request, actor).await?;
-        let state = view.step(&at.step).map_err(view_error)?;
-        let function = view.function(&at.step).map_err(view_error)?;
-        // A suspension that was turned into a hand-back must not leave the code cached.
-        let is_current = from <= function.length
-            && recorded as usize <= function.length as usize + function.open.len();
-        let mut synced = Synced {
-            status: match (state.attempt == at.attempt, suspends && is_current) {
-                (true, _) => AttemptStatus::Running,
-                (false, true) => AttemptStatus::Suspended,
-                (false, false) => AttemptStatus::Ended,
-            },
-            run: format!("{}.{}", view.header().map_err(view_error)?.created_at.0, state.round),
-            length: function.length,
-            entries: Vec::new(),
-            open: function.open.clone(),
-            claims: Vec::new(),
-            runtime: starter.sdk.runtime_of(&view, &at.step).map_err(view_error)?,
-            delivered: function.delivered.max(function.replayed),
-            cleanup: Cleanup::of(&view, &at.step).map_err(view_error)?,
-        };
+        let mut synced = Synced::of(&view, &starter, suspends).map_err(view_error)?;
+        if has_mismatch(&view, &at).map_err(view_error)? {
+            self.after_mismatch(&view, &at.step, has_raised).await?;
+        }
         let (limited, others): (Vec<_>, Vec<_>) =
             starter.start.iter().partition(|step| needs_permit(&view, step));
         let claims = limited.iter().map(|step| self.claim_limited_call(&view, &starter, step));
@@ -118,12 +159,31 @@ impl ClaimService {
             let sent = sent.get(step).map(String::as_str);
             synced.claims.extend(self.claimed_call(view, step.clone(), &id, sent).await?);
         }
-        if from < function.length && synced.status == AttemptStatus::Running {
+        if from < synced.length && synced.status == AttemptStatus::Running {
             let entries =
-                journal::entries(&self.engine, &self.blobs, task, &at.step, from, function.length);
+                journal::entries(&self.engine, &self.blobs, task, &at.step, from, synced.length);
             synced.entries = Box::pin(entries).await?;
         }
         Ok(synced)
+    }
+
+    /// Lets the older build drain, and holds the function if no other build can replay it.
+    #[boxed]
+    async fn after_mismatch(
+        &self,
+        view: &View,
+        step: &StepId,
+        has_raised: bool,
+    ) -> Result<(), EngineError> {
+        let function = view.function(step).map_err(view_error)?;
+        let failed = function.incompatibility.as_ref().map(|it| &it.build);
+        // Code that raises an error may be broken, and must not get all new tasks.
+        if let Some(failed) = failed.filter(|it| **it != function.build && !has_raised) {
+            self.registry.note_conflict(failed, &function.build).await?;
+        }
+        let connected = self.registry.load_builds().await?;
+        let request = BuildMatch { step: step.clone(), connected, follows_mismatch: true };
+        self.registry.match_builds(view.task(), request).await
     }
 
     async fn execute_request(
@@ -134,9 +194,9 @@ impl ClaimService {
     ) -> Result<View, EngineError> {
         let execute = |request: FunctionRequest| {
             let function = || request.at.step.clone();
-            let mut wants = vec![Key::Header, Key::Step(function())];
+            let mut wants = vec![Key::Header, Key::Step(function()), Key::Claim(function())];
             if !request.start.is_empty() {
-                wants.extend([Key::Gate, Key::Claim(function()), Key::Definition(function())]);
+                wants.extend([Key::Gate, Key::Definition(function())]);
             }
             self.engine.execute(task, Command::Function(Box::new(request)), actor.clone(), wants)
         };
@@ -169,7 +229,7 @@ impl ClaimService {
                 worker: function.worker.clone(),
                 principal: function.principal.clone(),
                 length: function.length,
-                handlers: request.handlers.clone(),
+                handlers: request.handlers_of(function),
                 request: Some(request.claim_request()),
             };
             match self.store_claim(&claim_request).await {
@@ -200,16 +260,7 @@ impl ClaimService {
         let has_input = call.map(|call| call.fingerprint.as_str()) == sent_fingerprint
             && view.step(&step).map_err(view_error)?.input_key(&step).is_none();
         let records = view.subset(claim_keys(&step));
-        let claim_request = StepClaimRequest {
-            task: view.task().clone(),
-            step,
-            attempt: None,
-            worker: claim.worker.clone(),
-            principal: claim.principal.clone(),
-            length: claim.length,
-            handlers: None,
-            request: None,
-        };
+        let claim_request = StepClaimRequest::of(view.task(), &step, claim);
         Ok(Some(match has_input {
             true => ClaimedAttempt {
                 with: Value::Null,

@@ -8,7 +8,7 @@ use async_recursion::async_recursion as boxed;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use standfast_domain::commit::{CommitId, Scope};
-use standfast_domain::ids::{HandlerName, Queue, WorkerId};
+use standfast_domain::ids::{Build, HandlerName, Queue, WorkerId};
 use standfast_domain::plan::Fault;
 use standfast_domain::plan::definition::{Definitions, HandlerDefinition};
 use standfast_domain::plan::read::{QUEUE_DEFAULT, read_definition};
@@ -55,6 +55,7 @@ pub struct Definer {
     pub defined: BTreeMap<String, DefinedHandler>,
     /// The ceiling of its token.
     pub ceiling: Arc<Ceiling>,
+    pub build: Build,
 }
 
 /// A handler on one queue.
@@ -66,6 +67,9 @@ struct Served {
     /// Whether its worker's token also allowed the handler's first queue.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     may_replace_first: bool,
+    /// The build that has defined it.
+    #[serde(default, skip_serializing_if = "Build::is_default")]
+    build: Build,
 }
 
 impl Definer {
@@ -84,8 +88,14 @@ impl Definer {
         self.ceiling.queues.as_ref().is_none_or(|allowed| allowed.contains(queue))
     }
 
-    /// Returns the queues of a handler after this worker has defined it on its own.
-    fn update(&self, name: &str, mut all: Vec<Served>) -> Vec<Served> {
+    /// Returns the queues of a handler after this worker has defined it on its own, except where
+    /// it `keeps` the stored definition.
+    fn update(
+        &self,
+        name: &str,
+        mut all: Vec<Served>,
+        keeps: impl Fn(&Served) -> bool,
+    ) -> Vec<Served> {
         let handler = self.defined.get(name);
         let named = handler.and_then(|it| it.definition.queue()).filter(|it| self.may_serve(it));
         let usual = named.or_else(|| self.queues.iter().find(|it| it.as_str() == QUEUE_DEFAULT));
@@ -97,10 +107,12 @@ impl Definer {
                 queue: queue.clone(),
                 options: handler.map(|it| it.options.clone()),
                 may_replace_first: may_serve_first && Some(queue) == usual,
+                build: self.build.clone(),
             };
             match all.iter_mut().find(|it| it.queue == *queue) {
                 // The worker names this queue without serving it, so its own workers know better.
                 Some(_) if !self.queues.contains(queue) => {}
+                Some(known) if keeps(known) => {}
                 Some(known) => *known = served,
                 None => all.push(served),
             }
@@ -147,7 +159,12 @@ fn decode(bytes: &[u8]) -> Option<Vec<Served>> {
         Some(_) => Options::Step(record),
         None => Options::Function(record),
     };
-    Some(vec![Served { queue: queue.ok()?, options: Some(options), may_replace_first: false }])
+    Some(vec![Served {
+        queue: queue.ok()?,
+        options: Some(options),
+        may_replace_first: false,
+        build: Build::default(),
+    }])
 }
 
 impl WorkerRegistry {
@@ -198,16 +215,44 @@ impl WorkerRegistry {
         Ok(())
     }
 
-    /// Stores a worker's definitions for its queues. On each, the worker that connected last wins.
-    #[boxed]
+    /// Stores a worker's definitions for its queues. On each, the newest connected build wins, and
+    /// within a build the worker that connected last.
     pub async fn define(&self, definer: &Definer) -> Result<(), EngineError> {
+        self.store_definitions(definer, false).await
+    }
+
+    /// Replaces the definitions of other builds that are older or have left.
+    pub async fn redefine(&self, definer: &Definer) -> Result<(), EngineError> {
+        self.store_definitions(definer, true).await
+    }
+
+    #[boxed]
+    async fn store_definitions(
+        &self,
+        definer: &Definer,
+        keeps_own: bool,
+    ) -> Result<(), EngineError> {
+        let own = (self.register_build(&definer.build).await?.first_seen, &definer.build);
         let names = Vec::from_iter(definer.handlers.iter().map(ToString::to_string));
         for names in names.chunks(BATCH_MAX) {
             let stored: Result<(), EngineError> = retry_on_conflict(|| async {
                 let (mut commit, mut has_changed) =
                     (self.engine.new_commit(Scope::Installation), false);
-                for (name, (before, version)) in names.iter().zip(self.read_served(names).await?) {
-                    let after = definer.update(name, before.clone());
+                let stored = self.read_served(names).await?;
+                let connected =
+                    match stored.iter().flat_map(|it| &it.0).all(|it| it.build == *own.1) {
+                        true => Arc::default(),
+                        false => self.load_builds().await?,
+                    };
+                let is_newer = |build: &Build| {
+                    connected.record(build).is_some_and(|it| (it.first_seen, build) > own)
+                };
+                for (name, (before, version)) in names.iter().zip(stored) {
+                    let handler = HandlerName::new(name).expect("it was one before");
+                    let after = definer.update(name, before.clone(), |known| {
+                        (keeps_own && known.build == definer.build)
+                            || connected.on(&known.queue, &handler).any(is_newer)
+                    });
                     if after != before {
                         commit =
                             commit.guard(field(name), version).put(field(name), encode(&after));

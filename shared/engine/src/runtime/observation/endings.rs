@@ -62,7 +62,7 @@ impl<'a> EndedAttempt<'a> {
             Change::AttemptFailed { step, attempt, worker, started_at, charged, .. } => {
                 (step, attempt, worker, started_at, if *charged { "failed" } else { "interrupted" })
             }
-            Change::FunctionSuspended(Suspension { step, attempt, worker, started_at }) => {
+            Change::FunctionSuspended(Suspension { step, attempt, worker, started_at, .. }) => {
                 (step, attempt, worker, started_at, "suspended")
             }
             _ => return None,

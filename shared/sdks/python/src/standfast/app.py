@@ -78,11 +78,18 @@ class App:
     """A set of tasks and steps. It connects on first use.
 
     `url` and `token` have the same defaults as for `Client`. `queue` is the tasks' default queue.
+    `build` names the version of the code, as for `Worker`.
     """
 
     def __init__(
-        self, url: str | None = None, token: str | None = None, *, queue: str = "default"
+        self,
+        url: str | None = None,
+        token: str | None = None,
+        *,
+        queue: str = "default",
+        build: str | None = None,
     ) -> None:
+        self._build = build
         self._url, self._token, self._queue = url, token, queue
         self._handlers: dict[str, StepHandler] = {}
         self._middleware: list[Layer] = []
@@ -146,6 +153,7 @@ class App:
         name: str | None = None,
         cron: str | ScheduleOptions | None = None,
         acceptance: AcceptanceOptions | None = None,
+        pinned: bool = False,
         **options: Unpack[TaskOptions],
     ) -> _TaskDecorator: ...
 
@@ -157,6 +165,7 @@ class App:
         name: str | None = None,
         cron: Any = None,
         acceptance: Any = None,
+        pinned: bool = False,
         **options: Any,
     ) -> Any:
         """Defines a task: a function that survives restarts by replaying its calls' results.
@@ -167,7 +176,11 @@ class App:
         Removing `cron` does not delete the schedule.
 
         With `acceptance`, the task completes only with an accepted result. See `propose`.
+
+        With `pinned`, each run stays on the build that has started it, even if another could
+        replay it.
         """
+        check_flag("pinned", pinned)
 
         def define(function: Callable[P, R]) -> Task[P, R]:
             function = _undecorated_method(function)
@@ -182,6 +195,7 @@ class App:
                 if acceptance is None
                 else AcceptingHandler(function, name, defaults, Acceptance.of(acceptance))
             )
+            handler.is_pinned = pinned
             handler.injected = injected_parameters(handler.signature.parameters.values())
             task: Task[P, R] = Task(self, handler, defaults)
             schedule = None if cron is None else _schedule(handler, cron)
@@ -225,7 +239,7 @@ class App:
         queues = [handler.queue or "default" for handler in self._handlers.values()]
         given: dict[str, Any] = {"queues": [self._queue, *queues], **options}
         cache = Cache(given.pop("cache_size", CACHE_SIZE), given.pop("cache_bytes", CACHE_BYTES))
-        worker = Worker(self._url, self._token, **given)
+        worker = Worker(self._url, self._token, build=self._build, **given)
         worker._handlers.update(self._handlers)
         worker._cache = cache
         if self._schedules:

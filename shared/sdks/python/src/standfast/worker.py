@@ -23,6 +23,7 @@ from ._handlers import Handler
 from ._transport.endpoint import DEFAULT_URL, Target
 from ._transport.loops import Mailbox, new_loop, settle
 from ._transport.session import Session
+from ._worker.build import chosen_build, source_digest
 from ._worker.invocation import Executor
 from ._worker.link import Link
 from ._worker.log_capture import wrap_logging
@@ -41,6 +42,8 @@ class Worker:
 
     `url` and `token` have the same defaults as for `Client`. The token needs the `worker` role.
     With `capture_logs`, the `logging` output of each handler is stored in its attempt's log.
+    `build` names the version of the code. The default is `STANDFAST_BUILD`, or else a digest of
+    the project's source files.
     """
 
     def __init__(
@@ -52,6 +55,7 @@ class Worker:
         concurrency: int = 8,
         grace: float = GRACE_SECONDS,
         capture_logs: bool = True,
+        build: str | None = None,
     ) -> None:
         if not isinstance(concurrency, int) or concurrency < 1:
             raise ValueError(f"`concurrency` must be an integer of at least 1, not {concurrency!r}")
@@ -60,6 +64,7 @@ class Worker:
         self._queues = list(dict.fromkeys(names)) or ["default"]
         self._concurrency, self._grace = concurrency, float(grace)
         self._captures_logs = capture_logs
+        self._build = chosen_build(build)
         self._handlers: dict[str, Handler] = {}
         self._cache = Cache()
         self._schedules: DeclaredSchedules | None = None
@@ -156,6 +161,7 @@ class Worker:
             raise RuntimeError(
                 'with multiprocessing, run the worker under `if __name__ == "__main__":`'
             )
+        self._build = self._build or source_digest(self._handlers.values())
         self._is_running = True
         wrap_logging()
         executor, finished = Executor(loop), loop.create_future()
@@ -186,6 +192,7 @@ class Worker:
         # The ID is chosen here, so processes forked from one `Worker` each have their own.
         link = Link(f"py-{uuid.uuid4().hex}", session, mailbox, executor, self._concurrency)
         link.captures_logs, link.is_stopped = self._captures_logs, lambda: self._is_stopped
+        link.build = self._build
         try:
             runner = Runner(link, self._handlers, self._queues, self._cache, self._schedules)
             self._active = mailbox, runner

@@ -3,6 +3,7 @@
 import type { Activity } from "./activity.js";
 import { type Base, Call, type CallSpec, type Receiver } from "./call.js";
 import { digestCaptures, shortDigest } from "./captures.js";
+import { ChangedCalls } from "./changes.js";
 import type { CallIds } from "./identity.js";
 import { currentBranch } from "./promises.js";
 import type { Description, JournalEntry } from "./protocol.js";
@@ -37,6 +38,7 @@ export class Calls {
   /** The calls that may ask for an approval. */
   readonly approvals = new Set<Call>();
   readonly recorded = new RecordedCalls();
+  readonly changes = new ChangedCalls();
 
   /** The entries without a fingerprint whose calls the code has not made. */
   private readonly kept = new Map<string, { entry: JournalEntry; position: number }>();
@@ -74,6 +76,7 @@ export class Calls {
   /** Notes an entry, or an open call if there is no `position`. */
   note(id: string, description: Description | JournalEntry, position?: number): void {
     const call = this.pending.get(id);
+    this.changes.note(id, description);
     if (call) call.isRecorded = true;
     else if (position === undefined || description.fingerprint) this.recorded.add(id, description);
     else this.kept.set(id, { entry: description as JournalEntry, position });
@@ -137,7 +140,7 @@ export class Calls {
 
   settle(call: Call, entry: JournalEntry): void {
     const { base } = call;
-    if (base && entry.fingerprint && this.sharesArguments) this.addBase(base);
+    if (base && entry.fingerprint === call.fingerprint && this.sharesArguments) this.addBase(base);
     this.remove(call);
     call.receiver.settle(entry);
   }
@@ -185,6 +188,8 @@ export class Calls {
     const kept = this.kept.get(id);
     call.id = id;
     call.isRecorded = this.recorded.delete(id) !== undefined || this.kept.delete(id);
+    if (call.isRecorded) this.changes.acceptOpen(call);
+    else this.changes.checkNew(call);
     this.ids.take(id);
     this.unmatched.delete(call);
     this.pending.set(id, call);

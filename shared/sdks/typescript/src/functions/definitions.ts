@@ -55,6 +55,8 @@ export interface TaskDefinitionOptions<Output = never> extends TaskOptions {
    * the task's name when it starts. Removing this option does not delete the schedule.
    */
   cron?: string | ScheduleOptions;
+  /** Keeps each run on the build that has started it, even if another could replay it. */
+  pinned?: boolean;
 }
 
 /** The options of a child task. */
@@ -139,6 +141,7 @@ export interface TaskDefinition<Input = never, Output = unknown> {
   readonly name: string;
   readonly options: TaskOptions;
   readonly schedule?: ScheduleOptions | undefined;
+  readonly isPinned?: boolean;
   readonly contract?: Contract;
   readonly body: TaskBody<Input, Output>;
   /** The steps and tasks of its app, by name. */
@@ -199,15 +202,16 @@ export function splitContract<Options extends ValueOptions<Schema | undefined, O
   return { contract: { name, input, output }, rest };
 }
 
-/** Separates a task's schedule from the options of its runs. */
+/** Separates a task's schedule and pinning from the options of its runs. */
 export function splitSchedule(
   all: TaskDefinitionOptions,
-): Pick<TaskDefinition, "options" | "schedule"> {
-  checkOptions(all, [...TASK_OPTIONS, ...VALUE_OPTIONS, "cron", "acceptance"]);
-  const { cron, acceptance: _, ...options } = all;
+): Pick<TaskDefinition, "options" | "schedule" | "isPinned"> {
+  checkOptions(all, [...TASK_OPTIONS, ...VALUE_OPTIONS, "cron", "acceptance", "pinned"]);
+  const { cron, acceptance: _, pinned = false, ...options } = all;
+  if (typeof pinned !== "boolean") throw new TypeError("pinned: expected true or false");
   const schedule = typeof cron === "string" ? { cron } : cron;
   if (schedule !== undefined) checkOptions(schedule, SCHEDULE_OPTIONS);
-  return { options, schedule };
+  return { options, schedule, isPinned: pinned };
 }
 
 export function taskFields(options: TaskOptions): Record<string, unknown> {

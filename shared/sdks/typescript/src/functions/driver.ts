@@ -2,9 +2,9 @@
 
 import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 import { decode } from "../codec.js";
-import { Permanent } from "../errors.js";
 import type { Handler } from "../handler.js";
 import type { Schemas } from "../types.js";
+import { describe } from "../worker/diagnostics.js";
 import { runOutsideScope } from "../worker/process-guard.js";
 import type { Call } from "./call.js";
 import type { Cleanup } from "./cleanup.js";
@@ -196,6 +196,14 @@ export class Driver implements Runner {
     if (this.isActive) return this.letCodeRun();
     execution.review();
     const { ending, calls, cleanup } = execution;
+    const { inserted } = calls.changes;
+    if (inserted) return this.reportMismatch(inserted.id, inserted);
+    const unmade = ending && "error" in ending && this.callOfOtherBuild();
+    if (unmade) {
+      console.warn(`standfast: ${execution.task}: replay threw before ${unmade}:`, ending.error);
+      const { type, message } = describe(ending.error);
+      return this.sync({ missing: unmade, error: `${type}: ${message}` });
+    }
     if (ending && ("error" in ending || cleanup)) return this.flush(ending) ?? this.leave(ending);
     if (host.signal.aborted) return this.stop();
     if (this.isActive || execution.followRaces()) return undefined;
@@ -217,6 +225,8 @@ export class Driver implements Runner {
     if (this.isBehind || this.completions.size > 0) return this.sync({});
     if (calls.unmatched.size > 0) return this.matchOpenCalls();
     stalledReplays.delete(this);
+    const changed = cleanup ? [] : calls.changes.unreported.splice(0, BATCH_MAX);
+    if (changed.length > 0) return this.sync({ changed });
     const cancelling = this.cancel();
     if (cancelling) return cancelling;
     if (host.isDraining && calls.unsent.size + calls.inline.size > 0) {
@@ -224,6 +234,15 @@ export class Driver implements Runner {
       return this.persistTimers() ?? this.leave("handed_over");
     }
     return this.send() ?? (ending ? this.finish(ending) : this.wait());
+  }
+
+  /** Returns a call that the code has not made, although another build has. */
+  private callOfOtherBuild(): string | undefined {
+    const { calls, cleanup, expected } = this.execution;
+    if (cleanup || this.host.signal.aborted) return undefined;
+    const isMade = (id: string) =>
+      [...calls.unmatched].some((it) => calls.recorded.resembles(id, it));
+    return [...expected].find((id) => calls.changes.isOfOtherBuild(id) && !isMade(id));
   }
 
   private leave(exit: Exit): undefined {
@@ -301,7 +320,9 @@ export class Driver implements Runner {
     } else {
       const call = execution.pending.get(entry.step);
       if (entry.fingerprint && entry.fingerprint !== call?.fingerprint) {
-        return call ? this.reportMismatch(entry.step, call) : this.awaitCall(entry.step);
+        if (!call) return this.awaitCall(entry.step);
+        const isKept = execution.calls.changes.accept(entry, call);
+        if (!isKept) return this.reportMismatch(entry.step, call);
       }
       execution.deliver(entry);
     }
@@ -371,13 +392,8 @@ export class Driver implements Runner {
 
   private async reportMismatch(id: string, changed?: Call): Promise<void> {
     const { cleanup, runtime } = this.execution;
-    if (cleanup) {
-      const problem = changed ? "changed on replay" : "is recorded, but the code did not make it";
-      throw new Permanent(
-        `the cleanup cannot run: call ${id} ${problem}. The code has changed or is not deterministic`,
-      );
-    }
-    await this.sync(changed ? { calls: [changed.message(runtime)] } : { missing: id });
+    // A cleanup step may not send the calls of its function.
+    await this.sync(changed && !cleanup ? { calls: [changed.message(runtime)] } : { missing: id });
     if (!this.exit) throw new Error("the journal changed during replay");
   }
 
@@ -551,6 +567,7 @@ export class Driver implements Runner {
       recorded,
       runtime: RUNTIME,
       cleanup,
+      ...(this.definition.isPinned && { pinned: true }),
       ...request,
     });
     if (request.describe) {

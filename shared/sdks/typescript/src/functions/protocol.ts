@@ -48,12 +48,17 @@ export interface SyncRequest {
   runtime: number;
   /** The names of the app's cleanup steps. */
   cleanup: string[];
+  pinned?: true;
   calls?: CallMessage[];
   start?: string[];
   cancel?: string[];
   close?: true;
   suspend?: true;
   missing?: string;
+  /** With `missing`: the error that the code threw instead. */
+  error?: string;
+  /** The entries with `may_differ` that the code has received for other arguments. */
+  changed?: string[];
   describe?: true;
 }
 
@@ -79,6 +84,10 @@ export interface Description {
   /** Absent once an operator has answered `keep`. */
   fingerprint?: string | undefined;
   hint?: string | undefined;
+  /** The build that made the call, unless it is this one. */
+  other_build?: string | undefined;
+  /** Whether the code may receive it although the call's arguments have changed. */
+  may_differ?: boolean | undefined;
 }
 
 /** What a cleanup step unwinds. Its journal starts with the first `at` entries of `function`. */

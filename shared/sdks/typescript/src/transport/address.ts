@@ -63,6 +63,9 @@ export class Locator {
   }
 
   private async find(): Promise<Endpoint> {
+    // `standfast check` must reach a worker that has the production URL in its code.
+    const { STANDFAST_CHECK_URL: checkUrl, STANDFAST_CHECK_TOKEN: checkToken } = process.env;
+    if (checkUrl) return endpointOf(checkUrl, checkToken);
     if (!this.folder) {
       // A program may load its environment after it has created a client.
       this.url ||= process.env.STANDFAST_URL;

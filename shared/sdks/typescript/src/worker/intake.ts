@@ -30,6 +30,8 @@ export class Intake {
   private readonly stopping = new AbortController();
   /** Aborted when shutdown no longer waits for an unresponsive API. */
   private readonly abandoning = new AbortController();
+  /** `undefined` if the server predates builds. */
+  private build: string | undefined;
   private isAnnounced = false;
   private hasWarned = false;
   private turn = 0;
@@ -40,7 +42,8 @@ export class Intake {
   ) {}
 
   /** Obtains claims until `stop` is called. Throws if the API rejects the worker. */
-  async run(): Promise<void> {
+  async run(build: string): Promise<void> {
+    this.build = build;
     const { signal } = this.stopping;
     let failures = 0;
     try {
@@ -156,7 +159,7 @@ export class Intake {
   private claimRequest(deadline: number): object {
     const { pool, queues } = this;
     const wait_ms = Math.min(CLAIM_MS, Math.max(0, Math.ceil(deadline - performance.now())));
-    const request = { worker: pool.id, handlers: pool.names, wait_ms };
+    const request = { worker: pool.id, build: this.build, handlers: pool.names, wait_ms };
     if (queues.length === 1) return { ...request, queue: queues[0] };
     if (!pool.isOldServer) return { ...request, queues };
     return { ...request, queue: queues[this.turn++ % queues.length], wait_ms: TURN_MS };
@@ -189,9 +192,10 @@ export class Intake {
       if (announced.websocket) pool.isOldServer = false;
       return announced;
     } catch (error) {
-      // Older servers reject `host` and `pid`.
+      // Older servers reject `host`, `pid` and `build`.
       if (pool.isOldServer || !(error instanceof ApiError && error.status === 422)) throw error;
       pool.isOldServer = true;
+      this.build = undefined;
       return this.announce(leaving, signal);
     }
   }
@@ -208,6 +212,7 @@ export class Intake {
       leaving,
       ...(defaults.length > 0 && { functions: Object.fromEntries(defaults) }),
       ...(stepDefaults.size > 0 && { steps: Object.fromEntries(stepDefaults) }),
+      ...(this.build && { build: this.build }),
       ...(!isOldServer && { host: hostname(), pid: process.pid }),
     };
   }

@@ -7,6 +7,7 @@ import { SETTINGS } from "../machine/types.js";
 import type { Address } from "../transport/address.js";
 import { Http } from "../transport/http.js";
 import { TIMER_MS_MAX } from "../transport/retry.js";
+import { chosenBuild, Sources } from "./build.js";
 import { captureConsole } from "./console.js";
 import { Intake } from "./intake.js";
 import { Pool } from "./pool.js";
@@ -36,6 +37,11 @@ export interface WorkerOptions extends Address {
   captureLogs?: boolean;
   /** Bounds the suspended functions kept in memory. Others are replayed when they resume. */
   cache?: CacheLimits;
+  /**
+   * Names the version of the code. The default is `STANDFAST_BUILD`, or else a digest of the files
+   * that define the tasks and steps, and of those that they import by a relative path.
+   */
+  build?: string | undefined;
 }
 
 export interface ServeOptions {
@@ -45,6 +51,9 @@ export interface ServeOptions {
 
 /** Runs handlers. Does not connect until `run` or `serve` is called. */
 export class Worker {
+  /** @internal */
+  readonly sources = new Sources();
+  private readonly build: string | undefined;
   private readonly pool: Pool;
   private readonly intake: Intake;
   private readonly graceMs: number;
@@ -59,6 +68,7 @@ export class Worker {
       throw new RangeError("concurrency must be at least 1, and an integer");
     }
     if (queues.length === 0) throw new RangeError("queues: expected at least one queue name");
+    this.build = chosenBuild(options.build);
     this.pool = new Pool(new Http(options), slots, options.cache);
     this.intake = new Intake(this.pool, [...new Set(queues)]);
     this.graceMs = Math.min(options.graceMs ?? GRACE_MS, TIMER_MS_MAX);
@@ -88,6 +98,7 @@ export class Worker {
       );
     }
     this.pool.handlers.set(name, run);
+    this.sources.add(run, this.handler);
     const defaults = typeof first === "string" ? {} : stepDefaults(first);
     if (Object.keys(defaults).length > 0) this.pool.stepDefaults.set(name, defaults);
     return this;
@@ -100,6 +111,7 @@ export class Worker {
   task(definition: TaskDefinition, owner?: Address): this {
     const { name, schedule } = definition;
     this.pool.functions.definitions.set(name, definition);
+    this.sources.add(definition.contract?.body ?? definition.body, this.task);
     if (schedule)
       this.intake.schedules.add(name, schedule, owner ? new Http(owner) : this.pool.http);
     return this;
@@ -152,7 +164,7 @@ export class Worker {
     if (this.isGuarded ?? ownsProcess) releases.push(guardProcess(() => pool.attempts.size > 0));
     if (this.capturesLogs) releases.push(captureConsole());
     try {
-      await this.intake.run();
+      await this.intake.run(this.build ?? this.sources.digest());
     } finally {
       if (pool.state === "working" && pool.attempts.size > 0) this.stop();
       await pool.until(() => pool.attempts.size === 0);

@@ -39,9 +39,9 @@ pub(crate) async fn page(
     let found = found.ok_or_else(|| ApiError::invalid(format!("`{step}` is not a function")))?;
     let mut page = JournalPage::default();
     (page.function, page.input, page.length) = (found.function, found.input, found.length);
-    page.entries = found.entries.into_iter().map(views::journal::entry).collect();
+    page.entries = found.entries.into_iter().map(|it| views::journal::entry(it, None)).collect();
     page.open = found.open.iter().map(|call| call.step.to_string()).collect();
-    page.described = views::journal::described(found.open);
+    page.described = views::journal::described(found.open, None);
     page.runtime = found.runtime.0;
     Ok(Json(page))
 }

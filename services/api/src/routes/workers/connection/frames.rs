@@ -27,6 +27,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One line from a worker.
+#[expect(clippy::large_enum_variant, reason = "nearly every line is a message")]
 pub(super) enum Incoming {
     Message(WorkerMessage),
     /// An invalid request gets an error response. Any other invalid message ends the connection.

@@ -64,6 +64,7 @@ impl Pinger<'_> {
 /// Renews the worker's announcement for as long as its token permits it.
 async fn keep_announced(session: &Session, mut caller: Authorized<required::Work>) -> ApiError {
     let (mut announced, mut announced_at) = (None, Instant::now());
+    let mut builds = None;
     loop {
         sleep(CHECK_INTERVAL).await;
         let checked = async {
@@ -74,6 +75,11 @@ async fn keep_announced(session: &Session, mut caller: Authorized<required::Work
             if session.is_serving() && (is_due || load != announced) {
                 session.registration.announce(&session.api, load).await?;
                 (announced, announced_at) = (load, Instant::now());
+            }
+            let connected = session.api.registry().connected_builds().await?;
+            if session.is_serving() && (is_due || builds.as_ref() != Some(&connected)) {
+                session.registration.redefine_functions(&session.api).await?;
+                builds = Some(connected);
             }
             Ok::<(), ApiError>(())
         };

@@ -13,10 +13,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::edits::Edits;
 use super::sources::Selection;
-use super::worker_process::WorkerProcess;
 use crate::failure::CliError;
 use crate::output;
 use crate::wiring::endpoint::Endpoint;
+use crate::wiring::worker_process::{WorkerProcess, connect_to};
 
 /// The delay after a first crash. It doubles with each further one.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
@@ -134,19 +134,8 @@ impl Supervisor {
 
     fn command(&self, server: &Endpoint) -> Command {
         let mut command = Command::new(&self.program);
-        // These replace inherited values, which may point to a production server.
         command.args(&self.arguments).env("STANDFAST_DATA", &self.data);
-        command.env("STANDFAST_URL", &server.url).env("STANDFAST_TOKEN", &server.token);
-        if env::var_os("PYTHONUNBUFFERED").is_none() {
-            command.env("PYTHONUNBUFFERED", "1");
-        }
-        // A proxy could not reach the server, and must not see its token.
-        let direct = match env::var("no_proxy").or_else(|_| env::var("NO_PROXY")) {
-            Ok(hosts) if hosts == "*" => hosts,
-            Ok(hosts) if !hosts.is_empty() => format!("{hosts},127.0.0.1"),
-            Ok(_) | Err(_) => "127.0.0.1".to_owned(),
-        };
-        command.env("no_proxy", &direct).env("NO_PROXY", &direct);
+        connect_to(&mut command, &server.url, &server.token);
         command
     }
 }

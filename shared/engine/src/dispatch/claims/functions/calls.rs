@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{HandlerName, Queue, StepId, TaskId};
 use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
+use standfast_domain::plan::definition::Definitions;
 use standfast_domain::plan::read::{CallSite, read_call, read_checkpoint};
 use standfast_domain::plan::{Fault, StepPlan, Uses, nested_steps};
 use standfast_domain::rules::functions::NewCall;
@@ -49,6 +50,21 @@ impl FunctionContext {
     /// Returns the function's queue.
     pub fn queue(&self) -> &Queue {
         &self.queue
+    }
+
+    /// Parses a call only to compare it with its record. Nothing is validated or registered.
+    pub fn read_for_trial(
+        &self,
+        RawCall { step, call, extends }: RawCall,
+    ) -> Result<NewCall, EngineError> {
+        let id = call_id(&step["id"], &self.steps.by)?;
+        let delta = extends.map(|extends| delta(extends, &step, &call));
+        let site = CallSite { queue: Some(&self.queue), is_inline: call.kind == CallKind::Inline };
+        let plan = match call.kind {
+            CallKind::Value => value_step(id, step, self)?,
+            _ => read_call(&step, id, &site, &Definitions::NONE).0,
+        };
+        Ok(NewCall { plan, templated: false, call, delta })
     }
 
     /// Keeps the queue and labels of a function that starts itself. Older SDKs continue that way.
@@ -110,12 +126,7 @@ impl ClaimService {
         if is_inline {
             check_inline(&step, is_built_in, context).map_err(|why| invalid(id.as_str(), why))?;
         }
-        let mut delta = extends.map(|(base, shared)| Delta {
-            base,
-            shared,
-            args: step["args"].clone(),
-            fingerprint: call.fingerprint.clone(),
-        });
+        let mut delta = extends.map(|extends| delta(extends, &step, &call));
         // Built-in steps are validated, and their effects classified, by their whole input.
         if let Some(delta) = delta.take_if(|_| is_built_in || step.get("with").is_some()) {
             step["args"] =
@@ -145,6 +156,11 @@ impl ClaimService {
         self.engine.register_queues_of(steps).await?;
         Ok(NewCall { plan, templated, call, delta })
     }
+}
+
+fn delta(extends: (StepId, BTreeMap<String, Option<usize>>), step: &Value, call: &Call) -> Delta {
+    let (base, shared) = extends;
+    Delta { base, shared, args: step["args"].clone(), fingerprint: call.fingerprint.clone() }
 }
 
 /// Parses a call's ID. A cleanup step prefixes the IDs of its calls with its own, which no plan

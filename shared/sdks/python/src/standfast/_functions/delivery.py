@@ -6,8 +6,10 @@ Each method does at most one thing that the code can notice, so that it is idle 
 from __future__ import annotations
 
 import logging
+from typing import NoReturn
 
 from ..types import Json
+from .calls import Call
 from .cleanup import Cleanup
 from .events import Event, Job, Key, own_kind
 from .execution import Execution
@@ -79,11 +81,32 @@ class Delivery:
         else:
             if not call and (call := code.replay.find_changed(record)):
                 code.match(record, call)
-            if error := code.unexpected_error():
-                task = code.attempt.claim["task"]
-                message = "the replay of task %s raised this before it failed to repeat %s"
-                log.warning(message, task, id, exc_info=error)
-            raise Mismatch(id, {"calls": [call.message()]} if call and not code.cleanup else None)
+            if not call or not code.replay.changes.accept(entry, call):
+                if error := code.unexpected_error():
+                    self._warn(id, error)
+                self.report(id, call)
+            code.deliver()
+            self._pacing.progressed()
+
+    def _warn(self, id: str, error: BaseException) -> None:
+        message = "the replay of task %s raised this before it failed to repeat %s"
+        log.warning(message, self.code.attempt.claim["task"], id, exc_info=error)
+
+    def report(self, id: str, changed: Call | None) -> NoReturn:
+        # A cleanup step may not send the calls of its function.
+        if changed and not self.code.cleanup:
+            raise Mismatch(id, {"calls": [changed.message()]})
+        raise Mismatch(id)
+
+    def check_failure(self, error: BaseException) -> None:
+        """Reports an exception as a mismatch if another build has got further without it."""
+        code = self.code
+        unmade = code.history() & code.replay.changes.of_other_builds
+        records = (code.replay.records[id] for id in code.replay.records if id in unmade)
+        id = next((record.id for record in records if record.fingerprint), None)
+        if id and not code.cleanup and not code.attempt.cancelled:
+            self._warn(id, error)
+            raise Mismatch(id, {"missing": id, "error": f"{type(error).__name__}: {error}"[:200]})
 
     async def _deliver_own(self, entry: Json) -> None:
         """Handles the entry of a native timer or of a record of events."""
@@ -119,6 +142,7 @@ class Delivery:
                 if await self._pacing.wait_for_code(is_stuck=True):
                     return
                 code.match(record, call)
+                replay.changes.accept_open(call)
         for call in list(replay.unmatched):
             code.release(call)
         while replay.timers:

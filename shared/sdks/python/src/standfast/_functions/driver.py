@@ -209,7 +209,10 @@ class Driver:
             pass
         elif self._ended:
             self._collect()
+        elif inserted := code.replay.changes.inserted:
+            self._delivery.report(inserted.id, inserted)
         elif code.returned and code.returned.error:
+            self._delivery.check_failure(code.returned.error)
             self._delivery.match_records()  # To cancel a call whose timeout has ended the code.
             if code.cancelled:
                 await self._cancel()
@@ -228,6 +231,9 @@ class Driver:
             await self._sync({})
         elif code.is_catching_up or code.replay.unmatched:
             await self._delivery.match_open_calls()
+        elif (changed := code.replay.changes.unreported) and not code.cleanup:
+            await self._sync({"changed": changed[:BATCH_CALLS_MAX]})
+            del changed[:BATCH_CALLS_MAX]
         elif event := self._due_event():
             self._fire(event)
         elif code.cancelled:
@@ -278,7 +284,8 @@ class Driver:
             call = code.calls[id]
             if call.binding:
                 call.binding.attempt_ended()
-            if response.get("position") == code.received:
+            # Only the journal has the fingerprint of a call whose arguments have changed.
+            if response.get("position") == code.received and id not in code.replay.ids:
                 entry = {"step": id, "status": "succeeded", "fingerprint": call.fingerprint}
                 code.receive({**entry, "output": response.get("output")})
             else:
@@ -442,6 +449,8 @@ class Driver:
         code = self.code
         request["from"], request["recorded"] = code.received, code.recorded
         request["runtime"], request["cleanup"] = RUNTIME, self._cleanup_steps
+        if self._definition.is_pinned:
+            request["pinned"] = True
         if local:
             request["start"] = list(local)
         response = await self._host.sync(request, local or {})

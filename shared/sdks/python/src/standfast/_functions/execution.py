@@ -286,6 +286,7 @@ class Execution(Scheduler):
 
     def _add_new(self, call: Call) -> None:
         self.replay.check_swap(call)
+        self.replay.changes.check_new(call)
         if call.id in self.replay.ids:
             spare = self._spare_ids.get(call.stem)
             call.id = spare.popleft() if spare else self.unused_id(call.path)
@@ -346,7 +347,7 @@ class Execution(Scheduler):
         elif self._is_signal(call):
             self.signals.settle(call, entry)
         else:
-            if call.can_share and entry.get("fingerprint"):
+            if call.can_share and entry.get("fingerprint") == call.fingerprint:
                 base = Base(call.id, call.step["args"], call.size)
                 self._bases = (base, *self._bases[: BASES_MAX - 1])
             settle(call.entry, entry)

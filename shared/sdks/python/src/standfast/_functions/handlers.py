@@ -147,6 +147,7 @@ class TaskHandler(StepHandler):
     """A durable function. The worker invokes its driver, which runs the code."""
 
     defaults: Json
+    is_pinned = False
 
     def __init__(self, function: Callable[..., Any], name: str | None, defaults: Json) -> None:
         super().__init__(function, name)

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from ..types import Json
 from .calls import Call, Hint
+from .changes import ChangedCalls
 from .events import Key, own_kind
 
 
@@ -56,6 +57,7 @@ class Replay:
         self.unmatched: dict[Call, None] = {}
         #: A record that went to the wrong closure.
         self.swapped: str | None = None
+        self.changes = ChangedCalls()
         self._positions: set[str] = set()
         self._times: list[tuple[int, float]] = []
         self._by_id: dict[str, Call] = {}
@@ -79,6 +81,7 @@ class Replay:
                     self.timers[id] = key
             else:
                 record = self.records[id] = Record.of(id, fields)
+                self.changes.note(id, fields)
                 if hint := record.hint:
                     milestones.append(Milestone(hint.seen, hint.events_seen, record))
                     self._times.append((hint.seen, hint.time))

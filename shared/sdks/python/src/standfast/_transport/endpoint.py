@@ -37,15 +37,25 @@ class Target:
 
     @classmethod
     def of(cls, url: str | None, token: str | None) -> Target:
+        if checked := cls._of_check():
+            return checked
         url = str(url or os.environ.get("STANDFAST_URL", "")).strip()
         token = os.environ.get("STANDFAST_TOKEN", "") if token is None else token
         return cls(None if url else cls.local(None).folder, _endpoint(url or DEFAULT_URL, token))
 
     @classmethod
     def local(cls, folder: str | Path | None) -> Target:
+        if checked := cls._of_check():
+            return checked
         if folder is None:
             folder = os.environ.get("STANDFAST_DATA") or ".standfast"
         return cls(Path(folder).expanduser().absolute(), None)
+
+    @classmethod
+    def _of_check(cls) -> Target | None:
+        """`standfast check` must reach a worker that has the production URL in its code."""
+        url, token = (os.environ.get(f"STANDFAST_CHECK_{name}", "") for name in ("URL", "TOKEN"))
+        return cls(None, _endpoint(url, token)) if url else None
 
     def read_folder(self) -> Endpoint | None:
         """Returns the endpoint that `standfast dev` wrote, which may be stale."""

@@ -24,6 +24,8 @@ class Link:
         self.socket: Socket | None = None
         #: True if the server predates worker connections, and rejects the fields added with them.
         self.is_legacy = False
+        #: `None` if the server predates builds.
+        self.build: str | None = None
         self.captures_logs = False
         #: Whether a shutdown was requested. Unlike the rest, any thread can call it.
         self.is_stopped: Callable[[], bool] = lambda: False

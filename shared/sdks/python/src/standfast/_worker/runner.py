@@ -160,6 +160,10 @@ class Runner:
             await asyncio.sleep(next(delays))
         return None
 
+    def _identity(self) -> Json:
+        link = self._link
+        return {"worker": link.worker, **({"build": link.build} if link.build else {})}
+
     def _announcement(self) -> Json:
         handlers = list(self._handlers.values())
         functions = {h.name: h.announced_options() for h in handlers if h.defaults}
@@ -167,7 +171,7 @@ class Runner:
         return {
             **({"functions": functions} if functions else {}),
             **({"steps": steps} if steps else {}),
-            "worker": self._link.worker,
+            **self._identity(),
             "queues": self._queues,
             "handlers": [{"name": name} for name in list(self._handlers)],
             "concurrency": self._concurrency,
@@ -184,8 +188,10 @@ class Runner:
         except ApiError as error:
             if error.status != 422:
                 raise
-            del body["host"], body["pid"]  # An older server rejects them.
+            for field in ("host", "pid", "build"):  # An older server rejects them.
+                body.pop(field, None)
             response = await session.request(Call.post(path("workers"), body))
+            self._link.build = None
         self._is_announced = True
         self._link.is_legacy = not response.get("websocket")
         return response
@@ -257,7 +263,7 @@ class Runner:
 
     def _claim_call(self) -> Call:
         """Builds a poll. Its key makes a retry return the claim whose response was lost."""
-        body: Json = {"worker": self._link.worker, "handlers": list(self._handlers)}
+        body: Json = {**self._identity(), "handlers": list(self._handlers)}
         body["wait_ms"] = CLAIM_SECONDS * 1000
         if len(self._queues) == 1:
             body["queue"] = self._queues[0]

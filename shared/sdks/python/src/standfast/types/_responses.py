@@ -413,6 +413,7 @@ class WorkerInfo(TypedDict):
     handlers: list[str]
     host: NotRequired[str]
     pid: NotRequired[int]
+    build: NotRequired[str]
     running: NotRequired[int]
     concurrency: NotRequired[int]
     principal: NotRequired[str]

@@ -3,11 +3,11 @@
 //! A group covers the children of wrappers such as `npm run` and `uv run`. Its leader is a
 //! watchdog that kills the group when its input closes, which also happens after `kill -9`.
 
-use std::io;
 use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
+use std::{env, io};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use standfast_worker::handlers::exec::start_unrelated_group;
@@ -22,6 +22,22 @@ const WATCHDOG: &str = "trap '' HUP INT TERM; echo; read -r _; kill -s KILL 0";
 const FINISH_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long to wait after the second SIGTERM, which makes an SDK hand back its attempts.
 const HAND_BACK_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// Points a worker at a server on the loopback interface.
+pub fn connect_to(command: &mut Command, url: &str, token: &str) {
+    // These replace inherited values, which may point to a production server.
+    command.env("STANDFAST_URL", url).env("STANDFAST_TOKEN", token);
+    if env::var_os("PYTHONUNBUFFERED").is_none() {
+        command.env("PYTHONUNBUFFERED", "1");
+    }
+    // A proxy could not reach the server, and must not see its token.
+    let direct = match env::var("no_proxy").or_else(|_| env::var("NO_PROXY")) {
+        Ok(hosts) if hosts == "*" => hosts,
+        Ok(hosts) if !hosts.is_empty() => format!("{hosts},127.0.0.1"),
+        Ok(_) | Err(_) => "127.0.0.1".to_owned(),
+    };
+    command.env("no_proxy", &direct).env("NO_PROXY", &direct);
+}
 
 /// A running worker. Dropping it kills its process group.
 pub struct WorkerProcess {

@@ -1,0 +1,104 @@
+//! The result of a check, with the incompatible tasks grouped by call.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use standfast_protocol::builds::OpenFunction;
+
+use crate::show::quantities;
+use crate::text;
+
+/// The tasks that are listed for each group, and the differences.
+const EXAMPLES_MAX: usize = 3;
+
+#[derive(Debug, Default, Serialize)]
+pub struct Report {
+    /// The number of functions that the code can replay.
+    pub compatible: u64,
+    pub incompatible: Vec<Incompatible>,
+    /// By name, the number of functions that belong to other applications or queues.
+    pub skipped: BTreeMap<String, u64>,
+}
+
+/// A function that the code cannot replay. Ordered by group.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct Incompatible {
+    function: String,
+    /// `None` if the problem is with the function itself.
+    call: Option<String>,
+    problem: String,
+    task: String,
+    step: String,
+    /// The build that it is on.
+    build: String,
+}
+
+impl Report {
+    pub fn add(&mut self, open: OpenFunction, call: Option<String>, problem: String) {
+        let OpenFunction { function, task, step, build, .. } = open;
+        self.incompatible.push(Incompatible { function, call, problem, task, step, build });
+    }
+
+    pub fn add_undefined(&mut self, open: OpenFunction) {
+        let problem = format!(
+            "is not defined; if another application runs it, add --ignore {}",
+            open.function
+        );
+        self.add(open, None, problem);
+    }
+
+    pub fn add_skipped(&mut self, open: &OpenFunction) {
+        *self.skipped.entry(open.function.clone()).or_default() += 1;
+    }
+
+    pub fn sorted(mut self) -> Self {
+        self.incompatible.sort();
+        self
+    }
+
+    pub fn lines(&self) -> Vec<String> {
+        let groups =
+            self.incompatible.chunk_by(|a, b| (&a.function, &a.call) == (&b.function, &b.call));
+        let mut lines = Vec::from_iter(groups.flat_map(group_lines));
+        let failed = self.incompatible.len() as u64;
+        let all = quantities::count(self.compatible + failed, "open task");
+        lines.push(match failed {
+            0 => format!("{all} checked: this code can replay all of them"),
+            _ => format!("{all} checked: {failed} cannot move to this code"),
+        });
+        if !self.skipped.is_empty() {
+            let names = self.skipped.iter().map(|(name, count)| format!("{name} ({count})"));
+            lines.push(format!(
+                "skipped, on other queues or applications: {}",
+                Vec::from_iter(names).join(", ")
+            ));
+        }
+        if failed > 0 {
+            lines.push(
+                "keep their build running until they finish, or put the change behind `patched`"
+                    .to_owned(),
+            );
+        }
+        lines.iter().map(|line| text::plain(line)).collect()
+    }
+}
+
+fn group_lines(group: &[Incompatible]) -> Vec<String> {
+    let Incompatible { function, call, .. } = &group[0];
+    let subject = call.as_ref().map_or("the function".to_owned(), |call| format!("call `{call}`"));
+    let mut lines =
+        vec![format!("{} of `{function}`", quantities::count(group.len() as u64, "task"))];
+    let mut shown = 0;
+    for same in group.chunk_by(|a, b| a.problem == b.problem).take(EXAMPLES_MAX) {
+        lines.push(format!("  {subject} {}", same[0].problem));
+        let examples = &same[..same.len().min(EXAMPLES_MAX)];
+        lines.extend(examples.iter().map(|it| format!("    {}  on build {}", it.task, it.build)));
+        shown += examples.len();
+    }
+    lines.extend(
+        (shown < group.len())
+            .then(|| format!("  and {} more; --json lists them", group.len() - shown)),
+    );
+    lines.push(String::new());
+    lines
+}

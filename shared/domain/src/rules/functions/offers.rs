@@ -1,0 +1,160 @@
+//! Offers a function to the newest build that may replay it, and holds it while there is none.
+
+use std::sync::Arc;
+
+use super::build_rule::{BuildRule, BuildVerdict, is_mismatched};
+use super::connected::ConnectedBuilds;
+use crate::error::DecideError;
+use crate::ids::{Build, StepId};
+use crate::rules::attempts::end_attempt;
+use crate::rules::decision::{Decision, DecisionContext, step_keys};
+use crate::rules::steps::transitions::{self, ReadyReason};
+use crate::state::event::{Change, JournalChange};
+use crate::state::hold::{Hold, HoldReason};
+use crate::state::outcome::FailureClass;
+use crate::state::record::{Definition, FunctionState, StepStatus};
+use crate::state::view::{Attempt, View};
+
+/// Compares the builds that have failed to replay a function with the connected ones.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BuildMatch {
+    /// The function, or a call of it that is about to run.
+    pub step: StepId,
+    pub connected: Arc<ConnectedBuilds>,
+    /// Whether a replay has just failed. Otherwise a function without any worker is not held,
+    /// because all workers may be restarting.
+    pub follows_mismatch: bool,
+}
+
+pub(crate) fn decide(
+    view: &View,
+    request: &BuildMatch,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let step = &request.step;
+    view.require(step_keys(step))?;
+    let (definition, state) = (view.definition(step)?, view.step(step)?);
+    if let Some(caller) = definition.called_by() {
+        return match replay_caller(view, definition, &request.connected)? {
+            Some(woken) => Ok(woken),
+            None => decide(view, &BuildMatch { step: caller.clone(), ..request.clone() }, given),
+        };
+    }
+    let is_idle = view.claim(step)?.is_none() && state.throttled_by().is_none();
+    if !is_idle || !transitions::may_progress(&view.header()?.phase, definition) {
+        return Ok(Decision::unchanged());
+    }
+    let function = view.function(step)?;
+    let connected = Vec::from_iter(request.connected.serving(&definition.plan));
+    let candidate = connected.iter().copied().find(|it| !function.incompatible.contains(it));
+    let journal_changed = Change::JournalChanged;
+    let offer = |build: Option<&Build>| {
+        journal_changed(JournalChange::Offered { step: step.clone(), build: build.cloned() })
+    };
+    let woken = journal_changed(JournalChange::Woken { step: step.clone() });
+    let is_ready = matches!(state.status, StepStatus::Ready { .. });
+    if is_mismatched(&state) {
+        // A hold from before builds were recorded lists none, and was caused by an unversioned one.
+        let may_replay = candidate.is_some_and(|it| !it.is_default() || function.is_restricted());
+        let ready = may_replay.then(|| {
+            transitions::ready(view, definition, &state, given.now, ReadyReason::Restarted)
+        });
+        return Ok(Vec::from_iter(ready.transpose()?).into());
+    }
+    if function.offered_to.as_ref().is_some_and(|it| !connected.contains(&it)) {
+        return Ok(offer(None).into());
+    }
+    if let Some(build) = candidate {
+        let moves = state.is_suspended() && *build != function.build && !definition.finally;
+        return Ok(if moves { vec![woken, offer(Some(build))] } else { Vec::new() }.into());
+    }
+    let is_stuck = (is_ready || state.is_suspended())
+        && !function.incompatible.is_empty()
+        && (request.follows_mismatch || !connected.is_empty());
+    if !is_stuck {
+        return Ok(Decision::unchanged());
+    }
+    let mut held = block(view, definition, function, given)?;
+    held.changes.splice(0..0, state.is_suspended().then_some(woken));
+    Ok(held)
+}
+
+/// Ends the attempt of a draining build, unless every newer one has failed to replay the function.
+pub(super) fn pass_on(
+    view: &View,
+    function: &Definition,
+    at: &Attempt,
+    connected: &ConnectedBuilds,
+    given: &DecisionContext,
+) -> Result<Option<Decision>, DecideError> {
+    let Some(own) = view.claim(&at.step)?.map(|claim| &claim.build) else { return Ok(None) };
+    if function.finally || connected.record(own).is_none_or(|it| !it.has_conflict) {
+        return Ok(None);
+    }
+    let journal = view.function(&at.step)?;
+    let mut newer = connected.serving(&function.plan).take_while(|it| *it != own);
+    let Some(build) = newer.find(|it| !journal.incompatible.contains(it)) else { return Ok(None) };
+    let why = format!("build `{own}` is draining, so `{build}` replays it");
+    let mut decision = end_attempt::hand_back(view, at, &why, given)?;
+    let offer = JournalChange::Offered { step: at.step.clone(), build: Some(build.clone()) };
+    decision.changes.insert(0, Change::JournalChanged(offer));
+    Ok(Some(decision))
+}
+
+/// Wakes the function of a call whose handler no worker has. If a new build has renamed or removed
+/// that handler, its replay reports the mismatch.
+fn replay_caller(
+    view: &View,
+    call: &Definition,
+    connected: &ConnectedBuilds,
+) -> Result<Option<Decision>, DecideError> {
+    let is_ready = matches!(view.step(&call.plan.id)?.status, StepStatus::Ready { .. });
+    let is_stranded = is_ready && connected.serving(&call.plan).next().is_none();
+    let (Some(function), Some(rule), true) =
+        (call.called_by(), BuildRule::of_call(view, call)?, is_stranded)
+    else {
+        return Ok(None);
+    };
+    let mut builds = connected.serving(&view.definition(function)?.plan);
+    let may_replay = builds.any(|build| rule.verdict(build, |_, _| true) == BuildVerdict::Replay);
+    let woken = may_replay.then(|| JournalChange::Woken { step: function.clone() });
+    Ok(woken.map(|woken| Change::JournalChanged(woken).into()))
+}
+
+fn block(
+    view: &View,
+    definition: &Definition,
+    function: &FunctionState,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let (Some(call), Some(last)) = (&function.mismatch, &function.incompatibility) else {
+        return Ok(Decision::unchanged());
+    };
+    let (task, step) = (view.task(), definition.plan.id.clone());
+    if definition.finally {
+        // An ending task cannot be rewound, so there is nothing to wait for.
+        let message = format!(
+            "the cleanup could not run, because the code no longer makes call `{call}` as it was \
+             recorded; release the task's resources manually"
+        );
+        let (state, class) = (view.step(&step)?, FailureClass::Permanent);
+        return end_attempt::fail_permanently(view, definition, &state, class, &message, given);
+    }
+    let cause = match function.incompatible.contains(&function.build) {
+        true => "The code has changed or is not deterministic".to_owned(),
+        false => format!(
+            "Build `{}` cannot replay the task, which continues when a compatible one such as `{}` \
+             connects",
+            last.build, function.build
+        ),
+    };
+    let message = format!(
+        "call `{call}` {}. {cause}. To run the current code from that call, use `standfast rewind \
+         {task}/{call}`",
+        last.problem
+    );
+    let hold = Hold::new(HoldReason::ReplayMismatch, message, given.now);
+    let refuses_keep = function.is_pinned || (last.is_open_call && function.open.contains(call));
+    let hold = Hold { refuses_keep, call: Some(call.clone()), ..hold };
+    Ok(Change::StepHeld { step, hold }.into())
+}

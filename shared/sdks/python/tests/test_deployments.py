@@ -1,0 +1,254 @@
+"""Open tasks across deployments: overlapping builds, rollbacks and harmless changes."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+import tempfile
+import unittest
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import standfast as sf
+from function_harness import FunctionTest
+from harness import run_worker, until
+from standfast import App, TaskHandle, Worker
+
+Step = Callable[..., Awaitable[Any]]
+
+
+class Deployments(FunctionTest):
+    def setUp(self) -> None:
+        super().setUp()
+        #: The build, step and argument of each run of a step.
+        self.ran: list[tuple[str, str, Any]] = []
+
+    def deploy(
+        self,
+        build: str,
+        code: Callable[[dict[str, Step]], Awaitable[Any]],
+        payer: str = "refund",
+        pinned: bool = False,
+    ) -> Worker:
+        app = App(self.server.url, self.server.token, queue=self.queue, build=build)
+        self.addCleanup(app.client.close)
+
+        def define(name: str, **options: Any) -> Step:
+            async def run(value: Any) -> Any:
+                if build == "failing":
+                    raise ConnectionError("the model is down")
+                self.ran.append((build, name, value))
+                return value
+
+            return app.step(name=name, **options)(run)
+
+        steps = {name: define(name) for name in ("draft", "check")}
+        steps["refund"] = define(payer, effect="irreversible", approval=True)
+
+        @app.task(name="job", pinned=pinned)
+        async def job() -> Any:
+            return await code(steps)
+
+        return run_worker(self, app.worker(), self.client)
+
+    def start(self, waits_for: str) -> TaskHandle[Any]:
+        handle = self.client.start_function("job", {}, queue=self.queue)
+        self.suspended(handle, waits_for)
+        return handle
+
+    def mismatch(self, handle: TaskHandle[Any]) -> str:
+        hold = until("a mismatch", lambda: self.client.step(handle.id, "main").get("hold"))
+        self.assertEqual(hold["reason"], "replay_mismatch")
+        return str(hold["message"])
+
+    def unblocked(self, handle: TaskHandle[Any]) -> None:
+        until("the rollback", lambda: handle.status()["status"] != "blocked")
+
+    def refunds(self) -> list[tuple[str, str, Any]]:
+        return [run for run in self.ran if run[1] not in ("draft", "check")]
+
+    def kept(self, handle: TaskHandle[Any]) -> list[str]:
+        changes = (event["data"] for event in self.client.events(handle.id))
+        return [
+            call for it in changes if it.get("change") == "results_kept" for call in it["calls"]
+        ]
+
+    def test_a_changed_prompt_keeps_its_result_and_the_history_says_so(self) -> None:
+        def drafting(prompt: str) -> Any:
+            async def code(steps: dict[str, Step]) -> Any:
+                # Long arguments are stored as deltas, which must not rest on a changed call.
+                texts = await asyncio.gather(*(steps["draft"](prompt * 900 + n) for n in "12"))
+                await steps["refund"](5)
+                return [text[-2:] for text in (*texts, await steps["draft"](prompt * 900 + "3"))]
+
+            return code
+
+        old = self.deploy("v1", drafting("a"))
+        handle = self.start("refund-1")
+        self.retire(old)
+        self.deploy("v2", drafting("b"))
+        self.answer(handle, "refund-1", "approve")
+        self.assertEqual(self.finish(handle), ["a1", "a2", "b3"])
+        self.assertEqual(self.refunds(), [("v2", "refund", 5)])
+        self.assertEqual(sorted(self.kept(handle)), ["draft-1", "draft-2"])
+        stored = self.client.step(handle.id, "draft-3")["input"]
+        self.assertEqual(stored, {"value": "b" * 900 + "3"})
+
+    def test_an_open_call_finishes_with_its_recorded_prompt(self) -> None:
+        def drafting(prompt: str) -> Any:
+            async def code(steps: dict[str, Step]) -> Any:
+                texts = [await steps["draft"](prompt * 900 + number) for number in "12"]
+                return [text[0] + text[-1] for text in texts]
+
+            return code
+
+        old = self.deploy("failing", drafting("a"))
+        handle = self.start("draft-1")
+        self.retire(old)
+        self.deploy("v2", drafting("b"))
+        self.assertEqual(self.finish(handle), ["a1", "b2"])
+        self.assertEqual(self.kept(handle), ["draft-1"])
+
+    def test_a_pinned_task_stays_on_its_build(self) -> None:
+        async def code(steps: dict[str, Step]) -> Any:
+            return await steps["refund"](5)
+
+        old = self.deploy("v1", code, pinned=True)
+        handle = self.start("refund-1")
+        self.retire(old)
+        self.deploy("v2", code, pinned=True)
+        self.assertIn("pinned the task to build `v1`", self.mismatch(handle))
+        self.deploy("v1", code, pinned=True)
+        self.unblocked(handle)
+        self.answer(handle, "refund-1", "approve")
+        self.finish(handle)
+        self.assertEqual(self.refunds(), [("v1", "refund", 5)])
+
+    def test_a_shifted_call_does_not_get_the_result_of_another(self) -> None:
+        def drafting(prompts: Sequence[str]) -> Any:
+            async def code(steps: dict[str, Step]) -> None:
+                for prompt in prompts:
+                    await steps["draft"](prompt)
+                await steps["refund"](5)
+
+            return code
+
+        for changed in ("xab", "axb", "bc", "ba"):
+            with self.subTest(changed):
+                self.queue += "x"
+                old = self.deploy("v1", drafting("ab"))
+                handle = self.start("refund-1")
+                self.retire(old)
+                self.deploy("v2", drafting(changed))
+                self.answer(handle, "refund-1", "approve")
+                self.assertIn("changed on replay", self.mismatch(handle))
+                self.assertEqual(self.refunds(), [])
+
+    def test_an_incompatible_build_pays_nothing_and_a_rollback_continues(self) -> None:
+        async def plain(steps: dict[str, Step]) -> Any:
+            return await steps["refund"](await steps["draft"](5))
+
+        async def checked(steps: dict[str, Step]) -> Any:
+            return await steps["refund"](await steps["check"](await steps["draft"](5)))
+
+        async def returns(steps: dict[str, Step]) -> Any:
+            return await steps["draft"](5)
+
+        async def raises(steps: dict[str, Step]) -> Any:
+            raise KeyError("setting")
+
+        changes = [
+            (checked, "refund"),
+            (plain, "pay_back"),
+            (returns, "refund"),
+            (raises, "refund"),
+        ]
+        for code, payer in changes:
+            with self.subTest(f"{code.__name__} with {payer}"):
+                self.queue, self.ran = f"{self.queue}x", []
+                old = self.deploy("v1", plain)
+                handle = self.start("refund-1")
+                self.retire(old)
+                self.deploy("v2", code, payer)
+                self.answer(handle, "refund-1", "approve")
+                message = self.mismatch(handle)
+                self.assertIn("such as `v1`", message)
+                self.assertEqual("raised KeyError: 'setting'" in message, code is raises)
+                self.assertEqual(self.ran, [("v1", "draft", 5)])
+                self.deploy("v1", plain)
+                self.unblocked(handle)
+                self.assertEqual(self.finish(handle), 5)
+                self.assertEqual(self.refunds(), [("v1", "refund", 5)])
+
+    def test_overlapping_builds_each_run_the_tasks_that_they_can_replay(self) -> None:
+        async def old(steps: dict[str, Step]) -> str:
+            await sf.wait_for_signal("go")
+            await steps["refund"]("old")
+            return "old"
+
+        async def new(steps: dict[str, Step]) -> str:
+            await steps["check"](0)
+            await sf.wait_for_signal("go")
+            await steps["refund"]("new")
+            return "new"
+
+        self.deploy("v1", old)
+        handles = [self.start("signal.go-1") for _ in range(3)]
+        self.deploy("v2", new)
+        handles += [self.start("signal.go-1") for _ in range(7)]
+        expected = ["new" if "check-1" in self.statuses(it) else "old" for it in handles]
+        for handle in handles:
+            handle.signal("go", None)
+        for handle in handles:
+            self.answer(handle, "refund-1", "approve")
+        self.assertEqual([self.finish(handle) for handle in handles], expected)
+        builds = {"old": "v1", "new": "v2"}
+        self.assertCountEqual(self.refunds(), [(builds[it], "refund", it) for it in expected])
+
+    def test_a_build_takes_over_more_open_calls_than_one_request_holds(self) -> None:
+        async def code(steps: dict[str, Step]) -> int:
+            await asyncio.gather(*map(steps["refund"], range(30)), sf.wait_for_signal("go"))
+            return 30
+
+        old = self.deploy("v1", code)
+        handle = self.start("signal.go-1")
+        self.retire(old)
+        self.deploy("v2", code)
+        self.answer(handle, "refund-30", "approve")
+        until("the refund", self.refunds)
+        self.assertEqual(self.refunds(), [("v2", "refund", 29)])
+
+
+class Builds(unittest.TestCase):
+    def digest(self, prompt: str, unrelated: str) -> str:
+        with tempfile.TemporaryDirectory() as folder:
+            Path(folder, "prompts.py").write_text(f"PROMPT = {prompt!r}")
+            Path(folder, "unused.py").write_text(unrelated)
+            Path(folder, "main.py").write_text(
+                "import prompts, standfast\n"
+                "from standfast._worker.build import source_digest\n"
+                "app = standfast.App()\n"
+                "@app.task\n"
+                "async def job(): ...\n"
+                "print(source_digest(app._handlers.values()))\n"
+            )
+            env = {**os.environ, "PYTHONPATH": str(Path(sf.__file__).parents[1])}
+            return subprocess.check_output(
+                [sys.executable, "main.py"], cwd=folder, env=env
+            ).decode()
+
+    def test_the_default_covers_imported_modules_but_not_their_location(self) -> None:
+        first = self.digest("Be kind", "")
+        self.assertEqual(self.digest("Be kind", "# edited"), first)
+        self.assertNotEqual(self.digest("Be brief", ""), first)
+
+    def test_the_environment_names_it(self) -> None:
+        with mock.patch.dict(os.environ, STANDFAST_BUILD="registry/app:1.2+3\n"):
+            self.assertEqual(Worker()._build, "registry/app:1.2+3")
+            self.assertEqual(Worker(build="v2")._build, "v2")
+        with self.assertRaisesRegex(ValueError, "`build` must be 1 to 128 ASCII characters"):
+            Worker(build="two words")
