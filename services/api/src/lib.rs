@@ -6,6 +6,7 @@
 
 mod middleware;
 mod routes;
+pub mod stand_in;
 mod views;
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// may become ready long after its last compatible build has left.
 const READY_INTERVAL: Duration = Duration::from_secs(5);
 const READY_MAX: usize = 20;
-/// The functions that one run offers from each partition, so that replays do not crowd out new work.
+/// The functions that one run offers from each partition. Replays must not crowd out new work.
 const OFFERS_MAX: usize = 4;
 /// The number of functions that are checked at once.
 const CONCURRENCY: usize = 16;
@@ -91,10 +91,10 @@ impl BuildSweep {
         &self,
         shared: &SchedulerContext,
     ) -> Result<Vec<IndexRange>, EngineError> {
+        function_index::complete(&shared.engine).await?;
         if *self.connected == ConnectedBuilds::default() {
             return Ok(Vec::new());
         }
-        function_index::complete(&shared.engine).await?;
         let (partitions, mut ranges) = (shared.partitions(), Vec::new());
         for build in count_functions(&shared.engine, partitions.clone()).await?.into_keys() {
             let (after, before) = build_range(&build);

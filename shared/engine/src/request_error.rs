@@ -40,6 +40,9 @@ pub enum RequestError {
     /// The request does not apply in the current state.
     #[error("{0}")]
     NotApplicable(String),
+    /// The request can be served once a migration has finished.
+    #[error("{0}")]
+    NotReady(String),
     /// A size limit was exceeded.
     #[error("{0}")]
     TooLarge(String),

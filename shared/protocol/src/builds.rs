@@ -21,8 +21,8 @@ pub struct BuildList {
 pub struct BuildView {
     /// The build's name. Workers that announce none share `unversioned`.
     pub build: String,
-    /// `current` if no newer build has its handlers. Otherwise `needed` while it has tasks, and then
-    /// `safe_to_stop`. `offline` if it has tasks but no worker.
+    /// `current` if no newer build has its handlers. Otherwise `needed` while it has tasks, and
+    /// then `safe_to_stop`. `offline` if it has tasks but no worker.
     pub status: String,
     /// The number of its online workers.
     pub workers: u32,

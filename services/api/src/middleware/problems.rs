@@ -285,6 +285,7 @@ impl From<RequestError> for ApiError {
                 Self::forbidden(permission, detail).with_task(&task)
             }
             RequestError::NotApplicable(detail) => Self::new(ProblemKind::NotApplicable, detail),
+            RequestError::NotReady(detail) => Self::unavailable(detail),
             RequestError::TooLarge(detail) => Self::new(ProblemKind::TooLarge, detail),
         }
     }

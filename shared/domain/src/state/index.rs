@@ -219,7 +219,7 @@ pub fn parse_step_member(member: &str) -> Option<(TaskId, Option<StepId>)> {
     Some((TaskId::parse(task).ok()?, step))
 }
 
-/// Returns a step's entry in [`FUNCTIONS`]. A space ends the build, which may contain the separator.
+/// Returns a step's entry in [`FUNCTIONS`]. A space ends the build, which may contain a separator.
 pub fn function_entry(task: &TaskId, step: &StepId, state: &StepState) -> Option<IndexEntry> {
     let is_open = !state.is_settled() && !step.is_cleanup();
     let function = state.function.as_ref().filter(|it| is_open && !it.is_empty())?;

@@ -13,10 +13,16 @@ use crate::{Engine, EngineError, retry_on_conflict};
 /// The installation record that exists once the index is complete.
 const DONE: &str = "migrated/functions";
 
+/// Returns true if the index has all open functions.
+pub async fn is_complete(engine: &Engine) -> Result<bool, EngineError> {
+    let [done] = engine.load_stored(Scope::Installation, [DONE.to_owned()]).await?;
+    Ok(done.is_some())
+}
+
 /// Completes the index, unless that has been done. It is safe to interrupt or to run concurrently.
 #[boxed]
 pub async fn complete(engine: &Engine) -> Result<(), EngineError> {
-    if let [Some(_)] = engine.load_stored(Scope::Installation, [DONE.to_owned()]).await? {
+    if is_complete(engine).await? {
         return Ok(());
     }
     for partition in Partition::all() {

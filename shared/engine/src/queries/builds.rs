@@ -96,7 +96,7 @@ pub async fn summarize_builds(
     engine: &Engine,
     registry: &WorkerRegistry,
 ) -> Result<Vec<BuildSummary>, EngineError> {
-    function_index::complete(engine).await?;
+    let is_indexed = function_index::is_complete(engine).await?;
     let (workers, connected) = (registry.workers().await?, registry.load_builds().await?);
     let mut counts = count_functions(engine, Partition::all().collect()).await?;
     for build in workers.iter().map(|it| &it.process.build) {
@@ -110,7 +110,7 @@ pub async fn summarize_builds(
             (None, _) if count.functions == 0 => continue,
             (None, _) => BuildStatus::Offline,
             (Some(_), false) => BuildStatus::Current,
-            (Some(_), true) if count.functions > 0 => BuildStatus::Needed,
+            (Some(_), true) if count.functions > 0 || !is_indexed => BuildStatus::Needed,
             (Some(_), true) => BuildStatus::SafeToStop,
         };
         let workers = workers.iter().filter(|it| it.process.build == build).count();
@@ -148,7 +148,10 @@ pub async fn open_functions(
     build: Option<&Build>,
     from: Option<String>,
 ) -> Result<OpenFunctions, RequestError> {
-    function_index::complete(engine).await?;
+    if !function_index::is_complete(engine).await? {
+        let detail = "the open functions are not indexed yet; a scheduler does that when it starts";
+        return Err(RequestError::NotReady(detail.to_owned()));
+    }
     let (start, end) = build.map(build_range).unzip();
     let (skipped, mut after) = match &from {
         Some(from) => {

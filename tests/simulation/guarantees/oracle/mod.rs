@@ -6,6 +6,7 @@
 mod added_steps;
 mod agents;
 mod approvals;
+mod builds;
 mod data;
 mod decisions;
 mod effects;
@@ -85,6 +86,7 @@ checks! {
     StaleDataBlocksEffects,
     OrderIsPaidOnce,
     PayingBuildMadeTheCall,
+    MismatchIsNotReplayed,
     KeyNamesOnePayment,
     ReusedReceiptIsValid,
     UndoCoversTheChain,
@@ -124,6 +126,7 @@ pub fn check(journal: &Journal, world: &Simulation, data: &Value) -> Vec<String>
     oracle.check_flow();
     oracle.check_agents();
     oracle.check_ledger();
+    oracle.check_builds();
     oracle.check_lineage();
     oracle.check_decisions();
     oracle.violations.into_inner()

@@ -4,11 +4,13 @@ use serde_json::{Value, json};
 use standfast_domain::commit::{IndexChange, Scope};
 use standfast_domain::rules::permissions::Role;
 use standfast_domain::state::index::FUNCTIONS;
+use standfast_engine::commands::function_index;
 
 use super::{Scenario, Worker, call, paying, with};
 use crate::tests::request;
 
 async fn read(task: &Scenario, path: &str) -> Value {
+    function_index::complete(task.world.api.engine()).await.unwrap();
     task.send("own", "GET", path, Value::Null).await.json()
 }
 
@@ -81,6 +83,10 @@ async fn a_function_from_before_the_index_is_listed_for_those_who_may_see_it() {
         .commit_raw(engine.new_commit(Scope::Task(task.id())).change_indexes(removal))
         .await
         .unwrap();
+    Worker(&task, "v2").announce().await;
+    assert_eq!(task.send("own", "GET", "/v1/functions", Value::Null).await.status, 503);
+    let early = task.send("own", "GET", "/v1/builds", Value::Null).await.json();
+    assert_eq!(early["builds"][1]["status"], "needed", "{early}");
     assert_eq!(read(&task, "/v1/functions").await["functions"][0]["task"], task.id().as_str());
     let token = format!("Bearer {}", task.world.token(Role::Publisher, "user:other").await);
     let listing = request("GET", "/v1/functions", &[("authorization", &token)], String::new());
@@ -93,7 +99,8 @@ async fn the_newest_connected_build_defines_the_default_options() {
     let task = paying("v1").await;
     let announce = async |build: &'static str| {
         let functions = json!({ "other": { "labels": { "from": build } } });
-        let body = json!({ "queues": ["default"], "functions": functions, "handlers": [{ "name": "other" }] });
+        let handlers = json!([{ "name": "other" }]);
+        let body = json!({ "queues": ["default"], "functions": functions, "handlers": handlers });
         task.ok("worker", "/v1/workers", with(Worker(&task, build).identity(), body)).await;
         start_another(&task).await.get("").await["labels"]["from"].take()
     };

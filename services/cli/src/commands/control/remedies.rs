@@ -1,4 +1,4 @@
-//! `retry`, `answer` and `rewind --to` with filters: previews, confirms, and then changes each task.
+//! `retry`, `answer` and `rewind --to` with filters: previews, confirms, and changes each task.
 //!
 //! Every change carries the digest of what was previewed, so a task that has moved on is skipped.
 

@@ -38,7 +38,8 @@ pub struct RewindArgs {
     #[arg(value_name = "TASK[/STEP]")]
     target: Option<String>,
     /// First step to rerun, or a checkpoint number or name
-    #[arg(long, value_name = "STEP|CHECKPOINT", conflicts_with_all = ["step", "class", "per_second"])]
+    #[arg(long, value_name = "STEP|CHECKPOINT")]
+    #[arg(conflicts_with_all = ["step", "class", "per_second"])]
     to: Option<String>,
     #[command(flatten)]
     plan: RewindPlanArgs,

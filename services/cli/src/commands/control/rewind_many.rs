@@ -124,8 +124,8 @@ async fn explain_no_match(
     let call = tasks.iter().flat_map(|task| &task.holds).find_map(|hold| hold.call.as_ref());
     let why = match (call, tasks.is_empty()) {
         (Some(call), _) => format!(
-            "the matching tasks have no failed step, but a replay mismatch; to run the current code \
-             from that call, add --to {call}"
+            "the matching tasks have no failed step, but a replay mismatch; to run the current \
+             code from that call, add --to {call}"
         ),
         (None, false) => {
             "no matching task has such a failed step; to rerun another, add --to STEP".to_owned()

@@ -1,10 +1,9 @@
 //! `standfast check`: replays the open tasks against the user's code, and changes nothing.
 //!
-//! The user's worker runs as usual, but connects to a stand-in server in this process. That gives it
-//! only functions, and has the real server decide their requests without storing them.
+//! The user's worker runs as usual, but connects to a stand-in server in this process. That gives
+//! it only functions, and has the real server decide their requests without storing them.
 
 mod report;
-mod stand_in;
 mod trials;
 
 use std::collections::VecDeque;
@@ -13,6 +12,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use clap::Args;
+use standfast_api::stand_in;
 use standfast_sdk::Client;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpListener;
@@ -65,6 +65,7 @@ pub struct CheckArgs {
 /// Runs the check and prints its report.
 pub async fn execute(args: CheckArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
+    connection.index_functions().await?;
     let report = check(&connection.client, &args).await;
     connection.close().await;
     let report = report?;

@@ -37,6 +37,7 @@ pub struct WorkersArgs {
 /// Lists the workers by host and PID.
 pub async fn execute(args: WorkersArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
+    connection.index_functions().await?;
     let listed = match &args.build {
         Some(build) => list_tasks(&connection.client, build, args.json).await,
         None => list_workers(&connection.client, args.json).await,

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use async_trait::async_trait;
+use standfast_api::stand_in::{FunctionId, Replays};
 use standfast_domain::commit::batch::trial::TIME_MAX;
 use standfast_protocol::builds::{OpenFunction, ReplayRequest, ReplayResponse};
 use standfast_protocol::claims::Claim;
@@ -24,9 +26,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const TRIES_MAX: u32 = 3;
 /// SDKs assume that attempt 1 has no journal.
 const FIRST_ATTEMPT: u32 = 2;
-
-/// A task ID and a step ID.
-pub type FunctionId = (String, String);
 
 /// The replays of one check.
 pub struct Trials {
@@ -72,45 +71,6 @@ impl Trials {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub fn add_worker(&self, worker: Announcement) {
-        let mut state = self.state();
-        if state.workers.insert(worker.worker.clone(), worker).is_none() {
-            state.last_connected = Some(Instant::now());
-        }
-    }
-
-    /// Returns the claim of the next function that a worker defines, if there is one.
-    pub async fn start_next(&self, worker: &str) -> Option<Claim> {
-        loop {
-            let (id, attempt) = self.state().take_next(worker)?;
-            if let Some(claim) = self.advance(&id, attempt, |_| {}).await.and_then(|it| it.claim) {
-                return Some(Claim {
-                    attempt,
-                    workspace: None,
-                    heartbeat_timeout_ms: None,
-                    ..claim
-                });
-            }
-        }
-    }
-
-    pub async fn sync(&self, id: &FunctionId, sent: SyncRequest) -> SyncResponse {
-        let attempt = sent.attempt;
-        let add = |all: &mut ReplayRequest| {
-            all.requests.retain(|earlier| !only_reads(earlier));
-            all.requests.push(sent);
-        };
-        self.advance(id, attempt, add).await.and_then(|it| it.response).unwrap_or_else(|| {
-            let mut ended = SyncResponse::default();
-            ended.status = FunctionStatus::Ended;
-            ended
-        })
-    }
-
-    pub async fn complete(&self, id: &FunctionId, attempt: u32, error: Option<String>) {
-        self.advance(id, attempt, |all| (all.returned, all.error) = (error.is_none(), error)).await;
     }
 
     /// Sends a trial to the server after `update`. Returns the response while it is undecided.
@@ -182,6 +142,47 @@ impl Trials {
             }
         }
         report.sorted()
+    }
+}
+
+#[async_trait]
+impl Replays for Trials {
+    fn add_worker(&self, worker: Announcement) {
+        let mut state = self.state();
+        if state.workers.insert(worker.worker.clone(), worker).is_none() {
+            state.last_connected = Some(Instant::now());
+        }
+    }
+
+    async fn start_next(&self, worker: &str) -> Option<Claim> {
+        loop {
+            let (id, attempt) = self.state().take_next(worker)?;
+            if let Some(claim) = self.advance(&id, attempt, |_| {}).await.and_then(|it| it.claim) {
+                return Some(Claim {
+                    attempt,
+                    workspace: None,
+                    heartbeat_timeout_ms: None,
+                    ..claim
+                });
+            }
+        }
+    }
+
+    async fn sync(&self, id: &FunctionId, sent: SyncRequest) -> SyncResponse {
+        let attempt = sent.attempt;
+        let add = |all: &mut ReplayRequest| {
+            all.requests.retain(|earlier| !only_reads(earlier));
+            all.requests.push(sent);
+        };
+        self.advance(id, attempt, add).await.and_then(|it| it.response).unwrap_or_else(|| {
+            let mut ended = SyncResponse::default();
+            ended.status = FunctionStatus::Ended;
+            ended
+        })
+    }
+
+    async fn complete(&self, id: &FunctionId, attempt: u32, error: Option<String>) {
+        self.advance(id, attempt, |all| (all.returned, all.error) = (error.is_none(), error)).await;
     }
 }
 

@@ -52,9 +52,9 @@ fn lines(tasks: &[TaskView], known: &mut BTreeSet<(String, String)>) -> Vec<Stri
         let count = quantities::count(tasks.len() as u64, "task");
         lines.push(format!("{count} of `{kind}` could not follow the change: {}", named(&tasks)));
         lines.push(format!("  {}", hold.message));
-        lines.push(format!(
-            "  undo the change, or run: standfast rewind --waiting replay_mismatch --kind {kind} --to {call}"
-        ));
+        let rewind =
+            format!("standfast rewind --waiting replay_mismatch --kind {kind} --to {call}");
+        lines.push(format!("  undo the change, or run: {rewind}"));
     }
     if known.is_empty() && !before.is_empty() {
         lines.push("no task is blocked by a change any more".to_owned());

@@ -17,7 +17,7 @@ use crate::runtime::resolve::ExpressionEvaluator;
 #[derive(Debug)]
 pub struct TrialState {
     pub verdict: TrialVerdict,
-    /// The length of the task's history. If it changes, the verdict may rest on an outdated journal.
+    /// The length of the task's history. If it changes, the verdict may be out of date.
     pub version: u64,
     /// While it is undecided: the response to that request, and the open calls.
     pub response: Option<(Synced, Vec<CallIdentity>)>,
@@ -26,7 +26,7 @@ pub struct TrialState {
 }
 
 impl ClaimService {
-    /// Decides all requests of a trial from the stored state, so that no process has to remember it.
+    /// Decides all requests of a trial from the stored state, so that any process can serve it.
     #[boxed]
     pub async fn try_replay(
         &self,

@@ -1,8 +1,10 @@
-//! The part of the worker protocol that a replay needs. It forwards no request as it is.
+//! The server that a worker connects to during `standfast check`. It has the part of the worker
+//! protocol that a replay needs, and rejects everything else.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Path, Query, Request, State};
 use axum::http::{StatusCode, header};
@@ -12,24 +14,38 @@ use axum::routing::{get, post, put};
 use axum::{Json, Router};
 use serde_json::{Value, json};
 use standfast_domain::commit::batch::trial::TIME_MAX;
-use standfast_protocol::claims::{LogAppendQuery, Outcome};
+use standfast_protocol::claims::{Claim, LogAppendQuery, Outcome};
 use standfast_protocol::completions::Completion;
-use standfast_protocol::functions::SyncRequest;
+use standfast_protocol::functions::{SyncRequest, SyncResponse};
 use standfast_protocol::limits::COMPLETE_BYTES_MAX;
 use standfast_protocol::paths;
 use standfast_protocol::problem::{Problem, ProblemKind};
 use standfast_protocol::workers::{Announcement, ClaimPoll};
 use tokio::net::TcpListener;
 
-use super::trials::{FunctionId, Trials};
-
 /// How long a poll waits if there is nothing to replay. Short, so that the worker can stop.
 const POLL_WAIT: Duration = Duration::from_millis(50);
 
-type Shared = State<Arc<Trials>>;
+/// A task ID and a step ID.
+pub type FunctionId = (String, String);
+
+/// The functions to replay, and the receiver of the worker's requests.
+#[async_trait]
+pub trait Replays: Send + Sync {
+    /// Records the functions that a worker defines.
+    fn add_worker(&self, worker: Announcement);
+    /// Returns the claim of the next function that a worker defines, if there is one.
+    async fn start_next(&self, worker: &str) -> Option<Claim>;
+    /// Answers a request of a function.
+    async fn sync(&self, id: &FunctionId, request: SyncRequest) -> SyncResponse;
+    /// Records that a function has returned, or raised `error`.
+    async fn complete(&self, id: &FunctionId, attempt: u32, error: Option<String>);
+}
+
+type Shared = State<Arc<dyn Replays>>;
 
 /// Serves the worker until it is aborted.
-pub async fn serve(listener: TcpListener, trials: Arc<Trials>, token: String) {
+pub async fn serve(listener: TcpListener, trials: Arc<dyn Replays>, token: String) {
     let alive = json!({ "stop": false, "expires_ms": TIME_MAX.0 });
     let router = Router::new()
         .route(paths::WORKERS, post(announce))
