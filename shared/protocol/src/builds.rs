@@ -80,6 +80,9 @@ pub struct OpenFunction {
     pub queue: String,
     /// The build that it is on.
     pub build: String,
+    /// True if it stays on that build.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pinned: bool,
     /// The last failure to replay it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mismatch: Option<Mismatch>,

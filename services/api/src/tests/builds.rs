@@ -241,7 +241,7 @@ async fn a_pinned_function_stays_on_its_build_until_an_operator_retries_it() {
     Worker(&task, "v1").leave().await;
     assert_eq!(new.send(&new.claim("main").await, "sync", json!({})).await["status"], "ended");
     let hold = task.get("steps/main").await["hold"].take();
-    assert!(hold["message"].as_str().unwrap().contains("pinned the task to build `v1`"), "{hold}");
+    assert!(hold["message"].as_str().unwrap().contains("to which the task is pinned"), "{hold}");
     assert_eq!(task.try_answer("own", "main", json!({ "answer": "keep" })).await.status, 409);
     task.answer("own", "main", "retry").await;
     let again = json!({ "calls": [payment()], "start": ["pay"], "pinned": true });

@@ -143,8 +143,11 @@ pub(super) fn at_repeated_call(
     if state.is_settled() || stored.finally || sent == before || view.claim(id)?.is_some() {
         return Ok(Vec::new());
     }
-    if before.approval.is_none() {
-        policy.defaults = sent.defaults; // otherwise, only the worker that runs it changes them
+    // Once someone has approved them, only the worker that runs the step changes its defaults.
+    let is_undecided = transitions::is_unapproved(stored, &state)
+        && state.ask.as_ref().is_none_or(|it| it.votes.is_empty());
+    if before.approval.is_none() || (is_undecided && !sent.defaults.is_empty()) {
+        policy.defaults = sent.defaults;
     }
     let class = stored.plan.effect_class();
     policy.effect = sent.effect.filter(|it| it.class >= class).or(policy.effect);

@@ -11,9 +11,7 @@ use standfast_domain::plan::TASK_INPUT;
 use standfast_domain::plan::read::timer_due;
 use standfast_domain::plan::{ChildrenInput, EFFECT_LABELS_FIELD, StepPlan, Uses};
 use standfast_domain::rules::{Resolution, StepReads, to_resolve};
-use standfast_domain::state::record::{
-    Definition, Key, Payload, Record, StepStatus, UndoOf, effect_key,
-};
+use standfast_domain::state::record::{Definition, Key, Payload, Record, StepStatus, UndoOf};
 use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
 use standfast_expressions::json_schema::schema_fault;
@@ -262,7 +260,7 @@ fn undone_effect(view: &View, of: &UndoOf) -> Result<Result<Value, String>, Deci
     Ok(Ok(json!({
         "name": name,
         "generation": of.generation,
-        "key": effect_key(view.task(), &step, &of.name, of.generation),
+        "key": of.key(view.task()),
         "receipt": receipt,
     })))
 }

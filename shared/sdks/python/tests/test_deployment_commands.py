@@ -9,7 +9,6 @@ import sys
 import tempfile
 import unittest
 from pathlib import Path
-from typing import Any
 
 import standfast as sf
 from harness import PATIENCE_SECONDS, PROGRAM, until
@@ -34,12 +33,12 @@ async def refund(order: int) -> None:
 
 @app.task(cron={cron})
 async def {name}(order: int = 0) -> None:
-    await draft("Be kind")
+    await draft({prompt})
     {inserted}
     await refund(order)
 
 @app.task
-async def batch() -> None:
+async def {parent}() -> None:
     await {name}(9)
 
 app.run()
@@ -69,7 +68,8 @@ class DevProject(unittest.TestCase):
         self.holds("approval", 2)
 
     def save(self, file: str = "app.py", **changes: str) -> None:
-        fields = {"url": "", "cron": "None", "name": "support", "inserted": ""} | changes
+        fields = {"url": "", "cron": "None", "name": "support", "inserted": "", "parent": "batch"}
+        fields |= {"prompt": "'Be kind'", **changes}
         (self.folder / file).write_text(APP.format(**fields))
 
     def holds(self, reason: str, count: int) -> None:
@@ -93,8 +93,8 @@ class DevProject(unittest.TestCase):
         until(text, lambda: text in (self.folder / "log").read_text())
 
     def test_the_check_groups_differences_and_sends_nothing(self) -> None:
-        def events() -> list[Any]:
-            return [list(self.client.events(it.id)) for it in self.tasks]
+        def events() -> list[str]:
+            return [self.cli("events", it.id, "--json") for it in self.tasks]
 
         self.assertIn("3 open tasks checked: this code can replay all", self.check(code=0))
         before = events()
@@ -106,7 +106,9 @@ class DevProject(unittest.TestCase):
         self.assertFalse((self.folder / "ran").exists())
         self.assertNotIn("support", self.cli("schedule", "list"))
 
-        self.assertIn("add --ignore support", self.check(code=2, name="assist"))
+        self.assertIn("arguments of `draft`; old results: 2 calls", self.check(code=0, prompt="''"))
+        self.assertIn("neither workers nor open tasks", self.check("--build=typo", code=1))
+        self.assertIn("add --ignore support", self.check(code=2, name="assist", parent="many"))
         self.check("--ignore=support", "--ignore=batch", code=0, name="assist")
         self.assertIn("SyntaxError", self.check(code=1, inserted="("))
 
@@ -123,7 +125,7 @@ class DevProject(unittest.TestCase):
         self.assertIn("does not accept `keep`", self.cli("answer", "keep", blocked, code=1))
         preview = self.cli("rewind", blocked, "--to=refund-1", "--preview")
         self.assertIn("2 tasks would be rewound", preview)
-        self.assertIn("add --yes", self.cli("rewind", blocked, "--to=refund-1", code=1))
+        self.assertIn("add --yes", self.cli("rewind", blocked, "--to=refund-1", code=64))
         self.assertIn("2 tasks rewound", self.cli("rewind", blocked, "--to=refund-1", "--yes"))
         self.logged("no task is blocked by a change any more")
         self.holds("approval", 2)

@@ -9,6 +9,8 @@ import sys
 import tempfile
 import unittest
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -113,6 +115,48 @@ class Deployments(FunctionTest):
         self.assertEqual(self.finish(handle), ["a1", "b2"])
         self.assertEqual(self.kept(handle), ["draft-1"])
 
+    def test_an_approval_shows_the_default_of_a_new_field(self) -> None:
+        @dataclass
+        class Item:
+            cents: int
+
+        @dataclass
+        class ItemWithBonus:
+            cents: int
+            bonus: int = 500
+            note: str | None = None
+
+        def deploy(build: str, model: Any) -> Worker:
+            app = App(self.server.url, self.server.token, queue=self.queue, build=build)
+            self.addCleanup(app.client.close)
+
+            async def refund(items: Any) -> int:
+                return sum(it.cents + getattr(it, "bonus", 0) for it in items)
+
+            refund.__annotations__["items"] = list[model]
+            step = app.step(effect="irreversible", approval=True)(refund)
+
+            @app.task(name="job")
+            async def job() -> int:
+                return await step([model(100)])
+
+            return run_worker(self, app.worker(), self.client)
+
+        def shows_default(task: str) -> bool:
+            is_held = "hold" in self.client.step(task, "refund-1")
+            shown = self.client.question(task, "refund-1").get("evidence") if is_held else None
+            return shown == ["default: items.bonus = 500"]
+
+        old = deploy("v1", Item)
+        waiting, approved = self.start("refund-1"), self.start("refund-1")
+        self.retire(old)
+        self.answer(approved, "refund-1", "approve")
+        deploy("v2", ItemWithBonus)
+        for handle in (waiting, approved):
+            until("the default", partial(shows_default, handle.id))
+            self.answer(handle, "refund-1", "approve")
+            self.assertEqual(self.finish(handle), 600)
+
     def test_a_pinned_task_stays_on_its_build(self) -> None:
         async def code(steps: dict[str, Step]) -> Any:
             return await steps["refund"](5)
@@ -121,7 +165,7 @@ class Deployments(FunctionTest):
         handle = self.start("refund-1")
         self.retire(old)
         self.deploy("v2", code, pinned=True)
-        self.assertIn("pinned the task to build `v1`", self.mismatch(handle))
+        self.assertIn("build `v1`, to which the task is pinned", self.mismatch(handle))
         self.deploy("v1", code, pinned=True)
         self.unblocked(handle)
         self.answer(handle, "refund-1", "approve")

@@ -127,7 +127,7 @@ test("an open call finishes with its recorded prompt", async () => {
 test("a pinned task waits for its build", async () => {
   const site = Object.assign(new Deployment(), { pinned: true });
   const task = await site.approveOn(plain, plain);
-  expect((await rig.held(task.id, "main")).hold.message).toContain("pinned the task to build `v1`");
+  expect((await rig.held(task.id, "main")).hold.message).toContain("to which the task is pinned");
   expect(site.refunds).toEqual([]);
 });
 

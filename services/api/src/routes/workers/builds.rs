@@ -76,7 +76,7 @@ fn function_view(builds::OpenFunction { task, plan, state }: builds::OpenFunctio
     let mut view = OpenFunction::default();
     (view.task, view.step) = (task.to_string(), plan.id.to_string());
     (view.function, view.queue) = (plan.uses.as_str().to_owned(), plan.queue.to_string());
-    view.build = state.build.to_string();
+    (view.build, view.pinned) = (state.build.to_string(), state.is_pinned);
     let mismatch = state.incompatibility.zip(state.mismatch);
     view.mismatch = mismatch.map(|(found, call)| Mismatch::new(&found.build, call, &found.problem));
     view

@@ -204,3 +204,13 @@ async fn the_shares_below_a_detached_task_do_not_block_its_former_parent() {
         assert_eq!(task.get("").await["holds"][0]["reason"], "limit");
     }
 }
+
+#[tokio::test]
+async fn a_rewind_does_not_adopt_an_open_task_that_changed_code_may_never_call() {
+    let mut parent = Function::begin().await;
+    let mut child = parent.child("sub", json!({}), "all").await;
+    child.suspend().await;
+    let preview = parent.task.rewind(json!({ "to": "start", "all_tasks": "adopt" })).await;
+    assert_eq!(preview["tasks"][0]["choice"], "stop", "{preview}");
+    child.task.assert_state("cancelled").await;
+}

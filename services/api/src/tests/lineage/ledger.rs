@@ -429,3 +429,19 @@ async fn a_fork_collects_a_payment_again_in_the_round_in_which_its_source_had() 
     assert_eq!(settle(&mut fork, "settle", 1).await, "kept");
     assert_eq!(settle(&mut fork.restart().await, "other", 2).await, "kept");
 }
+
+#[tokio::test]
+async fn keep_fails_a_step_whose_effect_was_undone_while_it_was_held() {
+    let mut parent = Function::begin().await;
+    let mut detached = parent.child("book", json!({}), "none").await;
+    detached.pay_with("pay", 5, json!({ "undo": { "uses": "echo", "with": {} } })).await;
+    detached.finish().await;
+    let mut parent = parent.restart().await;
+    parent.pay("moved", 6).await;
+    detached.task.ok("own", "stop", json!({ "mode": "undo" })).await;
+    detached.task.run("pay~undo-1", json!({})).await;
+    parent.task.answer("own", "moved", "keep").await;
+    let step = parent.task.get("steps/moved").await;
+    assert!(step.to_string().contains("has since been undone"), "{step}");
+    assert_eq!(step["state"], "failed");
+}

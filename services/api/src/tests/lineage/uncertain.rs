@@ -1,4 +1,4 @@
-//! An inherited effect that did not happen belongs to the task that sends it next.
+//! An inherited effect whose outcome was unknown belongs to the task that sends it next.
 
 use serde_json::{Value, json};
 
@@ -47,4 +47,32 @@ async fn a_fork_undoes_the_payment_that_its_source_did_not_make() {
         assert_eq!(fork.run("pay~undo-1", json!({})).await["input"], json!({ "key": key }));
         fork.assert_state("cancelled").await;
     }
+}
+
+#[tokio::test]
+async fn a_retried_child_undoes_the_payment_that_only_it_has_confirmed() {
+    let undo = json!({ "uses": "echo", "with": { "key": "${{ effect.key }}" } });
+    let pay =
+        json!({ "id": "pay", "uses": "echo", "effect": "idempotent", "undo": undo, "retry": 1 });
+    let child = json!({ "kind": "test", "steps": [pay] });
+    let task =
+        Scenario::start(json!([{ "id": "fan", "uses": "task", "with": { "plan": child } }])).await;
+    task.idle().await;
+    let lost = json!({ "status": "failed", "class": "retryable", "message": "no answer" });
+    let key = task.run("pay", lost).await["effect"]["key"].take();
+    task.assert_state("blocked").await;
+    task.answer("own", "fan", "retry").await;
+    task.idle().await;
+    let second = task.run("pay", json!({})).await;
+    assert_eq!(second["effect"]["key"], key);
+    task.assert_state("completed").await;
+    task.ok("own", "stop", json!({ "mode": "undo" })).await;
+    task.idle().await;
+    assert_eq!(task.run("pay~undo-1", json!({})).await["input"], json!({ "key": key }));
+    task.of(&second["task"]).assert_state("cancelled").await;
+    task.assert_state("cancelled").await;
+
+    let fork = task.fork(json!({})).await;
+    fork.idle().await;
+    assert_ne!(fork.claim("pay").await["effect"]["key"], key, "that payment was refunded");
 }

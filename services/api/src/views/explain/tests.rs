@@ -44,6 +44,7 @@ fn effect(step: &str, edit: impl FnOnce(&mut Effect)) -> EffectDetails {
     let mut effect = Effect {
         is_running: false,
         is_manual: false,
+        is_orphaned: false,
         class: EffectClass::Irreversible,
         generation: 1,
         status: EffectStatus::InFlight,

@@ -136,8 +136,7 @@ async fn matching_tasks(client: &Client, filter: &BulkFilter) -> Result<Vec<Task
 }
 
 fn skip(task: &str, error: &CliError) -> RefusedTask {
-    let why = error.to_lines().into_iter().next().unwrap_or_default();
-    RefusedTask { id: task.to_owned(), why: why.trim_start_matches("error: ").to_owned() }
+    RefusedTask { id: task.to_owned(), why: error.message.clone() }
 }
 
 fn task_count(changes: &[Change]) -> usize {

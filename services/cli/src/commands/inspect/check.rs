@@ -83,6 +83,12 @@ async fn check(client: &Client, args: &CheckArgs) -> Result<Report, CliError> {
         return Err(CliError::new(format!("the token may not see {hidden}"))
             .and("use an admin token, or one that is among the `viewers` of every task"));
     }
+    if let Some(build) = args.build.as_ref().filter(|_| open.functions.is_empty())
+        && client.builds().await?.builds.iter().all(|it| it.build != *build)
+    {
+        return Err(CliError::new(format!("build `{build}` has neither workers nor open tasks"))
+            .and("to list the builds: standfast workers"));
+    }
     open.functions.retain(|it| !args.ignore.contains(&it.function));
     let trials = Arc::new(Trials::new(client.clone(), open.functions));
     run_worker(&trials, args).await?;

@@ -21,7 +21,7 @@ use crate::state::event::Change;
 use crate::state::hold::{HeldEffect, Hold, HoldReason};
 use crate::state::record::{
     Confirmation, Definition, Dependent, Effect, EffectStatus, Fork, Key, NotAppliedReason, Phase,
-    Record, StepStatus, StopMode, TaskOutcome, UndoOf, effect_key,
+    Record, StepStatus, StopMode, TaskOutcome, UndoOf,
 };
 use crate::state::view::View;
 use crate::time::Time;
@@ -337,7 +337,7 @@ pub(crate) fn hold_failed_undo(
         let hold = Hold::new(HoldReason::UndoFailed, message, given.now);
         return Change::StepHeld { step, hold };
     };
-    let key = effect_key(view.task(), &of.step, &of.name, of.generation);
+    let key = of.key(view.task());
     let message = format!("failed to undo effect `{}` of step `{}`: {message}", of.name, of.step);
     let effect = HeldEffect { name: of.name.clone(), key, request_sha256: None, requests: None };
     let hold = Hold::new(HoldReason::UndoFailed, message, given.now);
@@ -378,6 +378,7 @@ fn undo_step(
             generation: confirmation.generation,
             output_round: confirmation.output_round,
             by_rewind,
+            inherited_key: confirmation.inherited_key.clone(),
         }),
         // The receipt is known only now, so its input is always resolved.
         templated: undo.with != Value::Null,

@@ -84,6 +84,7 @@ impl Inheritance {
             effects.iter().map(|(name, effect)| effect.key(task.task(), step, name))
         }));
         let undone = task.undone_keys(&keys)?;
+        self.remove_undone(task)?;
         for (step, effects) in ledgers {
             self.step(step, task.task()).task.clone_from(task.task());
             for (name, effect) in effects {
@@ -94,6 +95,20 @@ impl Inheritance {
             }
         }
         self.add_superseded(task, &steps, with_shared)
+    }
+
+    /// Removes the orphaned effects of earlier tasks that `task` has confirmed and undone.
+    fn remove_undone(&mut self, task: &View) -> Result<(), DecideError> {
+        let keys = Vec::from_iter(self.steps.iter().flat_map(|(step, inherited)| {
+            let open = inherited.effects.iter().filter(|(_, effect)| effect.is_open());
+            open.map(|(name, effect)| effect.key(task.task(), step, name))
+        }));
+        let undone = task.undone_keys(&keys)?;
+        for (step, inherited) in &mut self.steps {
+            inherited.effects.retain(|name, it| !undone.contains(&it.key(task.task(), step, name)));
+        }
+        self.superseded.effects.retain(|it| !undone.contains(&it.key));
+        Ok(())
     }
 
     /// Lists the work as superseded too, since the new task may use other step IDs.
@@ -208,7 +223,10 @@ impl Inheritance {
             }
             EffectStatus::Uncertain { .. } | EffectStatus::NotApplied { .. } => {}
         }
-        let effect = effect.handed_down(task.task());
+        let root = task.meta()?.parent.as_ref().and_then(|link| link.ancestors.first());
+        let is_replaced = root.is_some() && root == self.root.as_ref();
+        let is_orphaned = is_replaced && effect.is_open() && task.header()?.state.is_final();
+        let effect = Effect { is_orphaned, ..effect.handed_down(task.task()) };
         self.step(step, task.task()).effects.insert(name, effect);
         Ok(())
     }

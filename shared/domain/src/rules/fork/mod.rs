@@ -46,6 +46,8 @@ pub struct Inheritance {
     pub carried: Option<Box<CarriedState>>,
     /// The reason to cancel it at once, because a person has cancelled the task that it replaces.
     pub cancelled: Option<String>,
+    /// While a child task's inheritance is being read, the root of its tree.
+    pub root: Option<TaskId>,
     steps: BTreeMap<StepId, InheritedStep>,
     /// Work that the new task must not repeat under other step IDs.
     superseded: Superseded,

@@ -44,6 +44,10 @@ pub(super) fn missing(
     let is_other_build = own_call(view, function, call)?.build != claim.build;
     let is_open_call = is_other_build && !view.step(call)?.is_settled();
     let problem = match is_open_call {
+        true if view.step(call)?.children.is_some() => {
+            "is open, but the code went on without making it. Its child tasks have started, and \
+             continue unless you pause the task"
+        }
         true => "is open, but the code went on without making it",
         false => "is recorded, but the code did not make it on replay",
     };
@@ -80,7 +84,8 @@ pub(super) fn pinned(
     }
     let first = view.journal(&function.plan.id, 0..journal.length.min(1))?;
     let Some(call) = first.into_iter().chain(&journal.open).next() else { return Ok(None) };
-    let found = incompatibility(claim, format!("has pinned the task to build `{}`", journal.build));
+    let problem = format!("is on build `{}`, to which the task is pinned", journal.build);
+    let found = incompatibility(claim, problem);
     hand_back(view, function, claim, call, found, given).map(Some)
 }
 

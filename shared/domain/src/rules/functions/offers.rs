@@ -142,6 +142,9 @@ fn block(
     }
     let cause = match function.incompatible.contains(&function.build) {
         true => "The code has changed or is not deterministic".to_owned(),
+        false if function.is_pinned => format!(
+            "It continues when that build connects, or when `standfast retry {task}` unpins it"
+        ),
         false => format!(
             "Build `{}` cannot replay the task, which continues when a compatible one such as `{}` \
              connects",

@@ -48,7 +48,10 @@ pub(crate) fn plan(
             let definition = view.definition(step)?;
             let joins = definition.plan.uses.children().is_some_and(|it| it.join != Join::None);
             let may_wait = joins || definition.call.is_some();
-            if choice == TasksChoice::Adopt && children.detached > 0 && may_wait {
+            // Changed code may not make a call again, and would not see what its open tasks send.
+            let may_be_left = definition.call.is_some() && children.open() > 0;
+            if choice == TasksChoice::Adopt && (may_be_left || (children.detached > 0 && may_wait))
+            {
                 choice = TasksChoice::Stop;
             }
             found.push(RewoundTasks::new(step, choice, children.total, children.open()));

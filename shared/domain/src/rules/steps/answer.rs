@@ -6,6 +6,7 @@ use super::transitions::released;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::rules::approvals::ask;
+use crate::rules::attempts::end_attempt;
 use crate::rules::decision::{Decision, DecisionContext, digest};
 use crate::rules::effects::{repeats, superseded, undo};
 use crate::rules::steps::transitions;
@@ -13,7 +14,7 @@ use crate::rules::tasks::verify;
 use crate::rules::{approvals, children, effects, leases, rewind, sources, stop};
 use crate::state::event::{Change, EffectsSuperseded, JournalChange};
 use crate::state::hold::{Answer, HeldEffect, Hold, HoldReason};
-use crate::state::outcome::truncate;
+use crate::state::outcome::{FailureClass, truncate};
 use crate::state::record::{
     Effect, Key, NotAppliedReason, Payload, Phase, Record, SentRequest, SkipReason, StepGroup,
     StepStatus, StopMode, TaskOutcome,
@@ -255,7 +256,7 @@ fn keep_journal(
     let call = view.function(step)?.mismatch.clone();
     if let Some(call) = call.as_ref().filter(|_| hold.refuses_keep) {
         let why = format!(
-            "call `{call}` is still open, or has pinned the task; use `standfast rewind {}/{call}`",
+            "call `{call}` is still open, or the task is pinned; use `standfast rewind {}/{call}`",
             view.task()
         );
         return Err(CommandRejection::AnswerNotApplicable { answer: Answer::Keep, why }.into());
@@ -265,6 +266,24 @@ fn keep_journal(
     changes.push(Change::JournalChanged(JournalChange::Kept { step: step.clone() }));
     changes.extend(retry(view, step, given)?);
     Ok(changes)
+}
+
+/// Fails a step whose effect has been undone since it was held. `keep` must neither send it nor
+/// return its receipt.
+fn fail_if_undone(
+    view: &View,
+    step: &StepId,
+    hold: &Hold,
+    given: &DecisionContext,
+) -> Result<Option<Decision>, DecideError> {
+    let Some(key) = hold.repeats.as_ref().map(|it| &it.key) else { return Ok(None) };
+    if !view.undone_keys([key])?.contains(key) {
+        return Ok(None);
+    }
+    let why = format!("effect `{key}` cannot be kept, because it has since been undone");
+    let (definition, state) = (view.definition(step)?, view.step(step)?);
+    let class = FailureClass::Permanent;
+    end_attempt::fail_permanently(view, definition, &state, class, &why, given).map(Some)
 }
 
 /// Applies the answer to a changed effect request.
@@ -281,6 +300,10 @@ fn resolve_changed_request(
     let Some(held) = &hold.effect else { return Ok(changes.into()) };
     let own = view.effects(step)?.remove(&held.name);
     let (definition, state) = (view.definition(step)?, view.step(step)?);
+    if let (Answer::Keep, Some(failed)) = (answer, fail_if_undone(view, step, hold, given)?) {
+        changes.extend(failed.changes);
+        return Ok(Decision { changes, ..failed });
+    }
     let (step, name) = (step.clone(), held.name.clone());
     let is_own = |it: &SupersededEffect| {
         it.ledger.is_none()

@@ -6,7 +6,7 @@ use crate::ids::StepId;
 use crate::state::event::{Change, Event, IntentRecord, RepeatDecided};
 use crate::state::record::{
     Confirmation, Effect, EffectCounts, EffectStatus, Effects, Key, MAIN_EFFECT, NotAppliedReason,
-    Record, UndoOf, effect_key,
+    Record, UndoOf,
 };
 use crate::state::superseded::SupersededEffect;
 use crate::state::view::View;
@@ -71,6 +71,7 @@ pub(super) fn effect_confirmed(view: &mut View, event: &Event) -> Result<(), Dec
         output_round,
         previous: 0,
         revised: view.definition(step)?.revised,
+        inherited_key: take_over(view, step, name)?,
     };
     let confirmation = confirmed(view, new)?;
     edit(view, step, name, |effect| {
@@ -82,6 +83,19 @@ pub(super) fn effect_confirmed(view: &mut View, event: &Event) -> Result<(), Dec
             effect.inherited += 1;
         }
     })
+}
+
+/// Makes an orphaned effect this task's own. Returns the key that it keeps.
+fn take_over(view: &mut View, step: &StepId, name: &str) -> Result<Option<String>, DecideError> {
+    let is_orphaned = |it: &Effect| it.is_orphaned && it.origin.is_some() && !it.is_manual;
+    let Some(effect) = view.effects(step)?.remove(name).filter(is_orphaned) else {
+        return Ok(None);
+    };
+    let key = Some(effect.key(view.task(), step, name));
+    edit(view, step, name, |effect| {
+        (effect.origin, effect.is_orphaned, effect.reused_key) = (None, false, key.clone());
+    })?;
+    Ok(key)
 }
 
 pub(super) fn effect_not_applied(view: &mut View, event: &Event) -> Result<(), DecideError> {
@@ -138,7 +152,7 @@ pub(super) fn effect_reopened(view: &mut View, event: &Event) -> Result<(), Deci
 pub(super) fn effect_undone(view: &mut View, of: &UndoOf, at: Time) -> Result<(), DecideError> {
     superseded::remove(view, &of.step, &of.name, of.generation)?;
     // Rewound steps that had taken its receipt must not use it again.
-    let key = effect_key(view.task(), &of.step, &of.name, of.generation);
+    let key = of.key(view.task());
     let listed = view.superseded()?.into_iter().flat_map(|list| &list.effects);
     let holders = Vec::from_iter(listed.filter(|it| it.key == key && it.sender.is_none()).cloned());
     for holder in holders {
@@ -260,6 +274,7 @@ pub(crate) fn intended(
         intended_after_stop: false,
         uncertain_at_stop: None,
         origin: None,
+        is_orphaned: false,
         reused_key: None,
         inherited: 0,
     }
@@ -270,8 +285,9 @@ fn put(view: &mut View, step: &StepId, name: &str, effect: Effect) -> Result<(),
     update(view, step, |effects| {
         let same = effects.get(name).filter(|was| was.generation == effect.generation);
         let origin = same.and_then(|was| was.origin.clone());
+        let is_orphaned = same.is_some_and(|was| was.is_orphaned);
         let inherited = effects.get(name).map_or(0, |was| was.inherited);
-        effects.insert(name.to_owned(), Effect { origin, inherited, ..effect });
+        effects.insert(name.to_owned(), Effect { origin, is_orphaned, inherited, ..effect });
     })
 }
 

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{ApprovalGuard, Call, CallKind, ForkOrigin, Gate, ParentLink, is_zero};
-use crate::ids::{Principal, StepId, TaskKind};
+use super::{ApprovalGuard, Call, CallKind, ForkOrigin, Gate, ParentLink, effect_key, is_zero};
+use crate::ids::{Principal, StepId, TaskId, TaskKind};
 use crate::plan::flow::TaskFlow;
 use crate::plan::{Deadline, EffectClass, StepPlan, present};
 use crate::state::ceiling::Ceiling;
@@ -249,6 +249,17 @@ pub struct UndoOf {
     /// True if a rewind added the undo so that the step can run again; false if a stop did.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub by_rewind: bool,
+    /// Its idempotency key, if that names another task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inherited_key: Option<String>,
+}
+
+impl UndoOf {
+    /// Returns the effect's idempotency key.
+    pub fn key(&self, task: &TaskId) -> String {
+        let own = || effect_key(task, &self.step, &self.name, self.generation);
+        self.inherited_key.clone().unwrap_or_else(own)
+    }
 }
 
 impl Definition {

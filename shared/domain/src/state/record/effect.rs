@@ -112,7 +112,11 @@ pub struct Effect {
     /// is undone there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<TaskId>,
-    /// The idempotency key of the earlier effect whose receipt it has taken.
+    /// True if `origin` has ended without learning the outcome, and this task has replaced it. If
+    /// this task confirms the effect, it has the only receipt and also undoes it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_orphaned: bool,
+    /// The idempotency key of the earlier effect whose receipt it has taken, or that it confirmed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reused_key: Option<String>,
     /// The number of generations that happened in other tasks, or by hand. They are not counted.
@@ -204,6 +208,17 @@ pub struct Confirmation {
     /// The revision of the step's definition whose `undo` applies.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub revised: u32,
+    /// Its idempotency key, if that names another task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inherited_key: Option<String>,
+}
+
+impl Confirmation {
+    /// Returns the effect's idempotency key.
+    pub(crate) fn key(&self, task: &TaskId) -> String {
+        let own = || effect_key(task, &self.step, &self.name, self.generation);
+        self.inherited_key.clone().unwrap_or_else(own)
+    }
 }
 
 /// All effects of a step, by name.

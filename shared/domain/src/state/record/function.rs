@@ -231,13 +231,21 @@ impl Record {
         };
         match self {
             Self::Header(header) => header.mismatched > 0,
-            Self::Definition(step) => names_build(step),
+            Self::Definition(step) => {
+                names_build(step)
+                    || step.undo_of.as_ref().is_some_and(|it| it.inherited_key.is_some())
+            }
+            Self::Effects(effects) => effects.values().any(|it| it.is_orphaned),
+            Self::Confirmation(confirmation) => confirmation.inherited_key.is_some(),
             Self::Step(state) => {
                 state.has_changed
                     || state.last.as_ref().is_some_and(|it| !it.build.is_default())
                     || state.function.as_deref().is_some_and(tracks_builds)
             }
-            Self::Inherited(step) => step.call.as_deref().is_some_and(names_build),
+            Self::Inherited(step) => {
+                step.call.as_deref().is_some_and(names_build)
+                    || step.effects.values().any(|it| it.is_orphaned)
+            }
             _ => false,
         }
     }

@@ -78,7 +78,7 @@ impl Definition {
 
     /// Describes the values that will run although `input` does not contain them.
     pub fn bound_values(&self, input: &Value) -> Vec<String> {
-        let defaults = self.plan.defaults.iter().filter(|(name, _)| input.get(name).is_none());
+        let defaults = self.plan.defaults.iter().filter(|(name, _)| omits(input, name));
         let mut lines =
             Vec::from_iter(defaults.map(|(name, value)| format!("default: {name} = {value}")));
         if let Some(binds) = self.call.as_ref().and_then(|call| call.binds.as_ref()) {
@@ -94,6 +94,19 @@ impl Definition {
         self.original_policy.is_some()
             || self.call.as_ref().is_some_and(is_bound)
             || has_policy_fields(&self.plan)
+    }
+}
+
+/// Returns true if a default applies to a value. Its path has dots, and `*` for any key.
+fn omits(value: &Value, path: &str) -> bool {
+    match (value, path.split_once('.')) {
+        (Value::Array(items), _) => items.iter().any(|item| omits(item, path)),
+        (Value::Object(fields), _) if fields.contains_key(path) => false,
+        (Value::Object(fields), Some(("*", rest))) => fields.values().any(|it| omits(it, rest)),
+        (Value::Object(fields), Some((name, rest))) => {
+            fields.get(name).is_none_or(|it| !it.is_null() && omits(it, rest))
+        }
+        _ => true,
     }
 }
 

@@ -6,9 +6,7 @@ use super::View;
 use super::superseded::key_in;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
-use crate::state::record::{
-    Definition, EffectClass, Key, Record, StepStatus, StopMode, effect_key, sender_of,
-};
+use crate::state::record::{Definition, EffectClass, Key, Record, StepStatus, StopMode, sender_of};
 
 /// Returns true if a cancellation with `undo` lets a running attempt of this step finish. An
 /// interrupted one would leave no receipt, without which its effect cannot be undone.
@@ -31,7 +29,9 @@ impl View {
         keys: impl IntoIterator<Item = &'k String>,
     ) -> Result<BTreeSet<String>, DecideError> {
         let senders = keys.into_iter().filter_map(|key| sender_of(key));
-        let tasks: BTreeSet<TaskId> = senders.map(|(task, _)| task).collect();
+        // This task may have confirmed an orphaned effect, whose key names another.
+        let tasks = senders.flat_map(|(task, _)| [task, self.task().clone()]);
+        let tasks: BTreeSet<TaskId> = tasks.collect();
         self.require(tasks.iter().map(|task| self.key_of(task, Key::Header)))?;
         let mut confirmations = Vec::new();
         for task in &tasks {
@@ -50,7 +50,7 @@ impl View {
                 self.get(&self.key_of(task, Key::Confirmation(number)))?
             {
                 let run = self.key_of(task, Key::Step(it.step.undo_run(number)));
-                runs.push((run, effect_key(task, &it.step, &it.name, it.generation)));
+                runs.push((run, it.key(task)));
             }
         }
         self.require(runs.iter().map(|(run, _)| run.clone()))?;

@@ -152,11 +152,13 @@ pub(super) async fn inherit(
     if how == ChildRestart::Resume {
         inherited.resume_as(child.clone(), submission.ceiling.effects.clone());
     }
+    inherited.root = link.ancestors.first().cloned();
     for task in predecessors {
         if engine.read_header(task).await?.is_some() {
             inherited = with_effects_of(engine, task, inherited).await?;
         }
     }
+    inherited.root = None;
     let mut actor = Principal::system();
     match (how, nearest) {
         (ChildRestart::Resume, Some(nearest)) => {

@@ -76,6 +76,10 @@ class Handler:
     def announced_options(self) -> dict[str, Any]:
         return self.defaults or {}
 
+    @functools.cached_property
+    def announced_step(self) -> dict[str, Any]:
+        return self.step_defaults or {}
+
     def register(self, queues: list[str], definition: object = None) -> None:
         self.queue = None if "default" in queues else queues[0]
         self._definition = definition or self.function  # Keeps its identity from being reused.

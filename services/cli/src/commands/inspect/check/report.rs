@@ -18,6 +18,10 @@ pub struct Report {
     pub incompatible: Vec<Incompatible>,
     /// By name, the number of functions that belong to other applications or queues.
     pub skipped: BTreeMap<String, u64>,
+    /// By build, the number of functions that are pinned to it.
+    pinned: BTreeMap<String, u64>,
+    /// By function and step, the number of calls that keep a result for other arguments.
+    kept: BTreeMap<String, BTreeMap<String, u64>>,
 }
 
 /// A function that the code cannot replay. Ordered by group.
@@ -37,6 +41,23 @@ impl Report {
     pub fn add(&mut self, open: OpenFunction, call: Option<String>, problem: String) {
         let OpenFunction { function, task, step, build, .. } = open;
         self.incompatible.push(Incompatible { function, call, problem, task, step, build });
+    }
+
+    pub fn add_compatible<'a>(
+        &mut self,
+        open: &OpenFunction,
+        changed: impl Iterator<Item = &'a String>,
+    ) {
+        self.compatible += 1;
+        for call in changed {
+            let step = call.rsplit_once('-').map_or(call.as_str(), |(step, _)| step);
+            let steps = self.kept.entry(open.function.clone()).or_default();
+            *steps.entry(step.to_owned()).or_default() += 1;
+        }
+    }
+
+    pub fn add_pinned(&mut self, open: &OpenFunction) {
+        *self.pinned.entry(open.build.clone()).or_default() += 1;
     }
 
     pub fn add_undefined(&mut self, open: OpenFunction) {
@@ -60,9 +81,24 @@ impl Report {
         let groups =
             self.incompatible.chunk_by(|a, b| (&a.function, &a.call) == (&b.function, &b.call));
         let mut lines = Vec::from_iter(groups.flat_map(group_lines));
+        for (function, steps) in &self.kept {
+            lines.extend(steps.iter().map(|(step, count)| {
+                let calls = quantities::count(*count, "call");
+                format!("`{function}` has changed the arguments of `{step}`; old results: {calls}")
+            }));
+        }
+        if !self.kept.is_empty() {
+            let advice = "results are kept by position; if you have also reordered calls of one \
+                          step, use `patched`";
+            lines.extend([advice.to_owned(), String::new()]);
+        }
+        lines.extend(self.pinned.iter().map(|(build, count)| {
+            format!("pinned to build {build}: {}", quantities::count(*count, "task"))
+        }));
         let failed = self.incompatible.len() as u64;
         let all = quantities::count(self.compatible + failed, "open task");
         lines.push(match failed {
+            0 if self.compatible == 0 => "no open task was replayed".to_owned(),
             0 => format!("{all} checked: this code can replay all of them"),
             _ => format!("{all} checked: {failed} cannot move to this code"),
         });
@@ -97,7 +133,7 @@ fn group_lines(group: &[Incompatible]) -> Vec<String> {
     }
     lines.extend(
         (shown < group.len())
-            .then(|| format!("  and {} more; --json lists them", group.len() - shown)),
+            .then(|| format!("  {} more with this call; --json lists them", group.len() - shown)),
     );
     lines.push(String::new());
     lines

@@ -1,6 +1,6 @@
 //! Gives the open functions to the worker, and collects the server's verdicts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -65,7 +65,12 @@ fn only_reads(request: &SyncRequest) -> bool {
 impl Trials {
     pub fn new(client: Client, functions: Vec<OpenFunction>) -> Self {
         let mut state = State::default();
-        functions.into_iter().for_each(|function| state.enqueue(function, FIRST_ATTEMPT));
+        for function in functions {
+            match function.pinned {
+                true => state.report.add_pinned(&function),
+                false => state.enqueue(function, FIRST_ATTEMPT),
+            }
+        }
         Self { client, state: Mutex::new(state) }
     }
 
@@ -126,13 +131,15 @@ impl Trials {
     /// Completes the report with the functions that the code does not define.
     pub fn report(&self, online: &[WorkerView]) -> Report {
         let State { pending, workers, mut report, .. } = std::mem::take(&mut *self.state());
-        let is_own = |name: &String| workers.values().any(|it| it.functions.contains_key(name));
+        let own = workers.values().flat_map(|it| &it.handlers).map(|it| &it.name);
+        // A release may rename all functions, so a shared step also identifies the application.
+        let own = BTreeSet::from_iter(own);
         for ((queue, name), functions) in pending {
             let is_served = workers.values().any(|it| it.queues.contains(&queue));
             let is_other_app = online.iter().any(|it| {
                 it.queues.contains(&queue)
                     && it.handlers.contains(&name)
-                    && !it.handlers.iter().any(is_own)
+                    && !it.handlers.iter().any(|name| own.contains(name))
             });
             for (function, _) in functions {
                 match is_served && !is_other_app {
@@ -245,7 +252,10 @@ impl State {
             (_, Some(found)) => {
                 self.report.add(trial.function, Some(found.call.clone()), found.problem.clone())
             }
-            ("compatible", None) => self.report.compatible += 1,
+            ("compatible", None) => {
+                let changed = trial.request.requests.iter().flat_map(|it| &it.changed);
+                self.report.add_compatible(&trial.function, changed);
+            }
             (_, None) => {}
         }
         None

@@ -10,6 +10,7 @@ from typing import Any, cast
 
 from .._client.continuations import CONTINUED_AS, successor
 from .._codec import Channel, decode, encode, json_schema, pack
+from .._codec.field_defaults import field_defaults
 from .._codec.identity import identity_of
 from .._codec.markers import MARKER
 from .._codec.packing import Packer
@@ -17,7 +18,7 @@ from .._handlers import Handler
 from .._worker.state import AttemptState, current
 from ..errors import Permanent, UsageError
 from ..types import Json
-from .approvals import default_arguments
+from .approvals import default_arguments, may_need_approval
 from .driver import Driver, Host
 from .execution import Execution
 from .task_middleware import around_task
@@ -54,6 +55,16 @@ class StepHandler(Handler):
         """Returns the default arguments, which an approval shows and covers."""
         defaults = default_arguments(self.function, self.signature)
         return {"defaults": defaults} if defaults else {}
+
+    @functools.cached_property
+    def announced_step(self) -> Json:
+        """Adds the defaults of fields. A stored argument lacks those that a release has added."""
+        options = self.step_defaults or {}
+        if not may_need_approval(options):
+            return options
+        fields = (it for name, kind in self._types.items() for it in field_defaults(kind, name))
+        defaults = default_arguments(self.function, self.signature, fields)
+        return options | ({"defaults": defaults} if defaults else {})
 
     def arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Json:
         """Encodes a call. Defaults are omitted, so adding a parameter does not break replay."""

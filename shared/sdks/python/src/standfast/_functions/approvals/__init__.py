@@ -9,7 +9,7 @@ from __future__ import annotations
 import inspect
 import json
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Any
 
 from ...middleware import INJECTED
@@ -87,14 +87,16 @@ def may_need_approval(step: Json) -> bool:
     return has_effect or step.get("approval", False) is not False
 
 
-def default_arguments(function: Any, signature: inspect.Signature) -> Json:
-    """Returns the defaults that a call which omits them runs with."""
-    parameters = signature.parameters.values()
-    given = [p for p in parameters if p.default is not p.empty and p.default is not INJECTED]
+def default_arguments(
+    function: Any, signature: inspect.Signature, fields: Iterable[tuple[str, Any]] = ()
+) -> Json:
+    """Returns the defaults that a call which omits them runs with, and those of some fields."""
+    parameters = [p for p in signature.parameters.values() if p.default is not INJECTED]
+    given = [*((p.name, p.default) for p in parameters if p.default is not p.empty), *fields]
     if not given:
         return {}
     renderer = Renderer(Reach(None, (), function, with_code=False))
-    return _shortened({p.name: renderer.default(p.name, p.default) for p in given})
+    return _shortened({name: renderer.default(name, value) for name, value in given})
 
 
 def _shown(entry: Entry) -> Any:
