@@ -9,7 +9,11 @@ import type { Server } from "./server";
 const POLL_MS = 50;
 
 /** Resolves once the worker has announced its functions. Returns a function that stops it. */
-export async function startWorker(server: Server, file: string, build = "v1"): Promise<() => Promise<void>> {
+export async function startWorker(
+  server: Server,
+  file: string,
+  build = "v1",
+): Promise<() => Promise<void>> {
   const PYTHONPATH = resolve("../../shared/sdks/python/src");
   const env = { ...process.env, PYTHONPATH, STANDFAST_URL: server.url, STANDFAST_BUILD: build };
   const python = process.env.STANDFAST_TEST_PYTHON ?? "python3";
@@ -19,7 +23,9 @@ export async function startWorker(server: Server, file: string, build = "v1"): P
     output += bytes;
   });
   await once(worker, "spawn");
-  while (!(await (await fetch(`${server.url}/v1/workers`)).text()).includes(`"pid":${worker.pid},`)) {
+  while (
+    !(await (await fetch(`${server.url}/v1/workers`)).text()).includes(`"pid":${worker.pid},`)
+  ) {
     if (worker.exitCode !== null) {
       throw new Error(`${file} exited; STANDFAST_TEST_PYTHON needs Pydantic AI:\n${output}`);
     }

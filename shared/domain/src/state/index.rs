@@ -2,8 +2,11 @@
 //!
 //! Entries are hints: readers must check the record before acting.
 
+mod functions;
+
+pub use self::functions::{build_range, function_entry, parse_function_member};
 use crate::canonical::digest_hex;
-use crate::ids::{Build, Principal, Queue, StepId, TaskId};
+use crate::ids::{Principal, Queue, StepId, TaskId};
 use crate::rules::TimerKind;
 use crate::state::evolve::header_follow_up;
 use crate::state::hold::{Hold, HoldReason, SignalName};
@@ -217,26 +220,6 @@ pub fn parse_step_member(member: &str) -> Option<(TaskId, Option<StepId>)> {
         step => Some(StepId::new(step).ok()?),
     };
     Some((TaskId::parse(task).ok()?, step))
-}
-
-/// Returns a step's entry in [`FUNCTIONS`]. A space ends the build, which may contain a separator.
-pub fn function_entry(task: &TaskId, step: &StepId, state: &StepState) -> Option<IndexEntry> {
-    let is_open = !state.is_settled() && !step.is_cleanup();
-    let function = state.function.as_ref().filter(|it| is_open && !it.is_empty())?;
-    let member = [function.build.as_str(), " ", task.as_str(), SEPARATOR, step.as_str()];
-    Some((FUNCTIONS.to_owned(), member.concat()))
-}
-
-/// Parses a member of [`FUNCTIONS`].
-pub fn parse_function_member(member: &str) -> Option<(Build, TaskId, StepId)> {
-    let (build, rest) = member.split_once(' ')?;
-    let (task, step) = parse_step_member(rest)?;
-    Some((Build::new(build).ok()?, task, step?))
-}
-
-/// Returns the exclusive bounds of a build's members in [`FUNCTIONS`].
-pub fn build_range(build: &Build) -> (String, String) {
-    (format!("{build} "), format!("{build}!"))
 }
 
 /// Formats a member of [`INBOX`]. It sorts by parent.

@@ -72,6 +72,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/builds": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the builds, with the number of tasks that each still has. */
+        get: operations["workers_builds"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/claims": {
         parameters: {
             query?: never;
@@ -324,6 +341,23 @@ export interface paths {
         get: operations["claims_download"];
         /** Stores an attempt's changes. They become the task's snapshot when the attempt succeeds. */
         put: operations["claims_upload"];
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/functions": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the open functions, including those of child tasks. */
+        get: operations["workers_open_functions"];
+        put?: never;
         post?: never;
         delete?: never;
         options?: never;
@@ -1385,6 +1419,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/tasks/{id}/steps/{step}/replay": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Decides whether a build could take a function over. Changes nothing. */
+        post: operations["steps_replay"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/tasks/{id}/steps/{step}/take": {
         parameters: {
             query?: never;
@@ -1927,6 +1978,37 @@ export interface components {
             name: string;
             /** @description The SHA-256 digest of the content, in lowercase hex. */
             sha256: string;
+        };
+        /** @description The builds that are connected or have open functions, newest first. */
+        BuildList: {
+            /** @description The builds. */
+            builds: components["schemas"]["BuildView"][];
+        };
+        /** @description A version of an application's code. */
+        BuildView: {
+            /** @description The build's name. Workers that announce none share `unversioned`. */
+            build: string;
+            /** @description Whether it runs only the functions that the newer builds cannot replay. */
+            draining?: boolean;
+            /** @description When its first worker connected. */
+            first_seen?: string | null;
+            /** @description Whether there are more of them than were counted. */
+            has_more_tasks?: boolean;
+            /**
+             * @description `current` if no newer build has its handlers. Otherwise `needed` while it has tasks, and
+             *     then `safe_to_stop`. `offline` if it has tasks but no worker.
+             */
+            status: string;
+            /**
+             * Format: int64
+             * @description The number of open functions that have not moved to another build.
+             */
+            tasks: number;
+            /**
+             * Format: int32
+             * @description The number of its online workers.
+             */
+            workers: number;
         };
         /**
          * @description How a call is executed.
@@ -2669,6 +2751,18 @@ export interface components {
             /** @description `cancelled` or `failed`. */
             reason: string;
         };
+        /** @description A page of the functions that have made a call and have not ended, including child tasks. */
+        FunctionPage: {
+            /** @description The functions. */
+            functions: components["schemas"]["OpenFunction"][];
+            /**
+             * Format: int32
+             * @description The number of further ones on this page that the caller may not see.
+             */
+            hidden: number;
+            /** @description The cursor for the next page. Absent on the last page. */
+            next_cursor?: string | null;
+        };
         /**
          * @description Whether a function's attempt continues.
          * @enum {string}
@@ -2767,6 +2861,8 @@ export interface components {
         HoldView: {
             /** @description The accepted answers. Empty if only a timer or event can resolve the hold. */
             answers?: components["schemas"]["AnswerView"][];
+            /** @description For `replay_mismatch`: the call that the code does not repeat. */
+            call?: string | null;
             /** @description Whether the hold is an expected wait or needs intervention. */
             class: components["schemas"]["HoldClass"];
             /** @description When the hold expires, if it has a deadline. */
@@ -3172,6 +3268,15 @@ export interface components {
             /** @description The log text, split on character boundaries. Invalid UTF-8 is replaced. */
             text: string;
         };
+        /** @description Why a build cannot replay a function. */
+        Mismatch: {
+            /** @description The build. */
+            build: string;
+            /** @description The ID of the call that its code does not repeat. */
+            call: string;
+            /** @description What is wrong with that call, as a phrase that follows its ID. */
+            problem: string;
+        };
         /** @description The next steps and timers. */
         Next: {
             /** @description When the task's next timer fires. */
@@ -3252,8 +3357,26 @@ export interface components {
             fingerprint?: string | null;
             /** @description The hint with which the call was made. */
             hint?: string | null;
+            /** @description Whether the call may finish with its recorded arguments if the code has changed them. */
+            may_differ?: boolean;
             /** @description The build that made the call, unless it is the worker's own. */
             other_build?: string | null;
+        };
+        /** @description A function that has made a call and has not ended. */
+        OpenFunction: {
+            /** @description The build that it is on. */
+            build: string;
+            /** @description The function's name. */
+            function: string;
+            mismatch?: components["schemas"]["Mismatch"] | null;
+            /** @description True if it stays on that build. */
+            pinned?: boolean;
+            /** @description Its queue. */
+            queue: string;
+            /** @description The function's step ID. */
+            step: string;
+            /** @description The task's ID. */
+            task: string;
         };
         /** @description The outcome of an attempt, as reported by its worker. */
         Outcome: {
@@ -3394,6 +3517,8 @@ export interface components {
             approved_by?: string[];
             /** @description The exact operation under review, with its description. */
             asked: components["schemas"]["Asked"];
+            /** @description The build whose code made the call, if its worker announced one. */
+            build?: string | null;
             /** @description The principals that may answer, such as `user:ana` or `group:finance`. */
             by: string[];
             /**
@@ -3541,6 +3666,31 @@ export interface components {
             restored: string[];
             /** @description The result of verifying the task after the repair. */
             verified: components["schemas"]["VerifyReport"];
+        };
+        /** @description Everything that a build's code has done in a trial replay. The server keeps no state for it. */
+        ReplayRequest: {
+            /** @description The build, as its worker announces it. */
+            build?: string | null;
+            /** @description The error that the code has raised. */
+            error?: string | null;
+            /** @description The worker's requests in order, at most 200. Earlier ones that only read may be omitted. */
+            requests?: components["schemas"]["SyncRequest"][];
+            /** @description Whether the code has returned. */
+            returned?: boolean;
+        };
+        /** @description The state of a trial replay. */
+        ReplayResponse: {
+            claim?: components["schemas"]["Claim"] | null;
+            mismatch?: components["schemas"]["Mismatch"] | null;
+            response?: components["schemas"]["SyncResponse"] | null;
+            /** @description `undecided`, `compatible`, `incompatible`, or `ended` if the function is no longer open. */
+            verdict: string;
+            /**
+             * Format: int64
+             * @description Changes with the task. Repeat a trial that is `incompatible` under another version than the
+             *     one at its start.
+             */
+            version: number;
         };
         /** @description A report on one page of tasks. `GET /v1/report/totals` covers all pages. */
         ReportPage: {
@@ -4110,6 +4260,8 @@ export interface components {
              * @description The effective value of `retry.max_attempts`.
              */
             attempts_max?: number | null;
+            /** @description That worker's build, if it announced one. */
+            build?: string | null;
             /** @description The durable function that called this step. */
             called_by?: string | null;
             /**
@@ -4239,7 +4391,8 @@ export interface components {
             /** @description When the item's timer would have fired. */
             due?: string | null;
             /**
-             * @description The expected outcome: `stays`, `may_land`, `undone`, `to_settle`, `stays_uncertain`,
+             * @description The expected outcome: `stays`, `may_land`, `undone`, `may_be_undone`, `to_settle`,
+             *     `stays_uncertain`,
              *     `told_to_end`, `may_finish`, `will_not_happen`, `lapses` or `runs`.
              */
             fate: string;
@@ -4544,7 +4697,7 @@ export interface components {
             calls?: components["schemas"]["FunctionCall"][];
             /** @description The IDs of calls to cancel. */
             cancel?: string[];
-            /** @description The IDs of entries with `may_differ` that the code has received for other arguments. */
+            /** @description The IDs of calls with `may_differ` that the code has made with other arguments. */
             changed?: string[];
             /** @description The names of the app's cleanup steps. Absent if the SDK cannot run a cleanup. */
             cleanup?: string[] | null;
@@ -4557,6 +4710,8 @@ export interface components {
              * @description The task's epoch.
              */
             epoch: number;
+            /** @description With `missing`: the error that the code raised instead. */
+            error?: string | null;
             /**
              * Format: int32
              * @description The number of journal entries that the worker has received.
@@ -4564,6 +4719,8 @@ export interface components {
             from?: number;
             /** @description The ID of a recorded call that the code did not make. */
             missing?: string | null;
+            /** @description Keeps the function on the build that makes its first call. */
+            pinned?: boolean;
             /**
              * Format: int32
              * @description The most calls, open or settled, that a response has reported in this run. If the store has
@@ -4609,7 +4766,7 @@ export interface components {
             length: number;
             /** @description The IDs of the calls that have not settled. */
             open: string[];
-            /** @description Changes when the function is rewound or moves to another build. Cached state is then invalid. */
+            /** @description Changes when the function is rewound or moves to another build. Discard cached state then. */
             run: string;
             /**
              * Format: int32
@@ -5070,6 +5227,35 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Ready"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    workers_builds: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The builds */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BuildList"];
                 };
             };
             /** @description An error */
@@ -5731,6 +5917,40 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["WorkspaceSnapshot"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    workers_open_functions: {
+        parameters: {
+            query?: {
+                /** @description Only the functions on this build. */
+                build?: string;
+                /** @description The `next_cursor` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A page of functions */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["FunctionPage"];
                 };
             };
             /** @description An error */
@@ -8184,6 +8404,44 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Question"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    steps_replay: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The task ID */
+                id: string;
+                /** @description The function's step ID */
+                step: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ReplayRequest"];
+            };
+        };
+        responses: {
+            /** @description The state of the trial */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ReplayResponse"];
                 };
             };
             /** @description An error */
