@@ -1,5 +1,6 @@
 //! An S3 outage costs no attempts and holds up only the tasks that need blobs.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
@@ -10,6 +11,7 @@ use standfast_tests::private_s3::{BUCKET, PrivateS3};
 use standfast_tests::wait;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
 
 use super::installation::{S3Installation, shell_step};
 
@@ -137,7 +139,10 @@ async fn an_interrupted_upload_is_aborted() {
     let mut s3 = PrivateS3::start().await;
     let url = format!("s3://{BUCKET}");
     let mut variables = s3.variables();
-    variables.push(("AWS_ENDPOINT_URL_S3".to_owned(), start_stalling_proxy(&s3).await));
+    // Only once a part is being sent does the client know the ID that an abort needs.
+    let stalled = Arc::new(Notify::new());
+    let proxy = start_stalling_proxy(&s3, stalled.clone()).await;
+    variables.push(("AWS_ENDPOINT_URL_S3".to_owned(), proxy));
     let blobs = BlobStore::open_with(&url, "one", variables).await.unwrap();
     let (task, content) = (TaskId::random([1; 16]), bytes::Bytes::from(vec![7; 9 << 20]));
     let uploads = async |s3: &PrivateS3, count: usize| {
@@ -147,11 +152,12 @@ async fn an_interrupted_upload_is_aborted() {
 
     tokio::select! {
         stored = blobs.put(&task, content.clone()) => panic!("it was not dropped: {stored:?}"),
-        () = uploads(&s3, 1) => {}
+        () = async { stalled.notified().await; uploads(&s3, 1).await } => {}
     }
     uploads(&s3, 0).await;
 
     let crash = async {
+        stalled.notified().await;
         uploads(&s3, 1).await;
         s3.kill();
     };
@@ -163,19 +169,23 @@ async fn an_interrupted_upload_is_aborted() {
 }
 
 /// Starts a proxy that forwards only the first 100 kB of each connection, and returns its URL.
-async fn start_stalling_proxy(s3: &PrivateS3) -> String {
+async fn start_stalling_proxy(s3: &PrivateS3, stalled: Arc<Notify>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let address = s3.endpoint().replace("http://", "");
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
             let Ok(server) = TcpStream::connect(&address).await else { continue };
+            let stalled = stalled.clone();
             tokio::spawn(async move {
                 let (from_client, mut to_client) = client.into_split();
                 let mut from_client = from_client.take(100_000);
                 let (mut from_server, mut to_server) = server.into_split();
                 let requests = async {
                     let _ = tokio::io::copy(&mut from_client, &mut to_server).await;
+                    if from_client.limit() == 0 {
+                        stalled.notify_waiters();
+                    }
                     std::future::pending().await
                 };
                 tokio::select! {

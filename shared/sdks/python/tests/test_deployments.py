@@ -144,8 +144,8 @@ class Deployments(FunctionTest):
 
         def shows_default(task: str) -> bool:
             is_held = "hold" in self.client.step(task, "refund-1")
-            shown = self.client.question(task, "refund-1").get("evidence") if is_held else None
-            return shown == ["default: items.bonus = 500"]
+            asked = self.client.question(task, "refund-1")["asked"] if is_held else None
+            return "default: items.bonus = 500" in str(asked)
 
         old = deploy("v1", Item)
         waiting, approved = self.start("refund-1"), self.start("refund-1")
