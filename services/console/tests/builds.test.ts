@@ -1,7 +1,7 @@
 // Builds and identical holds after a deployment, in a real browser against a real server.
 
 import { expect, onTestFinished, test } from "vitest";
-import { button, dialog, expectAccessible, page, server, useBrowser } from "./browser";
+import { button, dialog, expectAccessible, page, region, server, useBrowser } from "./browser";
 import { startWorker } from "./worker";
 
 useBrowser();
@@ -11,8 +11,7 @@ test("an old build shows its tasks, and the inbox moves them together", async ()
   onTestFinished(stopOld);
   for (let n = 0; n < 3; n++) await server.submit({ function: "order" });
   await page.goto("/workers");
-  const row = (build: string) =>
-    page.getByRole("table", { name: "Builds" }).getByRole("row", { name: build });
+  const row = (build: string) => region("Builds").getByRole("row", { name: build });
   await row("v1").getByRole("button").getByText("3").waitFor();
   onTestFinished(await startWorker(server, "release.py", "v2"));
   await row("v1").getByText("Draining").waitFor();

@@ -52,6 +52,7 @@ test("a chain is one job, with its previews and changed requests", async () => {
     .getByText(/Keep +1 side effect of the tasks of/)
     .waitFor();
   await dialog().getByRole("button", { name: "Rewind" }).click();
+  await dialog().waitFor({ state: "hidden" });
 
   await page.goto("/inbox");
   const hold = page.getByRole("region", { name: /effect changed/ });
