@@ -95,6 +95,9 @@ impl BuildSweep {
         if *self.connected == ConnectedBuilds::default() {
             return Ok(Vec::new());
         }
+        // Other unversioned workers, such as built-in ones, hide that an application's have left.
+        let may_hide = self.interval < INTERVAL_MAX
+            && shared.registry.workers().await?.iter().any(|it| !it.process.build.is_default());
         let (partitions, mut ranges) = (shared.partitions(), Vec::new());
         for build in count_functions(&shared.engine, partitions.clone()).await?.into_keys() {
             let (after, before) = build_range(&build);
@@ -104,7 +107,7 @@ impl BuildSweep {
                 limit: OFFERS_MAX,
                 ..IndexRange::first_page(*partition, FUNCTIONS)
             };
-            if self.connected.is_replaced(&build) {
+            if self.connected.is_replaced(&build) || (may_hide && build.is_default()) {
                 ranges.extend(partitions.iter().map(range));
             }
         }

@@ -277,3 +277,18 @@ async fn an_invalid_build_is_rejected() {
     let problem = task.send("worker", "POST", "/v1/workers", body).await.json();
     assert_eq!(problem["errors"][0]["pointer"], "/build", "{problem}");
 }
+
+#[tokio::test]
+async fn a_rollback_to_an_older_sdk_holds_the_task_instead_of_retrying_it() {
+    let task = Scenario::start(json!([{ "id": "main", "uses": "other", "function": true }])).await;
+    let (old, new) = (Worker(&task, "old"), Worker(&task, "v2"));
+    new.announce().await;
+    let main = new.claim("main").await;
+    new.send(&main, "sync", json!({ "calls": [payment()], "runtime": 2 })).await;
+    new.send(&main, "sync", json!({ "suspend": true, "runtime": 2 })).await;
+    old.announce().await;
+    new.leave().await;
+    assert_eq!(old.send(&old.claim("main").await, "sync", json!({})).await["status"], "ended");
+    task.assert_state("blocked").await;
+    assert_eq!(old.poll(&["other", "echo"]).await, None);
+}

@@ -97,7 +97,9 @@ pub async fn summarize_builds(
     registry: &WorkerRegistry,
 ) -> Result<Vec<BuildSummary>, EngineError> {
     let is_indexed = function_index::is_complete(engine).await?;
-    let (workers, connected) = (registry.workers().await?, registry.load_builds().await?);
+    let (mut workers, connected) = (registry.workers().await?, registry.load_builds().await?);
+    // Built-in workers announce no build, but must not pass for workers of an older SDK.
+    workers.retain(|it| it.handlers.iter().any(|name| !["exec", "http"].contains(&name.as_str())));
     let mut counts = count_functions(engine, Partition::all().collect()).await?;
     for build in workers.iter().map(|it| &it.process.build) {
         if !build.is_default() || connected.has_successor(build) {
@@ -106,14 +108,15 @@ pub async fn summarize_builds(
     }
     let mut builds = Vec::new();
     for (build, count) in counts {
-        let status = match (connected.record(&build), connected.has_successor(&build)) {
+        let workers = workers.iter().filter(|it| it.process.build == build).count();
+        let online = connected.record(&build).filter(|_| workers > 0 || !build.is_default());
+        let status = match (online, connected.has_successor(&build)) {
             (None, _) if count.functions == 0 => continue,
             (None, _) => BuildStatus::Offline,
             (Some(_), false) => BuildStatus::Current,
             (Some(_), true) if count.functions > 0 || !is_indexed => BuildStatus::Needed,
             (Some(_), true) => BuildStatus::SafeToStop,
         };
-        let workers = workers.iter().filter(|it| it.process.build == build).count();
         let record = registry.read_build(&build).await?.0;
         builds.push(BuildSummary { build, record, status, workers, count });
     }

@@ -155,13 +155,11 @@ class Rollout:
         await until("the tasks that are blocked beside a compatible build", self.blocked, set())
         await self.advance_all(self.tasks, lambda task: task.point)
 
-    async def run(self, old: Build, new: Build, count: int) -> None:
+    async def run(self, old: Build, new: Build, count: int, breaking: list[str]) -> None:
         await old.start()
         waiting = [await self.arrive() for _ in range(count)]
         await self.advance_all(waiting, lambda task: task.order // len(self.changes) % END)
-        behind = {
-            it.id for it in waiting if it.change in ("inserted", "renamed") and it.point >= APPROVAL
-        }
+        behind = {it.id for it in waiting if it.change in breaking and it.point >= APPROVAL}
         assert await new.check() == behind
 
         async def on_old_build() -> set[str]:
@@ -220,17 +218,20 @@ def released_sdks(folder: Path) -> Path:
     return folder
 
 
-async def roll_out(language: str, changes: list[str], count: int, is_released: bool) -> None:
-    with tempfile.TemporaryDirectory() as name:
-        folder, started = Path(name), time.monotonic()
-        sdks = released_sdks(folder / "released") if is_released else SDKS
+async def roll_out(language: str, changes: list[str], count: int, first: str) -> None:
+    with tempfile.TemporaryDirectory() as path:
+        folder, started = Path(path), time.monotonic()
+        sdks = released_sdks(folder / "released") if first == RELEASED else SDKS
         async with server(folder, "--claim-length", "3s") as api:
-            first = "unversioned" if is_released else "v1"
-            old = Build(first, worker(language, sdks, folder / "old"), [], folder, api)
+            name = "unversioned" if first == RELEASED else first
+            old = Build(name, worker(language, sdks, folder / "old"), [], folder, api)
             new = Build("v2", worker(language, SDKS, folder / "new"), changes, folder, api)
             rollout = Rollout(api, changes, folder)
+            # The released Python SDK records a model with its defaults, so a new one changes it.
+            has_defaults = (language, first) == ("python", RELEASED)
+            breaking = ["inserted", "renamed", *(["field"] if has_defaults else [])]
             try:
-                await rollout.run(old, new, count)
+                await rollout.run(old, new, count, breaking)
                 await rollout.verify()
             finally:
                 old.kill()
@@ -241,10 +242,12 @@ async def roll_out(language: str, changes: list[str], count: int, is_released: b
 
 async def main(language: str, *only: str) -> None:
     if not os.environ.get("STANDFAST_TEST_LONG"):
-        return await roll_out(language, CHANGES, 40, is_released=False)
-    for is_released in (False, True):
+        # One of the two default runs shares its old build with the built-in worker.
+        first = "unversioned" if language == "python" else "v1"
+        return await roll_out(language, CHANGES, 40, first)
+    for first in ("v1", RELEASED):
         for change in only or CHANGES:
-            await roll_out(language, [change], 200, is_released)
+            await roll_out(language, [change], 200, first)
 
 
 if __name__ == "__main__":

@@ -75,6 +75,15 @@ async fn a_cancelled_task_needs_no_build() {
 }
 
 #[tokio::test]
+async fn a_built_in_worker_does_not_keep_the_unversioned_build_online() {
+    let task = paying("old").await;
+    let body = json!({ "worker": "w", "queues": ["default"], "handlers": [{ "name": "exec" }] });
+    task.ok("worker", "/v1/workers", body).await;
+    Worker(&task, "old").leave().await;
+    assert_eq!(builds(&task).await, json!([["unversioned", "offline", 1]]));
+}
+
+#[tokio::test]
 async fn a_function_from_before_the_index_is_listed_for_those_who_may_see_it() {
     let task = paying("old").await;
     let (engine, member) = (task.world.api.engine(), format!("unversioned {}|main", task.id()));

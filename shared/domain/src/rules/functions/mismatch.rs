@@ -79,14 +79,28 @@ pub(super) fn pinned(
     given: &DecisionContext,
 ) -> Result<Option<Decision>, DecideError> {
     let journal = view.function(&function.plan.id)?;
-    if !journal.is_pinned || journal.build == claim.build {
+    if !journal.is_pinned {
+        return Ok(None);
+    }
+    let problem = format!("is on build `{}`, to which the task is pinned", journal.build);
+    of_whole_journal(view, function, claim, problem, given)
+}
+
+/// Ends the attempt of another build than the function's own, which can replay none of its calls.
+pub(super) fn of_whole_journal(
+    view: &View,
+    function: &Definition,
+    claim: &Claim,
+    problem: String,
+    given: &DecisionContext,
+) -> Result<Option<Decision>, DecideError> {
+    let journal = view.function(&function.plan.id)?;
+    if journal.build == claim.build {
         return Ok(None);
     }
     let first = view.journal(&function.plan.id, 0..journal.length.min(1))?;
     let Some(call) = first.into_iter().chain(&journal.open).next() else { return Ok(None) };
-    let problem = format!("is on build `{}`, to which the task is pinned", journal.build);
-    let found = incompatibility(claim, problem);
-    hand_back(view, function, claim, call, found, given).map(Some)
+    hand_back(view, function, claim, call, incompatibility(claim, problem), given).map(Some)
 }
 
 /// Returns a call that an SDK has named, or rejects the request.

@@ -123,7 +123,13 @@ pub(super) fn decide(
         return end_attempt::hand_back(view, at, "the task is ending", given);
     }
     if !request.sdk.can_run(view, &at.step)? {
-        return wait_for_newer_sdk(view, at, claim, given);
+        // Excluding the build avoids retries, but within one build the workers' SDKs may differ.
+        let problem = "was recorded by a newer SDK".to_owned();
+        let mismatch = match function.finally {
+            true => None,
+            false => mismatch::of_whole_journal(view, function, claim, problem, given)?,
+        };
+        return mismatch.map_or_else(|| wait_for_newer_sdk(view, at, claim, given), Ok);
     }
     if request.relies_on_lost_calls(view)? {
         return end_attempt::hand_back(view, at, "the store has lost some of its calls", given);
