@@ -1,4 +1,4 @@
-//! Gives the open functions to the worker, and collects the server's verdicts.
+//! Dispatches the open functions to the worker, and collects the results of their replays.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
