@@ -75,7 +75,9 @@ impl TestNamespace {
                 .await
                 .unwrap();
         let channel = connection.create_channel().await.unwrap();
-        let names = ["intake", "rejected", "deferred", "dead.steps"].map(str::to_owned).into_iter();
+        let names = ["intake", "rejected", "deferred", "mailbox", "overflow", "dead.steps"]
+            .map(str::to_owned)
+            .into_iter();
         let steps = queues.iter().map(|queue| format!("steps.{queue}"));
         for name in names.chain(steps) {
             let name = format!("{}.{name}", self.prefix);

@@ -8,14 +8,14 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use crate::commands::admin::{
     bench, completions, dead, doctor, health, limit, purge, queue, token, transfer, verify, webhook,
 };
-use crate::commands::automate::{schedule, trigger};
+use crate::commands::automate::{conversation, schedule, trigger};
 use crate::commands::control::{
     amend, answer, approve, attempt, correct, escalate, fork, hand_over, lease, pause, retry,
     rewind, signal, source, standing, stop, take,
 };
 use crate::commands::inspect::{
     artifacts, check, checkpoints, children, cost, effects, events, explain, inbox, list, logs,
-    queues, report, status, steps, workers,
+    queues, report, signals, status, steps, workers,
 };
 use crate::commands::serve::{api, dev, scheduler, worker};
 use crate::commands::start::{function, init, plan, result, run, submit};
@@ -100,6 +100,10 @@ pub enum CliCommand {
     Fork(fork::ForkArgs),
     /// Send a signal
     Signal(signal::SignalArgs),
+    /// List kept signals that are waiting or have expired
+    Signals(signals::SignalsArgs),
+    /// Send to, inspect and close conversations
+    Conversation(conversation::ConversationArgs),
     /// List or revoke a task's standing approvals
     Standing(standing::StandingArgs),
     /// Announce a new version of a data source
@@ -124,7 +128,7 @@ pub enum CliCommand {
     Purge(purge::PurgeArgs),
     /// Start tasks on a cron schedule or at an interval
     Schedule(schedule::ScheduleArgs),
-    /// Start tasks from the messages of a RabbitMQ exchange
+    /// Start or signal tasks with RabbitMQ messages and inbound webhooks
     Trigger(trigger::TriggerArgs),
     /// Show or override concurrency and rate limits
     Limit(limit::LimitArgs),
@@ -168,6 +172,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "explain",
             "list",
             "inbox",
+            "signals",
             "steps",
             "logs",
             "events",
@@ -208,7 +213,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "hand-over",
         ],
     ),
-    ("Automate", &["schedule", "trigger"]),
+    ("Automate", &["conversation", "schedule", "trigger"]),
     ("Serve", &["dev", "api", "scheduler", "worker"]),
     (
         "Admin",

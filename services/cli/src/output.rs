@@ -123,6 +123,16 @@ pub fn note(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
 
+/// Cuts a list to `--limit`, and says if it is empty or incomplete.
+pub fn limit<T>(items: &mut Vec<T>, limit: usize, what: &str) {
+    if items.is_empty() {
+        note(&format!("no {what}"));
+    } else if items.len() > limit {
+        items.truncate(limit);
+        note(&format!("there are more {what}; raise --limit"));
+    }
+}
+
 #[cfg(test)]
 pub mod samples {
     use super::*;

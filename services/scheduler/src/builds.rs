@@ -95,7 +95,7 @@ impl BuildSweep {
         if *self.connected == ConnectedBuilds::default() {
             return Ok(Vec::new());
         }
-        // Other unversioned workers, such as built-in ones, hide that an application's have left.
+        // All unversioned applications share a build, so each hides that the others have left.
         let may_hide = self.interval < INTERVAL_MAX
             && shared.registry.workers().await?.iter().any(|it| !it.process.build.is_default());
         let (partitions, mut ranges) = (shared.partitions(), Vec::new());

@@ -8,6 +8,8 @@
 //! acknowledged.
 
 mod deferral;
+mod lanes;
+mod messages;
 mod problems;
 mod rejection;
 mod reply;
@@ -24,31 +26,37 @@ use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
 use serde_json::Value;
-use standfast_domain::json::{self, JsonLimits};
+use standfast_domain::json::PLAN_BYTES_MAX;
+use standfast_domain::plan::Fault;
 use standfast_domain::rules::permissions::Permission;
 use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::time::Span;
+use standfast_engine::commands::automation::{PreparedEvent, decode_body};
 use standfast_engine::commands::submission::HandlerCatalog;
 use standfast_engine::dispatch::registry::WorkerRegistry;
 use standfast_engine::installation::refusals::RefusedCommand;
 use standfast_engine::installation::tokens::TokenService;
 use standfast_engine::ports::{BrokerError, BrokerMessage, Delivery, MessageSource};
 use standfast_engine::runtime::labeled_counter::LabeledCounter;
-use standfast_engine::{Engine, EngineError};
+use standfast_engine::{Engine, EngineError, RequestError};
 use standfast_protocol::amqp::{
-    SIGNAL, SOURCE, STOP, SUBMIT, SignalReply, SourceReply, SubmitReply, TRIGGER,
+    MessageReply, SIGNAL, SOURCE, STOP, SUBMIT, SignalReply, SourceReply, SubmitReply, TRIGGER,
 };
+use standfast_protocol::messages::MessageResponse;
 use standfast_protocol::problem::{Problem, ProblemKind};
 use standfast_protocol::signals::SignalResponse;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
+use self::lanes::Lanes;
+use self::messages::is_for_mailbox;
 use self::problems::{refused, refused_with_faults};
 use self::rejection::{message_id, rejected_copy};
 use self::reply::reply_to;
 
 /// Messages under way at a time.
 const PREFETCH: u16 = 64;
+/// The same for the overflow queue, where the messages of one full mailbox wait in front of others.
+const OVERFLOW_PREFETCH: u16 = 2_000;
 /// How long a reply or a rejection may wait for the broker.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The wait before a message is tried again while store or broker do not answer.
@@ -80,6 +88,8 @@ pub struct IntakeGauges {
     pub messages: LabeledCounter,
     /// Messages that wait for store or broker now.
     pub messages_held: AtomicU64,
+    /// The number of triggers that reject every event.
+    pub triggers_failing: AtomicU64,
 }
 
 /// What is still to be told, once it is decided what becomes of a message.
@@ -98,6 +108,10 @@ enum IntakeAnswer {
     Announced(Box<SourceReply>),
     /// Nothing: a trigger has handled the message, with this outcome.
     Triggered(&'static str),
+    /// The message is in its mailbox.
+    Stored(Box<MessageResponse>),
+    /// The message must move to the overflow queue, with this ticket.
+    Overflowed(u128),
 }
 
 impl IntakeAnswer {
@@ -107,9 +121,12 @@ impl IntakeAnswer {
                 SubmitReply::Problem(problem) => Some(problem),
                 SubmitReply::Submitted(_) | SubmitReply::Stopped(_) => None,
             },
-            Self::InOutbox { .. } | Self::Signaled(_) | Self::Announced(_) | Self::Triggered(_) => {
-                None
-            }
+            Self::InOutbox { .. }
+            | Self::Signaled(_)
+            | Self::Announced(_)
+            | Self::Triggered(_)
+            | Self::Stored(_)
+            | Self::Overflowed(_) => None,
         }
     }
 }
@@ -121,6 +138,17 @@ enum IntakeError {
     RetryLater(EngineError),
 }
 
+impl IntakeError {
+    fn into_answer(self) -> Result<IntakeAnswer, EngineError> {
+        match self {
+            Self::Problem(problem) => {
+                Ok(IntakeAnswer::Direct(Box::new(SubmitReply::Problem(*problem))))
+            }
+            Self::RetryLater(error) => Err(error),
+        }
+    }
+}
+
 impl Intake {
     /// Consumes the intake queue, deferred submissions and the queues of triggers until `shutdown`.
     #[boxed]
@@ -128,66 +156,102 @@ impl Intake {
         let intake = Arc::new(self);
         tokio::join!(
             intake.clone().consume(MessageSource::Intake, shutdown.clone()),
+            intake.clone().consume(MessageSource::Mailbox, shutdown.clone()),
+            intake.clone().consume(MessageSource::Overflow, shutdown.clone()),
             intake.clone().consume_deferred(shutdown.clone()),
             intake.clone().consume_triggers(shutdown.clone()),
         );
     }
 
     async fn consume(self: Arc<Self>, source: MessageSource, shutdown: CancellationToken) {
-        loop {
-            match self.engine.broker().subscribe(source.clone(), PREFETCH).await {
+        let prefetch = if source == MessageSource::Overflow { OVERFLOW_PREFETCH } else { PREFETCH };
+        let subscribe = || self.engine.broker().subscribe(source.clone(), prefetch);
+        while let Some(subscribed) = shutdown.run_until_cancelled(subscribe()).await {
+            match subscribed {
                 Ok(mut subscription) => {
-                    let taking = TaskTracker::new();
-                    while let Some(delivery) = tokio::select! {
-                        biased;
-                        () = shutdown.cancelled() => None,
-                        delivery = subscription.next() => delivery,
-                    } {
-                        let (intake, source, shutdown) =
-                            (self.clone(), source.clone(), shutdown.clone());
-                        taking.spawn(
-                            async move { intake.receive(&source, delivery, &shutdown).await },
-                        );
-                    }
-                    taking.close();
-                    taking.wait().await;
+                    let mut lanes = Lanes::new(prefetch, shutdown.clone());
+                    let receive = async {
+                        while let Some(delivery) = subscription.next().await {
+                            let Some((delivery, event)) = self.receive(&source, delivery).await
+                            else {
+                                continue;
+                            };
+                            let (intake, shutdown) = (self.clone(), shutdown.clone());
+                            let key = event.as_ref().and_then(PreparedEvent::order_key);
+                            lanes
+                                .spawn(key, async move {
+                                    intake.handle_message(delivery, event, &shutdown).await
+                                })
+                                .await;
+                        }
+                    };
+                    shutdown.run_until_cancelled(receive).await;
+                    lanes.finish().await;
                     subscription.close().await;
                 }
                 Err(error) => tracing::warn!(%error, "intake is unavailable; retrying"),
             }
-            if !wait(RETRY_DELAY, &shutdown).await {
-                return;
-            }
+            wait(RETRY_DELAY, &shutdown).await;
         }
     }
 
-    /// Gives a message from any source the form of one in the intake queue, and handles it.
+    /// Gives a message from any source the form of one in the intake queue. One from an ordered
+    /// source is evaluated too, to find its key. Returns `None` for the spare copy of a signal.
     async fn receive(
         &self,
         source: &MessageSource,
         mut delivery: Delivery,
-        shutdown: &CancellationToken,
-    ) {
+    ) -> Option<(Delivery, Option<PreparedEvent>)> {
+        if *source != MessageSource::Overflow {
+            delivery.headers.retain(|(name, _)| name != deferral::TICKET_HEADER);
+        }
         match source {
-            MessageSource::Deferred => deferral::restore(&mut delivery),
-            MessageSource::Trigger(name) => {
-                while self.address_to_trigger(name, &mut delivery).await.is_err() {
-                    if !wait(RETRY_DELAY, shutdown).await {
-                        return;
-                    }
+            MessageSource::Deferred | MessageSource::Overflow => deferral::restore(&mut delivery),
+            MessageSource::Trigger(_) | MessageSource::External(_) => {
+                while self.address_to_trigger(source, &mut delivery).await != Ok(true) {
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
+            }
+            _ if delivery.routing_key == SIGNAL
+                && is_for_mailbox(&delivery) != (*source == MessageSource::Mailbox) =>
+            {
+                delivery.acker.ack().await;
+                return None;
             }
             _ => {}
         }
-        self.handle_message(delivery, shutdown).await;
+        let mut held = None;
+        while source.is_ordered() {
+            match self.prepare_event(&delivery).await {
+                Err(IntakeError::RetryLater(error)) => {
+                    held.get_or_insert_with(|| {
+                        HeldMessage::begin(&self.gauges, &delivery, Some(error.to_string()))
+                    });
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                prepared => return Some((delivery, prepared.ok())),
+            }
+        }
+        Some((delivery, None))
     }
 
     /// Handles one message to its end, or leaves it unacknowledged at the shutdown.
-    async fn handle_message(&self, delivery: Delivery, shutdown: &CancellationToken) {
+    async fn handle_message(
+        &self,
+        delivery: Delivery,
+        mut event: Option<PreparedEvent>,
+        shutdown: &CancellationToken,
+    ) {
         let mut held = None;
         let mut kept = false;
         loop {
-            let (waits, outage) = match self.accept(&delivery).await {
+            let accepted = match event.take() {
+                Some(event) => {
+                    self.fire(&delivery, Some(event)).await.or_else(IntakeError::into_answer)
+                }
+                None => self.accept(&delivery).await,
+            };
+            let (waits, outage) = match accepted {
                 Ok(answer) => match self.finish(&delivery, &answer, &mut kept).await {
                     Ok(()) => {
                         self.gauges.messages.add(outcome(&answer));
@@ -214,9 +278,9 @@ impl Intake {
         let done = match delivery.routing_key.as_str() {
             SUBMIT => self.submit(delivery).await,
             STOP => self.stop(delivery).await,
-            SIGNAL => self.signal(delivery).await,
+            SIGNAL if !is_for_mailbox(delivery) => self.signal(delivery).await,
             SOURCE => self.announce(delivery).await,
-            TRIGGER => self.trigger(delivery).await,
+            SIGNAL | TRIGGER => self.fire(delivery, None).await,
             other => {
                 let detail = format!(
                     "unknown routing key `{other}`; expected `{SUBMIT}`, `{STOP}`, `{SIGNAL}` or \
@@ -225,13 +289,7 @@ impl Intake {
                 Err(refused(ProblemKind::InvalidRequest, detail))
             }
         };
-        match done {
-            Ok(answer) => Ok(answer),
-            Err(IntakeError::Problem(problem)) => {
-                Ok(IntakeAnswer::Direct(Box::new(SubmitReply::Problem(*problem))))
-            }
-            Err(IntakeError::RetryLater(error)) => Err(error),
-        }
+        done.or_else(IntakeError::into_answer)
     }
 
     /// Makes what a rejected message keeps: its sender sealed, if one is known. Want of a right
@@ -258,7 +316,8 @@ impl Intake {
             }),
             None => {
                 let message_id = message_id(delivery);
-                tracing::info!(principal, message_id, %problem, "message rejected");
+                let correlation_id = &delivery.correlation_id;
+                tracing::info!(principal, message_id, correlation_id, %problem, "message rejected");
             }
         }
         let now = self.engine.now().await?;
@@ -292,6 +351,10 @@ impl Intake {
         let reply = match answer {
             IntakeAnswer::InOutbox { .. } | IntakeAnswer::Triggered(_) => None,
             IntakeAnswer::Direct(reply) => reply_to(delivery, reply),
+            IntakeAnswer::Overflowed(ticket) => {
+                return self.set_aside(delivery, Some(*ticket)).await;
+            }
+            IntakeAnswer::Stored(it) => reply_to(delivery, &MessageReply::Signaled(it.clone())),
             IntakeAnswer::Announced(reply) => reply_to(delivery, reply),
             IntakeAnswer::Signaled(taken) => {
                 reply_to(delivery, &SignalReply::Signaled(taken.clone()))
@@ -340,7 +403,9 @@ fn outcome(answer: &IntakeAnswer) -> &'static str {
     let reply = match answer {
         IntakeAnswer::InOutbox { created: true } => return "created",
         IntakeAnswer::InOutbox { created: false } => return "known",
-        IntakeAnswer::Signaled(_) => return "signaled",
+        IntakeAnswer::Overflowed(_) => return "mailbox_full",
+        IntakeAnswer::Stored(it) if it.duplicate => return "known",
+        IntakeAnswer::Signaled(_) | IntakeAnswer::Stored(_) => return "signaled",
         IntakeAnswer::Announced(_) => return "announced",
         IntakeAnswer::Triggered(outcome) => return outcome,
         IntakeAnswer::Direct(reply) => reply,
@@ -365,9 +430,18 @@ fn header<'d>(delivery: &'d Delivery, name: &str) -> Option<&'d str> {
 
 /// Reads a message's body.
 fn body(delivery: &Delivery) -> Result<Value, IntakeError> {
-    json::read(&delivery.body, JsonLimits::PLAN).map_err(|faults| {
-        let detail = "the body is not valid JSON";
-        refused_with_faults(ProblemKind::InvalidJson, detail, faults)
+    let bytes_max =
+        if delivery.routing_key == TRIGGER { triggers::EVENT_BYTES_MAX } else { PLAN_BYTES_MAX };
+    decode_body(&delivery.body, bytes_max).map_err(|error| match error {
+        RequestError::Invalid(faults) => {
+            refused_with_faults(ProblemKind::InvalidJson, "the body is not valid JSON", faults)
+        }
+        // Released clients expect this type for an oversized message.
+        RequestError::TooLarge(message) => {
+            let fault = Fault { pointer: String::new(), message: message.clone() };
+            refused_with_faults(ProblemKind::InvalidJson, &message, vec![fault])
+        }
+        other => other.into(),
     })
 }
 

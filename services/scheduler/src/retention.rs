@@ -58,6 +58,8 @@ impl PeriodicTask for Retention {
                 | TimerKind::Deadline
                 | TimerKind::Start
                 | TimerKind::Expiry
+                | TimerKind::Mailbox
+                | TimerKind::MailCheck
                 | TimerKind::Lease => continue,
             };
             if let Err(error) = removed {

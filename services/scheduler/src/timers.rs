@@ -99,6 +99,9 @@ async fn fire(
 async fn fire_entry(shared: &SchedulerContext, member: &str) -> Result<TimerResult, EngineError> {
     let engine = &shared.engine;
     let Some(entry) = TimerEntry::parse(member) else { return Ok(TimerResult::NotYet) };
+    if matches!(entry.kind, TimerKind::Mailbox | TimerKind::MailCheck) {
+        return engine.fire_mail_timer(&entry).await.map(|()| TimerResult::Acted);
+    }
     let why = start_blockers::start_blocker(shared, &entry).await?;
     let command = Command::FireTimer { step: entry.step.clone(), kind: entry.kind, why };
     let acted = match entry.kind {

@@ -40,6 +40,9 @@ enum InProcessQueueKey {
     Intake,
     DeadSteps,
     Deferred,
+    Mailbox,
+    Overflow,
+    External(String),
     Trigger(String),
     Rejected,
     Reply(String),
@@ -53,6 +56,7 @@ impl InProcessQueueKey {
             MessageDestination::Steps(queue) => Self::Steps(queue.clone()),
             MessageDestination::Rejected => Self::Rejected,
             MessageDestination::Deferred => Self::Deferred,
+            MessageDestination::Overflow => Self::Overflow,
             MessageDestination::Reply(name) => Self::Reply(name.clone()),
             MessageDestination::Events(_) => return None,
         })
@@ -65,6 +69,9 @@ impl InProcessQueueKey {
             MessageSource::Intake => Self::Intake,
             MessageSource::DeadSteps => Self::DeadSteps,
             MessageSource::Deferred => Self::Deferred,
+            MessageSource::Mailbox => Self::Mailbox,
+            MessageSource::Overflow => Self::Overflow,
+            MessageSource::External(name) => Self::External(name.clone()),
             MessageSource::Trigger(name) => Self::Trigger(name.clone()),
             MessageSource::Control { topic, .. } => Self::Control(*topic, number),
         }
@@ -78,7 +85,9 @@ impl InProcessQueueKey {
             Self::DeadSteps => "steps".to_owned(),
             Self::Rejected => "standfast.rejected".to_owned(),
             Self::Deferred => "standfast.deferred".to_owned(),
-            Self::Reply(name) | Self::Trigger(name) => name.clone(),
+            Self::Mailbox => "signal".to_owned(),
+            Self::Overflow => "standfast.overflow".to_owned(),
+            Self::Reply(name) | Self::Trigger(name) | Self::External(name) => name.clone(),
             Self::Control(..) => "standfast.control".to_owned(),
         }
     }
@@ -456,6 +465,9 @@ impl Acker for InProcessAcker {
             InProcessQueueKey::DeadSteps
             | InProcessQueueKey::Rejected
             | InProcessQueueKey::Deferred
+            | InProcessQueueKey::Mailbox
+            | InProcessQueueKey::Overflow
+            | InProcessQueueKey::External(_)
             | InProcessQueueKey::Trigger(_)
             | InProcessQueueKey::Reply(_)
             | InProcessQueueKey::Control(..) => None,

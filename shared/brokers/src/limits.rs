@@ -24,8 +24,10 @@ pub(crate) fn check_message(message: &BrokerMessage) -> Result<(), BrokerError> 
     for (name, _) in &message.headers {
         check_short_string("header name", name)?;
     }
-    let came_in =
-        matches!(message.destination, MessageDestination::Rejected | MessageDestination::Deferred);
+    let came_in = matches!(
+        message.destination,
+        MessageDestination::Rejected | MessageDestination::Deferred | MessageDestination::Overflow
+    );
     if message.body.len() > BODY_BYTES_MAX && !came_in {
         return Err(BrokerError::Refused(format!(
             "the body has {} bytes, and the limit is {BODY_BYTES_MAX}; store it as a blob",

@@ -143,7 +143,7 @@ impl FromIterator<(Meter, u64)> for Amounts {
 /// that many small costs never add up to zero.
 pub fn parse_amount(value: &Value) -> Option<u64> {
     let text = match value {
-        Value::String(text) => text.clone(),
+        Value::String(text) => text.strip_prefix('$').unwrap_or(text).to_owned(),
         // `to_string` formats a float with the fewest digits that round-trip, and no exponent.
         Value::Number(number) => match number.as_f64() {
             Some(float) if !number.is_i64() && !number.is_u64() => float.to_string(),

@@ -40,6 +40,11 @@ pub enum CommandRejection {
     /// Another task has the singleton key.
     #[error("start the task: task {0} has the same singleton key and has not ended")]
     AlreadyRunning(TaskId),
+    #[error("accept the message: {0} messages are already waiting for this key")]
+    MailboxFull(usize),
+    /// The conversation rejects messages during a turn.
+    #[error("accept the message: the conversation is busy with turn {0}")]
+    ConversationBusy(u64),
     /// A queue of the plan has reached its maximum depth.
     #[error("accept the task: queue `{0}` has reached its maximum depth of {1} steps")]
     QueueFull(crate::ids::Queue, u64),

@@ -16,6 +16,8 @@ pub mod error;
 pub mod flow;
 pub mod ids;
 pub mod json;
+pub mod mailbox;
+pub mod patch;
 pub mod plan;
 pub mod queries;
 pub mod retry;

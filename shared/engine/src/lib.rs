@@ -9,6 +9,7 @@ pub mod commands;
 pub mod compact_log;
 pub mod dispatch;
 pub mod installation;
+pub mod mailboxes;
 pub mod queries;
 mod request_error;
 pub mod runtime;

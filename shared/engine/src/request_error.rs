@@ -53,6 +53,14 @@ impl RequestError {
         Self::Invalid(vec![Fault { pointer: pointer.to_owned(), message: message.into() }])
     }
 
+    /// Moves the errors of a plan below the field that contains it.
+    pub(crate) fn below(mut self, pointer: &str) -> Self {
+        if let Self::Invalid(faults) | Self::Plan(PlanRejection { faults, .. }) = &mut self {
+            faults.iter_mut().for_each(|fault| fault.pointer.insert_str(0, pointer));
+        }
+        self
+    }
+
     /// Describes the error in one line, including its field errors.
     pub fn describe(&self) -> String {
         let (Self::Invalid(faults) | Self::Plan(PlanRejection { faults, .. })) = self else {

@@ -176,6 +176,12 @@ async fn load_batches(
     Ok(engine.core().load(&[load], READ_RETRY_TIMEOUT).await?.pop().unwrap_or_default())
 }
 
+/// Returns the ID of a stream's last event so far.
+pub(crate) async fn last_id(engine: &Engine, task: &TaskId) -> Result<u64, EngineError> {
+    let (extent, _) = engine.load_shared::<Extent>(Scope::Task(task.clone()), EXTENT).await?;
+    Ok(extent.map_or(0, |it| it.next * IDS_PER_BATCH))
+}
+
 /// Reads the next events after the one with the ID `after`. Empty if there are none yet.
 #[boxed]
 pub async fn read_stream(

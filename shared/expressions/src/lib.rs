@@ -131,6 +131,8 @@ pub struct References {
     pub each: bool,
     /// Which of `args`, `event` and `schedule` are read.
     pub locals: BTreeSet<&'static str>,
+    /// Their fields that are read by name.
+    pub local_fields: BTreeSet<String>,
     /// Names of secrets; only templates have them.
     pub secrets: BTreeSet<String>,
 }
@@ -155,6 +157,7 @@ impl References {
         self.effect |= other.effect;
         self.each |= other.each;
         self.locals.extend(&other.locals);
+        self.local_fields.extend(other.local_fields.iter().cloned());
     }
 }
 

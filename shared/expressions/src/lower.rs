@@ -127,7 +127,11 @@ impl Lowering {
     /// The value that a field is read from. Of the task's input only the field counts as read.
     fn owner(&mut self, operand: &Expr, field: &str) -> Result<Box<ExprNode>, ExpressionError> {
         if self.root(operand) != Some("input") {
-            return Ok(Box::new(self.node(operand)?));
+            let owner = self.node(operand)?;
+            if matches!(owner, ExprNode::Read(ContextPath::Local(_))) {
+                self.references.local_fields.insert(field.to_owned());
+            }
+            return Ok(Box::new(owner));
         }
         self.references.input = true;
         self.references.input_fields.insert(field.to_owned());

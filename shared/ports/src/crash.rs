@@ -12,8 +12,10 @@ pub const COMPILED: bool = cfg!(debug_assertions);
 /// the wakes and before the response. For `send`, `before` is before the request is sent, `sent` is
 /// before its response is read, and `answered` is before that response is reported.
 #[cfg(debug_assertions)]
-pub const POINTS: [&str; 33] = [
+pub const POINTS: [&str; 35] = [
     "schedule.submitted",
+    "mailbox.stored",
+    "mailbox.delivered",
     "submit.before",
     "submit.stored",
     "submit.woken",

@@ -254,6 +254,8 @@ pub enum MessageDestination {
     Rejected,
     /// The queue of submissions that are deferred until there is capacity.
     Deferred,
+    /// The queue of messages whose mailbox is full.
+    Overflow,
     /// The reply queue that a publisher named in `reply_to`.
     Reply(String),
     /// The event subscribers for this routing key. There may be none.
@@ -287,6 +289,12 @@ pub enum MessageSource {
     Deferred,
     /// The messages that are bound to the event trigger with this name.
     Trigger(String),
+    /// A queue of another application, which a trigger consumes. It is never declared or deleted.
+    External(String),
+    /// A second copy of every signal, so that those for mailboxes are read in order.
+    Mailbox,
+    /// Messages whose mailbox was full.
+    Overflow,
     /// Broadcasts from [`Broker::notify_listeners`]. Each listener has its own queue, which is
     /// deleted with it. An empty body means that messages may have been missed.
     Control {
@@ -296,6 +304,18 @@ pub enum MessageSource {
         listener: String,
     },
 }
+
+impl MessageSource {
+    /// Returns true if only one of its subscriptions receives messages at a time, in queue order.
+    pub fn is_ordered(&self) -> bool {
+        matches!(self, Self::Trigger(_) | Self::External(_) | Self::Mailbox | Self::Overflow)
+    }
+}
+
+/// The header that holds the `type` property of an event. As a header, it survives a rejection.
+pub const TYPE_HEADER: &str = "standfast-event-type";
+/// The header that lists, as JSON, the headers of an event whose values are not strings.
+pub const JSON_HEADERS: &str = "standfast-json-headers";
 
 /// The subject of a broadcast between processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -331,7 +351,7 @@ pub struct Delivery {
     pub reply_to: Option<String>,
     /// The sender's user name, validated by the broker.
     pub user_id: Option<String>,
-    /// The headers as strings. Values of other types are in their debug format.
+    /// The headers as strings. Values of other types are JSON.
     pub headers: Vec<(String, String)>,
     pub acker: Box<dyn Acker>,
 }
@@ -421,13 +441,18 @@ pub trait Broker: Send + Sync {
     ) -> Result<Box<dyn Subscription>, BrokerError>;
 
     /// Routes an exchange's messages to a trigger's queue. Idempotent. A broker without exchanges
-    /// has nothing to do, here and in the next two methods.
+    /// has nothing to do, here and in the next three methods.
     async fn bind_trigger(&self, _name: &str, _binding: Binding<'_>) -> Result<(), BrokerError> {
         Ok(())
     }
 
     /// Removes a binding of a trigger's queue. Idempotent.
     async fn unbind_trigger(&self, _name: &str, _binding: Binding<'_>) -> Result<(), BrokerError> {
+        Ok(())
+    }
+
+    /// Checks that another application's queue exists.
+    async fn check_external(&self, _queue: &str) -> Result<(), BrokerError> {
         Ok(())
     }
 

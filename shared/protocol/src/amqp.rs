@@ -4,7 +4,8 @@
 //!
 //! - [`SUBMIT`]: the body is the same as for `POST /v1/tasks`. An idempotency key is required,
 //!   either in the plan or as the `message_id`.
-//! - [`SIGNAL`]: the body is a [`SignalMessage`], deduplicated by `message_id`.
+//! - [`SIGNAL`]: the body is a [`SignalMessage`], deduplicated by `message_id`. With `keep` or
+//!   `start`, it is a [`MessageRequest`](crate::messages::MessageRequest), and needs an ID.
 //! - [`STOP`]: the body is a [`StopMessage`]. Cancellation is idempotent and needs no ID.
 //!
 //! The caller is identified by the broker-validated `user_id` or by a token in [`TOKEN_HEADER`]. If
@@ -129,6 +130,7 @@ pub struct SignalMessage {
     pub name: String,
     /// The correlation key, such as an order number. It must match the waiting step's key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "crate::string_or_integer")]
     pub key: Option<String>,
     /// The payload, which becomes the output of the waiting step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -144,6 +146,17 @@ pub struct SignalMessage {
 pub enum SignalReply {
     /// The signal was delivered, or buffered for the target task.
     Signaled(SignalResponse),
+    /// The request was rejected.
+    Problem(Problem),
+}
+
+/// The reply to a signal with `keep` or `start`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum MessageReply {
+    /// The message is stored.
+    Signaled(Box<crate::messages::MessageResponse>),
     /// The request was rejected.
     Problem(Problem),
 }

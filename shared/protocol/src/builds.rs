@@ -72,6 +72,9 @@ pub struct FunctionPage {
 pub struct OpenFunction {
     /// The task's ID.
     pub task: String,
+    /// The task that waits for this one. A child task stays behind with its parent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<String>,
     /// The function's step ID.
     pub step: String,
     /// The function's name.

@@ -225,6 +225,18 @@ pub struct ReserveRequest {
     pub cost: BTreeMap<String, Value>,
 }
 
+/// What an attempt can spend in total on each limited meter, in millionths.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct HeadroomResponse {
+    /// Whether the attempt should end, because it was cancelled or timed out.
+    pub stop: bool,
+    /// The attempt's reservation.
+    pub reserved_micros: BTreeMap<String, u64>,
+    /// The most that it could reserve if no other attempt were running.
+    pub unspent_micros: BTreeMap<String, u64>,
+}
+
 /// Response to a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = HeartbeatAnswer)]

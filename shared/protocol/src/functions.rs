@@ -62,12 +62,19 @@ pub struct SyncRequest {
     /// The IDs of calls with `may_differ` that the code has made with other arguments.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed: Vec<String>,
+    /// With `changed`: by ID, the new arguments of those calls and of new calls that follow them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub arguments: BTreeMap<String, Value>,
     /// Ends the suspension that ended this attempt, because the code has continued. HTTP only.
     #[serde(default, skip_serializing_if = "is_false")]
     pub wake: bool,
     /// Requests `described` in the response.
     #[serde(default, skip_serializing_if = "is_false")]
     pub describe: bool,
+    /// The waits whose signals the code has returned without. Kept signals go back to their
+    /// mailboxes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unread: Vec<String>,
 }
 
 /// A call that a function makes.
@@ -99,6 +106,9 @@ pub struct FunctionCall {
     /// By JSON Pointer, the number of leading items or bytes to take from `base`; null for all.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub shared: BTreeMap<String, Option<usize>>,
+    /// If `base` is a `state` call: the parts of the conversation's state that the arguments omit.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub copies: Vec<Value>,
     /// What an inline call runs besides its arguments: `captured` values by name, and a digest of
     /// its `code`. An approval shows and covers them. At most 16 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -122,6 +132,12 @@ pub enum CallKind {
     Value,
     /// It names the task that takes over when the function has returned.
     Continue,
+    /// It returns the `key`, `turn` and `state` of the function's conversation.
+    State,
+    /// It takes the waiting messages that may steer the turn.
+    Messages,
+    /// It records its `args` as a patch of the conversation's state.
+    Save,
 }
 
 /// The state of a function after a request.

@@ -30,6 +30,7 @@ pub mod children;
 pub mod claims;
 pub mod completions;
 pub mod connection;
+pub mod conversations;
 mod deprecated;
 pub mod effects;
 mod error_details;
@@ -42,6 +43,7 @@ pub mod functions;
 pub mod health;
 pub mod holds;
 pub mod logs;
+pub mod messages;
 pub mod purges;
 pub mod questions;
 pub mod queues;
@@ -79,4 +81,17 @@ pub mod problem;
 /// Lets serde omit fields that are false.
 pub(crate) fn is_false(value: &bool) -> bool {
     !value
+}
+
+/// Reads a key or ID, which may be written as an integer.
+pub(crate) fn string_or_integer<'de, D: serde::Deserializer<'de>>(
+    from: D,
+) -> Result<Option<String>, D::Error> {
+    use serde_json::Value;
+    match serde::Deserialize::deserialize(from)? {
+        Value::Null => Ok(None),
+        Value::String(text) => Ok(Some(text)),
+        Value::Number(number) if !number.is_f64() => Ok(Some(number.to_string())),
+        _ => Err(serde::de::Error::custom("expected a string or an integer as the key or ID")),
+    }
 }

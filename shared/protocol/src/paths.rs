@@ -152,6 +152,22 @@ pub const TRIGGERS: &str = "/v1/triggers";
 pub const TRIGGER: &str = "/v1/triggers/{name}";
 /// Sends a message to a trigger, [`crate::triggers::TriggerEvent`].
 pub const TRIGGER_EVENTS: &str = "/v1/triggers/{name}/events";
+/// The URL of a trigger's inbound webhook.
+pub const HOOK: &str = "/v1/hooks/{name}";
+/// The caller's conversations.
+pub const CONVERSATIONS: &str = "/v1/conversations";
+/// One conversation. This and the next paths take a [`crate::conversations::ConversationQuery`].
+pub const CONVERSATION: &str = "/v1/conversations/{name}";
+/// A conversation's messages.
+pub const CONVERSATION_MESSAGES: &str = "/v1/conversations/{name}/messages";
+/// A conversation's state.
+pub const CONVERSATION_STATE: &str = "/v1/conversations/{name}/state";
+/// The events of all turns.
+pub const CONVERSATION_STREAM: &str = "/v1/conversations/{name}/stream";
+/// Stops a turn.
+pub const CONVERSATION_STOP: &str = "/v1/conversations/{name}/stop";
+/// Closes a conversation.
+pub const CONVERSATION_CLOSE: &str = "/v1/conversations/{name}/close";
 /// Task statistics by kind: [`crate::reports::ReportPage`].
 pub const REPORT: &str = "/v1/report";
 /// Statistics for all matching tasks: [`crate::reports::ReportTotals`].
@@ -162,6 +178,8 @@ pub const CLAIMS: &str = "/v1/claims";
 pub const HEARTBEAT: &str = "/v1/claims/{task}/{step}/heartbeat";
 /// Reserves budget for an attempt.
 pub const RESERVE: &str = "/v1/claims/{task}/{step}/reserve";
+/// Reserves as much budget as is free, up to an amount.
+pub const HEADROOM: &str = "/v1/claims/{task}/{step}/headroom";
 /// Makes the calls of a function and returns their results.
 pub const SYNC: &str = "/v1/claims/{task}/{step}/sync";
 /// The builds, and how many open functions each has.

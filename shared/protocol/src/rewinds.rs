@@ -72,6 +72,9 @@ pub struct RewoundTasks {
     /// names this step.
     #[serde(default)]
     pub cancelled: u32,
+    /// The number of later turns of the task's conversation. Their messages are handled again.
+    #[serde(default)]
+    pub turns: u32,
 }
 
 /// A preview of a rewind.

@@ -57,6 +57,9 @@ pub struct ScheduleView {
     /// The last run that came due.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_run: Option<ScheduledRun>,
+    /// Parts of the definition that may not mean what they seem to.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// What became of a run.
@@ -88,7 +91,8 @@ pub struct ScheduleList {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct BackfillRequest {
-    /// The start of the range, inclusive, as an RFC 3339 time.
+    /// The start of the range, inclusive. A date or time without an offset is in the schedule's
+    /// zone.
     pub from: String,
     /// Its end, exclusive. Defaults to now.
     #[serde(default, skip_serializing_if = "Option::is_none")]

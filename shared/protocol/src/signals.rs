@@ -12,6 +12,7 @@ pub struct SignalRequest {
     pub name: String,
     /// The correlation key, such as an order number. It must match the waiting step's key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "crate::string_or_integer")]
     pub key: Option<String>,
     /// The deduplication ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]

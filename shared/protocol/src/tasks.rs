@@ -101,6 +101,12 @@ pub struct TaskView {
     /// Its position in a chain of tasks that continued as new.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<LineageView>,
+    /// The business key under which it receives signals.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// Set if it is a turn.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversation: Option<Box<crate::conversations::TurnOrigin>>,
     /// The labels from the plan.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,

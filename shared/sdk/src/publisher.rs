@@ -15,8 +15,9 @@ use lapin::uri::{AMQPUri, SASLMechanism};
 use lapin::{BasicProperties, Channel, Confirmation, Connection, Consumer};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use standfast_protocol::amqp::{EXCHANGE, RESULT_TO_HEADER, SUBMIT, TOKEN_HEADER};
+use standfast_protocol::amqp::{EXCHANGE, RESULT_TO_HEADER, SIGNAL, SUBMIT, TOKEN_HEADER};
 use standfast_protocol::headers::JSON;
+use standfast_protocol::messages::{MessageRequest, MessageResponse};
 use standfast_protocol::problem::Problem;
 use standfast_protocol::results::TaskResult;
 use standfast_protocol::tasks::{SubmitRequest, SubmitResponse};
@@ -52,6 +53,9 @@ enum Reply {
     Submitted {
         submitted: SubmitResponse,
     },
+    Signaled {
+        signaled: MessageResponse,
+    },
 }
 
 /// The replies to one submission. They end when the connection is lost.
@@ -68,6 +72,7 @@ impl Drop for Replies {
 }
 
 struct Submission<'a> {
+    routing_key: &'static str,
     key: &'a str,
     body: Vec<u8>,
     /// Whether the result is sent to the reply queue.
@@ -156,8 +161,12 @@ impl AmqpPublisher {
     ) -> Result<O, ResultError> {
         let (key, mut task) = (key_for(&plan), None);
         let body = serde_json::to_vec(&SubmitRequest { plan, plan_dir: None });
-        let submission =
-            Submission { key: &key, body: body.map_err(Error::from)?, awaits_result: true };
+        let submission = Submission {
+            routing_key: SUBMIT,
+            key: &key,
+            body: body.map_err(Error::from)?,
+            awaits_result: true,
+        };
         let waiting = self.wait_for_result(&submission, &mut task);
         let waited = tokio::time::timeout(timeout.into().unwrap_or(Duration::MAX), waiting).await;
         match (waited, task) {
@@ -189,6 +198,7 @@ impl AmqpPublisher {
                     Reply::Result { result } => return Ok(*result),
                     Reply::Problem { problem } => return Err(Error::Problem(problem)),
                     Reply::Submitted { submitted } => *task = Some(submitted.id),
+                    Reply::Signaled { .. } => {}
                 }
             }
             tokio::time::sleep(backoff.next_pause(None)).await;
@@ -211,11 +221,30 @@ impl AmqpPublisher {
         key: &str,
     ) -> Result<SubmitResponse, Error> {
         let body = serde_json::to_vec(request)?;
-        let mut replies = self.publish(&Submission { key, body, awaits_result: false }).await?;
+        let mut replies = self
+            .publish(&Submission { routing_key: SUBMIT, key, body, awaits_result: false })
+            .await?;
         match tokio::time::timeout(self.reply_timeout, replies.messages.recv()).await {
             Ok(Some(Reply::Submitted { submitted })) => Ok(submitted),
             Ok(Some(Reply::Problem { problem })) => Err(Error::Problem(problem)),
             Ok(_) | Err(_) => Err(Error::NoReply { key: key.to_owned() }),
+        }
+    }
+
+    /// Sends a signal by key, like [`Client::signal_by_key`](crate::Client::signal_by_key).
+    ///
+    /// A signal for a full mailbox waits in the broker, and this method returns [`Error::NoReply`].
+    pub async fn signal_by_key(&self, signal: &MessageRequest) -> Result<MessageResponse, Error> {
+        let mut signal = signal.clone();
+        let key = signal.id.take().unwrap_or_else(crate::client::new_key);
+        let body = serde_json::to_vec(&signal)?;
+        let mut replies = self
+            .publish(&Submission { routing_key: SIGNAL, key: &key, body, awaits_result: false })
+            .await?;
+        match tokio::time::timeout(self.reply_timeout, replies.messages.recv()).await {
+            Ok(Some(Reply::Signaled { signaled })) => Ok(signaled),
+            Ok(Some(Reply::Problem { problem })) => Err(Error::Problem(problem)),
+            Ok(_) | Err(_) => Err(Error::NoReply { key }),
         }
     }
 
@@ -312,7 +341,7 @@ impl PublisherSession {
             .properties(&self.reply_queue, submission)?
             .with_correlation_id(short("correlation ID", &correlation)?);
         let exchange = short("exchange", &publisher.exchange)?;
-        let routing_key = short("routing key", SUBMIT)?;
+        let routing_key = short("routing key", submission.routing_key)?;
         let (sender, messages) = mpsc::unbounded_channel();
         lock(&self.pending).insert(correlation.clone(), sender);
         let replies = Replies { messages, correlation, pending: Arc::clone(&self.pending) };

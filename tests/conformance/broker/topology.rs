@@ -133,7 +133,7 @@ case!(what_others_submit_arrives_with_its_properties, |rabbit| {
     assert_eq!((id.as_str(), delivery.routing_key.as_str()), ("k1", "submit"));
     assert_eq!(delivery.reply_to.as_deref(), Some("answers"));
     assert_eq!(delivery.user_id.as_deref(), Some("guest"));
-    assert_eq!(delivery.headers, [("attempts".to_owned(), "LongInt(3)".to_owned())]);
+    assert_eq!(delivery.headers, [("attempts".to_owned(), "3".to_owned())]);
     assert!(delivery.acker.ack().await);
 });
 

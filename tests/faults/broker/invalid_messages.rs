@@ -232,8 +232,8 @@ async fn the_topology_is_one_that_every_broker_takes(fleet: &ProcessCluster) {
     for line in ours {
         let fields: Vec<&str> = line.split('\t').collect();
         let broadcasts = [".control.", ".referrals.", ".results.", ".watchers.", ".updates."];
-        match broadcasts.iter().any(|it| fields[0].contains(it)) {
-            // A process hears by it for as long as its connection lives, and nobody else does.
+        match broadcasts.iter().chain(&[".lock."]).any(|it| fields[0].contains(it)) {
+            // It belongs to one connection, and is deleted with it.
             true => assert!(matches!(fields[1..4], ["false", "true", "true"]), "{fields:?}"),
             false => {
                 count += 1;
@@ -246,5 +246,5 @@ async fn the_topology_is_one_that_every_broker_takes(fleet: &ProcessCluster) {
             assert!(!line.contains(old), "{line}");
         }
     }
-    assert_eq!(count, 4, "{listed}");
+    assert_eq!(count, 6, "{listed}");
 }

@@ -97,6 +97,10 @@ pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Api
     Ok(Some(key.to_owned()))
 }
 
+pub(crate) fn traceparent(headers: &HeaderMap) -> Option<String> {
+    Some(headers.get(standfast_protocol::headers::TRACEPARENT)?.to_str().ok()?.to_owned())
+}
+
 /// Parses the query string.
 pub(crate) fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, ApiError> {
     match Query::<T>::try_from_uri(uri) {

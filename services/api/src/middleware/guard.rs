@@ -31,8 +31,12 @@ use crate::middleware::problems::{ApiError, RefusalDetails};
 
 /// The path of the readiness check.
 pub const READY: &str = "/readyz";
-/// Paths that reveal nothing and need no token.
-pub(crate) const OPEN_PATHS: [&str; 3] = [paths::HEALTH, READY, paths::OPENAPI];
+/// Returns true if a path needs no token, because it reveals nothing or checks a signature.
+pub(crate) fn is_open(path: &str) -> bool {
+    [paths::HEALTH, READY, paths::OPENAPI].contains(&path)
+        || path.starts_with(paths::HOOK.trim_end_matches("{name}"))
+}
+
 /// The header in which browsers report a request's origin.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
@@ -41,7 +45,7 @@ pub(crate) async fn guard(State(api): State<Api>, request: Request, next: Next) 
     let (mut head, body) = request.into_parts();
     let (method, path) = (head.method.clone(), head.uri.path().to_owned());
     let mut actor = String::from("nobody");
-    let admitted = match OPEN_PATHS.contains(&path.as_str()) {
+    let admitted = match is_open(&path) {
         true => Ok(None),
         false => authenticate(&api, &head).await.map(Some),
     };

@@ -214,7 +214,9 @@ impl From<CommandRejection> for ApiError {
                 let problem = Problem::new(ProblemKind::AlreadyRunning, detail);
                 return Self::of(Problem { task: Some(task.to_string()), ..problem });
             }
-            CommandRejection::QueueFull(..) | CommandRejection::StoreFull(_) => {
+            CommandRejection::QueueFull(..)
+            | CommandRejection::StoreFull(_)
+            | CommandRejection::MailboxFull(_) => {
                 let problem = Problem::new(ProblemKind::QueueFull, detail);
                 return Self::of(problem.with_retry_after_ms(RETRY_AFTER_MS));
             }
@@ -230,6 +232,7 @@ impl From<CommandRejection> for ApiError {
             | CommandRejection::RewindRefused(_)
             | CommandRejection::UndoRefused(_)
             | CommandRejection::ForkRefused(_)
+            | CommandRejection::ConversationBusy(_)
             | CommandRejection::NothingFailed
             | CommandRejection::OwnerChanged(_)
             | CommandRejection::TaskEnded(_)

@@ -2,6 +2,7 @@
 
 pub mod admin;
 mod automation;
+mod conversations;
 pub(crate) mod tasks;
 pub(crate) mod workers;
 
@@ -12,9 +13,11 @@ use axum::routing::{delete, get, post, put};
 use axum::{Json, Router, middleware};
 use serde_json::Value;
 use standfast_domain::plan::schema::plan_schema;
+use standfast_protocol::conversations::ConversationEvent;
 use standfast_protocol::paths;
 use standfast_protocol::problem::{Problem, ProblemKind};
 use standfast_protocol::results::ResultLine;
+use standfast_protocol::signals::SignalResponse;
 use standfast_protocol::streams::StreamEvent;
 use standfast_protocol::updates::TaskUpdates;
 use utoipa::OpenApi;
@@ -51,7 +54,9 @@ macro_rules! routes {
         #[openapi(
             info(title = "Standfast", license(name = "MIT OR Apache-2.0")),
             paths($($($handler)::+),*),
-            components(schemas(Problem, ResultLine, StreamEvent, TaskUpdates)),
+            components(schemas(
+                ConversationEvent, Problem, ResultLine, SignalResponse, StreamEvent, TaskUpdates
+            )),
         )]
         struct ApiDescription;
     };
@@ -89,6 +94,16 @@ routes! {
     paths::STANDING_APPROVAL => delete standing::revoke,
     paths::TASK_SIGNALS => post signals::to_task,
     paths::SIGNALS => post signals::to_all,
+    paths::SIGNALS => get signals::list,
+    paths::CONVERSATIONS => get conversations::list,
+    paths::CONVERSATION => get conversations::get,
+    paths::CONVERSATION => delete conversations::purge,
+    paths::CONVERSATION_STATE => get conversations::state,
+    paths::CONVERSATION_MESSAGES => get conversations::messages,
+    paths::CONVERSATION_MESSAGES => post conversations::send,
+    paths::CONVERSATION_STREAM => get conversations::stream::stream,
+    paths::CONVERSATION_STOP => post conversations::stop,
+    paths::CONVERSATION_CLOSE => post conversations::close,
     paths::STOP => post stops::stop,
     paths::STOP_PLAN => get stops::plan,
     paths::SETTLEMENT => get stops::settlement,
@@ -145,12 +160,14 @@ routes! {
     paths::TRIGGER => put triggers::apply,
     paths::TRIGGER => delete triggers::remove,
     paths::TRIGGER_EVENTS => post triggers::send,
+    paths::HOOK => post triggers::hook,
     paths::SOURCES => post sources::announce,
     paths::REPORT => get reports::report,
     paths::REPORT_TOTALS => get reports::report_totals,
     paths::CLAIMS => post polls::claim,
     paths::HEARTBEAT => post claims::heartbeat,
     paths::RESERVE => post claims::reserve,
+    paths::HEADROOM => post claims::headroom,
     paths::SYNC => post functions::sync,
     paths::CONTROL => get control::control,
     paths::COMPLETE => post claims::complete,

@@ -26,7 +26,11 @@ async fn once_there_is_a_token_every_route_needs_one() {
             let answer =
                 world.send(request(&method, &format!("{path}{query}"), &[JSON], "{}")).await;
             let open = ["/healthz", "/readyz", "/openapi.json"].contains(&path.as_str());
-            let expected = if open { 200 } else { 401 };
+            let expected = match path.as_str() {
+                "/v1/hooks/x" => 404, // its trigger would require a signature
+                _ if open => 200,
+                _ => 401,
+            };
             assert_eq!(answer.status.as_u16(), expected, "{method} {path}");
         }
     }

@@ -1,6 +1,7 @@
 //! Functions across builds, driven through the worker protocol.
 
 mod draining;
+mod related;
 mod trials;
 
 use serde_json::{Value, json};
@@ -171,6 +172,18 @@ async fn an_open_call_cannot_be_kept_or_run_by_another_application_but_can_be_re
     task.rewind(json!({ "to": "pay" })).await;
     new.finish(&new.claim("main").await).await;
     task.assert_state("completed").await;
+}
+
+#[tokio::test]
+async fn a_changed_effect_that_is_still_open_cannot_be_kept() {
+    let task = paying("v1").await;
+    let (worker, mut changed) = (Worker(&task, "v2"), payment());
+    Worker(&task, "v1").leave().await;
+    worker.announce().await;
+    (changed["step"]["args"], changed["fingerprint"]) = (json!("another order"), json!("other"));
+    worker.send(&worker.claim("main").await, "sync", json!({ "calls": [changed] })).await;
+    task.assert_state("blocked").await;
+    assert_eq!(task.try_answer("own", "main", json!({ "answer": "keep" })).await.status, 409);
 }
 
 #[tokio::test]

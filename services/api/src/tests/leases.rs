@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use standfast_domain::amounts::is_counted;
 use standfast_protocol::leases::COUNTED_METERS;
 
+use super::scenario::Scenario;
 use super::{TestApi, TestResponse};
 
 async fn reserve(world: &TestApi, claim: &Value, usd: &str) -> TestResponse {
@@ -41,6 +42,26 @@ async fn an_attempt_reserves_what_a_call_costs_and_a_person_can_allow_more() {
     assert_eq!(granted.status, 200, "{}", granted.json());
     let claim = world.claim().await;
     assert_eq!(reserve(&world, &claim, "0.3").await.status, 200);
+}
+
+#[tokio::test]
+async fn headroom_takes_the_free_budget_and_is_neither_held_nor_charged() {
+    let step = |id| json!({ "id": id, "uses": "echo", "cost": { "estimate": { "usd": 0.1 } } });
+    let lease = json!({ "lease": { "limits": { "usd": 1 } } });
+    let task = Scenario::start_with(json!([step("a"), step("b")]), lease).await;
+    let (a, b) = (task.claim("a").await, task.claim("b").await);
+    let headroom = async |claim: &Value, usd: f64| {
+        let room = task.report(claim, "headroom", json!({ "cost": { "usd": usd } })).await;
+        ["reserved_micros", "unspent_micros"].map(|it| room[it]["usd"].as_u64().unwrap())
+    };
+    assert_eq!(headroom(&a, 0.6).await, [600_000, 1_000_000]);
+    assert_eq!(headroom(&b, 5.0).await, [400_000, 1_000_000]);
+    assert_eq!(headroom(&a, 0.6).await, [600_000, 1_000_000]);
+    task.assert_state("running").await;
+    task.complete(&a, json!({})).await;
+    assert_eq!(headroom(&b, 5.0).await, [900_000, 900_000]);
+    task.complete(&b, json!({})).await;
+    task.assert_state("completed").await;
 }
 
 #[test]

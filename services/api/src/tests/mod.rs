@@ -15,6 +15,7 @@ mod ceilings;
 mod charges;
 mod checkpoints;
 mod connections;
+mod conversations;
 mod corrections;
 mod counted;
 mod effects;

@@ -113,6 +113,8 @@ fn encode(path: &str, fields: &[Field<'_>], name: &str, value: &Value) -> (Strin
         body.insert("queue".into(), "idle".into());
     } else if path.ends_with("/rewind") {
         body.insert("digest".into(), "00000000".into());
+    } else if path.ends_with("/stream") {
+        query.push("after=x".to_owned()); // otherwise the response never ends
     } else if name == "as_of" {
         query.push("waiting=any".to_owned());
     }

@@ -26,11 +26,17 @@ impl SignalFixture {
         Self { world, secrets }
     }
 
+    async fn get(&self, who: &str, path: &str) -> Value {
+        self.send(who, path, &Value::Null).await.json()
+    }
+
+    /// Sends a POST, or a GET if `body` is null.
     async fn send(&self, who: &str, path: &str, body: &Value) -> TestResponse {
+        let method = if body.is_null() { "GET" } else { "POST" };
         let secret = &self.secrets.iter().find(|(name, _)| *name == who).unwrap().1;
         let token = format!("Bearer {secret}");
         let headers = [JSON, ("authorization", token.as_str())];
-        self.world.send(request("POST", path, &headers, body.to_string())).await
+        self.world.send(request(method, path, &headers, body.to_string())).await
     }
 
     /// Submits a task that waits for the signal `paid`, at first or after another one.
@@ -87,4 +93,102 @@ async fn a_signal_reaches_more_than_a_thousand_tasks() {
     let sent = world.send("bank", "/v1/signals", &json!({ "name": "paid", "key": "a" })).await;
     let taken: BTreeSet<String> = serde_json::from_value(sent.json()["tasks"].take()).unwrap();
     assert_eq!(taken, BTreeSet::from_iter(tasks));
+}
+
+#[tokio::test]
+async fn a_kept_signal_crosses_tenants_only_if_both_name_each_other() {
+    let world = SignalFixture::start().await;
+    let task = world.submit("4711", None).await;
+    let mut signal = json!({ "name": "paid", "key": 4711, "keep": "1h" });
+    let unaddressed = world.send("bank", "/v1/signals", &signal).await.json();
+    assert_eq!(unaddressed["status"], "waiting");
+    assert!(unaddressed["note"].as_str().unwrap().contains("service:shop"));
+    signal["to"] = json!("service:shop");
+    let unwanted = world.send("stranger", "/v1/signals", &signal).await.json();
+    assert_eq!(unwanted, json!({ "tasks": [], "number": 1, "status": "waiting" }));
+    assert_eq!(world.send("bank", "/v1/signals", &signal).await.json()["tasks"], json!([task]));
+    assert_eq!(world.get("shop", "/v1/signals").await["messages"], json!([]));
+}
+
+#[tokio::test]
+async fn tenants_that_use_one_key_get_their_own_tasks_and_conversations() {
+    let world = SignalFixture::start().await;
+    let mut signal = json!({ "name": "go", "key": "k", "start": super::chain(&["a"]) });
+    for who in ["shop", "stranger"] {
+        assert_eq!(world.send(who, "/v1/signals", &signal).await.json()["started"], true);
+        assert_eq!(world.send(who, &chat("/messages"), &message()).await.json()["number"], 1);
+        assert_eq!(
+            world.get(who, "/v1/conversations").await["conversations"].as_array().unwrap().len(),
+            1
+        );
+    }
+    signal["to"] = json!("service:shop");
+    assert_eq!(world.send("stranger", "/v1/signals", &signal).await.status, 403);
+    let reads = ["", "/state", "/messages", "/stream"].map(|route| (route, Value::Null, 404));
+    let changes = [
+        ("/messages", message(), 404),
+        ("/stop", json!({ "turn": 1 }), 404),
+        ("/close", json!({}), 404),
+    ];
+    for (route, body, status) in reads.into_iter().chain(changes) {
+        let path = format!("{}&owner=service:shop", chat(route));
+        assert_eq!(world.send("stranger", &path, &body).await.status, status, "{route}");
+    }
+}
+
+#[tokio::test]
+async fn a_full_mailbox_refuses_new_signals_but_recognises_a_retry() {
+    let world = SignalFixture::start().await;
+    let send = async |id: u32| {
+        world
+            .send(
+                "shop",
+                "/v1/signals",
+                &json!({ "name": "n", "key": "k", "keep": "1h", "id": id }),
+            )
+            .await
+    };
+    for id in 0..250 {
+        assert_eq!(send(id).await.status, 200);
+    }
+    let refused = send(250).await;
+    assert!(refused.status == 429 && refused.headers.contains_key("retry-after"));
+    assert_eq!(send(0).await.json()["duplicate"], true);
+    let (mut page, mut numbers) = (world.get("shop", "/v1/signals").await, Vec::new());
+    loop {
+        numbers.extend(
+            page["messages"].as_array().unwrap().iter().filter_map(|it| it["number"].as_u64()),
+        );
+        let Some(cursor) = page["next_cursor"].as_str() else { break };
+        page = world.get("shop", &format!("/v1/signals?cursor={cursor}")).await;
+    }
+    numbers.sort_unstable();
+    assert!(numbers.into_iter().eq(1..=250));
+}
+
+#[tokio::test]
+async fn a_closed_conversation_is_purged_with_its_turns_and_messages() {
+    let world = TestApi::open().await;
+    let sent = world.post(&chat("/messages"), &message()).await.json();
+    for _ in 0..60 {
+        world.post(&chat("/messages"), &message()).await;
+    }
+    let purge = async || world.send(request("DELETE", &chat(""), &[], "")).await;
+    assert_eq!(purge().await.status, 409);
+    assert_eq!(world.post(&chat("/close"), &json!({})).await.status, 200);
+    let task = format!("/v1/tasks/{}", sent["tasks"][0].as_str().unwrap());
+    world.get(&format!("{task}/result?wait_ms=20000")).await;
+    assert_eq!(purge().await.json(), json!({ "deleted": true }));
+    for path in [task, chat("")] {
+        assert_eq!(world.get(&path).await.status, 404);
+    }
+    assert_eq!(world.get("/v1/conversations").await.json()["conversations"], json!([]));
+}
+
+fn chat(route: &str) -> String {
+    format!("/v1/conversations/chat{route}?key=k")
+}
+
+fn message() -> Value {
+    json!({ "message": "hello", "options": { "conversation": {}, "wait_for_handlers": true } })
 }

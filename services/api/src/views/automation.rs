@@ -1,9 +1,11 @@
 //! Renders schedules and triggers.
 
 use serde_json::{Value, json};
+use standfast_domain::plan::trigger::EventSource;
 use standfast_domain::schedule::{Recurrence, RunOutcome, Schedule};
 use standfast_domain::time::Time;
 use standfast_engine::commands::automation::Trigger;
+use standfast_protocol::paths::{HOOK, fill};
 use standfast_protocol::schedules::{ScheduleView, ScheduledRun};
 use standfast_protocol::triggers::TriggerView;
 
@@ -33,6 +35,7 @@ pub(crate) fn schedule(schedule: &Schedule) -> ScheduleView {
         let slots = [next].into_iter().chain(calendar.slots_after(next));
         view.next_runs = slots.take(NEXT_RUNS).map(|slot| calendar.format(slot)).collect();
     }
+    view.warnings = spec.timing.warnings();
     view.last_run = schedule.last.as_ref().map(|(slot, outcome)| run(schedule, *slot, outcome));
     view
 }
@@ -50,15 +53,33 @@ pub(crate) fn run(schedule: &Schedule, slot: Time, outcome: &RunOutcome) -> Sche
     view
 }
 
-pub(crate) fn trigger(name: &str, Trigger { spec, creator }: &Trigger) -> TriggerView {
-    let mut view = TriggerView::default();
+pub(crate) fn trigger(name: &str, trigger: &Trigger, error: Option<String>) -> TriggerView {
+    let (mut view, spec) = (TriggerView::default(), trigger.spec.clone());
     let definition = &mut view.definition;
-    (definition.exchange, definition.routing_key) =
-        (spec.exchange.clone(), spec.routing_key.clone());
-    (definition.filter, definition.key) = (spec.filter.clone(), spec.key.clone());
-    (definition.plan, definition.input) =
-        (Some(spec.target.plan.clone()), spec.target.input.clone());
-    (view.name, view.starts) = (name.to_owned(), spec.target.name().to_owned());
-    view.created_by = creator.principal.to_string();
+    match spec.source {
+        EventSource::Exchange { exchange, routing_key } => {
+            (definition.exchange, definition.routing_key) = (exchange, routing_key)
+        }
+        EventSource::Queue { queue } => definition.queue = Some(queue),
+        EventSource::Webhook { webhook } => {
+            definition.webhook = Some(json!({ "verify": webhook.verify }));
+            view.url = Some(fill(HOOK, &[name]));
+        }
+    }
+    (definition.filter, definition.key) = (spec.filter, spec.key);
+    (definition.unwrap, definition.id) = (spec.unwrap, spec.id);
+    definition.signal = spec.signal.map(|signal| {
+        let mut fields = json!(signal);
+        fields["keep"] = json!(signal.keep.map(|it| it.to_string()));
+        fields.as_object_mut().into_iter().for_each(|it| it.retain(|_, value| !value.is_null()));
+        fields
+    });
+    if let Some(target) = spec.target {
+        view.starts = target.name().to_owned();
+        (definition.plan, definition.input) = (Some(target.plan), target.input);
+    }
+    (view.name, view.error) = (name.to_owned(), error);
+    (view.created_by, view.key_owner) =
+        (trigger.creator.principal.to_string(), trigger.key_owner().to_string());
     view
 }

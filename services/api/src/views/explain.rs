@@ -120,6 +120,10 @@ pub(crate) fn view(
         explanation.why.text.insert(0, line);
         explanation.why.unreplicated = Some(reason);
     }
+    explanation
+        .stands
+        .text
+        .extend(facts.conversation.iter().flat_map(|it| super::message::explain_turn(base, it)));
     let corrections = facts.corrections.iter().rev().take(SHOWN_MAX).rev();
     explanation.stands.text.extend(corrections.map(|round| {
         line(&format!("the output of `{}` was corrected: {}", round.step, round.message), 400)

@@ -10,6 +10,7 @@ pub(crate) mod hold;
 pub(crate) mod journal;
 pub(crate) mod lease;
 pub(crate) mod limit;
+pub(crate) mod message;
 pub(crate) mod question;
 pub(crate) mod result;
 pub(crate) mod step;

@@ -8,6 +8,7 @@ use standfast_engine::queries::records::TaskRecords;
 use standfast_engine::queries::step_status::open_hold;
 use standfast_engine::queries::summary::{ActiveStep, TaskSummary};
 use standfast_protocol::children::ParentView;
+use standfast_protocol::conversations::TurnOrigin;
 use standfast_protocol::forks::ForkOriginView;
 use standfast_protocol::steps::StepState;
 use standfast_protocol::tasks::{
@@ -54,6 +55,8 @@ pub(crate) fn view(summary: &TaskSummary) -> TaskView {
         }),
         forked_from: meta.forked_from.as_ref().map(forked_from),
         lineage: lineage(summary),
+        key: meta.flow.task_key().cloned(),
+        conversation: turn_origin(base).map(Box::new),
         labels: meta.labels.clone(),
         created_at: header.created_at.rfc3339(),
         changed_at: header.changed_at.rfc3339(),
@@ -80,6 +83,14 @@ fn lineage(summary: &TaskSummary) -> Option<LineageView> {
     view.next = header.continued().map(|it| it.task.to_string());
     let latest = summary.latest.as_ref().or(header.is_current_generation().then_some(task));
     view.latest = latest.map(ToString::to_string);
+    Some(view)
+}
+
+fn turn_origin(TaskRecords { header, meta, .. }: &TaskRecords) -> Option<TurnOrigin> {
+    let mut view = TurnOrigin::default();
+    (view.turn, view.key) = (header.turn()?.number, meta.flow.key.clone()?);
+    (view.name, view.owner) =
+        (meta.kind.to_string(), meta.flow.key_owner(&meta.submitted_by).to_string());
     Some(view)
 }
 

@@ -6,14 +6,14 @@ use crate::args::{self, CliCommand};
 use crate::commands::admin::{
     bench, completions, dead, doctor, health, limit, purge, queue, token, transfer, verify, webhook,
 };
-use crate::commands::automate::{schedule, trigger};
+use crate::commands::automate::{conversation, schedule, trigger};
 use crate::commands::control::{
     amend, answer, approve, attempt, correct, escalate, fork, hand_over, lease, pause, retry,
     rewind, signal, source, standing, stop, take,
 };
 use crate::commands::inspect::{
     artifacts, check, checkpoints, children, cost, effects, events, explain, inbox, list, logs,
-    queues, report, status, steps, workers,
+    queues, report, signals, status, steps, workers,
 };
 use crate::commands::serve::{api, dev, scheduler, worker};
 use crate::commands::start::{function, init, plan, result, run, submit};
@@ -86,6 +86,8 @@ async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
         CliCommand::Amend(args) => interruptible(amend::execute(args)).await,
         CliCommand::Lease(args) => interruptible(lease::execute(args)).await,
         CliCommand::Signal(args) => interruptible(signal::execute(args)).await,
+        CliCommand::Signals(args) => interruptible(signals::execute(args)).await,
+        CliCommand::Conversation(args) => interruptible(conversation::execute(args)).await,
         CliCommand::Standing(args) => interruptible(standing::execute(args)).await,
         CliCommand::Source(args) => interruptible(source::execute(args)).await,
         CliCommand::Attempt(args) => interruptible(attempt::execute(args)).await,

@@ -26,7 +26,16 @@ pub fn set(plan: &mut Value, inputs: &[String]) -> Result<(), CliError> {
 /// Adds fields to the `input` of a schedule or trigger, which need not declare them.
 pub fn add(definition: &mut Value, inputs: &[String]) -> Result<(), CliError> {
     for input in inputs {
-        let (name, value) = input_assignment(input, &definition["input"])?;
+        let declared = [&definition["plan"]["input"], &definition["input"]];
+        let declared =
+            declared.into_iter().filter_map(Value::as_object).flat_map(Map::clone).collect();
+        let (name, value) = input_assignment(input, &declared)?;
+        if value.is_number() && *input != format!("{name}={value}") {
+            crate::output::note(&format!(
+                "warning: `{input}` is read as the number {value}; for a string, write \
+                 {name}='\"…\"'"
+            ));
+        }
         match &mut definition["input"] {
             fields @ (Value::Null | Value::Object(_)) => fields[name] = value,
             _ => return Err(CliError::new("the file's `input` must be an object")),

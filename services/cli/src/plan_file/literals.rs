@@ -95,7 +95,8 @@ fn field(document: &Value, pointer: &str) -> Field {
     for at in 1..tokens.len() {
         match tokens[at..] {
             ["labels", _] => return Field::String,
-            ["input" | "output", ..] => return Field::Data,
+            ["signal", "key"] | ["webhook", "secret", ..] => return Field::String,
+            ["input" | "output", ..] | ["signal", "payload", ..] => return Field::Data,
             ["with", ref rest @ ..] => {
                 let uses = document.pointer(&join(&tokens[..at].join("/"), "uses"));
                 match (uses.and_then(Value::as_str), rest) {

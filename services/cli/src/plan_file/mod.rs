@@ -146,9 +146,15 @@ fn directory(file: &Path) -> Result<String, CliError> {
     dir.ok_or_else(|| CliError::new(format!("the directory name of {shown} is not valid UTF-8")))
 }
 
-/// Reads any other file as strictly as a plan.
+/// Reads any other file as strictly as a plan, and prints the same warnings about its values.
 pub fn read_value(file: &Path) -> Result<Value, CliError> {
-    parse("the file", file, &contents("the file", file, PLAN_BYTES_MAX)?, &mut Vec::new())
+    let mut warnings = Vec::new();
+    let value =
+        parse("the file", file, &contents("the file", file, PLAN_BYTES_MAX)?, &mut warnings)?;
+    for Fault { pointer, message } in warnings {
+        crate::output::note(&crate::text::plain(&format!("warning: {pointer}: {message}")));
+    }
+    Ok(value)
 }
 
 /// Reads a file or standard input.

@@ -15,6 +15,8 @@ use standfast_protocol::tasks::{FailureView, StepCounts, TaskState, TaskView};
 pub fn task(id: &str, state: TaskState) -> TaskView {
     TaskView {
         lineage: None,
+        key: None,
+        conversation: None,
         id: id.to_owned(),
         kind: "release-notes".to_owned(),
         goal: "Release notes of the last 20 commits, published after a person has read them"

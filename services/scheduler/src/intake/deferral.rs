@@ -8,7 +8,7 @@ use std::sync::Arc;
 use standfast_engine::ports::{
     BrokerError, BrokerMessage, Delivery, MessageDestination, MessageSource,
 };
-use standfast_protocol::amqp::{ROUTING_KEY_HEADER, SUBMIT, TRIGGER};
+use standfast_protocol::amqp::{ROUTING_KEY_HEADER, SUBMIT};
 use tokio_util::sync::CancellationToken;
 
 use super::rejection::{NO_ID, signed_copy};
@@ -16,6 +16,8 @@ use super::{Intake, PUBLISH_TIMEOUT, RETRY_DELAY, header, wait};
 
 /// Holds the `reply_to` property of a deferred message.
 const REPLY_TO_HEADER: &str = "standfast-reply-to";
+/// Identifies a copy in the overflow queue.
+pub(super) const TICKET_HEADER: &str = "standfast-overflow-ticket";
 
 impl Intake {
     /// Subscribes once a queue has had a maximum depth. Other installations need no deferred queue.
@@ -30,27 +32,36 @@ impl Intake {
 
     /// Moves a message to the end of the deferred queue. An error keeps it where it is.
     pub(super) async fn defer(&self, delivery: &Delivery) -> Result<(), BrokerError> {
-        if delivery.routing_key == TRIGGER {
-            // A trigger has its own queue, so waiting there blocks nothing else.
-            return Err(BrokerError::Refused("the step queue is full".to_owned()));
-        }
         if header(delivery, ROUTING_KEY_HEADER).is_some() {
             tokio::time::sleep(RETRY_DELAY).await; // bounds the rate of circulation
         }
+        self.set_aside(delivery, None).await
+    }
+
+    /// Publishes a copy that [`restore`] turns back into the message. With a ticket, it goes to the
+    /// overflow queue.
+    pub(super) async fn set_aside(
+        &self,
+        delivery: &Delivery,
+        ticket: Option<u128>,
+    ) -> Result<(), BrokerError> {
         let seal =
             self.seal(delivery).await.map_err(|it| BrokerError::Unavailable(it.to_string()))?;
         let mut copy = signed_copy(delivery, seal.map(|(signature, _)| signature));
         copy.headers.retain(|(name, _)| name != REPLY_TO_HEADER);
         copy.headers
             .extend(delivery.reply_to.clone().map(|queue| (REPLY_TO_HEADER.to_owned(), queue)));
-        let copy = BrokerMessage { destination: MessageDestination::Deferred, ..copy };
+        copy.headers.extend(ticket.map(|it| (TICKET_HEADER.to_owned(), it.to_string())));
+        let destination =
+            ticket.map_or(MessageDestination::Deferred, |_| MessageDestination::Overflow);
+        let copy = BrokerMessage { destination, ..copy };
         self.engine.broker().publish(vec![copy], PUBLISH_TIMEOUT).await.into_iter().collect()
     }
 }
 
-/// Restores the properties with which a deferred submission was published.
+/// Restores the properties with which a moved message was published.
 pub(super) fn restore(delivery: &mut Delivery) {
-    SUBMIT.clone_into(&mut delivery.routing_key);
+    delivery.routing_key = header(delivery, ROUTING_KEY_HEADER).unwrap_or(SUBMIT).to_owned();
     delivery.reply_to = header(delivery, REPLY_TO_HEADER).map(str::to_owned);
     delivery.message_id.take_if(|id| id == NO_ID);
 }

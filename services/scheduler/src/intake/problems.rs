@@ -2,6 +2,7 @@
 
 use standfast_domain::error::CommandRejection;
 use standfast_domain::plan::Fault;
+use standfast_engine::{EngineError, RequestError};
 use standfast_protocol::problem::{self, Problem, ProblemKind};
 
 use super::IntakeError;
@@ -37,6 +38,7 @@ pub(super) fn refusal_problem(refusal: &CommandRejection) -> IntakeError {
         | CommandRejection::UndoRefused(_)
         | CommandRejection::ForkRefused(_)
         | CommandRejection::InvalidCall(_)
+        | CommandRejection::ConversationBusy(_)
         | CommandRejection::NothingFailed => ProblemKind::NotApplicable,
         CommandRejection::NotApprover(_) | CommandRejection::Forbidden(_) => ProblemKind::Forbidden,
         CommandRejection::BudgetExhausted(_) => ProblemKind::LimitReached,
@@ -49,7 +51,9 @@ pub(super) fn refusal_problem(refusal: &CommandRejection) -> IntakeError {
                 ..problem
             }));
         }
-        CommandRejection::QueueFull(..) | CommandRejection::StoreFull(_) => ProblemKind::QueueFull,
+        CommandRejection::QueueFull(..)
+        | CommandRejection::StoreFull(_)
+        | CommandRejection::MailboxFull(_) => ProblemKind::QueueFull,
         CommandRejection::NotClaimable { .. }
         | CommandRejection::PermitRequired(_)
         | CommandRejection::Throttled(_)
@@ -70,4 +74,18 @@ pub(super) fn refusal_problem(refusal: &CommandRejection) -> IntakeError {
         }
     };
     refused(kind, refusal.to_string())
+}
+
+impl From<RequestError> for IntakeError {
+    fn from(error: RequestError) -> Self {
+        let kind = match error {
+            RequestError::Engine(EngineError::Refused(rejection)) => {
+                return refusal_problem(&rejection);
+            }
+            RequestError::Engine(error) => return Self::RetryLater(error),
+            RequestError::TooLarge(_) => ProblemKind::TooLarge,
+            _ => ProblemKind::InvalidRequest,
+        };
+        refused(kind, error.describe())
+    }
 }

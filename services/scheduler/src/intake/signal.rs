@@ -44,8 +44,8 @@ impl Intake {
             }
         };
         if tasks.is_empty() {
-            let detail = "no task is waiting for this signal; set `task` to buffer it for a \
-                          specific task";
+            let detail =
+                "no task is waiting for this signal; set `keep`, such as `1h`, to let it wait";
             return Err(refused(ProblemKind::NotApplicable, detail));
         }
         let tasks = tasks.iter().map(ToString::to_string).collect();

@@ -392,7 +392,7 @@ async fn a_message_is_acknowledged_only_after_its_task_is_stored() {
     for full in [true, false] {
         fill(&world, full).await;
         let acker = Box::new(AckRecorder(acked.clone()));
-        world.intake.handle_message(Delivery { acker, ..asking() }, &ending).await;
+        world.intake.handle_message(Delivery { acker, ..asking() }, None, &ending).await;
         assert_eq!(acked.load(Ordering::SeqCst), !full);
     }
 }

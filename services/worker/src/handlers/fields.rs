@@ -74,6 +74,12 @@ impl<'a> InputFields<'a> {
         number
     }
 
+    /// Reads a number of bytes, or a size such as `1MB` or `512 KiB`.
+    pub(super) fn size(&mut self, name: &str, most: u64) -> Option<u64> {
+        let size = self.get(name).and_then(Value::as_str).and_then(parse_size);
+        size.filter(|it| (1..=most).contains(it)).or_else(|| self.number(name, 1, most))
+    }
+
     /// Records a validation error.
     pub(super) fn fault(&mut self, pointer: &str, message: impl Into<String>) {
         self.faults.push(InputFault { pointer: pointer.to_owned(), message: message.into() });
@@ -83,6 +89,13 @@ impl<'a> InputFields<'a> {
     pub(super) fn finish(self) -> Vec<InputFault> {
         self.faults
     }
+}
+
+fn parse_size(text: &str) -> Option<u64> {
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic)?);
+    let units = [("b", 1), ("kb", 1_000), ("kib", 1 << 10), ("mb", 1_000_000), ("mib", 1 << 20)];
+    let (_, bytes) = units.into_iter().find(|(name, _)| unit.eq_ignore_ascii_case(name))?;
+    Some((number.trim().parse::<f64>().ok()? * f64::from(bytes)).round() as u64)
 }
 
 /// Returns true if the value is a string containing a template, which may evaluate to any type.

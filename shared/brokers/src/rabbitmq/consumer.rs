@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use lapin::options::{BasicCancelOptions, BasicConsumeOptions, BasicNackOptions, BasicQosOptions};
-use lapin::types::{AMQPValue, FieldTable, ShortString};
+use lapin::types::{FieldTable, ShortString};
 use lapin::{Channel, Consumer};
 use standfast_ports::{BrokerError, Delivery, MessageSource};
 use tokio::sync::{oneshot, watch};
@@ -33,10 +33,12 @@ use super::connection::{
     open_separate,
 };
 use super::counters::SharedRabbitCounters;
+use super::headers::{event_headers, text_headers};
 use super::queue_repair::{
     ANSWER_TIMEOUT, QueueFailures, QueueRecreation, advice, is_dispensable, recreate_queue,
 };
 use super::settings::{CALL_TIMEOUT, RabbitSettings, short_string};
+use super::single_consumer;
 use super::subscription::{ConsumerMode, DeliveryInbox, RabbitSubscription};
 use super::topology::{self, TopologyError};
 
@@ -99,6 +101,8 @@ struct OpenedConsumer {
     consumer: Consumer,
     /// The dedicated connection, if the shared one is not used.
     own: Option<RabbitConnection>,
+    /// Holds the lock of an ordered source.
+    _lock: Option<Consumer>,
 }
 
 /// Why a consumer could not be created.
@@ -180,7 +184,7 @@ impl ConsumerTask {
     /// Forwards deliveries until the consumer ends, and then cleans up.
     async fn serve(
         &mut self,
-        OpenedConsumer { channel, mut consumer, own }: OpenedConsumer,
+        OpenedConsumer { channel, mut consumer, own, _lock }: OpenedConsumer,
     ) -> ConsumerEnd {
         let counts = self.context.counts.clone();
         let apart = matches!(self.source, MessageSource::Steps(_));
@@ -260,9 +264,7 @@ impl ConsumerTask {
             return Some(self.open_separate().await);
         }
         let fault = match self.attempt(&live, CALL_TIMEOUT).await {
-            Ok((channel, consumer)) => {
-                return Some(Ok(OpenedConsumer { channel, consumer, own: None }));
-            }
+            Ok(opened) => return Some(Ok(opened)),
             Err(ConsumerError::Other(error)) => error,
             Err(ConsumerError::Queue(text) | ConsumerError::Shared(text)) => {
                 self.failures.isolate();
@@ -277,9 +279,9 @@ impl ConsumerTask {
         loop {
             let own = open_separate(&self.context.settings, "consume (dedicated)").await?;
             let failed = match self.attempt(&own, ANSWER_TIMEOUT).await {
-                Ok((channel, consumer)) => {
+                Ok(opened) => {
                     self.failures.record_success();
-                    return Ok(OpenedConsumer { channel, consumer, own: Some(own) });
+                    return Ok(OpenedConsumer { own: Some(own), ..opened });
                 }
                 Err(failed) => failed,
             };
@@ -327,12 +329,20 @@ impl ConsumerTask {
         &self,
         live: &RabbitConnection,
         bound: Duration,
-    ) -> Result<(Channel, Consumer), ConsumerError> {
+    ) -> Result<OpenedConsumer, ConsumerError> {
         let names = &self.context.settings.names;
         let channel = open_channel(live).await.map_err(ConsumerError::Other)?;
         topology::declare_base(&channel, names).await.map_err(shared_error)?;
         topology::declare_own(&channel, names, &self.source).await.map_err(queue_error)?;
         let queue = self.own_queue(&channel).await.map_err(ConsumerError::Other)?;
+        let (channel, lock) = if self.source.is_ordered() {
+            let on_standby = || drop(self.faults().remove(&self.queue));
+            let locked =
+                single_consumer::acquire(live, &queue, &names.lock(&queue), on_standby).await;
+            locked.map(|(channel, lock)| (channel, Some(lock))).map_err(ConsumerError::Other)?
+        } else {
+            (channel, None)
+        };
         let name = short_string(queue).map_err(ConsumerError::Other)?;
         let begin = async {
             channel.basic_qos(self.prefetch, BasicQosOptions { global: false }).await?;
@@ -342,7 +352,7 @@ impl ConsumerTask {
                 .await
         };
         match timeout(bound, begin).await {
-            Ok(Ok(consumer)) => Ok((channel, consumer)),
+            Ok(Ok(consumer)) => Ok(OpenedConsumer { channel, consumer, own: None, _lock: lock }),
             Ok(Err(error)) => {
                 let what = format!("queue `{}`", self.queue);
                 Err(match topology::explain(&what, &error) {
@@ -429,7 +439,10 @@ impl ConsumerTask {
             correlation_id: properties.correlation_id().as_ref().map(ToString::to_string),
             reply_to: properties.reply_to().as_ref().map(ToString::to_string),
             user_id: properties.user_id().as_ref().map(ToString::to_string),
-            headers: text_headers(properties.headers().as_ref()),
+            headers: match self.source {
+                MessageSource::Trigger(_) | MessageSource::External(_) => event_headers(properties),
+                _ => text_headers(properties.headers().as_ref()),
+            },
             body: Bytes::from(from.data),
             acker: acks.acker(from.delivery_tag, from.acker),
         }
@@ -483,17 +496,6 @@ fn answer(
 /// Waits until the subscription is cancelled, closed or dropped.
 async fn stop_requested(stopped: &mut watch::Receiver<ConsumerMode>) {
     let _ = stopped.wait_for(|wish| *wish >= ConsumerMode::Cancel).await;
-}
-
-/// Converts headers to strings. Non-string values use their `Debug` format.
-pub(crate) fn text_headers(table: Option<&FieldTable>) -> Vec<(String, String)> {
-    let Some(table) = table else { return Vec::new() };
-    let text = |value: &AMQPValue| match value {
-        AMQPValue::LongString(text) => text.to_string(),
-        AMQPValue::ShortString(text) => text.to_string(),
-        other => format!("{other:?}"),
-    };
-    table.into_iter().map(|(name, value)| (name.to_string(), text(value))).collect()
 }
 
 #[cfg(test)]

@@ -12,12 +12,14 @@ mod connection;
 mod consumer;
 mod control;
 mod counters;
+mod headers;
 mod probe;
 mod publish_probe;
 mod publisher;
 mod queue_repair;
 mod rejected;
 mod settings;
+mod single_consumer;
 mod subscription;
 mod topology;
 
@@ -29,14 +31,13 @@ use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
 use bytes::Bytes;
 use lapin::BasicProperties;
-use lapin::options::QueueDeclareOptions;
 use lapin::types::{AMQPValue, FieldTable};
 use standfast_domain::ids::Queue;
 use standfast_ports::{
     Binding, Broker, BrokerError, BrokerHealth, BrokerMessage, MessageDestination, MessageSource,
     QueueDepth, Subscription, Topic,
 };
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use self::connection::{
     ConnectionHandle, ReconnectTask, RetryBackoff, close_current, open_channel,
@@ -217,6 +218,9 @@ impl RabbitBroker {
             MessageDestination::Deferred => {
                 (String::new(), self.settings.names.source(&MessageSource::Deferred))
             }
+            MessageDestination::Overflow => {
+                (String::new(), self.settings.names.source(&MessageSource::Overflow))
+            }
             MessageDestination::Reply(queue) => (String::new(), queue.clone()),
             MessageDestination::Events(key) => (self.settings.names.events_exchange(), key.clone()),
         };
@@ -263,6 +267,7 @@ impl RabbitBroker {
                 MessageDestination::Steps(queue) => MessageSource::Steps(queue.clone()),
                 MessageDestination::Rejected => MessageSource::Intake,
                 MessageDestination::Deferred => MessageSource::Deferred,
+                MessageDestination::Overflow => MessageSource::Overflow,
                 MessageDestination::Reply(_) | MessageDestination::Events(_) => continue,
             };
             if !matches!(sent[index], Ok(PublishOutcome::Returned)) {
@@ -305,7 +310,9 @@ fn publish_result(
             MessageDestination::Reply(name) => format!("reply queue `{name}` does not exist"),
             MessageDestination::Steps(name) => format!("no step queue for `{name}`"),
             MessageDestination::Rejected => "no queue for rejected messages".to_owned(),
-            MessageDestination::Deferred => "no queue for deferred messages".to_owned(),
+            MessageDestination::Deferred | MessageDestination::Overflow => {
+                "no queue for deferred messages".to_owned()
+            }
             MessageDestination::Events(key) => format!("no exchange for routing key `{key}`"),
         })),
         PublishOutcome::Nacked => Err(BrokerError::Refused(format!(
@@ -386,6 +393,16 @@ impl Broker for RabbitBroker {
         Ok(topology::unbind_trigger(&channel, &queue, binding).await?)
     }
 
+    async fn check_external(&self, queue: &str) -> Result<(), BrokerError> {
+        let live = self.consuming.wait_until(Instant::now() + CALL_TIMEOUT).await?;
+        let why = match topology::depth(&open_channel(&live).await?, queue).await? {
+            _ if self.settings.names.is_own(queue) => "has the prefix of Standfast's own queues",
+            None => "does not exist in this virtual host",
+            Some(_) => return Ok(()),
+        };
+        Err(BrokerError::Topology(format!("queue `{queue}` {why}")))
+    }
+
     async fn delete_trigger(&self, name: &str) -> Result<(), BrokerError> {
         let (channel, queue) = self.trigger_channel(name).await?;
         Ok(topology::delete(&channel, &queue).await?)
@@ -429,19 +446,9 @@ impl RabbitBroker {
     pub async fn depth_of(&self, source: &MessageSource) -> Result<QueueDepth, BrokerError> {
         let live = self.consuming.wait_until(Instant::now() + CALL_TIMEOUT).await?;
         let channel = open_channel(&live).await?;
-        let options = QueueDeclareOptions { passive: true, ..Default::default() };
-        let name = short_string(self.settings.names.source(source))?;
-        let count = channel.queue_declare(name, options, FieldTable::default());
-        match timeout(CALL_TIMEOUT, count).await {
-            Ok(Ok(found)) => Ok(QueueDepth {
-                ready: u64::from(found.message_count()),
-                consumers: u64::from(found.consumer_count()),
-            }),
-            // An undeclared queue counts as empty.
-            Ok(Err(error)) if is_not_found(&error) => Ok(QueueDepth::default()),
-            Ok(Err(error)) => Err(BrokerError::Unavailable(error.to_string())),
-            Err(_) => Err(BrokerError::Unavailable("timed out counting messages".to_owned())),
-        }
+        Ok(topology::depth(&channel, &self.settings.names.source(source))
+            .await?
+            .unwrap_or_default())
     }
 
     fn subscription_faults(&self) -> Vec<String> {
@@ -464,5 +471,5 @@ impl RabbitBroker {
 }
 
 fn is_not_found(error: &lapin::Error) -> bool {
-    matches!(error.kind(), lapin::ErrorKind::ProtocolError(fault) if fault.get_id() == 404)
+    topology::has_code(error, 404)
 }

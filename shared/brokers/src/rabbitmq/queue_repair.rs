@@ -97,6 +97,9 @@ pub(crate) fn is_dispensable(source: &MessageSource) -> bool {
         MessageSource::Intake
         | MessageSource::Deferred
         | MessageSource::Trigger(_)
+        | MessageSource::External(_)
+        | MessageSource::Mailbox
+        | MessageSource::Overflow
         | MessageSource::Control { .. } => false,
     }
 }
@@ -115,7 +118,12 @@ pub(crate) fn advice(source: &MessageSource, queue: &str, failures: &QueueFailur
         MessageSource::Steps(_) | MessageSource::DeadSteps => {
             "it will be recreated if this continues; no work will be lost".to_owned()
         }
-        MessageSource::Intake | MessageSource::Deferred | MessageSource::Trigger(_) => format!(
+        MessageSource::Intake
+        | MessageSource::Deferred
+        | MessageSource::Trigger(_)
+        | MessageSource::External(_)
+        | MessageSource::Mailbox
+        | MessageSource::Overflow => format!(
             "it may contain submissions, so it is not recreated automatically: restart the \
              broker; if that does not help, discard them with `rabbitmqctl delete_queue {queue}`"
         ),

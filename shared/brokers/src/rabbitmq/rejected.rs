@@ -16,7 +16,7 @@ use standfast_ports::BrokerError;
 use tokio::time::{Instant, timeout};
 
 use super::connection::open_channel;
-use super::consumer::text_headers;
+use super::headers::text_headers;
 use super::publisher::{AmqpMessage, PublishOutcome};
 use super::settings::{CALL_TIMEOUT, short_string};
 use super::{PERSISTENT, RabbitBroker, is_not_found};

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use lapin::types::ShortString;
 use lapin::uri::AMQPUri;
+use sha2::{Digest, Sha256};
 use standfast_domain::ids::{Queue, check_name};
 use standfast_ports::{BrokerError, MessageSource, Topic};
 
@@ -263,12 +264,24 @@ impl BrokerNames {
         format!("{}.pulse", self.prefix)
     }
 
+    /// The exclusive queue that the only consumer of `queue` holds.
+    pub(crate) fn lock(&self, queue: &str) -> String {
+        format!("{}.lock.{}", self.prefix, hex::encode(&Sha256::digest(queue)[..8]))
+    }
+
+    pub(crate) fn is_own(&self, queue: &str) -> bool {
+        queue.strip_prefix(&self.prefix).is_some_and(|rest| rest.starts_with('.'))
+    }
+
     pub(crate) fn source(&self, source: &MessageSource) -> String {
         match source {
             MessageSource::Steps(queue) => self.steps(queue),
             MessageSource::Intake => self.intake(),
             MessageSource::DeadSteps => self.dead_steps(),
             MessageSource::Deferred => format!("{}.deferred", self.prefix),
+            MessageSource::Mailbox => format!("{}.mailbox", self.prefix),
+            MessageSource::Overflow => format!("{}.overflow", self.prefix),
+            MessageSource::External(queue) => queue.clone(),
             MessageSource::Trigger(name) => format!("{}.trigger.{name}", self.prefix),
             MessageSource::Control { topic, listener } => {
                 format!("{}.{listener}", self.broadcast_exchange(*topic))

@@ -9,15 +9,17 @@
 //!                                       ▼             ▼
 //!                           standfast.dead.steps   standfast.rejected
 //!
+//! exchange standfast ── signal ──▶ standfast.mailbox, which one scheduler reads in order
 //! exchanges of other services ──▶ standfast.trigger.NAME
 //! standfast.deferred: submissions waiting for capacity in a step queue
+//! standfast.overflow: messages waiting for room in a mailbox
 //!
 //! exchange standfast.control ── fanout ──▶ standfast.control.LISTENER.N, one per process
 //! exchanges standfast.referrals and standfast.results: fanout, like standfast.control
 //! exchange standfast.events ── hold.opened.KIND, task.completed.KIND, … ──▶ external queues
 //! ```
 //!
-//! Except for the listeners' control queues, all queues declared here are durable quorum queues.
+//! Except for control and lock queues, all queues declared here are durable quorum queues.
 //! Dead-lettering is at-least-once, which requires `x-overflow=reject-publish` in addition to the
 //! strategy. Length limits and timeouts are left to policies, because the arguments of an existing
 //! queue cannot be changed. Only two functions delete queues: [`remove`], for temporary prefixes,
@@ -30,9 +32,9 @@ use lapin::options::{
     QueueDeleteOptions,
 };
 use lapin::types::{AMQPValue, FieldTable};
-use lapin::{Channel, ErrorKind, ExchangeKind};
+use lapin::{Channel, Consumer, ErrorKind, ExchangeKind};
 use standfast_domain::ids::Queue;
-use standfast_ports::{Binding, BrokerError, MessageSource, Topic};
+use standfast_ports::{Binding, BrokerError, MessageSource, QueueDepth, Topic};
 use tokio::time::timeout;
 
 use super::settings::{BrokerNames, CALL_TIMEOUT, short_string};
@@ -83,10 +85,14 @@ pub(crate) async fn declare_own(
         MessageSource::Steps(queue) => declare_steps(channel, names, queue).await,
         // These messages wait while a step queue is full, which must not exhaust the delivery
         // limit.
-        MessageSource::Deferred | MessageSource::Trigger(_) => {
+        MessageSource::Deferred | MessageSource::Overflow | MessageSource::Trigger(_) => {
             declare_queue(channel, &names.source(source), retained_arguments()?).await
         }
-        MessageSource::Intake | MessageSource::DeadSteps | MessageSource::Control { .. } => Ok(()),
+        MessageSource::Intake
+        | MessageSource::Mailbox
+        | MessageSource::External(_)
+        | MessageSource::DeadSteps
+        | MessageSource::Control { .. } => Ok(()),
     }
 }
 
@@ -101,13 +107,56 @@ pub(crate) async fn bind_trigger(
     let exists =
         timeout(CALL_TIMEOUT, channel.exchange_declare(name, kind, options, FieldTable::default()));
     if let Ok(Err(error)) = exists.await
-        && matches!(error.kind(), ErrorKind::ProtocolError(fault) if fault.get_id() == 404)
+        && has_code(&error, 404)
     {
         let message = format!("exchange `{exchange}` does not exist in this virtual host");
         return Err(BrokerError::Topology(message).into());
     }
     declare_queue(channel, queue, retained_arguments()?).await?;
     bind(channel, queue, exchange, routing_key).await
+}
+
+/// Returns the numbers of ready messages and consumers. A missing queue closes the channel.
+pub(crate) async fn depth(
+    channel: &Channel,
+    queue: &str,
+) -> Result<Option<QueueDepth>, BrokerError> {
+    let options = QueueDeclareOptions { passive: true, ..Default::default() };
+    let count = channel.queue_declare(short_string(queue)?, options, FieldTable::default());
+    match timeout(CALL_TIMEOUT, count).await {
+        Ok(Ok(found)) => Ok(Some(QueueDepth {
+            ready: found.message_count().into(),
+            consumers: found.consumer_count().into(),
+        })),
+        Ok(Err(error)) if has_code(&error, 404) => Ok(None),
+        Ok(Err(error)) => Err(explain(&format!("queue `{queue}`"), &error).into()),
+        Err(_) => Err(BrokerError::Unavailable("timed out counting messages".to_owned())),
+    }
+}
+
+/// Takes a lock until the returned consumer or its channel ends. If another connection has it, this
+/// closes the channel and returns `None`.
+pub(crate) async fn try_lock(
+    channel: &Channel,
+    queue: &str,
+) -> Result<Option<Consumer>, BrokerError> {
+    let options = QueueDeclareOptions { exclusive: true, auto_delete: true, ..Default::default() };
+    let (name, arguments) = (short_string(queue)?, table([("x-queue-type", text("classic"))])?);
+    let lock = async {
+        match channel.queue_declare(name.clone(), options, arguments).await {
+            Err(error) if has_code(&error, 405) => return Ok(None),
+            declared => declared?,
+        };
+        channel
+            .basic_consume(name, "".into(), Default::default(), FieldTable::default())
+            .await
+            .map(Some)
+    };
+    Ok(call_with_timeout(&format!("queue `{queue}`"), lock).await?)
+}
+
+pub(crate) fn has_code(error: &lapin::Error, code: u16) -> bool {
+    matches!(error.kind(), ErrorKind::ProtocolError(fault) if fault.get_id() == code)
 }
 
 /// Removes a binding of a trigger's queue.
@@ -172,6 +221,8 @@ pub(crate) async fn remove(
         names.rejected(),
         names.dead_steps(),
         names.source(&MessageSource::Deferred),
+        names.source(&MessageSource::Mailbox),
+        names.source(&MessageSource::Overflow),
     ]) {
         let delete = channel.queue_delete(short_string(queue)?, QueueDeleteOptions::default());
         delete.await.map_err(unavailable)?;
@@ -199,6 +250,10 @@ pub(crate) async fn declare_base(
     bind(channel, &names.rejected(), &dead, DEAD_INTAKE_KEY).await?;
     declare_queue(channel, &names.dead_steps(), retained_arguments()?).await?;
     bind(channel, &names.dead_steps(), &dead, DEAD_STEPS_KEY).await?;
+    // Bound first: the intake skips the signals that it expects to be in this queue too.
+    let mailbox = names.source(&MessageSource::Mailbox);
+    declare_queue(channel, &mailbox, retained_arguments()?).await?;
+    bind(channel, &mailbox, &exchange, "signal").await?;
     declare_queue(channel, &names.intake(), dead_letter_arguments(&dead, DEAD_INTAKE_KEY)?).await?;
     for key in INTAKE_KEYS {
         bind(channel, &names.intake(), &exchange, key).await?;

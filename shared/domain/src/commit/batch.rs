@@ -134,6 +134,7 @@ impl ChainedClaim {
             length: self.length,
             handlers: Some(self.handlers.clone()),
             request: self.request.clone(),
+            connected: None,
             permit: None,
         }
     }

@@ -7,11 +7,14 @@ use crate::commit::{Commit, CommitId, Guard, IndexChange, Scope};
 use crate::error::DecideError;
 use crate::flow::{LimitId, LimitKind, Ticket};
 use crate::ids::{Queue, StepId, TaskId};
+use crate::mailbox::mail_check;
 use crate::queries::results::queue_deliveries;
+use crate::queries::results::{self, ResultStatus};
 use crate::state::event::{
     Change, Event, PolicyChange, Suspension, Throttling, children_change, effect_outcome,
     encode_event,
 };
+use crate::state::index::TIMERS;
 use crate::state::index::{
     IndexEntry, entries, entries_beside_claim, has_same_entries, startable_entries,
 };
@@ -94,6 +97,8 @@ pub fn stage(
     }
     view.drop_unchanged();
     let changes: Vec<RecordChange<'_>> = view.changes().collect();
+    let mut indexes = index_changes(view, &changes);
+    indexes.extend(mail_check(view, events).map(|it| IndexChange::add((TIMERS, it.member()))));
     let commit = Commit {
         id,
         scope: Scope::Task(view.task().clone()),
@@ -101,7 +106,7 @@ pub fn stage(
         writes: writes(&changes),
         first_event,
         events: encoded,
-        indexes: index_changes(view, &changes),
+        indexes,
         returns: returns.iter().map(Key::field).collect(),
         may_exceed_limit: view.header().is_ok_and(|header| header.phase != Phase::Main),
     };
@@ -410,7 +415,13 @@ fn may_start(view: &View, step: &StepId) -> bool {
 
 /// Adds the notifications for the events to the outbox.
 fn add_notifications(view: &mut View, events: &[Event]) -> Result<(), DecideError> {
-    for notification in notifications(view, events)? {
+    for mut notification in notifications(view, events)? {
+        if view.meta()?.flow.publish_result
+            && notification.continued_as.is_none()
+            && let ResultStatus::Completed(result) = results::status(view)?
+        {
+            notification.result = Some(result.into());
+        }
         let message = json!({ "notification": notification });
         let outgoing = Outgoing { at: notification.at, message };
         view.create(Key::Outgoing(notification.sequence.to_string()), Record::Outgoing(outgoing));

@@ -1,11 +1,11 @@
-//! Parses schedules and event triggers, which start tasks automatically.
+//! Parses schedules, and the target that they have in common with triggers.
 
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::faults::join;
 use super::faults::{FaultCollector, found};
 use super::fields::ObjectFields;
-use super::grammar::{SCHEDULE, TRIGGER};
+use super::grammar::SCHEDULE;
 use super::{Fault, values};
 use crate::ids::HandlerName;
 use crate::schedule::{Calendar, CatchUp, Overlap, Recurrence, ScheduleSpec, Target, Timing};
@@ -13,22 +13,6 @@ use crate::time::{Span, Time};
 
 /// The shortest interval of a schedule.
 const INTERVAL_MIN: Span = Span::from_secs(1);
-/// The maximum length of an exchange name or binding key in AMQP 0-9-1.
-const AMQP_NAME_BYTES_MAX: usize = 255;
-
-/// An event trigger as its author defined it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct TriggerSpec {
-    pub exchange: String,
-    /// The binding key.
-    pub routing_key: String,
-    /// The expression that selects messages.
-    pub filter: Option<String>,
-    /// The template of the deduplication key. `None`: the message ID.
-    pub key: Option<String>,
-    /// The task to start.
-    pub target: Target,
-}
 
 /// Parses a schedule, and rejects one that has no slot after `now`.
 pub fn read_schedule(value: &Value, now: Time) -> Result<(ScheduleSpec, Calendar), Vec<Fault>> {
@@ -77,34 +61,7 @@ fn timing(
     None
 }
 
-/// Parses a trigger. The engine validates its expressions.
-pub fn read_trigger(value: &Value) -> Result<TriggerSpec, Vec<Fault>> {
-    let mut collector = FaultCollector::new();
-    let errors = &mut collector;
-    let fields = ObjectFields::open(value, String::new(), &TRIGGER, errors);
-    let exchange = fields.read("exchange", errors, |value| {
-        let name = values::text(value, "an exchange's name", AMQP_NAME_BYTES_MAX)?;
-        let message = "expected an exchange's name; the default exchange cannot be bound";
-        Some(name).filter(|name| !name.is_empty()).ok_or_else(|| message.to_owned())
-    });
-    let binding = |value: &Value| values::text(value, "a routing key", AMQP_NAME_BYTES_MAX);
-    let spec = TriggerSpec {
-        exchange: exchange.unwrap_or_default(),
-        routing_key: fields.read("routing_key", errors, binding).unwrap_or_default(),
-        filter: fields.read("if", errors, values::expression),
-        key: fields.read("key", errors, |value| {
-            let key = values::text(value, "a template", values::EXPRESSION_BYTES_MAX)?;
-            let message = "expected a template such as `${{ event.body.id }}`; with a constant \
-                           key, only the first message would start a task";
-            Some(key).filter(|key| key.contains("${{")).ok_or_else(|| message.to_owned())
-        }),
-        target: target(&fields, errors),
-    };
-    let errors = collector.into_sorted();
-    if errors.is_empty() { Ok(spec) } else { Err(errors) }
-}
-
-fn target(fields: &ObjectFields<'_>, errors: &mut FaultCollector) -> Target {
+pub(super) fn target(fields: &ObjectFields<'_>, errors: &mut FaultCollector) -> Target {
     require_one_of(fields, ["function", "plan"], errors);
     let object = |value: &Value| match value.is_object() {
         true => Ok(value.clone()),
@@ -114,6 +71,9 @@ fn target(fields: &ObjectFields<'_>, errors: &mut FaultCollector) -> Target {
     let plan = fields.read("plan", errors, object);
     if plan.as_ref().is_some_and(|plan| plan.get("idempotency_key").is_some()) {
         errors.push("/plan/idempotency_key", "each run gets its own key; remove this field");
+    }
+    if let Some(input) = fields.value("input") {
+        reject_bare_templates(input, &fields.field_pointer("input"), errors);
     }
     let plan = plan.unwrap_or_else(|| json!({ "function": function }));
     Target { plan, input: fields.read("input", errors, object) }
@@ -126,5 +86,26 @@ fn require_one_of(fields: &ObjectFields<'_>, [a, b]: [&str; 2], errors: &mut Fau
             fields.field_pointer(a),
             format!("expected one of `{a}` and `{b}`, found {found}"),
         );
+    }
+}
+
+/// Rejects `{{ event.… }}` and `{{ schedule.… }}`, which would be passed on as text.
+pub(super) fn reject_bare_templates(value: &Value, at: &str, errors: &mut FaultCollector) {
+    match value {
+        Value::Object(fields) => {
+            fields.iter().for_each(|(name, it)| reject_bare_templates(it, &join(at, name), errors));
+        }
+        Value::Array(items) => items.iter().for_each(|it| reject_bare_templates(it, at, errors)),
+        Value::String(text) => {
+            let is_bare = |(start, _): (usize, &str)| {
+                let rest = text[start + 2..].trim_start();
+                !text[..start].ends_with('$')
+                    && (rest.starts_with("event.") || rest.starts_with("schedule."))
+            };
+            if text.match_indices("{{").any(is_bare) {
+                errors.push(at, "`{{ … }}` is not evaluated; write `${{ … }}` for a template");
+            }
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
 }

@@ -145,6 +145,12 @@ impl Definitions {
         first.definition.as_ref()?.is_function().then_some(&first.queue)
     }
 
+    /// Returns the queue that the definition of a step names.
+    pub fn step_queue(&self, name: &str) -> Option<&Queue> {
+        let first = self.0.get(name)?.first().filter(|_| !FREE_HANDLERS.contains(&name))?;
+        first.definition.as_ref().filter(|it| !it.is_function())?.queue()
+    }
+
     /// Returns true if a function requires approval for effects of this class.
     pub fn any_approves(&self, class: EffectClass) -> bool {
         let mut all = self.0.values().flatten().filter_map(|it| it.definition.as_ref());

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::conversation::{self, ConversationOptions};
 use super::faults::{FaultCollector, found};
 use super::fields::ObjectFields;
 use super::grammar::{CONCURRENCY, DEBOUNCE, RATE, SINGLETON, START};
@@ -11,6 +12,7 @@ use crate::flow::{
     CONCURRENCY_MAX, Exclusion, LimitId, LimitKind, LimitRequest, PRIORITY_MAX, Rank, RateTerms,
     SingletonKey, Terms, check_key,
 };
+use crate::ids::Principal;
 use crate::time::{Span, Time};
 
 /// The highest rate limit and weight.
@@ -90,12 +92,50 @@ pub struct TaskFlow {
     /// The singleton or debounce key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub singleton: Option<SingletonKey>,
+    /// The business key that a trigger, a conversation or an earlier generation has given it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// Set if its keys do not simply belong to its submitter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_scope: Option<KeyScope>,
+    /// Whether the event of its completion contains its result.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub publish_result: bool,
+    /// Set if its function is a conversation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversation: Option<Box<ConversationOptions>>,
+}
+
+/// The principal that a task's keys belong to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyScope {
+    pub owner: Principal,
+    /// Whether a trigger has started the job. Only admins manage triggers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_trigger: bool,
 }
 
 impl TaskFlow {
     /// Returns true if no option is set.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Returns the business key by which messages reach the task.
+    pub fn task_key(&self) -> Option<&String> {
+        let singleton = self.singleton.as_ref().map(|it| &it.key);
+        self.key.as_ref().or(singleton.filter(|key| *key != DEFAULT_KEY))
+    }
+
+    pub fn key_owner<'a>(&'a self, submitter: &'a Principal) -> &'a Principal {
+        self.key_scope.as_ref().map_or(submitter, |scope| &scope.owner)
+    }
+
+    pub(crate) fn needs_mailbox_format(&self) -> bool {
+        self.key.is_some()
+            || self.key_scope.is_some()
+            || self.publish_result
+            || self.conversation.is_some()
     }
 
     /// Returns the default rank of its steps.
@@ -105,7 +145,12 @@ impl TaskFlow {
 
     /// Returns the options of a child task or fork, which starts at once.
     pub fn inherited(&self) -> Self {
-        Self { priority: self.priority, fairness: self.fairness.clone(), ..Self::default() }
+        Self {
+            priority: self.priority,
+            fairness: self.fairness.clone(),
+            publish_result: self.publish_result,
+            ..Self::default()
+        }
     }
 
     /// Copies the singleton or debounce key of a definition, unless the task has its own.
@@ -161,7 +206,8 @@ pub(super) fn limits(
         limits.extend(terms.map(|terms| LimitPlan { key, terms, weight: Value::Null }));
     }
     if let Some(value) = step.value("rate") {
-        let fields = ObjectFields::open(value, step.field_pointer("rate"), &RATE, errors);
+        let value = expand_rate(value);
+        let fields = ObjectFields::open(&value, step.field_pointer("rate"), &RATE, errors);
         let (key, terms) = (key(&fields, errors), rate_terms(&fields, errors));
         let most = terms.map_or(RATE_MAX, |terms| terms.limit);
         let weight = fields.read("weight", errors, |value| match is_template(value) {
@@ -174,6 +220,15 @@ pub(super) fn limits(
     limits
 }
 
+/// Expands a rate such as `10/s` or `100 per 5 minutes`.
+fn expand_rate(value: &Value) -> Value {
+    let parts = value.as_str().and_then(|it| it.split_once('/').or_else(|| it.split_once(" per ")));
+    match parts.map(|(limit, per)| (limit.trim().parse::<u64>(), per.trim())) {
+        Some((Ok(limit), per)) => json!({ "limit": limit, "per": per }),
+        _ => value.clone(),
+    }
+}
+
 fn concurrency_terms(fields: &ObjectFields<'_>, errors: &mut FaultCollector) -> Option<Terms> {
     fields.read("max", errors, |value| values::integer(value, 1..=CONCURRENCY_MAX)).map(Terms::Max)
 }
@@ -181,7 +236,7 @@ fn concurrency_terms(fields: &ObjectFields<'_>, errors: &mut FaultCollector) -> 
 fn rate_terms(fields: &ObjectFields<'_>, errors: &mut FaultCollector) -> Option<RateTerms> {
     let limit = fields.read("limit", errors, |value| values::integer(value, 1..=RATE_MAX));
     let per = fields.read("per", errors, |value| match value.as_str() {
-        Some(unit @ ("second" | "minute" | "hour" | "day")) => {
+        Some(unit) if unit.chars().all(|it| it.is_ascii_alphabetic()) => {
             values::positive_span(&format!("1 {unit}").into())
         }
         _ => values::positive_span(value),
@@ -213,6 +268,8 @@ pub(super) fn read(plan: &ObjectFields<'_>, errors: &mut FaultCollector) -> Task
         priority: priority(plan, errors),
         fairness: plan.read("fairness", errors, key_template),
         singleton: singleton(plan, errors),
+        publish_result: plan.read("publish_result", errors, values::boolean).unwrap_or(false),
+        conversation: conversation::read(plan, errors),
         ..TaskFlow::default()
     };
     if let Some(value) = plan.value("start") {
@@ -236,6 +293,10 @@ pub(super) fn read(plan: &ObjectFields<'_>, errors: &mut FaultCollector) -> Task
 
 /// Checks a task's options against each other, including those from a definition.
 pub(super) fn check(flow: &TaskFlow, plan: &ObjectFields<'_>, errors: &mut FaultCollector) {
+    if flow.conversation.is_some() && (flow.singleton.is_some() || flow.start.is_some()) {
+        let message = "cannot be combined with `singleton`, `debounce` or `start`; use `busy`";
+        errors.push(plan.field_pointer("conversation"), message);
+    }
     if flow.start.is_some() && flow.singleton.as_ref().is_some_and(|it| it.exclusion.is_debounce())
     {
         errors.push(plan.field_pointer("debounce"), DEBOUNCE_CONFLICT);
@@ -275,7 +336,7 @@ fn task_key(fields: &ObjectFields<'_>, errors: &mut FaultCollector) -> String {
     fields.read("key", errors, key_template).unwrap_or_else(|| DEFAULT_KEY.to_owned())
 }
 
-fn key_template(value: &Value) -> Result<String, String> {
+pub(super) fn key_template(value: &Value) -> Result<String, String> {
     match is_template(value) {
         true => values::text(value, "a key", values::EXPRESSION_BYTES_MAX),
         // As a constant, it would silently put all steps under one key.

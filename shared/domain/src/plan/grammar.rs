@@ -7,7 +7,10 @@ mod step;
 
 use serde_json::Value;
 
-pub(super) use self::flow::{CONCURRENCY, DEBOUNCE, RATE, SCHEDULE, SINGLETON, START, TRIGGER};
+pub(super) use self::flow::{
+    CONCURRENCY, CONVERSATION, DEBOUNCE, RATE, SCHEDULE, SINGLETON, START, TRIGGER, TRIGGER_SIGNAL,
+    WEBHOOK,
+};
 pub(super) use self::plan::PLAN;
 pub(super) use self::requests::{
     APPROVAL, APPROVAL_STEP, CONSEQUENCES, ESCALATION, INPUT_STEP, SIGNAL_STEP,

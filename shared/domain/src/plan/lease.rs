@@ -55,7 +55,7 @@ pub(super) fn read_terms(
         ends_at: None,
         tools: fields.has("tools").then_some(tools),
         effects: fields.has("effects").then(|| classes(&fields, "effects", faults)),
-        limits: limits(&fields, faults),
+        limits: limits(&fields, "limits", faults),
         data: patterns(&fields, "data", faults, |text| check_source("name", text).is_ok()),
         standing: patterns(&fields, "standing", faults, |text| {
             !text.starts_with("queue:") && ToolPattern::parse(text).is_some()
@@ -148,8 +148,12 @@ fn meters<T>(
     amounts
 }
 
-fn limits(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> BTreeMap<Meter, Limit> {
-    meters(fields, "limits", faults, limit).into_iter().collect()
+pub(super) fn limits(
+    fields: &ObjectFields<'_>,
+    name: &str,
+    faults: &mut FaultCollector,
+) -> BTreeMap<Meter, Limit> {
+    meters(fields, name, faults, limit).into_iter().collect()
 }
 
 /// Reads a limit: an amount, or an object.

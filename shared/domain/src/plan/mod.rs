@@ -6,6 +6,7 @@ mod approval_request;
 mod args;
 pub mod automation;
 mod children;
+mod conversation;
 pub mod definition;
 mod effect;
 pub mod faults;
@@ -20,6 +21,7 @@ mod rules;
 pub mod schema;
 mod steps;
 mod timer;
+pub mod trigger;
 mod values;
 mod warnings;
 mod workspace;
@@ -48,13 +50,14 @@ pub use children::OnStop;
 pub use children::TREE_DEPTH_MAX;
 pub use children::nested_plans;
 pub use children::nested_steps;
+pub use conversation::{BusyPolicy, ConversationOptions};
 pub use effect::{EFFECT_LABELS_FIELD, EffectLabels};
 
 /// The input of a function whose step has none of its own.
 pub const TASK_INPUT: &str = "${{ input }}";
 /// Handlers that are assumed to cost nothing. Only a step can know the cost of the program or
 /// request that they run.
-const FREE_HANDLERS: [&str; 2] = ["exec", "http"];
+pub(crate) const FREE_HANDLERS: [&str; 2] = ["exec", "http"];
 
 /// A validation error in a plan or another request body, found before anything is stored.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

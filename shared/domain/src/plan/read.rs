@@ -96,7 +96,11 @@ pub(super) fn read_at(
 ) -> Plan {
     if let Some(name) = started_handler(value) {
         let fields = open_start(value, at, faults);
-        let queue = steps::queue(&fields, definitions.route(name), faults);
+        let queue = steps::queue(
+            &fields,
+            definitions.route(name).or_else(|| definitions.step_queue(name)),
+            faults,
+        );
         let definition = definitions.on(name, &queue);
         let is_function = definition.is_none_or(HandlerDefinition::is_function);
         let finally = read_steps(&fields, "finally", 1, definitions, faults);
@@ -219,6 +223,11 @@ pub fn read_call(
     let mut faults = FaultCollector::new();
     let step = steps::read_call(value, id, site, definitions, &mut faults);
     (step, faults.into_sorted())
+}
+
+/// Parses a positive duration.
+pub fn read_duration(value: &Value) -> Result<crate::time::Span, String> {
+    values::positive_span(value)
 }
 
 /// Parses the name of a checkpoint.

@@ -9,8 +9,8 @@ use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 pub(super) use self::flow::{
-    concurrency, concurrency_max, debounce, key, period, priority, rate, rate_limit, singleton,
-    singleton_mode, start, weight,
+    busy, concurrency, concurrency_max, conversation, debounce, key, period, priority, rate,
+    rate_limit, singleton, singleton_mode, start, weight,
 };
 use super::approval_request::{EVIDENCE_MAX, QUORUM_MAX};
 use super::grammar::{
@@ -340,7 +340,7 @@ pub(super) fn amount() -> Value {
     json!({
         "anyOf": [
             { "type": "number", "minimum": 0, "maximum": AMOUNT_MAX / ONE },
-            { "type": "string", "pattern": "^[0-9]+(\\.[0-9]+)?$" }
+            { "type": "string", "pattern": "^\\$?[0-9]+(\\.[0-9]+)?$" }
         ],
         "examples": [0.5]
     })

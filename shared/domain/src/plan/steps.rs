@@ -114,7 +114,10 @@ fn read_fields(
     let handler = uses.handler().map(HandlerName::as_str);
     let usual_queue = match site {
         Some(site) => site.queue,
-        None => handler.filter(|_| is_function != Some(false)).and_then(|it| definitions.route(it)),
+        None => handler.and_then(|name| {
+            let function = definitions.route(name).filter(|_| is_function != Some(false));
+            function.or_else(|| definitions.step_queue(name))
+        }),
     };
     let queue = queue(fields, usual_queue, faults);
     let definition = handler.and_then(|name| definitions.on(name, &queue));

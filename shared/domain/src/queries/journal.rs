@@ -3,6 +3,7 @@
 use crate::error::DecideError;
 use crate::ids::{Build, StepId};
 use crate::state::outcome::FailureClass;
+use crate::state::record::TurnCall;
 use crate::state::record::{Key, LastFailure, Payload, SkipReason, StepStatus};
 use crate::state::view::View;
 use crate::time::Time;
@@ -55,6 +56,17 @@ pub fn page(
     for call in calls {
         let state = view.step(call)?;
         let result = match (&state.status, state.failure.clone()) {
+            (StepStatus::Succeeded { .. }, _)
+                if view.definition(call)?.turn_call() == Some(TurnCall::State) =>
+            {
+                let mut output = view.output(call, state.round)?.cloned();
+                if let (Some(Payload::Inline(turn)), Some(state)) =
+                    (&mut output, view.turn_state()?)
+                {
+                    turn["state"] = state;
+                }
+                Ok(output)
+            }
             (StepStatus::Succeeded { .. }, _) => Ok(view.output(call, state.round)?.cloned()),
             (StepStatus::Failed { .. }, Some(failure))
                 if failure.class != FailureClass::Rejected || failure.rejection.is_some() =>

@@ -61,11 +61,23 @@ pub struct RewoundTasks {
     pub effects: u32,
     /// The tasks that a person has cancelled. They run again only if the rewind names the step.
     pub cancelled: u32,
+    /// The number of later turns of a conversation, if these are its tasks. Their messages run
+    /// again.
+    pub turns: u32,
 }
 
 impl RewoundTasks {
     pub fn new(step: &StepId, choice: TasksChoice, total: u32, open: u32) -> Self {
-        Self { step: step.clone(), choice, total, open, successor: None, effects: 0, cancelled: 0 }
+        Self {
+            step: step.clone(),
+            choice,
+            total,
+            open,
+            successor: None,
+            effects: 0,
+            cancelled: 0,
+            turns: 0,
+        }
     }
 }
 

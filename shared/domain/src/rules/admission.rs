@@ -7,6 +7,8 @@ use super::approvals::{self, StepReads, ask};
 use super::attempts::end_attempt;
 use super::effects::{repeats, undo};
 use super::functions::build_rule::{BuildRule, BuildVerdict};
+use super::functions::connected::ConnectedBuilds;
+use super::functions::offers;
 use super::leases::{self, StartPermit};
 use super::steps::signal;
 use super::steps::transitions::Resolution;
@@ -63,6 +65,7 @@ pub(super) enum Stage<'a> {
         ineligible: Option<&'static str>,
         permit: Option<&'a Permit>,
         handlers: Option<&'a HandlerSet>,
+        connected: Option<&'a ConnectedBuilds>,
     },
     Intent(Sending<'a>),
 }
@@ -159,20 +162,30 @@ fn eligibility(it: &mut Candidate<'_>) -> Verdict {
 /// The worker's build must be able to replay the function, or have made the call.
 fn build(it: &mut Candidate<'_>) -> Verdict {
     let Candidate { view, definition, .. } = *it;
-    let Stage::Claim { handlers: Some(handlers), .. } = it.stage else { return Ok(None) };
+    let Stage::Claim { handlers: Some(handlers), connected, .. } = it.stage else {
+        return Ok(None);
+    };
     if definition.call.as_ref().is_some_and(|call| call.build == *handlers.build()) {
         return Ok(None);
     }
-    let rule = BuildRule::of(view, &definition.plan.id)?;
-    let verdict = rule.map(|it| it.verdict(handlers.build(), |on, name| handlers.serves(on, name)));
-    match (verdict, definition.called_by()) {
-        (None | Some(BuildVerdict::Run), _) => Ok(None),
-        (Some(BuildVerdict::Replay), Some(function)) => {
-            let woken = JournalChange::Woken { step: function.clone() };
-            Ok(Some(Change::JournalChanged(woken).into()))
+    let Some(rule) = BuildRule::of(view, &definition.plan.id)? else { return Ok(None) };
+    let verdict = rule.verdict(handlers.build(), |on, name| handlers.serves(on, name));
+    let replay = match (verdict, definition.called_by(), connected) {
+        // A worker for the step's queue alone may be deployed before those that run the function.
+        (BuildVerdict::Run, Some(function), Some(connected))
+            if rule.has_untested_caller(handlers)
+                && !offers::is_current(view, function, connected)? =>
+        {
+            offers::request_replay(view, function, connected)?
         }
-        (Some(_), _) => it.reject_claim(Some("is waiting for another build")),
-    }
+        (BuildVerdict::Run, ..) => return Ok(None),
+        (BuildVerdict::Replay, Some(function), _) => {
+            Some(Change::JournalChanged(JournalChange::Woken { step: function.clone() }).into())
+        }
+        _ => None,
+    };
+    it.reject_claim(replay.is_none().then_some("is waiting for another build"))?;
+    Ok(replay)
 }
 
 /// The step must have the lease, approval and effect class of the code that will run it.
@@ -266,6 +279,12 @@ fn new_approval(it: &mut Candidate<'_>) -> Verdict {
 /// itself compares the requests.
 fn changed_effect(it: &mut Candidate<'_>) -> Verdict {
     let Candidate { view, definition, state, given, .. } = *it;
+    if let Stage::Claim { .. } = it.stage {
+        let hold = holds::changed_at_claim(view, definition, state, given.now)?;
+        return Ok(
+            hold.map(|hold| Change::StepHeld { step: definition.plan.id.clone(), hold }.into())
+        );
+    }
     let Stage::Release { resolution: Resolution::Run { with, check, description }, .. } = it.stage
     else {
         return Ok(None);

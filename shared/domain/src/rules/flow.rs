@@ -128,7 +128,7 @@ pub(super) fn expire(view: &View, given: &DecisionContext) -> Result<Decision, D
 
 /// Returns true for a task that expired or was superseded before its start. Its `finally` steps do
 /// not run: they could clean up after the task that replaced it.
-pub(super) fn is_withdrawn(view: &View) -> Result<bool, DecideError> {
+pub fn is_withdrawn(view: &View) -> Result<bool, DecideError> {
     let by_system = view.gate()?.stop.is_some_and(|stop| stop.by == Principal::system());
     Ok(by_system && view.header()?.start_at.is_some())
 }

@@ -65,7 +65,8 @@ pub use children::tree::TreeCommand;
 pub use decision::{Decision, DecisionContext};
 pub use effects::undo::awaited_children;
 pub use effects::{EffectReporter, Intent};
-pub use leases::{LeaseAction, LeaseRequest, child_lease};
+pub use leases::shares::child_lease;
+pub use leases::{LeaseAction, LeaseRequest};
 pub use rewind::failed_steps::FailureFilter;
 pub use rewind::rewound_tasks::TasksSelection;
 pub use rewind::target::RewindTarget;
@@ -74,7 +75,7 @@ pub use steps::added_steps::AddedStepInfo;
 pub use steps::binding::{DIGEST_CHARS_MIN, hold_digest};
 pub use steps::forecast::{Forecast, forecast};
 pub use steps::release::to_resolve;
-pub use steps::signal::{Signal, awaited};
+pub use steps::signal::{MessageDelivery, Signal, Wait, awaited};
 pub use steps::timer::TimerKind;
 pub use steps::transitions::{Resolution, UNDO_ALLOWANCE};
 pub use tasks::amend::AmendRequest;
@@ -123,6 +124,8 @@ pub enum Command {
         length: Span,
         /// The worker's handlers. `None` skips the check.
         handlers: Option<Arc<HandlerSet>>,
+        /// The connected builds. `None` skips the check of a call's function against them.
+        connected: Option<Arc<functions::connected::ConnectedBuilds>>,
         /// The request's ID. A retried request returns the same claim.
         request: Option<ClaimRequestId>,
         /// Required if the step has limits.
@@ -142,6 +145,8 @@ pub enum Command {
     Rewind(Box<RewindRequest>),
     /// Continue a rewind that is in progress.
     ContinueRewind,
+    /// Raise an attempt's reservation to `most`, or as far as its budgets allow.
+    ReserveHeadroom { at: Attempt, most: Amounts },
     /// Reserve an attempt's upcoming cost. If that exceeds its lease, the claim is unchanged and
     /// the task may be held.
     ReserveCost {
@@ -207,6 +212,14 @@ pub enum Command {
     DecideApproval(Box<ApprovalDecision>),
     /// Deliver a signal.
     Signal(Box<Signal>),
+    /// Deliver a message from a mailbox to the wait that it was assigned to.
+    DeliverMessage(Box<MessageDelivery>),
+    /// Cancel a turn of a conversation.
+    StopTurn {
+        reason: String,
+        /// Whether the code receives its message first.
+        may_defer: bool,
+    },
     /// Cancel the task.
     Stop {
         reason: Option<String>,
@@ -332,6 +345,7 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
         Command::OpenRoots
         | Command::ResumeTimers
         | Command::Stop { .. }
+        | Command::StopTurn { .. }
         | Command::Pause { .. }
         | Command::Resume { .. }
         | Command::ChangeLease(_)
@@ -361,7 +375,7 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
             keys.extend(step_keys(step));
         }
         Command::RenewClaim { at, .. } => keys = vec![Key::Gate, Key::Claim(at.step.clone())],
-        Command::ReserveCost { at, .. } => {
+        Command::ReserveCost { at, .. } | Command::ReserveHeadroom { at, .. } => {
             keys = vec![Key::Gate, Key::Lease];
             keys.extend(step_keys(&at.step));
         }
@@ -379,10 +393,8 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
         Command::Function(it) => keys.extend(step_keys(&it.at.step).into_iter().chain([Key::Meta])),
         Command::MatchBuilds(it) => keys.extend(step_keys(&it.step)),
         Command::DeclareSource(it) => keys.extend(step_keys(&it.at.step)),
-        Command::Signal(_) => keys.extend([Key::Signals, Key::Meta]),
-        Command::DecideApproval(said) => {
-            keys.extend([Key::Definition(said.step.clone()), Key::Step(said.step.clone())]);
-        }
+        Command::Signal(_) | Command::DeliverMessage(_) => keys.extend([Key::Signals, Key::Meta]),
+        Command::DecideApproval(it) => keys.extend(step_keys(&it.step).into_iter().take(2)),
         Command::Escalate(wanted) => {
             keys.extend([Key::Definition(wanted.step.clone()), Key::Step(wanted.step.clone())]);
             keys.extend([Key::Owner, Key::Meta]);
@@ -436,18 +448,14 @@ fn decide_command(
         Command::VerifyCompletion { fault, output } => verify::decide(view, fault, output, given),
         Command::AdvanceEnding { claimed } => stop::advance::decide(view, claimed, given),
         Command::Children { step, command } => children::decide(view, step, command, given),
-        Command::ClaimStep { step, attempt, worker, length, handlers, request, permit } => {
-            let (attempt, length, permit) = (*attempt, *length, permit.as_deref());
-            let (handlers, request) = (handlers.as_deref(), request.as_ref());
-            let params = ClaimParams { step, attempt, worker, length, handlers, request, permit };
-            attempts::claim::claim(view, &params, given)
-        }
+        Command::ClaimStep { .. } => claim_step(view, command, given),
         Command::Flow(command) => flow::decide(view, command, given),
         Command::RenewClaim { at, details, alive, cost } => {
             attempts::running::renew(view, at, details.clone(), *alive, cost.clone(), given)
         }
         Command::Rewind(wanted) => rewind::decide(view, wanted, given),
         Command::ContinueRewind => rewind::rewind_parts::continue_rewind(view, given),
+        Command::ReserveHeadroom { at, most } => leases::headroom::reserve(view, at, most, given),
         Command::ReserveCost { at, cost } => leases::reserve(view, at, cost, given),
         Command::CompleteAttempt { at, outcome, added, cost } => {
             attempts::complete::decide(view, at, outcome, added, cost, given)
@@ -469,6 +477,8 @@ fn decide_command(
         }
         Command::DecideApproval(decision) => approvals::ask::decide(view, decision, given),
         Command::Signal(sent) => steps::signal::receive(view, sent, given),
+        Command::DeliverMessage(it) => steps::signal::deliver(view, it),
+        Command::StopTurn { reason, may_defer } => functions::turns::stop(view, reason, *may_defer),
         Command::Stop { reason, mode } => stop::requested(view, reason.clone(), *mode, given),
         Command::StopAsPlanned { reason, mode, basis } => {
             stop::as_planned(view, reason.clone(), *mode, basis, given)
@@ -494,6 +504,29 @@ fn decide_command(
         Command::Restricted { command, .. } => decide_command(view, command, given),
         Command::IndexEntriesCleared => index_entries_cleared(view),
     }
+}
+
+fn claim_step(
+    view: &View,
+    command: &Command,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let Command::ClaimStep { step, attempt, worker, length, handlers, connected, request, permit } =
+        command
+    else {
+        unreachable!("the caller has matched the command");
+    };
+    let params = ClaimParams {
+        step,
+        attempt: *attempt,
+        worker,
+        length: *length,
+        handlers: handlers.as_deref(),
+        connected: connected.as_deref(),
+        request: request.as_ref(),
+        permit: permit.as_deref(),
+    };
+    attempts::claim::claim(view, &params, given)
 }
 
 fn index_entries_cleared(view: &View) -> Result<Decision, DecideError> {

@@ -16,6 +16,7 @@ impl Command {
             self,
             Self::Stop { .. }
                 | Self::StopAsPlanned { .. }
+                | Self::StopTurn { .. }
                 | Self::Pause { .. }
                 | Self::Answer { .. }
                 | Self::DecideApproval(_)

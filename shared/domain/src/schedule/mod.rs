@@ -86,6 +86,12 @@ pub struct Schedule {
     /// Who last applied it.
     pub creator: Creator,
     pub paused: bool,
+    /// The principal that can still manage it after an admin has applied it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<Principal>,
+    /// The principal that its runs' keys belong to, once another one has applied it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_owner: Option<Principal>,
     /// The first slot that has not been handled. `None` while paused, or after the last slot.
     pub next: Option<Time>,
     /// The last slot that was handled.
@@ -103,11 +109,38 @@ impl Schedule {
         now: Time,
     ) -> Self {
         let next = calendar.after(now);
-        let new = Self { name, spec, creator, paused: false, next, last: None };
+        let new = Self {
+            name,
+            spec,
+            creator,
+            paused: false,
+            owner: None,
+            key_owner: None,
+            next,
+            last: None,
+        };
         let Some(previous) = previous else { return new };
         let is_unchanged = previous.paused || previous.spec.timing == new.spec.timing;
         let next = if is_unchanged { previous.next } else { next };
-        Self { paused: previous.paused, next, last: previous.last, ..new }
+        let other = |known: &Option<Principal>| {
+            let first = known.as_ref().unwrap_or(&previous.creator.principal);
+            Some(first.clone()).filter(|it| *it != new.creator.principal)
+        };
+        let (owner, key_owner) = (
+            other(&previous.owner).filter(|it| *it != Principal::local()),
+            other(&previous.key_owner),
+        );
+        Self { paused: previous.paused, owner, key_owner, next, last: previous.last, ..new }
+    }
+
+    /// Returns true if the local user has declared it in code that a worker now deploys, as after
+    /// an import from `standfast dev`.
+    pub fn is_adopted_by(&self, declared: &ScheduleSpec) -> bool {
+        let runs_own_function = |spec: &ScheduleSpec| spec.target.plan["function"] == *self.name;
+        self.creator.token.is_none()
+            && self.owner.is_none()
+            && runs_own_function(&self.spec)
+            && runs_own_function(declared)
     }
 
     /// Pauses or resumes it. Slots within a pause are never caught up.

@@ -65,7 +65,7 @@ fn parse(text: &str) -> Result<Cron, String> {
     let parser = CronParser::builder().seconds(Seconds::Optional).year(Year::Disallowed);
     // As in Vixie cron, a list of hours is a set of fixed times when the clocks change.
     let parser = parser.fixed_time_rule(FixedTimeRule::NoWildcard).sloppy_ranges(true).build();
-    parser.parse(&abbreviate(text)).map_err(|error| {
+    parser.parse(&unwrap_ranges(&abbreviate(text))).map_err(|error| {
         format!(
             "expected a cron expression such as `30 3 * * MON-FRI` (minute, hour, day, month, \
              weekday), found `{}`: {error}",
@@ -82,6 +82,74 @@ fn abbreviate(text: &str) -> String {
         return text.to_owned();
     }
     names.split(' ').fold(text.to_uppercase(), |text, name| text.replace(name, &name[..3]))
+}
+
+/// Spells out the ranges that pass the end of their field, such as `FRI-MON` and `22-2`.
+fn unwrap_ranges(text: &str) -> String {
+    let fields = text.split_whitespace().rev().enumerate().map(|(index, field)| {
+        let parts = field.split(',').map(|part| {
+            FIELDS.get(index).and_then(|it| it.wrapped(part)).unwrap_or_else(|| part.to_owned())
+        });
+        Vec::from_iter(parts).join(",")
+    });
+    Vec::from_iter(Vec::from_iter(fields).into_iter().rev()).join(" ")
+}
+
+/// A field of a cron expression.
+struct Field {
+    unit: &'static str,
+    first: usize,
+    count: usize,
+    names: &'static str,
+}
+
+/// The fields from last to first, because the seconds are optional.
+const FIELDS: [Field; 6] = [
+    Field { unit: "weekday", first: 0, count: 7, names: "SUN MON TUE WED THU FRI SAT" },
+    Field {
+        unit: "month",
+        first: 1,
+        count: 12,
+        names: "JAN FEB MAR APR MAY JUN JUL AUG SEP OCT NOV DEC",
+    },
+    Field { unit: "day", first: 1, count: 31, names: "" },
+    Field { unit: "hour", first: 0, count: 24, names: "" },
+    Field { unit: "minute", first: 0, count: 60, names: "" },
+    Field { unit: "second", first: 0, count: 60, names: "" },
+];
+
+impl Field {
+    fn wrapped(&self, part: &str) -> Option<String> {
+        let (range, step) = part.split_once('/').unwrap_or((part, "1"));
+        let (from, to) = range.split_once('-')?;
+        let offset = |text: &str| {
+            let named = self.names.split_whitespace().position(|name| name == text);
+            named.or_else(|| text.parse::<usize>().ok()?.checked_sub(self.first))
+        };
+        let (from, to, step) = (offset(from)?, offset(to)?, step.parse().ok()?);
+        (to < from && from < self.count && step > 0).then(|| {
+            let offsets = (from..=to + self.count).step_by(step);
+            Vec::from_iter(offsets.map(|it| (it % self.count + self.first).to_string())).join(",")
+        })
+    }
+}
+
+impl Timing {
+    /// Names the steps that look like an interval, but start again at the end of their field.
+    pub fn warnings(&self) -> Vec<String> {
+        let Recurrence::Cron(text) = &self.recurrence else { return Vec::new() };
+        let uneven = text.split_whitespace().rev().zip(&FIELDS).filter_map(|(text, field)| {
+            let (range, step) = text.split_once('/')?;
+            let (step, Field { unit, count, .. }) = (step.parse::<usize>().ok()?, field);
+            (step > *count || (!range.contains('-') && count.checked_rem(step)? > 0)).then(|| {
+                format!(
+                    "`{text}` does not run every {step} {unit}s, because the count restarts after \
+                     the last {unit}; use `every` for a fixed interval"
+                )
+            })
+        });
+        uneven.collect()
+    }
 }
 
 impl Calendar {
@@ -110,6 +178,16 @@ impl Calendar {
     /// Lists the slots after a time.
     pub fn slots_after(&self, time: Time) -> impl Iterator<Item = Time> {
         std::iter::successors(self.after(time), |slot| self.after(*slot))
+    }
+
+    /// Parses a time. A date, or a time without an offset, is in the schedule's time zone.
+    pub fn parse_time(&self, text: &str) -> Option<Time> {
+        if let Ok(time) = text.parse::<Timestamp>() {
+            return Some(Time(time.as_millisecond()));
+        }
+        let local = text.parse::<jiff::civil::DateTime>().ok();
+        let local = local.and_then(|it| self.zone.to_timestamp(it).ok());
+        local.map(|it| Time(it.as_millisecond())).or_else(|| Time::parse(text))
     }
 
     /// Formats a time as RFC 3339, with the offset of the time zone.

@@ -493,6 +493,7 @@ fn reopen(view: &mut View, step: &StepId, round: u32, remaining: u32) -> Result<
         state.added_guards.clear();
         state.allowed_repeats.clear();
         (state.position, state.signal_at, state.is_kept) = (None, None, false);
+        state.message = None;
         state.has_changed = false;
         if let Some(function) = &mut state.function {
             function.is_suspended = false;

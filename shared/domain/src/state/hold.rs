@@ -450,6 +450,9 @@ pub struct Hold {
     /// The signal that ends it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal: Option<SignalName>,
+    /// For a signal without a key: the task's key, under which mailboxes find the wait.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task_key: Option<String>,
     /// For a task-level hold: the step whose failure caused it. Answering that step's hold ends it.
     /// A task has at most one hold per reason and step, and one per reason without a step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -493,6 +496,9 @@ pub struct HeldLimit {
     /// The descendant that `asked_by` belongs to; `None` for the task itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked_in: Option<TaskId>,
+    /// Whether the limit belongs to the budget of the task's conversation.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub of_conversation: bool,
 }
 
 /// Omits zeros from the stored form.
@@ -537,6 +543,7 @@ impl Hold {
             then: None,
             asked: Vec::new(),
             signal: None,
+            task_key: None,
             paused_ms: None,
             by: None,
             effect: None,

@@ -47,7 +47,7 @@ pub const GROUP_HOLDS: &str = "asked-groups";
 /// The index of the current generation of each chain of continuations, by its first task.
 pub const CHAINS: &str = "chains";
 /// The index of all generations of each chain, including replaced ones. Members are as in
-/// [`CHAINS`].
+/// [`CHAINS`]. It also lists the turns of each conversation, by its mailbox.
 pub const GENERATIONS: &str = "generations";
 /// The index of open detached tasks by the chains whose later generations have started them.
 pub const DETACHED: &str = "detached";
@@ -449,6 +449,10 @@ fn lineage_entries(task: &TaskId, header: &Header, entries: &mut Vec<IndexEntry>
         entries.extend(header.is_current_generation().then(|| (CHAINS.to_owned(), member.clone())));
         entries.push((GENERATIONS.to_owned(), member));
     }
+    if let Some(turn) = header.turn() {
+        let member = [turn.mailbox.as_str(), task.as_str()].join(SEPARATOR);
+        entries.push((GENERATIONS.to_owned(), member));
+    }
     if header.is_child {
         return; // its root has the same links
     }
@@ -554,11 +558,13 @@ fn step_entries(task: &TaskId, step: &StepId, state: &StepState, entries: &mut V
         StepStatus::Retrying { at } => timer(task, own.clone(), TimerKind::Retry, *at, entries),
         StepStatus::Held { hold } => {
             held_entries(task, Some(step), hold, entries);
-            entries.extend(
-                hold.signal
-                    .as_ref()
-                    .map(|one| (SIGNALS.to_owned(), signal_member(one, task, step))),
-            );
+            if let Some(mut signal) = hold.signal.clone() {
+                entries.push((SIGNALS.to_owned(), signal_member(&signal, task, step)));
+                if hold.task_key.is_some() {
+                    signal.key.clone_from(&hold.task_key);
+                    entries.push((SIGNALS.to_owned(), signal_member(&signal, task, step)));
+                }
+            }
             if let Some(due) = hold.remind_at {
                 timer(task, own.clone(), TimerKind::Remind, due, entries);
             }

@@ -109,7 +109,7 @@ impl Limit {
 
     /// Returns the effective bound, and whether it is the `ask` threshold instead of the hard
     /// limit.
-    fn bound(&self) -> Option<(u64, bool)> {
+    pub(crate) fn bound(&self) -> Option<(u64, bool)> {
         match (self.ask, self.limit) {
             (Some(ask), Some(limit)) if ask >= limit => Some((limit, false)),
             (Some(ask), _) => Some((ask, true)),

@@ -1,12 +1,16 @@
 //! Notifications that a task needs attention or has ended. Each is derived from one event and sent
 //! through the outbox.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::error::DecideError;
+use crate::ids::TaskId;
 use crate::ids::{Principal, StepId, TaskKind};
 use crate::state::event::{Change, Event};
 use crate::state::hold::{Hold, HoldClass, HoldReason};
+use crate::state::outcome::Payload;
 use crate::state::record::{Key, TaskOutcome};
 use crate::state::view::View;
 use crate::time::Time;
@@ -70,11 +74,43 @@ pub struct Notification {
     pub kind: TaskKind,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub goal: String,
+    /// The task's business key, or else its idempotency key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// The generation that continues a completed one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub continued_as: Option<TaskId>,
+    /// Set if the task publishes its result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<PublishedResult>,
     /// Why the task failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<NotifiedHold>,
+}
+
+/// The largest result in an event. Each subscriber and webhook stores a copy.
+const RESULT_BYTES_MAX: usize = 64 * 1024;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PublishedResult {
+    Value(serde_json::Value),
+    TooLarge,
+}
+
+impl From<Payload> for PublishedResult {
+    fn from(result: Payload) -> Self {
+        match result {
+            Payload::Inline(value) if value.to_string().len() <= RESULT_BYTES_MAX => {
+                Self::Value(value)
+            }
+            Payload::Inline(_) | Payload::Blob { .. } => Self::TooLarge,
+        }
+    }
 }
 
 /// A hold that needs attention.
@@ -121,6 +157,10 @@ pub fn notifications(view: &View, events: &[Event]) -> Result<Vec<Notification>,
             sequence: event.sequence,
             kind: meta.kind.clone(),
             goal: goal(view)?,
+            key: meta.flow.task_key().or(meta.idempotency_key.as_ref()).cloned(),
+            labels: meta.labels.clone(),
+            continued_as: view.header()?.continued().map(|it| it.task.clone()),
+            result: None,
             failure: match occurrence {
                 Occurrence::TaskFailed => view.header()?.failure.clone(),
                 _ => None,

@@ -25,6 +25,7 @@ mod signal;
 mod source;
 mod step;
 mod tree;
+mod turn;
 mod workspace;
 
 pub use approval_request::ApprovalRequestState;
@@ -106,6 +107,7 @@ pub use step::SkipReason;
 pub use step::StepState;
 pub use step::StepStatus;
 pub use tree::Cascade;
+pub use turn::{MessageRef, StateVersion, Turn, TurnCall};
 pub use workspace::{StepWorkspace, WORKSPACE_DIFF, WorkspaceHead, WorkspaceUpload};
 
 pub use crate::plan::EffectClass;
@@ -113,7 +115,7 @@ pub use crate::state::outcome::NotAppliedReason;
 pub use crate::state::outcome::Payload;
 
 /// The highest format version that this program reads. A higher one fails with an error naming it.
-pub const FORMAT: u32 = 15;
+pub const FORMAT: u32 = 16;
 /// The format that the first release can read and write back without loss.
 pub const FIRST_FORMAT: u32 = 1;
 /// The format of timers that a pause has suspended: an older program would never resume them.
@@ -151,6 +153,9 @@ pub const LINEAGE_FORMAT: u32 = 14;
 /// The format of builds. An older program would send an effect on a build that has not replayed its
 /// function.
 pub const BUILDS_FORMAT: u32 = 15;
+/// The format of mailboxes, turns and the keys of tasks. An older program would not continue a
+/// conversation, and would ignore its budget.
+pub const MAILBOX_FORMAT: u32 = 16;
 /// The maximum number of guards that a step stores. The nearest ones are kept.
 pub const GUARDS_MAX: usize = 16;
 /// The number of dependents stored in a step's definition. The rest are stored in chunks of this

@@ -12,6 +12,7 @@ mod slots;
 mod sources;
 mod steps;
 mod superseded;
+mod turn;
 mod undo;
 
 pub(crate) use self::undo::finishes_before_undo;

@@ -30,12 +30,24 @@ fn sum(mut text: &str, units: &[(u64, &[&str])]) -> Option<u64> {
     loop {
         let number = take(&mut text, |c| c.is_ascii_digit() || c == '.');
         let name = take(&mut text, |c| c.is_ascii_alphabetic());
-        let (unit, _) = units.find(|(_, names)| names.contains(&name))?;
+        let (unit, _) = units.find(|(_, names)| spellings(names).any(|it| it == name))?;
         total = total.checked_add(multiply(number, *unit)?)?;
         if text.is_empty() {
             return Some(total);
         }
     }
+}
+
+/// Adds the capitalised forms of each name, except of `m`: `1M` may be meant as a month.
+fn spellings(names: &[&str]) -> impl Iterator<Item = String> {
+    let others = names.iter().filter(|name| **name != "m");
+    let capitalised =
+        others.clone().filter(|it| it.len() > 1).map(|it| it[..1].to_uppercase() + &it[1..]);
+    names
+        .iter()
+        .map(ToString::to_string)
+        .chain(capitalised)
+        .chain(others.map(|it| it.to_uppercase()))
 }
 
 /// Removes the matching prefix and any spaces after it, and returns the prefix.
@@ -57,7 +69,7 @@ fn multiply(number: &str, unit: u64) -> Option<u64> {
 /// Returns a regular expression for the syntax of durations.
 pub(crate) fn pattern() -> String {
     let terms = |units: &[(u64, &[&str])]| -> String {
-        let names = units.iter().map(|(_, names)| names.join("|"));
+        let names = units.iter().map(|(_, names)| Vec::from_iter(spellings(names)).join("|"));
         names.map(|names| format!(r"([0-9]+(\.[0-9]+)? *({names}) *)?")).collect()
     };
     let (plain, date, time) = (terms(&UNITS), terms(&ISO_DATE), terms(&ISO_TIME));

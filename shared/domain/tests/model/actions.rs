@@ -318,6 +318,7 @@ impl ModelScenario {
             worker: name(worker),
             length: CLAIM,
             handlers: None,
+            connected: None,
             request: None,
             permit: None,
         };

@@ -113,6 +113,7 @@ pub async fn answer_hold(
                 .record_manual_effects_below(&base.task, &step, &command, &caller.principal)
                 .await?
         }
+        (Answer::Keep, _) => engine.check_kept_call(&base.task, &step).await?,
         // Another application may run the call, so a new build must see its function first.
         (Answer::Approve | Answer::Modify, Some(registry)) => {
             registry.offer_caller(&base.task, &step).await?
@@ -148,7 +149,20 @@ async fn require_stopped_sender(
         ));
     }
     let Some(Record::Effects(mut effects)) = found.remove(&effects) else { return Ok(()) };
-    effects.retain(|own, it| it.is_running && it.is_open() && name.is_none_or(|name| name == own));
+    effects.retain(|own, it| it.is_open() && name.is_none_or(|name| name == own));
+    // After a jump back, this process's time is ahead of the store's and perhaps of the sender's.
+    let (stored, now) = (engine.store().now().await?, engine.now().await?);
+    for effect in effects.values().filter(|it| it.settled_by <= now) {
+        let until = effect.settled_by.after(engine.core().time.skipped_since(effect.intended_at));
+        if stored < until {
+            return refuse(format!(
+                "the store's clock has jumped, so the request may still be in flight; try again \
+                 after {}",
+                until.rfc3339()
+            ));
+        }
+    }
+    effects.retain(|_, it| it.is_running);
     let workers = online_workers(registry.filter(|_| !effects.is_empty())).await?;
     match workers.iter().find(|worker| effects.values().any(|it| it.worker == worker.worker)) {
         Some(WorkerInfo { worker, .. }) => refuse(format!(

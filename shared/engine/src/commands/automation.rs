@@ -1,18 +1,25 @@
 //! Starts tasks for schedules and event triggers, with their creators' permissions.
 
+mod events;
 mod schedules;
+mod signatures;
+mod templates;
 mod triggers;
+mod unwrap;
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 use standfast_domain::ids::check_name;
 use standfast_domain::plan::Fault;
 use standfast_domain::rules::Submission;
 use standfast_domain::rules::permissions::{Identity, Permission};
-use standfast_domain::schedule::{Creator, Target};
+use standfast_domain::schedule::Creator;
 use standfast_domain::time::Span;
-use standfast_expressions::{EvaluationContext, resolve_data};
 
-pub use self::triggers::{Trigger, TriggerMessage};
+pub use self::events::{EventOutcome, PreparedEvent};
+pub use self::signatures::verify_webhook;
+pub(crate) use self::triggers::TriggerCache;
+pub use self::triggers::{Trigger, Triggers};
+pub use self::unwrap::{TriggerMessage, decode_body};
 use crate::commands::submission::{HandlerCatalog, SubmissionInput};
 use crate::commands::submitter::Submitter;
 use crate::dispatch::registry::WorkerRegistry;
@@ -35,7 +42,7 @@ pub struct Automation<'a> {
 
 impl Automation<'_> {
     /// Returns a creator's current permissions.
-    async fn identity(&self, creator: &Creator) -> Result<Identity, RequestError> {
+    pub async fn identity(&self, creator: &Creator) -> Result<Identity, RequestError> {
         let principal = creator.principal.clone();
         let Some(token) = &creator.token else {
             return Ok(Identity { principal, ..Identity::local() });
@@ -50,36 +57,22 @@ impl Automation<'_> {
         }
     }
 
-    /// Validates one run. Its label names the schedule or trigger.
+    /// Returns a submitter with a caller's permissions.
+    pub fn submitter<'a>(&'a self, caller: &'a Identity) -> Submitter<'a> {
+        let Self { engine, registry, handlers, retention, .. } = *self;
+        Submitter { engine, registry, handlers, retention, allows_plan_dir: false, caller }
+    }
+
+    /// Validates one run.
     async fn prepare(
         &self,
         caller: &Identity,
         body: Value,
-        label: &str,
-        name: &str,
         key: Option<String>,
     ) -> Result<Submission, RequestError> {
-        let Self { engine, registry, handlers, retention, .. } = *self;
-        let submitter =
-            Submitter { engine, registry, handlers, retention, allows_plan_dir: false, caller };
         let by = caller.principal.clone();
         let input = SubmissionInput { body, plan_dir: None, by, key, traceparent: None };
-        let mut submission = submitter.validate(input).await?;
-        submission.plan.labels.insert(label.to_owned(), name.to_owned());
-        Ok(submission)
-    }
-}
-
-/// Evaluates the templates of a target's input, if it has one.
-fn evaluate_input(
-    target: &Target,
-    context: &EvaluationContext,
-) -> Result<Option<Map<String, Value>>, RequestError> {
-    let Some(input) = &target.input else { return Ok(None) };
-    match resolve_data(input, context, "/input") {
-        Ok(Value::Object(fields)) => Ok(Some(fields)),
-        Ok(_) => Err(RequestError::invalid("/input", "expected an object")),
-        Err((pointer, error)) => Err(RequestError::invalid(&pointer, error.message)),
+        self.submitter(caller).validate(input).await
     }
 }
 

@@ -19,7 +19,7 @@ use crate::ports::{BATCH_MAX, IndexRange};
 use crate::{Engine, EngineError};
 
 impl Engine {
-    async fn command_lineage(
+    pub(crate) async fn command_lineage(
         &self,
         task: &TaskId,
         command: LineageCommand,
@@ -53,6 +53,20 @@ impl Engine {
         let page = self.store().read_ranges(&[range]).await?.pop().unwrap_or_default();
         let next = page.last().filter(|_| page.len() == BATCH_MAX).cloned();
         Ok((page.iter().filter_map(|member| parse_linked_task(member)).collect(), next))
+    }
+
+    pub(crate) async fn all_linked_tasks(
+        &self,
+        index: &str,
+        task: &TaskId,
+    ) -> Result<Vec<TaskId>, EngineError> {
+        let (mut all, mut cursor) = self.linked_tasks(index, task, None).await?;
+        while cursor.is_some() {
+            let (page, next) = self.linked_tasks(index, task, cursor).await?;
+            all.extend(page);
+            cursor = next;
+        }
+        Ok(all)
     }
 
     pub(crate) async fn read_header(&self, task: &TaskId) -> Result<Option<Header>, EngineError> {

@@ -184,6 +184,13 @@ impl Purge<'_> {
     }
 
     async fn require_unused(&self, task: &TaskId, header: &Header) -> Result<(), RequestError> {
+        if let Some(turn) = header.turn()
+            && self.engine.is_turn_needed(task, turn).await?
+        {
+            return Err(RequestError::NotApplicable(format!(
+                "cannot purge task {task}: the next turn needs it; close its conversation first"
+            )));
+        }
         if let Some((other, _)) = self.engine.find_dependent(task, header, None).await? {
             return Err(RequestError::NotApplicable(format!(
                 "cannot purge task {task}: task {other} still needs its budget or its record \
@@ -225,6 +232,11 @@ impl Purge<'_> {
                 if latest.is_current_generation() {
                     continue; // it is deleted with that generation, which needs it
                 }
+            }
+            if let Some(turn) = records.header.turn()
+                && self.engine.is_turn_needed(&records.task, turn).await?
+            {
+                continue;
             }
             if self.has_ended_in_time(&records.header) {
                 preview.tasks.push(records.task);

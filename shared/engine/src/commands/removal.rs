@@ -84,18 +84,35 @@ impl TaskRemover<'_> {
         task: &TaskId,
         deleted_at: Time,
     ) -> Result<(), EngineError> {
+        self.remove_below(task, task, deleted_at).await
+    }
+
+    #[boxed]
+    async fn remove_below(
+        &self,
+        task: &TaskId,
+        root: &TaskId,
+        deleted_at: Time,
+    ) -> Result<(), EngineError> {
         let children = self.engine.all_child_tasks(task).await?;
-        let removals = children.into_iter().map(|child| self.remove_child(child, deleted_at));
+        let removals = children.into_iter().map(|child| self.remove_child(child, root, deleted_at));
         futures::stream::iter(removals).buffer_unordered(CONCURRENCY).try_collect().await
     }
 
-    async fn remove_child(&self, task: TaskId, deleted_at: Time) -> Result<(), EngineError> {
+    async fn remove_child(
+        &self,
+        task: TaskId,
+        root: &TaskId,
+        deleted_at: Time,
+    ) -> Result<(), EngineError> {
         while let Some((header, version)) = self.read_header(&task).await? {
-            if !header.is_child || header.created_at > deleted_at {
-                return Ok(()); // detached, or the child of a new task with its parent's ID
+            // A new task may have the root's ID. Time alone cannot tell, because clocks go back.
+            let is_new = header.created_at > deleted_at && self.read_header(root).await?.is_some();
+            if !header.is_child || is_new {
+                return Ok(());
             }
             if header.children > 0 {
-                Box::pin(self.remove_children(&task, deleted_at)).await?;
+                self.remove_below(&task, root, deleted_at).await?;
             }
             if self.remove_header(&task, header, version, Vec::new()).await? {
                 break;

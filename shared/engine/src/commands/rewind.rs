@@ -94,17 +94,29 @@ pub(crate) async fn execute_rewind(
     engine: &Engine,
     caller: &Identity,
     task: &TaskId,
-    request: RewindRequest,
+    mut request: RewindRequest,
 ) -> Result<RewindOutcome, EngineError> {
     if let Some(header) = engine.read_header(task).await?
         && (header.children > 0
             || header.lineage.is_some()
             || engine.query(task, |view| Ok(view.meta()?.forked_from.is_some())).await?)
     {
+        if let Some(turn) = header.turn() {
+            for later in engine.later_turns(turn).await? {
+                request
+                    .later_turns
+                    .push(engine.read_header(&later).await?.map_or(0, |it| it.effects_confirmed));
+            }
+        }
         let preview = Command::Rewind(Box::new(RewindRequest { digest: None, ..request.clone() }));
         let refusal = change_task(engine, caller, task, preview).await.err();
         match refusal {
             Some(EngineError::Refused(CommandRejection::RewindNotConfirmed(plan))) => {
+                if let Some(turn) = header.turn() {
+                    engine
+                        .check_turn_rewind(task, turn, request.to == RewindTarget::Failed)
+                        .await?;
+                }
                 engine.check_rewound_tasks(task, &header, &plan).await?;
                 if request.digest.is_none() {
                     return Ok(RewindOutcome::Preview(plan));
@@ -119,7 +131,16 @@ pub(crate) async fn execute_rewind(
         Err(EngineError::Refused(CommandRejection::RewindNotConfirmed(preview))) => {
             Ok(RewindOutcome::Preview(preview))
         }
-        result => Ok(RewindOutcome::Rewound(Box::new(result?))),
+        result => {
+            let rewound = result?;
+            // The caller must not read the replaced turns afterwards.
+            if let Some(header) = engine.read_header(task).await?
+                && let Some(turn) = header.turn().filter(|_| header.lineage().is_collecting)
+            {
+                engine.rewind_conversation(task, turn).await?;
+            }
+            Ok(RewindOutcome::Rewound(Box::new(rewound)))
+        }
     }
 }
 

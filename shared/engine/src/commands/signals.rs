@@ -11,9 +11,10 @@ use standfast_domain::rules::permissions::{Identity, Permission, TaskPrincipals}
 use standfast_domain::rules::{Command, Signal};
 use standfast_domain::state::hold::SignalName;
 use standfast_domain::state::index::{SEPARATOR, SIGNALS, parse_signal_member, signal_prefix};
-use standfast_domain::state::record::{Key, Record};
+use standfast_domain::state::record::Key;
 
 use crate::ports::{BATCH_MAX, IndexRange};
+use crate::queries::records::find_task;
 use crate::{Engine, EngineError};
 
 /// Tasks that are signalled concurrently, so that their commits share round trips.
@@ -72,24 +73,12 @@ impl Engine {
         keep: bool,
     ) -> Result<SignalResult, EngineError> {
         let absent = || EngineError::Refused(CommandRejection::TaskNotFound(task.clone()));
-        let mut found = self.read(task, &[Key::Header, Key::Meta, Key::Owner]).await?;
-        let mut task = task.clone();
-        if let Some(Some(Record::Header(header))) = found.get(&Key::Header)
-            && header.lineage().chain.is_some()
-        {
-            task = self.latest_generation(&task, header).await?.0;
-            found = self.read(&task, &[Key::Meta, Key::Owner]).await?;
+        let mut found = find_task(self, task).await?.ok_or_else(absent)?;
+        if found.header.lineage().chain.is_some() {
+            let (latest, _) = self.latest_generation(task, &found.header).await?;
+            found = find_task(self, &latest).await?.ok_or_else(absent)?;
         }
-        let task = &task;
-        let meta = match found.remove(&Key::Meta).flatten() {
-            Some(Record::Meta(meta)) => meta,
-            _ => return Err(absent()),
-        };
-        let owner = match found.remove(&Key::Owner).flatten() {
-            Some(Record::Owner(now)) => now.owner,
-            _ => meta.owner.clone(),
-        };
-        let principals = TaskPrincipals::of(&owner, &meta);
+        let (task, principals) = (&found.task, TaskPrincipals::of(&found.meta.owner, &found.meta));
         if !by.has_task_permission(Permission::View, &principals) {
             return Err(absent());
         }
@@ -137,7 +126,10 @@ impl Engine {
         Ok(taken)
     }
 
-    async fn tasks_waiting_for(&self, signal: &SignalName) -> Result<Vec<TaskId>, EngineError> {
+    pub(crate) async fn tasks_waiting_for(
+        &self,
+        signal: &SignalName,
+    ) -> Result<Vec<TaskId>, EngineError> {
         let prefix = format!("{}{SEPARATOR}", signal_prefix(signal));
         let after_all =
             format!("{}{}", signal_prefix(signal), char::from(SEPARATOR.as_bytes()[0] + 1));

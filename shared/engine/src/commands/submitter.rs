@@ -48,7 +48,7 @@ impl Submitter<'_> {
         Ok(self.engine.submit_and_read(submission, vec![Key::Header]).await?.into())
     }
 
-    pub(super) async fn validate(
+    pub(crate) async fn validate(
         &self,
         input: SubmissionInput,
     ) -> Result<Submission, RequestError> {

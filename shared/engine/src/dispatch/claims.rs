@@ -6,6 +6,7 @@ pub mod functions;
 mod log;
 mod outcome;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
@@ -19,6 +20,7 @@ use standfast_domain::ids::{HandlerName, Meter, Partition, Principal, StepId, Ta
 use standfast_domain::plan::LiteralInput;
 use standfast_domain::plan::definition::HandlerSet;
 use standfast_domain::rules::Command;
+use standfast_domain::rules::leases::headroom::{self, Headroom};
 use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::index::{
     CLAIM_REQUESTS, claim_request_range, parse_claim_request_member,
@@ -224,8 +226,13 @@ impl ClaimService {
         request: &StepClaimRequest,
         permit: Option<Box<Permit>>,
     ) -> Result<View, EngineError> {
+        let connected = match request.handlers.as_ref().is_some_and(|it| !it.build().is_default()) {
+            true => Some(self.registry.connected_builds().await?),
+            false => None,
+        };
         let command = Command::ClaimStep {
             permit,
+            connected,
             step: request.step.clone(),
             attempt: request.attempt,
             worker: request.worker.clone(),
@@ -326,6 +333,23 @@ impl ClaimService {
         let others =
             || "running attempts have reserved the remaining budget; try again later".to_owned();
         Ok(Err(held.map_or_else(others, |hold| hold.message)))
+    }
+
+    /// Reserves as much of a total cost as is free. Returns the headroom on each limited meter,
+    /// and whether the attempt should stop.
+    #[boxed]
+    pub async fn reserve_headroom(
+        &self,
+        task: &TaskId,
+        at: Attempt,
+        most: Amounts,
+        actor: Principal,
+    ) -> Result<(BTreeMap<Meter, Headroom>, bool), EngineError> {
+        let wants = vec![Key::Gate, Key::Claim(at.step.clone()), Key::Definition(at.step.clone())];
+        let command = Command::ReserveHeadroom { at: at.clone(), most };
+        let mut view = self.engine.execute(task, command, actor, wants).await?.records;
+        let read = |view: &View| Ok((headroom::of(view, &at)?, view.must_end(&at.step)?));
+        self.engine.query_view(&mut view, read).await
     }
 
     /// Returns whether an attempt should stop, like a renewal but without writing. Fails with

@@ -199,7 +199,7 @@ pub(crate) async fn own_approval_request(
     let keys =
         [description.clone()].into_iter().chain(input.clone()).chain(effects.clone()).collect();
     let mut found = read_task_records(engine, &base.task, keys).await?;
-    let confirmed_effects = match effects.and_then(|key| found.remove(&key)) {
+    let mut confirmed_effects = match effects.and_then(|key| found.remove(&key)) {
         Some(Record::Effects(effects)) => {
             let confirmed = effects.iter().filter(|(_, effect)| effect.is_confirmed());
             confirmed.map(|(name, effect)| effect.key(&base.task, step, name)).collect()
@@ -212,6 +212,22 @@ pub(crate) async fn own_approval_request(
     };
     let input = input.and_then(|key| value(&key));
     let input = input.as_ref().unwrap_or(&definition.plan.with);
+    if confirmed_effects.is_empty()
+        && definition.call.is_some()
+        && (base.header.has_superseded || !base.header.lineage().ledgers.is_empty())
+    {
+        // Another step or task of the job may have sent the same request.
+        let (handler, request) = (
+            definition.plan.uses.as_str(),
+            standfast_domain::canonical::digest_of(&*definition.request(input)),
+        );
+        let sent = engine.query(&base.task, |view| {
+            view.outstanding_effects(|it| {
+                it.receipt.is_some() && it.handler == handler && it.request_sha256 == request
+            })
+        });
+        confirmed_effects.extend(sent.await?.into_iter().take(1).map(|it| it.key));
+    }
     let own =
         definition.plan.approval_request().map(|request| request.card.clone()).unwrap_or_default();
     let description = value(&description).unwrap_or(own);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::{Build, Partition, StepId, TaskId};
 use standfast_domain::plan::StepPlan;
-use standfast_domain::rules::functions::connected::BuildRecord;
+use standfast_domain::rules::functions::connected::{BuildRecord, is_application};
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::state::index::{
     FUNCTIONS, build_range, function_entry, parse_function_member,
@@ -98,8 +98,7 @@ pub async fn summarize_builds(
 ) -> Result<Vec<BuildSummary>, EngineError> {
     let is_indexed = function_index::is_complete(engine).await?;
     let (mut workers, connected) = (registry.workers().await?, registry.load_builds().await?);
-    // Built-in workers announce no build, but must not pass for workers of an older SDK.
-    workers.retain(|it| it.handlers.iter().any(|name| !["exec", "http"].contains(&name.as_str())));
+    workers.retain(|it| is_application(&it.handlers));
     let mut counts = count_functions(engine, Partition::all().collect()).await?;
     for build in workers.iter().map(|it| &it.process.build) {
         if !build.is_default() || connected.has_successor(build) {
@@ -109,8 +108,7 @@ pub async fn summarize_builds(
     let mut builds = Vec::new();
     for (build, count) in counts {
         let workers = workers.iter().filter(|it| it.process.build == build).count();
-        let online = connected.record(&build).filter(|_| workers > 0 || !build.is_default());
-        let status = match (online, connected.has_successor(&build)) {
+        let status = match (connected.record(&build), connected.has_successor(&build)) {
             (None, _) if count.functions == 0 => continue,
             (None, _) => BuildStatus::Offline,
             (Some(_), false) => BuildStatus::Current,
@@ -128,6 +126,8 @@ pub async fn summarize_builds(
 #[derive(Clone, Debug)]
 pub struct OpenFunction {
     pub task: TaskId,
+    /// The task that waits for it.
+    pub parent: Option<TaskId>,
     pub plan: StepPlan,
     pub state: FunctionState,
 }
@@ -201,6 +201,12 @@ pub async fn open_functions(
         match state.function.as_deref().filter(|_| function_entry(&task, &step, state).is_some()) {
             Some(state) if may_see(caller, &base.meta) => page.functions.push(OpenFunction {
                 task,
+                parent: base
+                    .meta
+                    .parent
+                    .as_ref()
+                    .filter(|it| !it.detached)
+                    .map(|it| it.parent().clone()),
                 plan: definition.plan.clone(),
                 state: state.clone(),
             }),

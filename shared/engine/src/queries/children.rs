@@ -93,24 +93,27 @@ pub(crate) async fn blocked_descendants(
     step: &StepId,
 ) -> Result<BlockedChildren, EngineError> {
     let (mut found, mut moves, mut read) = (BlockedChildren::default(), false, 0);
-    let mut open = VecDeque::from([(task.clone(), step.clone(), 0)]);
-    while let Some((parent, step, from)) = open.pop_front().filter(|_| !moves || read < SEARCH_PAGE)
+    // The flag is false below a paused or held task, where progress does not reach `task`.
+    let mut open = VecDeque::from([(task.clone(), step.clone(), 0, true)]);
+    while let Some((parent, step, from, counts)) =
+        open.pop_front().filter(|_| !moves || read < SEARCH_PAGE)
     {
         let places = engine.open_children(&parent, &step, from, SEARCH_PAGE).await?;
         read += places.len();
         let tasks: Vec<TaskId> = places.iter().map(|position| position.task(&parent)).collect();
         let held = held_tasks(engine, &tasks).await?;
-        moves |= held.len() < tasks.len() || (from == 0 && tasks.is_empty());
-        open.extend(places.get(SEARCH_PAGE - 1).map(|last| (parent, step, last.index + 1)));
+        moves |= counts && (held.len() < tasks.len() || (from == 0 && tasks.is_empty()));
+        open.extend(places.get(SEARCH_PAGE - 1).map(|last| (parent, step, last.index + 1, counts)));
         for child in held {
             let (records, header) = (&child.records, &child.records.header);
             let (mut needs_person, mut progresses) = (header.task_holds > 0, header.active > 0);
+            let counts = counts && header.task_holds == 0;
             for live in &child.active_steps {
                 let hold = open_hold(&header.phase, live.step_group, &live.state);
                 let Some(hold) = hold else { continue };
                 match hold.reason {
-                    HoldReason::Task if header.task_holds == 0 => {
-                        open.push_back((records.task.clone(), live.step.clone(), 0));
+                    HoldReason::Task => {
+                        open.push_back((records.task.clone(), live.step.clone(), 0, counts));
                     }
                     reason if reason.needs_person() => needs_person = true,
                     _ => progresses = true,
@@ -128,7 +131,7 @@ pub(crate) async fn blocked_descendants(
                 }
             }
             progresses |= !needs_person && header.phase != Phase::Main;
-            moves |= progresses && header.task_holds == 0;
+            moves |= progresses && counts;
             found.tasks.extend(needs_person.then(|| records.task.clone()));
         }
     }

@@ -17,6 +17,7 @@ use standfast_domain::state::record::{
 use crate::commands::children::DescendantSummary;
 use crate::commands::stopping::StopPlanSnapshot;
 use crate::dispatch::registry::{WorkerInfo, WorkerRegistry};
+use crate::mailboxes::queries::{ConversationDetails, details};
 use crate::ports::StoreError;
 use crate::queries::access::may_see;
 use crate::queries::approval_requests::{
@@ -88,6 +89,8 @@ pub struct Explanation {
     pub unreplicated: Option<String>,
     /// Whether the store is at its memory limit, so that no task makes progress.
     pub is_store_full: bool,
+    /// The conversation of which it is a turn.
+    pub conversation: Option<ConversationDetails>,
 }
 
 /// The limits and queue settings that delay a task's steps.
@@ -157,6 +160,10 @@ pub async fn explain_task(
         descendants: descendant_totals(engine, base).await?,
         result: final_result(engine, base).await?,
         unreplicated: unreplicated(engine, base).await,
+        conversation: match base.header.turn() {
+            Some(turn) => details(engine, &turn.mailbox).await?,
+            None => None,
+        },
         is_store_full: engine.store().memory_used_percent().await == Some(100),
         definitions,
         pending_effects,

@@ -55,6 +55,8 @@ pub(crate) enum DeferredWork {
     Continue(TaskId),
     /// Like `Continue`, for the latest generation of the task's chain.
     ContinueLatest(TaskId),
+    /// Do the work of a `MailCheck` timer now.
+    CheckMail(standfast_domain::state::index::TimerEntry),
     /// Wake workers for all ready steps of a task whose hold has ended.
     WakeReadySteps(TaskId),
     /// Advance the child tasks of a step.
@@ -88,6 +90,8 @@ pub struct EngineCounters {
     cost_usd_micros: AtomicU64,
     /// Webhook deliveries by outcome: `delivered`, `failed`, `abandoned` or `dropped`.
     pub webhook_deliveries: LabeledCounter,
+    /// Signals that no task has received in time.
+    pub signals_expired: AtomicU64,
 }
 
 impl EngineCounters {
@@ -132,7 +136,7 @@ pub(crate) struct EngineCore {
     pub broker: Arc<dyn Broker>,
     pub clock: Arc<dyn Clock>,
     ids: Arc<dyn RandomSource>,
-    time: StoreClock,
+    pub time: StoreClock,
     /// The number of wakes that are still being published.
     pub pending_wakes: watch::Sender<usize>,
     deferred_work: mpsc::UnboundedSender<DeferredWork>,

@@ -33,6 +33,7 @@ use self::queue_settings::QueueCache;
 pub use self::queue_settings::{QueueOptions, QueueSettings};
 use self::queues::KnownQueues;
 pub use self::queues::ReadySteps;
+use crate::commands::automation::TriggerCache;
 use crate::ports::{Broker, Clock, RandomSource, Store, StoreError};
 use crate::runtime::core::{EngineCore, EngineCounters};
 use crate::runtime::creation;
@@ -61,6 +62,8 @@ struct EngineState {
     queues: Mutex<KnownQueues>,
     queue_cache: Mutex<QueueCache>,
     key_locks: singletons::KeyLocks,
+    mailbox_locks: singletons::KeyLocks,
+    triggers: Mutex<Option<TriggerCache>>,
 }
 
 /// A weak handle for background tasks, so that they end when the last [`Engine`] is dropped.
@@ -197,9 +200,17 @@ impl Engine {
         submission: Submission,
         wants: Vec<Key>,
     ) -> Result<ExecutionResult, EngineError> {
+        if submission.plan.flow.conversation.is_some() {
+            let why = "is a conversation; send it a message instead of starting it";
+            let fault = standfast_domain::plan::Fault {
+                pointer: "/function".to_owned(),
+                message: why.to_owned(),
+            };
+            return Err(CommandRejection::InvalidPlan(vec![fault]).into());
+        }
         self.prepare(&submission).await?;
         let by = submission.submitted_by.clone();
-        let task = self.new_task(&by, submission.idempotency_key.as_deref());
+        let task = self.new_task(submission.key_owner(), submission.idempotency_key.as_deref());
         if submission.plan.flow.singleton.is_some() {
             return Box::pin(self.submit_singleton(&task, submission, wants)).await;
         }
@@ -252,6 +263,10 @@ impl Engine {
         let now = self.core.store.now().await?;
         self.core.observe_time(now);
         Ok(now)
+    }
+
+    pub(crate) fn trigger_cache(&self) -> std::sync::MutexGuard<'_, Option<TriggerCache>> {
+        self.shared.triggers.lock().expect("no panic while held")
     }
 
     pub(crate) fn core(&self) -> &EngineCore {

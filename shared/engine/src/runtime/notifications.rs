@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 use standfast_domain::ids::TaskId;
-use standfast_domain::state::notification::Notification;
+use standfast_domain::state::notification::{Notification, PublishedResult};
 use standfast_domain::time::Time;
 
 /// The prefix of every event's `type`.
@@ -25,6 +25,15 @@ pub(crate) fn cloud_event(task: &TaskId, notification: &Notification) -> Value {
         ("kind".to_owned(), json!(notification.kind)),
         ("goal".to_owned(), json!(notification.goal)),
     ]);
+    data.extend(notification.key.as_ref().map(|key| ("key".to_owned(), json!(key))));
+    data.insert("labels".to_owned(), json!(notification.labels));
+    data.extend(
+        notification.continued_as.as_ref().map(|it| ("continued_as".to_owned(), json!(it))),
+    );
+    data.extend(notification.result.as_ref().map(|result| match result {
+        PublishedResult::Value(value) => ("result".to_owned(), value.clone()),
+        PublishedResult::TooLarge => ("result_too_large".to_owned(), json!(true)),
+    }));
     if let Some(failure) = &notification.failure {
         data.insert("failure".to_owned(), json!(failure));
     }

@@ -8,10 +8,17 @@ use standfast_domain::time::{Span, Time};
 
 use crate::ports::{Clock, RandomSource};
 
+/// A smaller difference between the store's time and its extrapolation may be latency.
+const JUMP_MIN: Span = Span::from_secs(1);
+/// The number of jumps that are remembered. Each matters only for the length of a request.
+const JUMPS_MAX: usize = 16;
+
 /// Tracks the store's last reported time, and when it was observed on the monotonic clock.
 #[derive(Debug, Default)]
 pub struct StoreClock {
     last: Mutex<Option<(Time, Duration)>>,
+    /// The times to which it has jumped forward, and by how much.
+    jumps: Mutex<Vec<(Time, Span)>>,
 }
 
 impl StoreClock {
@@ -21,6 +28,17 @@ impl StoreClock {
         let carried = last.map(|(time, at)| extrapolate(time, at, clock.monotonic()));
         let newest = carried.map_or(now, |carried| carried.max(now));
         *last = Some((newest, clock.monotonic()));
+        if let Some(jump) = carried.map(|it| now.since(it)).filter(|jump| *jump >= JUMP_MIN) {
+            let mut jumps = self.jumps.lock().expect("no panic while held");
+            jumps.insert(0, (now, jump));
+            jumps.truncate(JUMPS_MAX);
+        }
+    }
+
+    /// Returns how much of the time since `start` this process has seen the clock skip.
+    pub fn skipped_since(&self, start: Time) -> Span {
+        let jumps = self.jumps.lock().expect("no panic while held");
+        Span(jumps.iter().filter(|(to, _)| *to > start).map(|(_, jump)| jump.0).sum())
     }
 
     /// Returns the extrapolated store time, or `None` before the store's first response.
@@ -66,5 +84,20 @@ pub struct SystemRandom;
 impl RandomSource for SystemRandom {
     fn random(&self) -> [u8; 16] {
         *uuid::Uuid::new_v4().as_bytes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_forward_jump_counts_only_for_periods_that_began_before_it() {
+        let (store, local) = (StoreClock::default(), SystemClock::default());
+        store.observe(Time(0), &local);
+        store.observe(Time(3_600_000), &local);
+        store.observe(Time(5), &local);
+        assert!(store.skipped_since(Time(0)) > Span::from_secs(3_000));
+        assert_eq!(store.skipped_since(Time(3_600_000)), Span(0));
     }
 }

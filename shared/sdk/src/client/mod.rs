@@ -7,6 +7,7 @@ mod builds;
 mod flow;
 mod handle;
 mod journal;
+mod messages;
 mod purges;
 mod result_streams;
 mod start;

@@ -7,7 +7,7 @@ use standfast_protocol::headers::{OCTETS, PROBLEM_JSON};
 use standfast_protocol::limits;
 use utoipa::openapi::OpenApi;
 
-use crate::middleware::guard::OPEN_PATHS;
+use crate::middleware::guard::is_open;
 
 const DESCRIPTION: &str = "Submit, inspect and control durable tasks. Errors are RFC 9457 \
     problems. Times are RFC 3339. The server applies `maxLength` to the bytes of a string's UTF-8 \
@@ -56,7 +56,7 @@ fn complete_operation(path: &str, operation: &mut Value) {
         "description": "An error",
         "content": { PROBLEM_JSON: { "schema": { "$ref": "#/components/schemas/Problem" } } },
     });
-    if OPEN_PATHS.contains(&path) {
+    if is_open(path) {
         operation["security"] = json!([{}]);
     }
     let parameters = operation.get_mut("parameters").and_then(Value::as_array_mut);

@@ -5,7 +5,6 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use serde_json::Value;
-use standfast_domain::time::Time;
 use standfast_protocol::limits::{DEFINITION_BYTES_MAX, REQUEST_BYTES_MAX};
 use standfast_protocol::paths;
 use standfast_protocol::schedules::{
@@ -15,7 +14,7 @@ use standfast_protocol::schedules::{
 
 use crate::Api;
 use crate::middleware::auth::{Authorized, Caller, required};
-use crate::middleware::extract::{self, PathParams, bad_parameter};
+use crate::middleware::extract::{self, PathParams};
 use crate::middleware::problems::ApiError;
 use crate::views::automation::{run, schedule};
 
@@ -167,12 +166,7 @@ pub(crate) async fn backfill(
     body: Body,
 ) -> Response<BackfillResponse> {
     let request: BackfillRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
-    let time = |pointer: &str, text: &str| {
-        let expected = "expected a time with a UTC offset, such as `2026-11-29T00:00Z`";
-        Time::parse(text).ok_or_else(|| bad_parameter(pointer, expected))
-    };
-    let from = time("/from", &request.from)?;
-    let to = request.to.map(|to| time("/to", &to)).transpose()?;
+    let (from, to) = (&request.from, request.to.as_deref());
     let (of, runs) =
         api.automation().backfill_schedule(&caller.identity, path.name(), from, to).await?;
     let mut response = BackfillResponse::default();

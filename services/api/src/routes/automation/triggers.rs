@@ -1,15 +1,19 @@
-//! Manages event triggers. They can read any exchange, so all routes require an admin.
+//! Manages event triggers. They can read any exchange, so that requires an admin.
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use serde_json::Value;
-use standfast_domain::json::PLAN_BYTES_MAX;
-use standfast_engine::commands::automation::TriggerMessage;
+use standfast_domain::plan::trigger::EventSource;
+use standfast_engine::commands::automation::{
+    EventOutcome, Trigger, TriggerMessage, decode_body, verify_webhook,
+};
+use standfast_engine::mailboxes::Origin;
 use standfast_protocol::headers::TRACEPARENT;
 use standfast_protocol::limits::DEFINITION_BYTES_MAX;
 use standfast_protocol::paths;
+use standfast_protocol::problem::ProblemKind;
 use standfast_protocol::schedules::DeleteResponse;
 use standfast_protocol::triggers::{
     TriggerEvent, TriggerEventResponse, TriggerList, TriggerRequest, TriggerView,
@@ -17,7 +21,7 @@ use standfast_protocol::triggers::{
 
 use crate::Api;
 use crate::middleware::auth::{Authorized, required};
-use crate::middleware::extract::{self, PathParams};
+use crate::middleware::extract::{self, PathParams, VALUE_BODY_BYTES_MAX};
 use crate::middleware::problems::ApiError;
 use crate::views::automation::trigger;
 
@@ -29,8 +33,9 @@ pub(crate) async fn list(
     _: Authorized<required::Administer>,
 ) -> Result<Json<TriggerList>, ApiError> {
     let mut list = TriggerList::default();
-    list.triggers =
-        api.automation().triggers().await?.iter().map(|(name, it)| trigger(name, it)).collect();
+    for (name, it) in &*api.automation().triggers().await? {
+        list.triggers.push(trigger(name, it, api.automation().trigger_error(it).await?));
+    }
     Ok(Json(list))
 }
 
@@ -51,7 +56,7 @@ pub(crate) async fn apply(
     let name = path.name();
     let applied =
         api.automation().apply_trigger(&caller.identity, &creator, name, &definition).await?;
-    Ok(Json(trigger(name, &applied)))
+    Ok(Json(trigger(name, &applied, None)))
 }
 
 /// Deletes a trigger and the messages that it has not processed.
@@ -79,18 +84,79 @@ pub(crate) async fn send(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<TriggerEventResponse>, ApiError> {
-    let TriggerEvent { body, id, routing_key, .. } =
-        extract::json(&headers, body, PLAN_BYTES_MAX).await?;
+    let TriggerEvent { body, id, routing_key, kind, correlation_id, headers: mut own, .. } =
+        extract::json(&headers, body, VALUE_BODY_BYTES_MAX).await?;
     extract::check_depth(&body, "/body")?;
-    let (automation, name) = (api.automation(), path.name());
-    let trigger = automation.trigger(name).await?;
-    let routing_key = routing_key.unwrap_or_else(|| trigger.spec.routing_key.clone());
-    let trace = headers.get(TRACEPARENT).and_then(|value| value.to_str().ok());
-    let headers = trace.into_iter().map(|it| (TRACEPARENT.to_owned(), it.to_owned())).collect();
-    let message = TriggerMessage { id, routing_key, headers, body };
-    let mut response = TriggerEventResponse::default();
-    if let Some((task, created)) = automation.fire_trigger(name, &trigger, message).await? {
-        (response.task, response.created) = (Some(task.to_string()), created);
+    let trigger = api.automation().trigger(path.name()).await?;
+    let routing_key =
+        routing_key.or(trigger.binding().map(|it| it.routing_key.to_owned())).unwrap_or_default();
+    own.extend(extract::traceparent(&headers).map(|it| (TRACEPARENT.to_owned(), it.into())));
+    let event = TriggerMessage {
+        id,
+        kind,
+        correlation_id,
+        routing_key,
+        headers: own,
+        body,
+        envelope: Value::Null,
+    };
+    fire(&api, path.name(), &trigger, event).await
+}
+
+/// Receives a trigger's webhook. Its signature replaces a token.
+#[utoipa::path(post, path = paths::HOOK, tag = "triggers", request_body = Value,
+    params(("name" = String, Path, description = "The trigger's name")),
+    responses((status = 200, body = TriggerEventResponse, description = "The event is handled")))]
+pub(crate) async fn hook(
+    State(api): State<Api>,
+    path: PathParams,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<TriggerEventResponse>, ApiError> {
+    let (triggers, name) = (api.automation().triggers().await?, path.name());
+    let Some((trigger, EventSource::Webhook { webhook })) =
+        triggers.get(name).map(|it| (it, &it.spec.source))
+    else {
+        return Err(ApiError::not_found("no trigger has a webhook with this name"));
+    };
+    let mut bytes = extract::bytes(&headers, body, VALUE_BODY_BYTES_MAX).await?;
+    let headers = headers
+        .iter()
+        .filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())))
+        .collect();
+    let event = verify_webhook(webhook, &headers, &bytes, api.engine().now().await?);
+    let mut event = event.map_err(|why| ApiError::new(ProblemKind::Unauthorized, why))?;
+    // GitHub sends a form by default, and a `ping` when the webhook is created.
+    if event.kind.as_deref() == Some("ping") {
+        return Ok(Json::default());
+    }
+    if let Some(field) = bytes.strip_prefix(b"payload=") {
+        let spaced =
+            Vec::from_iter(field.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }));
+        bytes = percent_encoding::percent_decode(&spaced).collect();
+    }
+    event.body = decode_body(&bytes, VALUE_BODY_BYTES_MAX)?;
+    fire(&api, name, trigger, event).await
+}
+
+async fn fire(
+    api: &Api,
+    name: &str,
+    trigger: &Trigger,
+    event: TriggerMessage,
+) -> Result<Json<TriggerEventResponse>, ApiError> {
+    let (automation, mut response) = (api.automation(), TriggerEventResponse::default());
+    let event = automation.prepare_event(name, trigger, event).await?;
+    match automation.fire(event, Origin::Request).await? {
+        EventOutcome::Ignored => {}
+        EventOutcome::Started(task, is_new) => {
+            (response.task, response.created) = (Some(task.to_string()), is_new)
+        }
+        EventOutcome::Sent(sent) => {
+            response.task = sent.message.task.map(|it| it.to_string());
+            response.created = sent.message.has_started && !sent.is_duplicate;
+            response.signal = Some(sent.message.status.as_str().to_owned());
+        }
     }
     Ok(Json(response))
 }

@@ -72,8 +72,10 @@ pub(crate) async fn open_functions(
     Ok(Json(page))
 }
 
-fn function_view(builds::OpenFunction { task, plan, state }: builds::OpenFunction) -> OpenFunction {
+fn function_view(found: builds::OpenFunction) -> OpenFunction {
+    let builds::OpenFunction { task, parent, plan, state } = found;
     let mut view = OpenFunction::default();
+    view.parent = parent.map(|it| it.to_string());
     (view.task, view.step) = (task.to_string(), plan.id.to_string());
     (view.function, view.queue) = (plan.uses.as_str().to_owned(), plan.queue.to_string());
     (view.build, view.pinned) = (state.build.to_string(), state.is_pinned);

@@ -14,8 +14,8 @@ use standfast_engine::dispatch::claims::{
     ChainedClaim, ClaimRenewal, ClaimedAttempt, OutcomeReport, ProgressUpdate,
 };
 use standfast_protocol::claims::{
-    Claim, EndAttemptResponse, HandBackRequest, HeartbeatBody, HeartbeatResponse, InputArtifact,
-    ReserveRequest,
+    Claim, EndAttemptResponse, HandBackRequest, HeadroomResponse, HeartbeatBody, HeartbeatResponse,
+    InputArtifact, ReserveRequest,
 };
 use standfast_protocol::completions::Completion;
 use standfast_protocol::limits::{COMPLETE_BYTES_MAX, REQUEST_BYTES_MAX};
@@ -136,6 +136,35 @@ pub(crate) async fn reserve(
         Ok(renewed) => renewal(&api, &renewed).await.map(Json),
         Err(why) => Err(ApiError::new(ProblemKind::LimitReached, why)),
     }
+}
+
+/// Reserves as much of a cost as is free. It is not charged if the worker is lost.
+#[utoipa::path(post, path = paths::HEADROOM, tag = "claims", request_body = ReserveRequest,
+    params(
+        ("task" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
+    ),
+    responses((status = 200, body = HeadroomResponse, description = "The new reservation")))]
+pub(crate) async fn headroom(
+    State(api): State<Api>,
+    caller: Authorized<required::Work>,
+    path: PathParams,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<HeadroomResponse>, ApiError> {
+    let request: ReserveRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
+    let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
+    let (task, at) = fence(&api, &caller, &path, holder).await?;
+    let most = amounts(&request.cost, "/cost")?;
+    let reserved = api.claims().reserve_headroom(&task, at, most, caller.principal().clone()).await;
+    let (meters, stop) = found_or_fenced(&path, reserved)?;
+    let mut response = HeadroomResponse::default();
+    response.stop = stop;
+    for (meter, room) in meters {
+        response.reserved_micros.insert(meter.to_string(), room.reserved);
+        response.unspent_micros.insert(meter.to_string(), room.unspent);
+    }
+    Ok(Json(response))
 }
 
 async fn renewal(api: &Api, renewed: &ClaimRenewal) -> Result<HeartbeatResponse, ApiError> {

@@ -10,13 +10,13 @@ use standfast_domain::ids::{HandlerName, StepId, TaskId};
 use standfast_domain::plan::definition::{Definitions, HandlerSet};
 use standfast_domain::queries::journal::{CallIdentity, open_calls};
 use standfast_domain::rules::functions::{
-    CALLS_MAX, Cleanup, FunctionAction, FunctionRequest, SdkSupport,
+    CALLS_MAX, ChangedCalls, Cleanup, FunctionAction, FunctionRequest, SdkSupport,
 };
-use standfast_domain::state::record::{Call, CallKind as Kind, ContinueOptions, Runtime};
+use standfast_domain::state::record::{Call, CallKind as Kind, ContinueOptions, Runtime, TurnCall};
 use standfast_domain::state::view::Attempt;
 use standfast_domain::time::Time;
 use standfast_engine::dispatch::claims::functions::{
-    AttemptStatus, FunctionContext, RawCall, Synced,
+    AttemptStatus, FunctionContext, RawCall, SharedArguments, Synced,
 };
 use standfast_protocol::functions::{
     CallKind, FunctionCall, FunctionCleanup, FunctionStatus, SyncRequest, SyncResponse,
@@ -78,7 +78,7 @@ pub(crate) async fn execute(
     let read = || Box::pin(claims.function_context(&task, &at.step));
     let context = found_or_fenced(path, context.get_or_try_init(read).await)?;
     let sdk = sdk_support(&request)?;
-    let SyncRequest { from, recorded, calls: sent, start, describe, .. } = request;
+    let SyncRequest { from, recorded, calls: sent, start, describe, unread, .. } = request;
     let mut calls = Vec::with_capacity(sent.len());
     for call in sent {
         calls.push(claims.prepare_call(&task, context, raw_call(call)?).await?);
@@ -97,6 +97,11 @@ pub(crate) async fn execute(
     };
     let synced = claims.sync(&task, request, from, caller.principal().clone()).await;
     let (synced, now) = (found_or_fenced(path, synced)?, api.engine().now().await?);
+    if !matches!(synced.status, AttemptStatus::Ended) {
+        let unread: Vec<_> =
+            unread.iter().map(|id| step_id("/unread", id)).collect::<Result<_, _>>()?;
+        api.engine().return_unread(&task, &unread).await?;
+    }
     let open = match describe {
         true => Some(api.engine().query(&task, |view| open_calls(view, &at.step)).await),
         false => None,
@@ -160,6 +165,8 @@ pub(super) fn other_action(request: &SyncRequest) -> Result<Option<FunctionActio
         ("/start", start.len()),
         ("/cancel", cancel.len()),
         ("/changed", changed.len()),
+        ("/unread", request.unread.len()),
+        ("/arguments", request.arguments.len()),
     ];
     if let Some((field, found)) = lengths.into_iter().find(|(_, length)| *length > CALLS_MAX) {
         return Err(bad_parameter(field, format!("expected at most {CALLS_MAX}, found {found}")));
@@ -168,10 +175,14 @@ pub(super) fn other_action(request: &SyncRequest) -> Result<Option<FunctionActio
         ids.iter().map(|id| step_id(pointer, id)).collect::<Result<Vec<_>, _>>()
     };
     let (cancel, changed) = (ids("/cancel", cancel)?, ids("/changed", changed)?);
+    let arguments = request.arguments.iter();
+    let arguments = arguments.map(|(id, it)| Ok((step_id("/arguments", id)?, it.clone())));
+    let arguments = arguments.collect::<Result<_, ApiError>>()?;
     let missing = missing.as_ref().map(|id| step_id("/missing", id)).transpose()?;
     let actions = [
         (!cancel.is_empty()).then_some(FunctionAction::Cancel(cancel)),
-        (!changed.is_empty()).then_some(FunctionAction::Changed(changed)),
+        (!changed.is_empty())
+            .then_some(FunctionAction::Changed(ChangedCalls { calls: changed, arguments })),
         wake.then_some(FunctionAction::Wake),
         close.then_some(FunctionAction::Close),
         suspend.then_some(FunctionAction::Suspend(*from)),
@@ -198,21 +209,32 @@ pub(super) fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
         interruptible,
         base,
         shared,
+        copies,
         binds,
         next_action,
         ..
     } = sent;
     extract::check_depth(&step, "/calls/step")?;
+    let turn = match kind {
+        CallKind::State => Some(TurnCall::State),
+        CallKind::Messages => Some(TurnCall::Messages { after: 0, through: 0 }),
+        CallKind::Save => Some(TurnCall::Save),
+        _ => None,
+    };
     let kind = match kind {
         CallKind::Inline => Kind::Inline,
-        CallKind::Value => Kind::Value,
+        CallKind::Value | CallKind::State | CallKind::Messages | CallKind::Save => Kind::Value,
         CallKind::Continue => Kind::Continue,
         _ => Kind::Step,
     };
+    let copies: Vec<_> = serde_json::from_value(copies.into())
+        .map_err(|error| bad_parameter("/calls/copies", error.to_string()))?;
     let extends = match base {
-        Some(base) => Some((step_id("/calls/base", &base)?, shared)),
-        None if shared.is_empty() => None,
-        None => return Err(bad_parameter("/calls/base", "required with `shared`")),
+        Some(base) => {
+            Some(SharedArguments { base: step_id("/calls/base", &base)?, shared, copies })
+        }
+        None if shared.is_empty() && copies.is_empty() => None,
+        None => return Err(bad_parameter("/calls/base", "required with `shared` or `copies`")),
     };
     binds.iter().try_for_each(|binds| extract::check_depth(binds, "/calls/binds"))?;
     let binds = binds.map(serde_json::from_value).transpose();
@@ -226,6 +248,7 @@ pub(super) fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
         binds,
         next_action,
         continuation,
+        turn,
         ..Call::default()
     };
     Ok(RawCall { step, call, extends })

@@ -214,3 +214,40 @@ async fn a_rewind_does_not_adopt_an_open_task_that_changed_code_may_never_call()
     assert_eq!(preview["tasks"][0]["choice"], "stop", "{preview}");
     child.task.assert_state("cancelled").await;
 }
+
+/// Forks a task after a child task that paid 1. A later run of that call has also paid 5.
+async fn fork_before_a_rerun() -> Function {
+    let mut parent = Function::begin().await;
+    let mut child = parent.child("order", json!({}), "all").await;
+    child.pay("fee", 1).await;
+    child.finish().await;
+    let checkpoints = parent.task.get("checkpoints").await["checkpoints"].take();
+    let from = checkpoints.as_array().unwrap().last().unwrap()["sequence"].to_string();
+    let mut parent = parent.restart().await;
+    let mut child = parent.child("order", json!({}), "all").await;
+    assert_eq!(child.pay("fee", 1).await["do"], "kept");
+    assert_eq!(child.pay("pay", 5).await["do"], "send");
+    child.finish().await;
+    parent.finish().await;
+    Function::claim(&parent.task.fork(json!({ "from": from })).await).await
+}
+
+#[tokio::test]
+async fn a_fork_that_keeps_a_call_knows_the_effects_of_its_later_runs() {
+    let mut fork = fork_before_a_rerun().await;
+    if fork.pay("moved", 5).await["do"] != "kept" {
+        fork.task.answer("own", "moved", "keep").await;
+        assert_eq!(fork.task.pay("moved", 5).await["do"], "kept");
+    }
+    assert_eq!(fork.pay("another-fee", 1).await["do"], "send");
+}
+
+#[tokio::test]
+async fn a_rewound_fork_holds_a_changed_effect_of_a_later_run() {
+    let mut fork = fork_before_a_rerun().await.restart().await;
+    let mut child = fork.child("order", json!({}), "all").await;
+    assert_eq!(child.pay("fee", 1).await["do"], "kept");
+    assert_eq!(child.pay("pay", 6).await["do"], "ended");
+    let hold = &child.task.get("steps/pay").await["hold"];
+    assert_eq!(hold["effect"]["earlier_request"], r#"{"usd":5}"#);
+}

@@ -98,6 +98,22 @@ async fn keep_completes_an_idempotent_call_without_running_it() {
 }
 
 #[tokio::test]
+async fn an_idempotent_call_is_matched_after_its_own_earlier_effect_is_ruled_out() {
+    let effect = || json!({ "effect": "idempotent", "retry": 1, "on_failure": "continue" });
+    let mut first = Function::begin().await;
+    first.call("charge-1", json!("alder"), effect(), json!({})).await;
+    first.task.run("charge-1", json!({ "output": "receipt" })).await;
+    first.call("charge-2", json!("birch"), effect(), json!({})).await;
+    let failed = json!({ "status": "failed", "class": "retryable", "message": "no response" });
+    first.task.run("charge-2", failed).await;
+    let mut again = first.restart().await;
+    again.call("charge-2", json!("alder"), effect(), json!({})).await;
+    again.task.answer("own", "charge-2", "not_happened").await;
+    assert!(again.task.claims_nothing().await);
+    assert_eq!(again.task.get("steps/charge-2").await["output"], "receipt");
+}
+
+#[tokio::test]
 async fn a_new_payment_is_held_only_if_the_step_of_an_outstanding_one_is_gone() {
     for (steps, instruction) in [(vec!["echo", "other"], "send"), (vec!["other"], "ended")] {
         let mut first = Function::begin().await;

@@ -1,6 +1,7 @@
 //! Deletion of the tasks of a job.
 
 use serde_json::{Value, json};
+use standfast_domain::time::Time;
 use standfast_engine::commands::removal::TaskRemover;
 
 use super::Function;
@@ -162,4 +163,19 @@ async fn a_task_that_expires_after_the_collection_does_not_stop_the_rerun() {
     let mut child = parent.child("order", json!({}), "all").await;
     let mut again = child.child("notify", json!({}), "none").await;
     assert_ne!(again.pay("pay", 5).await["do"], "send");
+}
+
+#[tokio::test]
+async fn a_deletion_reaches_child_tasks_after_the_clock_has_gone_back() {
+    let mut root = Function::begin().await;
+    let child = root.child("order", json!({}), "all").await;
+    child.finish().await;
+    root.finish().await;
+    let is_child_kept = async || {
+        root.remover().remove_children(&root.task.id(), Time(0)).await.unwrap();
+        root.remover().read_header(&child.task.id()).await.unwrap().is_some()
+    };
+    assert!(is_child_kept().await, "it belongs to a newer task with the same ID");
+    root.expire().await;
+    assert!(!is_child_kept().await);
 }

@@ -49,8 +49,8 @@ async fn a_fork_undoes_the_payment_that_its_source_did_not_make() {
     }
 }
 
-#[tokio::test]
-async fn a_retried_child_undoes_the_payment_that_only_it_has_confirmed() {
+/// Completes a task whose retried child has confirmed a payment. Returns that child's claim too.
+async fn confirmed_by_retry() -> (Scenario, Value) {
     let undo = json!({ "uses": "echo", "with": { "key": "${{ effect.key }}" } });
     let pay =
         json!({ "id": "pay", "uses": "echo", "effect": "idempotent", "undo": undo, "retry": 1 });
@@ -66,6 +66,26 @@ async fn a_retried_child_undoes_the_payment_that_only_it_has_confirmed() {
     let second = task.run("pay", json!({})).await;
     assert_eq!(second["effect"]["key"], key);
     task.assert_state("completed").await;
+    (task, second)
+}
+
+#[tokio::test]
+async fn a_fork_does_not_reuse_a_retried_childs_payment_that_is_undone_later() {
+    let (task, second) = confirmed_by_retry().await;
+    let fork = task.fork(json!({})).await;
+    task.ok("own", "stop", json!({ "mode": "undo" })).await;
+    task.idle().await;
+    task.run("pay~undo-1", json!({})).await;
+    task.assert_state("cancelled").await;
+    fork.rewind(json!({ "to": "fan" })).await;
+    fork.idle().await;
+    assert_ne!(fork.claim("pay").await["effect"]["key"], second["effect"]["key"]);
+}
+
+#[tokio::test]
+async fn a_retried_child_undoes_the_payment_that_only_it_has_confirmed() {
+    let (task, second) = confirmed_by_retry().await;
+    let key = second["effect"]["key"].clone();
     task.ok("own", "stop", json!({ "mode": "undo" })).await;
     task.idle().await;
     assert_eq!(task.run("pay~undo-1", json!({})).await["input"], json!({ "key": key }));

@@ -376,6 +376,15 @@ fn a_replay_mismatch_is_shown_in_full() {
 }
 
 #[test]
+fn no_rewind_is_suggested_while_an_effect_is_unresolved() {
+    let hint = standfast_domain::rules::functions::offers::REWIND_HINT;
+    let message = format!("call `pay-1` differs.{hint}`standfast rewind TASK/pay-1`");
+    let hold = Box::new(Hold::new(HoldReason::ReplayMismatch, message, Time(0)));
+    let text = lines(StepStatus::Held { hold }, |it| it.records.header.effects_unresolved = 1);
+    assert!(text.contains("differs") && !text.contains("standfast rewind"), "{text}");
+}
+
+#[test]
 fn a_signal_hold_shows_the_command_that_sends_it() {
     let signal = Some(SignalName { name: "paid".into(), key: Some("it's $1".into()) });
     let hold = Hold { signal, ..Hold::new(HoldReason::Signal, "", Time(0)) };

@@ -3,6 +3,7 @@
 use standfast_domain::amounts::{ATTEMPTS, SECONDS};
 use standfast_domain::ids::{Meter, Principal};
 use standfast_domain::plan::Uses;
+use standfast_domain::rules::functions::offers::REWIND_HINT;
 use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::lease::{Allowance, estimate_advice, is_shared};
 use standfast_domain::state::record::{Claim, StepGroup, StepStatus};
@@ -313,6 +314,12 @@ fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Vec<String> {
     // A handler's error can be long. Other messages often end with the fix, so they are not cut.
     let message = match HoldReason::parse(&hold.reason) {
         Some(HoldReason::Failures | HoldReason::UndoFailed) => line(message, MESSAGE_CHARS_MAX),
+        Some(HoldReason::ReplayMismatch)
+            if !can_rewind(facts)
+                && let Some((problem, _)) = message.split_once(REWIND_HINT) =>
+        {
+            format!("{} A rewind must wait until its side effects are resolved", plain(problem))
+        }
         _ => plain(message),
     };
     let mut lines = vec![match message.starts_with("waits for ") {
@@ -336,12 +343,16 @@ fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Vec<String> {
     lines
 }
 
+fn can_rewind(facts: &ExplainContext<'_>) -> bool {
+    facts.summary.records.header.effects_unresolved == 0
+}
+
 /// Names the way out for a function that may fail on a recorded result, which a retry replays.
 fn rewind_advice(facts: &ExplainContext<'_>, hold: &HoldView) -> Option<String> {
     let step = hold.step.as_deref().filter(|_| hold.reason == HoldReason::Failures.as_str())?;
     let live = facts.summary.active_steps.iter().find(|live| live.step.as_str() == step)?;
     let task = &facts.summary.records.task;
-    (live.state.function.as_ref()?.length > 0).then(|| {
+    (live.state.function.as_ref()?.length > 0 && can_rewind(facts)).then(|| {
         format!(
             "if the result of a finished call causes the error, run that call again: standfast \
              rewind {task}/CALL (`standfast status {task}` lists the calls)"
@@ -371,7 +382,12 @@ fn build_line(facts: &ExplainContext<'_>, live: &ActiveStep) -> Option<String> {
         let why = format!("`{}` cannot replay it", last.build);
         return Some(format!("`{name}` is waiting for a worker of a compatible build: {why}"));
     }
-    let build = &facts.definitions.get(name)?.call.as_ref()?.build;
+    let definition = facts.definitions.get(name)?;
+    let build = &definition.call.as_ref()?.build;
     let is_blocked = facts.summary.records.header.mismatched > 0;
-    is_blocked.then(|| format!("`{name}` is ready, but was called by build `{build}`"))
+    let caller =
+        facts.summary.active_steps.iter().find(|it| Some(&it.step) == definition.called_by());
+    let function = caller.and_then(|it| it.state.function.as_ref());
+    (is_blocked || function.is_some_and(|it| it.is_restricted()))
+        .then(|| format!("`{name}` is ready, but was called by build `{build}`"))
 }

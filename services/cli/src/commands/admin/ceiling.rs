@@ -46,8 +46,23 @@ pub struct CeilingArgs {
 /// Reads a ceiling file.
 pub fn of_file(path: &Path) -> Result<Ceiling, CliError> {
     let value = plan_file::read_value(path)?;
+    if let Some(pointer) = empty_field(&value) {
+        let why = "has no value; give it one, or remove it to allow everything";
+        return Err(CliError::usage(format!(
+            "failed to read {}: `{pointer}` {why}",
+            path.display()
+        )));
+    }
     serde_json::from_value(value)
         .map_err(|error| CliError::usage(format!("failed to read {}: {error}", path.display())))
+}
+
+/// Finds a field such as `handlers:`, which would otherwise restrict nothing.
+fn empty_field(value: &serde_json::Value) -> Option<String> {
+    value.as_object()?.iter().find_map(|(name, field)| match field.is_null() {
+        true => Some(name.clone()),
+        false => empty_field(field).map(|inner| format!("{name}.{inner}")),
+    })
 }
 
 impl CeilingArgs {

@@ -64,15 +64,30 @@ impl DefinitionArgs {
         }
         for (name, value) in fields.iter().chain([&("function", &self.function)]) {
             if let Some(value) = value {
-                definition[*name] = value.as_str().into();
+                set(&mut definition, name, value.as_str().into())?;
             }
         }
         if let Some(plan) = &self.plan {
-            definition["plan"] = plan_file::read_value(plan)?;
+            let file = plan_file::read(plan, &Vec::new().into())?;
+            crate::commands::start::warnings::print(&file);
+            definition["plan"] = file.plan;
         }
         plan_file::inputs::add(&mut definition, &self.inputs)?;
         Ok(definition)
     }
+}
+
+/// Sets a field, or with `outer.inner` a field of an object.
+pub(super) fn set(definition: &mut Value, name: &str, value: Value) -> Result<(), CliError> {
+    match name.split_once('.') {
+        None => definition[name] = value,
+        Some((outer, inner)) => match &mut definition[outer] {
+            fields @ (Value::Null | Value::Object(_)) => fields[inner] = value,
+            short if outer == "webhook" => *short = json!({ "verify": short.take(), inner: value }),
+            _ => return Err(CliError::new(format!("the file's `{outer}` must be an object"))),
+        },
+    }
+    Ok(())
 }
 
 /// Reports the deletion of a schedule or trigger.

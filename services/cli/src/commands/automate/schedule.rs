@@ -11,7 +11,7 @@ use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
 use crate::show::table::Table;
-use crate::{confirm, text, values};
+use crate::{confirm, text};
 
 /// The arguments of `standfast schedule`.
 #[derive(Args, Debug)]
@@ -82,11 +82,11 @@ struct ApplyArgs {
 struct BackfillArgs {
     #[command(flatten)]
     schedule: NameArgs,
-    /// Start of the range, inclusive: a date (UTC) or an RFC 3339 time
-    #[arg(long, value_name = "TIME", value_parser = values::time)]
+    /// Start of the range, inclusive: a date or time, by default in the schedule's zone
+    #[arg(long, value_name = "TIME")]
     from: String,
     /// End of the range, exclusive. Defaults to now
-    #[arg(long, value_name = "TIME", value_parser = values::time)]
+    #[arg(long, value_name = "TIME")]
     to: Option<String>,
 }
 
@@ -120,6 +120,7 @@ async fn apply(args: ApplyArgs) -> Result<Exit, CliError> {
     ])?;
     let connection = connect(server, IfMissing::Create).await?;
     let mut schedule = connection.client.preview_schedule(name, &definition).await?;
+    schedule.warnings.iter().for_each(|it| output::note(&format!("warning: {}", text::plain(it))));
     if !json {
         let heading = match schedule.paused {
             true => "is paused".to_owned(),

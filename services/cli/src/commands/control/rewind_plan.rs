@@ -204,6 +204,10 @@ pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
     for tasks in &plan.tasks {
         let (step, RewoundTasks { total, open, .. }) = (text::plain(&tasks.step), tasks);
         lines.push(match tasks.choice {
+            _ if tasks.turns > 0 => format!(
+                "replace     the later turns ({}); their messages are handled again",
+                tasks.turns
+            ),
             _ if let Some(successor) = &tasks.successor => {
                 format!(
                     "replace     its continuation {} and all later ones",
@@ -257,6 +261,13 @@ fn consequences(tasks: &RewoundTasks) -> impl Iterator<Item = String> {
         "cancelled   {cancelled} of them; with the same input they stay cancelled, unless the \
          rewind names the step that started them"
     );
+    let stopped = match tasks.turns {
+        0 => stopped,
+        _ => format!(
+            "warning     {cancelled} of them were stopped: they stay stopped, and the state \
+             loses the results of their steps"
+        ),
+    };
     let running = format!(
         "warning     {open} of them keep running, and the rerun can repeat their later effects"
     );
@@ -287,6 +298,7 @@ mod tests {
             successor: None,
             effects: 0,
             cancelled: 0,
+            turns: 0,
             step: "each".to_owned(),
             total: 9,
             open,

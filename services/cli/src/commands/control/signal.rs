@@ -1,9 +1,11 @@
-//! `standfast signal`: sends a signal to waiting tasks.
+//! `standfast signal`: sends a signal to a task, or by key.
 
 use clap::Args;
+use standfast_protocol::messages::{MessageRequest, MessageResponse};
 use standfast_protocol::signals::SignalRequest;
 
 use super::continuation::name_successor;
+use crate::commands::start::function::split_arguments;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -15,11 +17,11 @@ use crate::values;
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  standfast signal paid --key order-4711 --payload '{\"cents\": 800}'
+  standfast signal paid --key order-4711 --keep 1h --payload '{\"cents\": 800}'
   standfast signal paid --task t07-4k9v2mq8r5x1c
 
-Without --task, the signal goes to all tasks that are currently waiting for it. With --task, it is
-buffered until a step of that task waits for it.")]
+With --keep or --start, the signal waits for one task with its key. With --task, it is buffered
+until that task waits for it. Otherwise it goes to all tasks that are currently waiting for it.")]
 pub struct SignalArgs {
     /// Signal name
     name: String,
@@ -32,6 +34,18 @@ pub struct SignalArgs {
     /// Send the signal to this task only
     #[arg(long)]
     task: Option<String>,
+    /// Keep it for this long, until a task receives it
+    #[arg(long, value_name = "DURATION", requires = "key", conflicts_with = "task")]
+    keep: Option<String>,
+    /// Function to start if no open task has the key
+    #[arg(long, value_name = "FUNCTION", requires = "key", conflicts_with = "task")]
+    start: Option<String>,
+    /// Argument of that function; may be repeated
+    #[arg(long = "input", value_name = "NAME=VALUE", requires = "start")]
+    inputs: Vec<String>,
+    /// Principal whose tasks a kept signal is for. Defaults to you
+    #[arg(long, value_name = "PRINCIPAL", conflicts_with = "task")]
+    to: Option<String>,
     /// Deduplication ID
     #[arg(long)]
     id: Option<String>,
@@ -69,14 +83,40 @@ pub async fn execute(args: SignalArgs) -> Result<Exit, CliError> {
             }
         }
         None => {
-            let told = connection.client.signal_all(&signal).await?;
+            let (mut request, arguments) =
+                (MessageRequest::default(), split_arguments(&args.inputs)?);
+            (request.name, request.key, request.id) = (Some(signal.name), signal.key, signal.id);
+            (request.payload, request.keep, request.to) =
+                (signal.payload, args.keep.map(Into::into), args.to);
+            request.start = args
+                .start
+                .map(|name| serde_json::json!({ "function": name, "arguments": arguments }));
+            let told = connection.client.signal_by_key(&request).await?;
             match args.json {
                 true => return output::json(&told).map(|()| Exit::Completed),
-                false => told.tasks.iter().map(|task| format!("delivered to {task}")).collect(),
+                false => describe(&told),
             }
         }
     };
     connection.close().await;
     output::lines(lines)?;
     Ok(Exit::Completed)
+}
+
+fn describe(sent: &MessageResponse) -> Vec<String> {
+    let outcome = match sent.status.as_deref() {
+        _ if sent.duplicate => "already sent to",
+        _ if sent.started => "started",
+        Some("waiting") => "kept for",
+        _ => "delivered to",
+    };
+    let mut lines = Vec::from_iter(sent.tasks.iter().map(|task| format!("{outcome} {task}")));
+    if lines.is_empty() {
+        lines.push(
+            if sent.duplicate { "already sent" } else { "kept until a task waits for it" }
+                .to_owned(),
+        );
+    }
+    lines.extend(sent.note.as_deref().map(text::plain));
+    lines
 }

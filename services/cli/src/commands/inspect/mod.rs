@@ -13,6 +13,7 @@ pub mod list;
 pub mod logs;
 pub mod queues;
 pub mod report;
+pub mod signals;
 pub mod status;
 pub mod steps;
 pub mod workers;

@@ -86,7 +86,7 @@ pub async fn execute(args: StartArgs) -> Result<Exit, CliError> {
 }
 
 /// Splits each `NAME=VALUE`. The server converts the values, because it knows their types.
-fn split_arguments(arguments: &[String]) -> Result<Map<String, Value>, CliError> {
+pub fn split_arguments(arguments: &[String]) -> Result<Map<String, Value>, CliError> {
     let is_name = |name: &str| !name.is_empty() && !name.contains(char::is_whitespace);
     let mut split = Map::new();
     for argument in arguments {

@@ -41,6 +41,12 @@ pub struct ResultArgs {
     server: ServerArgs,
 }
 
+impl ResultArgs {
+    pub fn new(task: String, json: bool, server: ServerArgs) -> Self {
+        Self { task, timeout: None, json, server }
+    }
+}
+
 fn duration(text: &str) -> Result<Duration, &'static str> {
     let duration = Span::parse(text).or_else(|| Span::parse(&format!("{text}s"))).map(Span::to_std);
     duration.ok_or("expected seconds, or a duration such as 500ms, 30s or 1h30m")

@@ -58,6 +58,12 @@ impl Collector for MetricsCollector {
         let help = "Webhook deliveries, by outcome: delivered, failed, abandoned or dropped";
         let deliveries = &watched.engine.counters().webhook_deliveries;
         page.tally("standfast_webhook_deliveries", help, "outcome", deliveries)?;
+        let expired = watched.engine.counters().signals_expired.load(Ordering::Relaxed);
+        page.counter(
+            "standfast_signals_expired",
+            "Kept signals that no task received in time",
+            expired,
+        )?;
         let help = "Trace spans, by outcome: exported or dropped";
         page.tally("standfast_spans", help, "outcome", watched.engine.span_counts())?;
         of_store(&mut page, watched.engine.store_monitor(), &lock(&self.health))?;
@@ -123,6 +129,8 @@ fn of_scheduler(
     page.tally(name, "Dead-lettered step messages, by reason", "reason", &gauges.dead)?;
     let help = "Runs of schedules that came due, by outcome: started, skipped or failed";
     page.tally("standfast_schedule_runs", help, "outcome", &gauges.schedule_runs)?;
+    let help = "Triggers that reject every event, because their token is no longer valid";
+    page.gauge("standfast_triggers_failing", help, &[], read(&gauges.intake.triggers_failing))?;
     let name = "standfast_intake_messages";
     let help = "AMQP intake messages processed, by outcome: created, known or an error type";
     page.tally(name, help, "outcome", &gauges.intake.messages)?;

@@ -53,6 +53,7 @@ impl IntakeFixture {
             worker,
             length,
             handlers: None,
+            connected: None,
             request: None,
             permit: None,
         };

@@ -257,7 +257,7 @@ fn read_input(input: &Value) -> (Option<HttpRequestInput>, Vec<InputFault>) {
     let headers = read_headers(&mut fields);
     let query = fields.texts("query");
     let expect_status = read_expect_status(&mut fields);
-    let limit = fields.number("response_limit", 1, OUTPUT_BYTES_MAX as u64);
+    let limit = fields.size("response_limit", OUTPUT_BYTES_MAX as u64);
     let limit = limit.unwrap_or(RESPONSE_BYTES_DEFAULT);
     let most = if is_write_method(method) { 0 } else { REDIRECTS_MAX };
     let follow = fields.number("follow_redirects", 0, most).unwrap_or(most);

@@ -352,7 +352,7 @@ async fn other_statuses_can_be_expected() {
 #[tokio::test]
 async fn an_oversized_response_is_refused() {
     let server = HttpTestServer::fixed("200", "", &[b'x'; 1001]).await;
-    let input = json!({ "url": server.base_url, "response_limit": 1000 });
+    let input = json!({ "url": server.base_url, "response_limit": "1 kB" });
     failed(run(input).await, HandlerFailureClass::Permanent, "more than 1000 bytes");
     let input = json!({ "url": server.base_url, "response_limit": 1001 });
     succeeded(run(input).await);

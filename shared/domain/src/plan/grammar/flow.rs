@@ -96,6 +96,44 @@ pub(in crate::plan) const TRIGGER: ObjectSpec = ObjectSpec {
         field("function", "The function to start.", form::name),
         field("plan", "The plan to start.", form::any_object),
         field("input", "The task's input. Defaults to the message body.", form::any_object),
+        field("queue", "An existing RabbitMQ queue.", form::text),
+        field("webhook", "Gives the trigger a URL.", form::any_object),
+        field("unwrap", "The envelope's format, or a template for its content.", form::text),
+        field("id", "A template for the event's ID.", form::key),
+        field("signal", "The signal to send.", form::any_object),
+        field("labels", "The task's labels. May contain templates.", form::any_object),
+        field("goal", "The task's goal. May contain templates.", form::text),
     ],
-    required: &["exchange", "routing_key"],
+    required: &[],
+};
+
+pub(in crate::plan) const TRIGGER_SIGNAL: ObjectSpec = ObjectSpec {
+    what: "a signal",
+    fields: &[
+        field("name", "The signal's name. A message for a conversation has none.", form::key),
+        field("key", "The receiver's key.", form::key),
+        field("payload", "Defaults to the message body.", form::anything),
+        field("keep", "How long it waits for its receiver.", form::span),
+        field("to", "The principal whose tasks receive it.", form::text),
+    ],
+    required: &["key"],
+};
+
+pub(in crate::plan) const WEBHOOK: ObjectSpec = ObjectSpec {
+    what: "a webhook",
+    fields: &[
+        field("verify", "The signature scheme.", form::text),
+        field("secret", "The signing secret, or several during a rotation.", form::anything),
+    ],
+    required: &["verify"],
+};
+
+pub(in crate::plan) const CONVERSATION: ObjectSpec = ObjectSpec {
+    what: "a conversation",
+    fields: &[
+        field("busy", "What a message does while a turn is running.", form::busy),
+        field("budget", "The limits that all turns share, by meter.", form::limits),
+        field("expires", "How long it may be idle before it closes.", form::span),
+    ],
+    required: &[],
 };

@@ -100,6 +100,16 @@ pub(in crate::plan) const PLAN: ObjectSpec = ObjectSpec {
             form::debounce,
         )
         .announced_for_task(|task, it| task.flow.inherit_key(&it.flow)),
+        field(
+            "publish_result",
+            "Includes the result in the `task.completed` event.",
+            form::boolean,
+        )
+        .announced_for_task(|task, it| task.flow.publish_result = it.flow.publish_result),
+        field("conversation", "The options of a conversation. SDKs set it.", form::conversation)
+            .announced_for_task(|task, it| {
+                task.flow.conversation.clone_from(&it.flow.conversation)
+            }),
     ],
     required: &["kind", "steps"],
 };

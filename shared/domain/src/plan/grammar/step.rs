@@ -22,7 +22,7 @@ pub(in crate::plan) const STEP: ObjectSpec = ObjectSpec {
             form::boolean,
         ),
         field("queue", "The queue that the step is sent to. Defaults to `default`.", form::name)
-            .announced(AnnouncedBy::Functions, |_, _| { /* the queue selects the definition */ })
+            .announced(AnnouncedBy::All, |_, _| { /* the queue selects the definition */ })
             .only_in(StepKind::Handler),
         field("needs", "The steps that must finish before this one starts.", form::needs),
         field("if", "A CEL expression; the step is skipped unless it is true.", form::expression),

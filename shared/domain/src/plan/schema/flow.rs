@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::{EXPRESSION_BYTES_MAX, TEMPLATE_PATTERN, object, or_shorthand, span, time};
 use crate::flow::{CONCURRENCY_MAX, PRIORITY_MAX};
 use crate::plan::flow::RATE_MAX;
+use crate::plan::grammar::CONVERSATION;
 use crate::plan::grammar::{CONCURRENCY, DEBOUNCE, RATE, SINGLETON, START};
 
 pub(in crate::plan) fn key() -> Value {
@@ -29,7 +30,7 @@ pub(in crate::plan) fn concurrency_max() -> Value {
 }
 
 pub(in crate::plan) fn rate() -> Value {
-    object(&RATE)
+    or_shorthand(object(&RATE), json!({ "type": "string", "pattern": "^[0-9]+( */| per )" }))
 }
 
 pub(in crate::plan) fn rate_limit() -> Value {
@@ -37,7 +38,8 @@ pub(in crate::plan) fn rate_limit() -> Value {
 }
 
 pub(in crate::plan) fn period() -> Value {
-    json!({ "anyOf": [span(), { "enum": ["second", "minute", "hour", "day"] }] })
+    let units = ["second", "minute", "hour", "day", "s", "m", "min", "h", "d"];
+    json!({ "anyOf": [span(), { "enum": units }] })
 }
 
 pub(in crate::plan) fn weight() -> Value {
@@ -61,4 +63,12 @@ pub(in crate::plan) fn singleton_mode() -> Value {
 
 pub(in crate::plan) fn debounce() -> Value {
     or_shorthand(object(&DEBOUNCE), span())
+}
+
+pub(in crate::plan) fn conversation() -> Value {
+    object(&CONVERSATION)
+}
+
+pub(in crate::plan) fn busy() -> Value {
+    json!({ "enum": ["queue", "steer", "interrupt", "reject"] })
 }

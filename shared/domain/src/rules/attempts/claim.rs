@@ -9,6 +9,7 @@ use crate::rules::admission;
 use crate::rules::admission::Stage;
 use crate::rules::decision::{Decision, DecisionContext, step_keys};
 use crate::rules::flow;
+use crate::rules::functions::connected::ConnectedBuilds;
 use crate::state::event::Change;
 use crate::state::record::{
     CallKind, Claim, ClaimRequestId, Definition, Key, StepState, StepStatus,
@@ -22,6 +23,7 @@ pub(crate) struct ClaimParams<'a> {
     pub worker: &'a WorkerId,
     pub length: Span,
     pub handlers: Option<&'a HandlerSet>,
+    pub connected: Option<&'a ConnectedBuilds>,
     pub request: Option<&'a ClaimRequestId>,
     pub permit: Option<&'a crate::flow::Permit>,
 }
@@ -65,7 +67,8 @@ pub(crate) fn claim(
     } else {
         flow::is_expired(view, given)?.then_some("belongs to a task that has expired")
     };
-    let stage = Stage::Claim { ineligible, permit: request.permit, handlers: request.handlers };
+    let ClaimParams { permit, handlers, connected, .. } = *request;
+    let stage = Stage::Claim { ineligible, permit, handlers, connected };
     let permit = match admission::admit(view, definition, &state, stage, given)? {
         Ok(permit) => permit,
         Err(instead) => return Ok(instead),

@@ -30,6 +30,17 @@ pub(crate) fn renew(
     cost: Option<Amounts>,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
+    let renewal = renewal(view, at, alive, given)?;
+    Ok(Change::ClaimRenewed(ClaimRenewal { details, cost, ..renewal }).into())
+}
+
+/// Returns a renewal that reports nothing.
+pub(crate) fn renewal(
+    view: &View,
+    at: &Attempt,
+    alive: bool,
+    given: &DecisionContext,
+) -> Result<ClaimRenewal, DecideError> {
     let claim = held_claim(view, at)?;
     let alive_at = if alive { given.now } else { claim.last_alive_at() };
     let most = Claim { last_alive_at: Some(alive_at), ..claim.clone() }.renewal_limit();
@@ -41,8 +52,8 @@ pub(crate) fn renew(
     let later = claim.expires_at.after(Span(1));
     let expires_at = given.now.after(claim.length).max(later).min(most);
     let (step, last_alive_at) = (at.step.clone(), alive_at);
-    let renewal = ClaimRenewal { step, expires_at, details, last_alive_at, cost };
-    Ok(Change::ClaimRenewed(renewal).into())
+    let headroom = Amounts::default();
+    Ok(ClaimRenewal { step, expires_at, details: None, last_alive_at, cost: None, headroom })
 }
 
 /// Returns the rejection for a worker that no longer holds the attempt.

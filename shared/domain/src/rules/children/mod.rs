@@ -148,12 +148,12 @@ pub(super) fn release(
         Some(RewoundChildren::Adopted) | None => before.map_or(0, |children| children.completed),
     };
     let again = count.saturating_sub(completed);
-    let share = match leases::share(view, definition, plan, again, given)? {
+    let share = match leases::shares::share(view, definition, plan, again, given)? {
         Ok(share) => share,
         Err(instead) => return Ok(instead),
     };
     let mut decision = Decision::from(Vec::from_iter(leave_replaced(view, definition)?));
-    decision.changes.extend(leases::share_with_detached(view, plan)?);
+    decision.changes.extend(leases::shares::share_with_detached(view, plan)?);
     let is_retried = before.is_some() && rewound.is_none();
     decision.changes.push(match is_retried {
         true => Change::ChildrenRestarted { step: step.clone(), count, share },

@@ -6,6 +6,7 @@ use super::repeats;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::rules::decision::digest;
+use crate::rules::steps::transitions::current_input;
 use crate::state::hold::{HeldEffect, Hold, HoldReason};
 use crate::state::record::{Definition, Effect, EffectClass, EffectStatus, MAIN_EFFECT, StepState};
 use crate::state::view::View;
@@ -70,6 +71,22 @@ pub(crate) fn changed_at_release(
         }
         EffectStatus::NotApplied { .. } => None,
     })
+}
+
+/// Repeats [`changed_at_release`] for an idempotent step, which records no intent. An answer or an
+/// amendment may have made it ready without a release.
+pub(crate) fn changed_at_claim(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+    now: Time,
+) -> Result<Option<Hold>, DecideError> {
+    let (header, plan) = (view.header()?, &definition.plan);
+    let has_ledger = header.has_superseded || !header.lineage().ledgers.is_empty();
+    if !has_ledger || plan.effect_class() != EffectClass::Idempotent || plan.function {
+        return Ok(None);
+    }
+    changed_at_release(view, definition, state, &current_input(view, definition, state)?, now)
 }
 
 /// Returns the hold for a step that would end with an unresolved effect.

@@ -168,9 +168,9 @@ fn first_standing(
     entries: Vec<SupersededEffect>,
 ) -> Result<Option<SupersededEffect>, DecideError> {
     // The entries may come from thousands of tasks, and the first one nearly always stands.
-    let mut undone = view.undone_keys(entries.first().map(|it| &it.key))?;
+    let mut undone = view.undone_entries(entries.first())?;
     if entries.first().is_some_and(|it| undone.contains(&it.key)) {
-        undone = view.undone_keys(entries.iter().map(|it| &it.key))?;
+        undone = view.undone_entries(&entries)?;
     }
     Ok(entries.into_iter().find(|it| !undone.contains(&it.key)))
 }
@@ -280,7 +280,7 @@ pub(crate) fn decide(
         _ => None,
     };
     let remains = match held.request_sha256.as_ref() == Some(&earlier.request_sha256) {
-        true => None,
+        true => is_in_other_branch(view, step, earlier)?.then_some(Remainder::Similar),
         false if is_local(earlier) && earlier.step == *step => {
             let is_kept_call = receipt.is_some() && view.definition(step)?.call.is_some();
             is_kept_call.then_some(Remainder::Identical)
@@ -330,18 +330,41 @@ fn takes_place_of(
     if view.names(&Key::Order(0))?.len() == 1 {
         return Ok(true); // one function, or one step, has added all others
     }
+    Ok(match planned_steps(view, [&earlier.step, step])? {
+        [Some(planned), own] => own == Some(planned),
+        // The earlier step belongs to the source of a fork.
+        [None, _] => view.definition(step)?.added_by.is_none(),
+    })
+}
+
+/// Returns true if another part of a plan has sent the same request as `step`, and may run again.
+fn is_in_other_branch(
+    view: &View,
+    step: &StepId,
+    earlier: &SupersededEffect,
+) -> Result<bool, DecideError> {
+    if view.definition(step)?.call.is_some() || !is_local(earlier) {
+        return Ok(false);
+    }
+    Ok(match planned_steps(view, [&earlier.step, step])? {
+        [Some(planned), own] => own != Some(planned),
+        // A fork may have yet to add the earlier step.
+        [None, own] => own == Some(step),
+    })
+}
+
+/// Returns the steps of the plan that are, or have added, these steps.
+fn planned_steps<'v>(
+    view: &'v View,
+    of: [&'v StepId; 2],
+) -> Result<[Option<&'v StepId>; 2], DecideError> {
     let steps = view.definitions()?.into_iter().filter(|it| it.step_group() == StepGroup::Main);
     let adders = BTreeMap::from_iter(steps.map(|it| (&it.plan.id, it.added_by.as_ref())));
-    let planned_step_of = |step| {
+    Ok(of.map(|step| {
         let chain = std::iter::successors(Some(step), |it| *adders.get(it)?);
         // An ID can be reused by a step that its earlier owner had added.
         chain.take(adders.len()).last().filter(|it| adders.contains_key(it))
-    };
-    Ok(match planned_step_of(&earlier.step) {
-        Some(planned) => planned_step_of(step) == Some(planned),
-        // The earlier step belongs to the source of a fork.
-        None => view.definition(step)?.added_by.is_none(),
-    })
+    }))
 }
 
 fn stored_receipt(view: &View, key: Option<Key>) -> Result<Payload, DecideError> {

@@ -214,12 +214,12 @@ pub(crate) fn undone_elsewhere<'s>(
                 effect.origin.is_some() && (are_rewound || view.meta()?.parent.is_some());
             if effect.is_confirmed() && (effect.reused_key.is_some() || is_inherited) {
                 let key = effect.key(view.task(), step, &name);
-                reused.push((key, ((*step, name), effect.generation)));
+                reused.push((key, effect.origin, ((*step, name), effect.generation)));
             }
         }
     }
-    let undone = view.undone_keys(reused.iter().map(|(key, _)| key))?;
-    Ok(reused.into_iter().filter(|(key, _)| undone.contains(key)).map(|(_, it)| it).collect())
+    let undone = view.undone_keys(reused.iter().map(|(key, origin, _)| (key, origin.as_ref())))?;
+    Ok(reused.into_iter().filter(|(key, ..)| undone.contains(key)).map(|(.., it)| it).collect())
 }
 
 /// Drops the undone receipts of a step that is about to run, and releases it again.

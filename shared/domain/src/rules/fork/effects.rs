@@ -81,9 +81,9 @@ impl Inheritance {
             effects.iter().flat_map(|(name, effect)| records_of(step, name, effect))
         }))?;
         let keys = Vec::from_iter(ledgers.iter().flat_map(|(step, effects)| {
-            effects.iter().map(|(name, effect)| effect.key(task.task(), step, name))
+            effects.iter().map(|(name, it)| (it.key(task.task(), step, name), it.origin.as_ref()))
         }));
-        let undone = task.undone_keys(&keys)?;
+        let undone = task.undone_keys(keys.iter().map(|(key, origin)| (key, *origin)))?;
         self.remove_undone(task)?;
         for (step, effects) in ledgers {
             self.step(step, task.task()).task.clone_from(task.task());
@@ -103,7 +103,7 @@ impl Inheritance {
             let open = inherited.effects.iter().filter(|(_, effect)| effect.is_open());
             open.map(|(name, effect)| effect.key(task.task(), step, name))
         }));
-        let undone = task.undone_keys(&keys)?;
+        let undone = task.undone_keys(keys.iter().map(|key| (key, None)))?;
         for (step, inherited) in &mut self.steps {
             inherited.effects.retain(|name, it| !undone.contains(&it.key(task.task(), step, name)));
         }
@@ -145,8 +145,12 @@ impl Inheritance {
         let cancellations = task.outstanding_cancellations()?.into_iter();
         let cancellations = cancellations.filter(|(_, ledger)| with_shared || ledger.is_none());
         self.superseded.cancelled.extend(cancellations.map(|(entry, _)| entry.clone()));
-        let mut excluded = task.undone_keys(work.effects.iter().map(|effect| &effect.key))?;
+        let mut excluded = task.undone_entries(&work.effects)?;
         excluded.extend(self.superseded.effects.iter().map(|effect| effect.key.clone()));
+        // If two steps share a receipt, the added one needs the entry, because its ID may change.
+        let planned = steps.iter().filter(|it| it.added_by.is_none()).map(|it| &it.plan.id);
+        let planned = BTreeSet::from_iter(planned);
+        work.effects.sort_by_key(|effect| planned.contains(&effect.step));
         work.effects.retain(|effect| excluded.insert(effect.key.clone()));
         task.require(work.effects.iter().filter_map(receipt_key))?;
         for (number, effect) in (self.superseded.effects.len()..).zip(&mut work.effects) {
@@ -176,8 +180,16 @@ impl Inheritance {
     /// task at the checkpoint.
     pub(super) fn keep_work(&mut self, then: &View) -> Result<(), DecideError> {
         let is_kept = |step: &StepId| self.steps.get(step).is_some_and(|it| it.result.is_some());
-        self.superseded.children.retain(|children| !is_kept(&children.parent.step));
-        self.superseded.replaced.retain(|tasks| !is_kept(&tasks.parent.step));
+        // A call that has run again since then has tasks which the kept result does not cover.
+        let mut rerun = BTreeSet::new();
+        for it in self.superseded.children.extract_if(.., |it| is_kept(&it.parent.step)) {
+            if then.step(&it.parent.step)?.status.settled_at() != Some(it.at) {
+                rerun.insert(it.parent);
+            }
+        }
+        self.superseded
+            .replaced
+            .retain(|it| !is_kept(&it.parent.step) || rerun.contains(&it.parent));
         let steps = self.superseded.effects.iter().map(|effect| &effect.step);
         let steps: BTreeSet<StepId> = steps.filter(|step| is_kept(step)).cloned().collect();
         let kept = then.work_of(&steps.into_iter().collect::<Vec<_>>())?.effects;

@@ -11,6 +11,9 @@ use crate::state::view::View;
 pub fn require_known_effects(source: &Header, has_new_plan: bool) -> Result<(), CommandRejection> {
     let lineage = source.lineage();
     let why = match (&lineage.superseded, &lineage.chain) {
+        _ if lineage.turn.is_some() => {
+            "it is a turn of a conversation; rewind or correct it instead".to_owned()
+        }
         (Some((by, _)), _) => format!("a rewind of task {by} has replaced it; fork that task"),
         (None, Some(chain)) if has_new_plan && chain.generation > 1 => format!(
             "a new plan could repeat the side effects of earlier generations; change only the \

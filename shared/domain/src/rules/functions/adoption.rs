@@ -111,25 +111,3 @@ pub(super) fn keeps_open_call(
     let before = view.defined_input(recorded)?;
     Ok(input.as_object().into_iter().flatten().all(|(name, _)| before.get(name).is_some()))
 }
-
-/// Notes the calls whose results the code uses although their arguments have changed.
-pub(super) fn keep_results(
-    view: &View,
-    function: &Definition,
-    claim: &Claim,
-    changed: &[StepId],
-    given: &DecisionContext,
-) -> Result<Decision, DecideError> {
-    view.require_steps(changed)?;
-    let mut calls = Vec::new();
-    for call in changed {
-        let recorded = mismatch::own_call(view, function, call)?;
-        if recorded.build == claim.build || !view.may_keep_result(call)? {
-            return mismatch::missing(view, function, claim, call, given);
-        }
-        calls.extend((!view.step(call)?.has_changed).then(|| call.clone()));
-    }
-    let (step, build) = (function.plan.id.clone(), claim.build.clone());
-    let kept = (!calls.is_empty()).then_some(JournalChange::ResultsKept { step, build, calls });
-    Ok(Vec::from_iter(kept.map(Change::JournalChanged)).into())
-}

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::DecideError;
 use crate::ids::{Build, HandlerName, Queue, StepId};
+use crate::plan::definition::HandlerSet;
 use crate::state::hold::HoldReason;
 use crate::state::record::{Definition, StepState, StepStatus};
 use crate::state::view::View;
@@ -32,6 +33,9 @@ pub struct CallRule {
     is_suspended: bool,
     /// Whether no connected build can replay the function, or a new one has yet to try.
     is_blocked: bool,
+    /// The builds that cannot replay the function.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    incompatible: Vec<Build>,
 }
 
 /// What a worker may do with a step.
@@ -71,10 +75,17 @@ impl BuildRule {
             callers: [call.build.clone(), journal.build.clone()],
             function: function.clone(),
             queue: plan.queue.clone(),
+            incompatible: journal.incompatible.clone(),
             is_suspended: state.is_suspended(),
             is_blocked: is_mismatched(&state)
                 || journal.offered_to.as_ref().is_some_and(|it| *it != journal.build),
         }))))
+    }
+
+    /// Returns true for a call whose function a worker has in a build that has not made the call.
+    pub(crate) fn has_untested_caller(&self, worker: &HandlerSet) -> bool {
+        matches!(self, Self::Call(rule)
+            if !rule.callers.contains(worker.build()) && worker.contains(&rule.function))
     }
 
     /// Decides for a worker of `build`, which `serves` some handlers on some queues.
@@ -88,8 +99,10 @@ impl BuildRule {
             Self::Function(incompatible) => run_unless(incompatible.contains(build)),
             Self::Offered(only) => run_unless(only != build),
             Self::Call(rule) if rule.callers.contains(build) => BuildVerdict::Run,
-            // The worker of another application cannot replay the function.
-            Self::Call(rule) if !serves(&rule.queue, &rule.function) => run_unless(rule.is_blocked),
+            // The worker of another application or queue cannot replay the function.
+            Self::Call(rule) if !serves(&rule.queue, &rule.function) => {
+                run_unless(rule.is_blocked || rule.incompatible.contains(build))
+            }
             // This includes an incompatible build: the function is held if the others have left.
             Self::Call(rule) if rule.is_suspended => BuildVerdict::Replay,
             Self::Call(_) => BuildVerdict::Refuse,

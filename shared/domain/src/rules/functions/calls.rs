@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::adoption::{self, Progress};
 use super::sdk::{SdkSupport, invalid};
+use super::turns;
 use super::{cleanup, mismatch};
 use crate::error::DecideError;
 use crate::plan::definition::{HandlerDefinition, HandlerSet};
@@ -17,6 +18,7 @@ use crate::rules::steps::step_tree::AddedStep;
 use crate::rules::steps::{added_steps, transitions};
 use crate::state::event::Change;
 use crate::state::outcome::FailureClass;
+use crate::state::record::TurnCall;
 use crate::state::record::{
     Call, CallKind, Claim, Definition, Delta, Key, Payload, StepState, StepVersion,
 };
@@ -137,13 +139,19 @@ pub(super) fn add(
     };
     check_limits(view, function, &new)?;
     let (mut steps, mut refused) = (Vec::with_capacity(new.len()), Vec::new());
+    let (mut values, mut has_read) = (Vec::new(), false);
     for (index, call) in new.iter().enumerate() {
         let mut definition = define(view, function, call, caller, index == 0)?;
         definition.call.iter_mut().for_each(|call| call.build = claim.build.clone());
         if function.finally {
             cleanup::restrict(view, &function.plan.id, &mut definition, given)?;
         }
-        if call.call.kind != CallKind::Value {
+        if let Some(value) = definition.call.as_mut().filter(|it| it.kind == CallKind::Value) {
+            values.push((
+                *call,
+                turns::output(view, function, value, &call.plan.with, &mut has_read)?,
+            ));
+        } else {
             let own = caller.definition(&function.plan);
             let violation = policy::call_violation(view, function, own, &definition.plan)?;
             refused.extend(violation.map(|message| refusal(&call.plan, message)));
@@ -160,14 +168,26 @@ pub(super) fn add(
             decision.changes.extend(message.map(|message| refusal(&call.plan, message)));
         }
     }
-    for NewCall { plan, .. } in new.into_iter().filter(|it| it.call.kind == CallKind::Value) {
+    record_values(view, values, decision)
+}
+
+fn record_values(
+    view: &View,
+    values: Vec<(&NewCall, Value)>,
+    mut decision: Decision,
+) -> Result<Decision, DecideError> {
+    let begins_turn = values.iter().any(|(it, _)| it.call.turn == Some(TurnCall::State));
+    for (NewCall { plan, .. }, output) in values {
         // A repeated step belongs to the round that this decision opens.
         let round = if view.step(&plan.id).is_ok() { view.header()?.round + 1 } else { 1 };
         let state = StepState { round, ..StepState::pending(0) };
-        let output = Payload::Inline(plan.with.clone());
+        let output = Payload::Inline(output);
         let recorded = transitions::succeeded(&Definition::new(plan.clone()), &state, output);
         decision.changes.extend(recorded.changes);
         decision.payloads.extend(recorded.payloads);
+    }
+    if begins_turn {
+        decision.changes.extend(turns::deferred_stop(view)?);
     }
     Ok(decision)
 }
@@ -222,6 +242,8 @@ fn check_limits(view: &View, function: &Definition, new: &[&NewCall]) -> Result<
             "`next_action` must have at most 1 KiB"
         } else if !plan.needs.is_empty() || plan.condition.is_some() {
             "a call cannot have `needs` or `if`; express them in code"
+        } else if call.kind == CallKind::Continue && header.turn().is_some() {
+            "a turn cannot continue as new; the next message starts a new task anyway"
         } else if call.kind == CallKind::Continue && !may_continue(view, function, plan)? {
             "only the function of a task without a parent can continue as new, and only once"
         } else if plan.function {

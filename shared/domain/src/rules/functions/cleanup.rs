@@ -21,6 +21,8 @@ use crate::time::Span;
 
 /// The time that a cleanup step and its calls have in total, including the wait for a worker.
 const ALLOWANCE: Span = Span::from_secs(10 * 60);
+/// The same for a turn, whose cleanup saves its state. Later messages need a worker anyway.
+const TURN_ALLOWANCE: Span = Span::from_secs(24 * 60 * 60);
 /// How long a cleanup step that may call nothing waits for a worker. It can only report refused
 /// calls, which is not worth delaying a cancellation for.
 const REPORT_WAIT: Span = Span::from_secs(2);
@@ -72,7 +74,9 @@ pub(crate) fn add_steps(view: &View) -> Result<Decision, DecideError> {
 
 fn define(view: &View, step: &StepId) -> Result<Definition, DecideError> {
     let (function, state) = (view.definition(step)?, view.step(step)?);
-    let (queue, retry) = match view.function(step)?.has_cleanup_steps() {
+    let header = view.header()?;
+    let saves_state = header.turn().is_some() && header.lineage().superseded.is_none();
+    let (queue, retry) = match saves_state || view.function(step)?.has_cleanup_steps() {
         // Only the allowance limits how many workers it may lose.
         true => (
             None,
@@ -85,7 +89,11 @@ fn define(view: &View, step: &StepId) -> Result<Definition, DecideError> {
         condition: None,
         with: transitions::current_input(view, function, &state)?,
         literal: LiteralInput::All,
-        timeout: Timeouts { queue, total: Some(ALLOWANCE), ..function.plan.timeout },
+        timeout: Timeouts {
+            queue,
+            total: Some(if saves_state { TURN_ALLOWANCE } else { ALLOWANCE }),
+            ..function.plan.timeout
+        },
         retry,
         artifact: None,
         checkpoint: None,
@@ -116,7 +124,7 @@ pub(super) fn restrict(
         return Err(invalid(format!("`{id}`: only cleanup steps can run once the task is ending")));
     }
     let end = view.step(cleanup)?.give_up_at;
-    let left = end.map_or(ALLOWANCE, |end| end.since(given.now));
+    let left = end.map_or(ALLOWANCE, |end| end.since(given.now).min(ALLOWANCE));
     call.plan.timeout.total = Some(call.plan.timeout.total.map_or(left, |own| own.min(left)));
     call.finally = true;
     Ok(())

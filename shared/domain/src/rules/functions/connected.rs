@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Build, HandlerName, Queue};
-use crate::plan::StepPlan;
+use crate::plan::{FREE_HANDLERS, StepPlan};
+use crate::state::record::FunctionState;
 use crate::time::Time;
 
 /// What an installation remembers about a build.
@@ -27,8 +28,13 @@ pub struct ConnectedBuilds {
 
 type OldestFirst = BTreeSet<(Option<Time>, Build)>;
 
+/// Returns true for a worker that has other handlers than the built-in ones.
+pub fn is_application(handlers: &[HandlerName]) -> bool {
+    handlers.iter().any(|name| !FREE_HANDLERS.contains(&name.as_str()))
+}
+
 impl ConnectedBuilds {
-    /// Adds a worker.
+    /// Adds a worker. A built-in one announces no build, but is not an unversioned application.
     pub fn add(
         &mut self,
         build: &Build,
@@ -36,7 +42,9 @@ impl ConnectedBuilds {
         queues: &[Queue],
         handlers: &[HandlerName],
     ) {
-        self.records.insert(build.clone(), record);
+        if is_application(handlers) {
+            self.records.insert(build.clone(), record);
+        }
         for queue in queues {
             for handler in handlers {
                 let builds = self.serving.entry((queue.clone(), handler.clone())).or_default();
@@ -61,8 +69,13 @@ impl ConnectedBuilds {
     }
 
     /// Returns the builds that have a step's handler, newest first.
-    pub(super) fn serving(&self, step: &StepPlan) -> impl Iterator<Item = &Build> + use<'_> {
+    pub fn serving(&self, step: &StepPlan) -> impl Iterator<Item = &Build> + use<'_> {
         step.uses.handler().map(|handler| self.on(&step.queue, handler)).into_iter().flatten()
+    }
+
+    /// Returns the newest build that may be able to replay a function.
+    pub(super) fn candidate(&self, step: &StepPlan, function: &FunctionState) -> Option<&Build> {
+        self.serving(step).find(|it| !function.incompatible.contains(it))
     }
 
     /// Returns true if a newer build is connected for any handler of a connected build.

@@ -27,6 +27,7 @@ impl FunctionRequest {
             length: held.length,
             handlers: self.handlers_of(held),
             request: Some(self.claim_request()),
+            connected: None,
             permit: None,
         }))
     }

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::sdk::invalid;
 use crate::amounts::Amounts;
 use crate::error::DecideError;
-use crate::ids::StepId;
+use crate::ids::{StepId, TaskId};
 use crate::rules::attempts::end_attempt;
 use crate::rules::decision::{Decision, DecisionContext};
 use crate::state::event::{Change, JournalChange};
@@ -44,15 +44,40 @@ pub(super) fn missing(
     let is_other_build = own_call(view, function, call)?.build != claim.build;
     let is_open_call = is_other_build && !view.step(call)?.is_settled();
     let problem = match is_open_call {
-        true if view.step(call)?.children.is_some() => {
-            "is open, but the code went on without making it. Its child tasks have started, and \
-             continue unless you pause the task"
-        }
         true => "is open, but the code went on without making it",
         false => "is recorded, but the code did not make it on replay",
     };
     let found = Incompatibility { is_open_call, ..incompatibility(claim, problem.to_owned()) };
     hand_back(view, function, claim, call, found, given)
+}
+
+/// Ends an attempt that seems to make a recorded call, edited, under the ID `place`.
+pub(super) fn moved(
+    view: &View,
+    function: &Definition,
+    claim: &Claim,
+    call: &StepId,
+    place: &StepId,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let problem = format!(
+        "changed on replay, and its old arguments resemble the new ones of `{place}`, so calls \
+         seem to have been inserted or reordered"
+    );
+    hand_back(view, function, claim, call, incompatibility(claim, problem), given)
+}
+
+/// Ends the attempt of a build that cannot replay the parent task.
+pub(super) fn of_parent(
+    view: &View,
+    function: &Definition,
+    claim: &Claim,
+    parent: &TaskId,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let problem =
+        format!("was started by task {parent}, which build `{}` cannot replay", claim.build);
+    hand_back(view, function, claim, &function.plan.id, incompatibility(claim, problem), given)
 }
 
 /// Ends an attempt whose code has raised an error before it reached a recorded call.

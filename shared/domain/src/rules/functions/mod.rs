@@ -11,17 +11,21 @@ pub(super) mod adoption;
 pub mod build_rule;
 mod calls;
 pub(super) mod cancel;
+mod changed_calls;
 pub(super) mod cleanup;
 pub mod connected;
 mod local_claims;
 mod mismatch;
 pub mod offers;
+pub mod parent_builds;
 mod sdk;
+pub(super) mod turns;
 
 use std::sync::Arc;
 
 use self::adoption::Progress;
 pub use self::calls::{CALLS_MAX, NewCall};
+pub use self::changed_calls::ChangedCalls;
 pub use self::cleanup::Cleanup;
 use self::connected::ConnectedBuilds;
 pub use self::sdk::SdkSupport;
@@ -83,7 +87,7 @@ pub enum FunctionAction {
     /// Like `Missing`, because the code has raised this error.
     Raised(StepId, String),
     /// Reports the calls whose results the code uses for other arguments.
-    Changed(Vec<StepId>),
+    Changed(ChangedCalls),
     /// Ends the suspension that ended this attempt, because the code has continued.
     Wake,
 }
@@ -137,10 +141,16 @@ pub(super) fn decide(
     if let Some(mismatch) = mismatch::pinned(view, function, claim, given)? {
         return Ok(mismatch);
     }
-    if let Some(offer) = offers::pass_on(view, function, at, &request.connected, given)? {
+    let (handlers, connected) = (request.handlers.as_deref(), &*request.connected);
+    if let Some(wait) =
+        parent_builds::follow_parent(view, function, claim, handlers, connected, given)?
+    {
+        return Ok(wait);
+    }
+    if let Some(offer) = offers::pass_on(view, function, at, connected, given)? {
         return Ok(offer);
     }
-    let caller = calls::Caller { sdk: &request.sdk, handlers: request.handlers.as_deref() };
+    let caller = calls::Caller { sdk: &request.sdk, handlers };
     match &request.action {
         FunctionAction::Call(new) => calls::add(view, function, claim, new, &caller, given),
         FunctionAction::Cancel(calls) => {
@@ -155,7 +165,7 @@ pub(super) fn decide(
             mismatch::raised(view, function, claim, call, error, given)
         }
         FunctionAction::Changed(calls) => {
-            adoption::keep_results(view, function, claim, calls, given)
+            changed_calls::keep_results(view, function, claim, calls, given)
         }
         FunctionAction::Wake => unreachable!("a wake needs no claim, and was decided above"),
     }

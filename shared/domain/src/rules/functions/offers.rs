@@ -4,16 +4,21 @@ use std::sync::Arc;
 
 use super::build_rule::{BuildRule, BuildVerdict, is_mismatched};
 use super::connected::ConnectedBuilds;
+use super::parent_builds;
 use crate::error::DecideError;
-use crate::ids::{Build, StepId};
+use crate::ids::{Build, StepId, TaskId};
+use crate::plan::EffectClass;
 use crate::rules::attempts::end_attempt;
 use crate::rules::decision::{Decision, DecisionContext, step_keys};
 use crate::rules::steps::transitions::{self, ReadyReason};
 use crate::state::event::{Change, JournalChange};
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::outcome::FailureClass;
-use crate::state::record::{Definition, FunctionState, StepStatus};
+use crate::state::record::{Definition, FunctionState, Incompatibility, StepStatus};
 use crate::state::view::{Attempt, View};
+
+/// Precedes the rewind that the hold of a mismatch suggests.
+pub const REWIND_HINT: &str = " To run the current code from that call, use ";
 
 /// Compares the builds that have failed to replay a function with the connected ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,8 +39,16 @@ pub(crate) fn decide(
     let step = &request.step;
     view.require(step_keys(step))?;
     let (definition, state) = (view.definition(step)?, view.step(step)?);
+    if definition.called_by().is_none() && !definition.plan.function {
+        return Ok(Decision::unchanged());
+    }
     if let Some(caller) = definition.called_by() {
-        return match replay_caller(view, definition, &request.connected)? {
+        let woken = match definition.plan.uses.children() {
+            // A child task waits for this replay.
+            Some(_) => request_replay(view, caller, &request.connected)?,
+            None => replay_caller(view, definition, &request.connected)?,
+        };
+        return match woken {
             Some(woken) => Ok(woken),
             None => decide(view, &BuildMatch { step: caller.clone(), ..request.clone() }, given),
         };
@@ -44,9 +57,18 @@ pub(crate) fn decide(
     if !is_idle || !transitions::may_progress(&view.header()?.phase, definition) {
         return Ok(Decision::unchanged());
     }
+    if parent_builds::is_released(view, step)? {
+        let mut changes =
+            vec![Change::JournalChanged(JournalChange::Retried { step: step.clone() })];
+        if is_mismatched(&state) {
+            let reason = ReadyReason::Restarted;
+            changes.push(transitions::ready(view, definition, &state, given.now, reason)?);
+        }
+        return Ok(changes.into());
+    }
     let function = view.function(step)?;
     let connected = Vec::from_iter(request.connected.serving(&definition.plan));
-    let candidate = connected.iter().copied().find(|it| !function.incompatible.contains(it));
+    let candidate = request.connected.candidate(&definition.plan, function);
     let journal_changed = Change::JournalChanged;
     let offer = |build: Option<&Build>| {
         journal_changed(JournalChange::Offered { step: step.clone(), build: build.cloned() })
@@ -101,6 +123,36 @@ pub(super) fn pass_on(
     Ok(Some(decision))
 }
 
+/// Returns true if a function is on the newest connected build that may be able to replay it.
+pub(crate) fn is_current(
+    view: &View,
+    step: &StepId,
+    connected: &ConnectedBuilds,
+) -> Result<bool, DecideError> {
+    view.require(step_keys(step))?;
+    let function = view.function(step)?;
+    Ok(connected.candidate(&view.definition(step)?.plan, function) == Some(&function.build))
+}
+
+/// Wakes a suspended function that is not current, for the next worker of its queue.
+pub(crate) fn request_replay(
+    view: &View,
+    step: &StepId,
+    connected: &ConnectedBuilds,
+) -> Result<Option<Decision>, DecideError> {
+    if is_current(view, step, connected)? || !view.step(step)?.is_suspended() {
+        return Ok(None);
+    }
+    let definition = view.definition(step)?;
+    if !transitions::may_progress(&view.header()?.phase, definition) {
+        return Ok(None);
+    }
+    let candidate = connected.candidate(&definition.plan, view.function(step)?).cloned();
+    let offer = candidate.map(|it| JournalChange::Offered { step: step.clone(), build: Some(it) });
+    let changes = [JournalChange::Woken { step: step.clone() }].into_iter().chain(offer);
+    Ok(Some(Vec::from_iter(changes.map(Change::JournalChanged)).into()))
+}
+
 /// Wakes the function of a call whose handler no worker has. If a new build has renamed or removed
 /// that handler, its replay reports the mismatch.
 fn replay_caller(
@@ -140,6 +192,31 @@ fn block(
         let (state, class) = (view.step(&step)?, FailureClass::Permanent);
         return end_attempt::fail_permanently(view, definition, &state, class, &message, given);
     }
+    let follows_parent = *call == step;
+    let message = match follows_parent {
+        true => format!(
+            "the task {}. It continues with its parent; see `standfast explain` for that task",
+            last.problem
+        ),
+        false => describe(task, function, call, last),
+    };
+    let hold = Hold::new(HoldReason::ReplayMismatch, message, given.now);
+    // A kept open call would send its old request, which the new code may send too.
+    let refuses_keep = follows_parent
+        || function.is_pinned
+        || (function.open.contains(call)
+            && (last.is_open_call
+                || view.definition(call)?.plan.effect_class() != EffectClass::None));
+    let hold = Hold { refuses_keep, call: Some(call.clone()), ..hold };
+    Ok(Change::StepHeld { step, hold }.into())
+}
+
+fn describe(
+    task: &TaskId,
+    function: &FunctionState,
+    call: &StepId,
+    last: &Incompatibility,
+) -> String {
     let cause = match function.incompatible.contains(&function.build) {
         true => "The code has changed or is not deterministic".to_owned(),
         false if function.is_pinned => format!(
@@ -151,13 +228,5 @@ fn block(
             last.build, function.build
         ),
     };
-    let message = format!(
-        "call `{call}` {}. {cause}. To run the current code from that call, use `standfast rewind \
-         {task}/{call}`",
-        last.problem
-    );
-    let hold = Hold::new(HoldReason::ReplayMismatch, message, given.now);
-    let refuses_keep = function.is_pinned || (last.is_open_call && function.open.contains(call));
-    let hold = Hold { refuses_keep, call: Some(call.clone()), ..hold };
-    Ok(Change::StepHeld { step, hold }.into())
+    format!("call `{call}` {}. {cause}.{REWIND_HINT}`standfast rewind {task}/{call}`", last.problem)
 }

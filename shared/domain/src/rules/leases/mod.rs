@@ -2,16 +2,17 @@
 //!
 //! Steps of a child task are also subject to the leases of its ancestors.
 
+pub mod headroom;
 pub(crate) mod restricted;
+pub(crate) mod shares;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::stop;
 use super::stop::pause;
-use crate::amounts::{ATTEMPTS, Amounts, ONE, SECONDS};
+use crate::amounts::{Amounts, ONE, SECONDS};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{Meter, StepId, TaskId};
-use crate::plan::{ChildrenPlan, Join};
 use crate::rules::attempts::running;
 use crate::rules::decision::{Decision, DecisionContext};
 use crate::state::ceiling::Ceiling;
@@ -154,7 +155,7 @@ pub(super) fn exhausted(
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let Shortfall { budget, task, step, excess, is_running } = shortfall;
-    if view.header()?.lineage().budgets.contains(budget) {
+    if view.header()?.lineage().other_budgets().any(|it| it == budget) {
         return exhausted_elsewhere(view, shortfall, given);
     }
     if budget != view.task() {
@@ -177,7 +178,7 @@ pub(super) fn exhausted(
 }
 
 /// Holds a task that has used up the budget of a task that it does not report to, and which may
-/// have ended. A `grant` gives it a budget of its own.
+/// have ended. A `grant` gives it a budget of its own, or raises that of its conversation.
 fn exhausted_elsewhere(
     view: &View,
     shortfall: &Shortfall,
@@ -188,8 +189,17 @@ fn exhausted_elsewhere(
         return Ok(Decision::unchanged());
     }
     let Shortfall { budget, step, excess, .. } = shortfall;
-    let what = format!("step `{step}` has used up the budget that it shares with task {budget}");
-    Ok(at_limit(view, excess, excess.message(&what), given)?.into())
+    let of_conversation = view.header()?.lineage().conversation_budget.as_ref() == Some(budget);
+    let what = match of_conversation {
+        true => format!("step `{step}` has used up the budget of its conversation"),
+        false => format!("step `{step}` has used up the budget that it shares with task {budget}"),
+    };
+    let mut changes = at_limit(view, excess, excess.message(&what), given)?;
+    if let [Change::TaskHeld { hold: Hold { limit: Some(limit), .. } }] = changes.as_mut_slice() {
+        limit.of_conversation = of_conversation;
+        limit.asked_by = (of_conversation && shortfall.is_running).then(|| step.clone());
+    }
+    Ok(changes.into())
 }
 
 /// Returns the leases whose limits a step draws on, that of its own task first.
@@ -318,6 +328,7 @@ fn at_limit(
         needed: excess.needed,
         asked_by: None,
         asked_in: None,
+        of_conversation: false,
     };
     let hold = Hold { limit: Some(limit), ..Hold::new(HoldReason::Limit, message, given.now) };
     Ok(match excess.limit.then.unwrap_or_default() {
@@ -372,6 +383,16 @@ pub(super) fn grant(
     let mut terms = view.lease()?.map(|lease| lease.terms.clone()).unwrap_or_default();
     let above = view.ancestor_leases()?;
     match (&hold.limit, step) {
+        (Some(held), _) if held.of_conversation => {
+            let budget =
+                view.shared_budgets()?.pop().and_then(|(_, it)| it.terms.limits.get(&held.meter));
+            let limit = budget.copied().unwrap_or_default().granted(held.needed);
+            return Ok(LineageChange::ConversationBudgetRaised {
+                meter: held.meter.clone(),
+                limit,
+            }
+            .into());
+        }
         (Some(held), _) => {
             let limit = terms.limits.get(&held.meter).copied().unwrap_or_default();
             terms.limits.insert(held.meter.clone(), limit.granted(held.needed));
@@ -517,72 +538,6 @@ fn merged(current: &Lease, wanted: &Lease, now: Time) -> Lease {
         data: wanted.data.clone().or_else(|| current.data.clone()),
         standing: wanted.standing.clone().or_else(|| current.standing.clone()),
     }
-}
-
-/// Records that detached tasks are about to draw on the task's limits.
-pub(super) fn share_with_detached(
-    view: &View,
-    plan: &ChildrenPlan,
-) -> Result<Option<Change>, DecideError> {
-    let is_new = plan.join == Join::None
-        && !view.header()?.lineage().shares_budget
-        && view.lease()?.is_some_and(LeaseState::has_budget);
-    Ok(is_new.then(|| LineageChange::BudgetShared.into()))
-}
-
-/// Sets aside a fixed share of the limits for each child task that detaches when its parent ends.
-/// Other tasks draw on the parent's budget directly, and get no share.
-pub(super) fn share(
-    view: &View,
-    definition: &Definition,
-    plan: &ChildrenPlan,
-    count: u32,
-    given: &DecisionContext,
-) -> Result<Result<Amounts, Decision>, DecideError> {
-    if !plan.may_outlive_parent() || plan.join == Join::None {
-        return Ok(Ok(Amounts::default()));
-    }
-    let (mut share, tasks) = (BTreeMap::new(), u64::from(count.max(1)));
-    for (budget, lease) in leases_of_step(view, definition)? {
-        for (meter, limit) in lease.terms.limits.iter().filter(|it| is_shared(it.0.as_str())) {
-            let Some((left, excess)) = lease.left(meter, limit) else { continue };
-            let unit = if meter.as_str() == ATTEMPTS { ONE } else { 1 };
-            let most = left / tasks / unit * unit;
-            let wanted = plan.plan.lease.limits.get(meter).and_then(|limit| limit.limit);
-            if budget == view.task() && wanted.map_or(most == 0, |wanted| wanted > most) {
-                let needed = excess.needed + wanted.unwrap_or(0).max(ONE).saturating_mul(tasks);
-                let excess = Excess { needed, ..excess };
-                return Ok(Err(step_at_limit(view, &excess, &definition.plan.id, given)?.into()));
-            }
-            let each = share.entry(meter.clone()).or_insert(wanted.unwrap_or(most));
-            *each = most.min(*each);
-        }
-    }
-    Ok(Ok(share.into_iter().collect()))
-}
-
-/// Returns the lease of a step's child tasks, and their `ParentLink::leases_from`.
-pub fn child_lease(
-    parent: &View,
-    plan: &ChildrenPlan,
-    share: &Amounts,
-) -> Result<(Lease, Option<u32>), DecideError> {
-    let share = (!share.is_empty()).then_some(share);
-    let above = parent.leases()?;
-    let planned = parent.meta()?.ceiling.cap(plan.plan.lease.clone());
-    let mut lease = above.iter().fold(planned, |own, it| own.within(&it.1.terms, share));
-    if plan.join == Join::None {
-        let ends = above.iter().filter_map(|(_, lease)| lease.terms.ends_at);
-        lease.ends_at = ends.chain(lease.ends_at).min();
-        return Ok((lease, None));
-    }
-    let first = match &parent.meta()?.parent {
-        Some(link) if parent.header()?.is_child => {
-            link.leases_from.or(u32::try_from(link.ancestors.len()).ok())
-        }
-        _ => Some(0),
-    };
-    Ok((lease, first.filter(|_| share.is_none())))
 }
 
 /// Limits a task that leaves a shared budget to the amounts it has already drawn.

@@ -22,9 +22,10 @@ use crate::time::Time;
 pub use self::continuation::awaited_generation;
 pub use self::replacement::{
     ChildRestart, cancelled_again, carried_back, child_restart, collect_cancellations,
-    collect_effects, describe_cancellation, outlives_replacement, replaced_tasks, sources_of_calls,
+    collect_effects, count_collected_effects, describe_cancellation, outlives_replacement,
+    replaced_tasks, sources_of_calls,
 };
-pub use self::successor::{Successor, child_lineage, successor};
+pub use self::successor::{Successor, after_turn, child_lineage, successor};
 pub(crate) use crate::rules::effects::manual::covered_parent_steps;
 
 /// A command that links a task to the other tasks of its job.
@@ -38,6 +39,9 @@ pub enum LineageCommand {
     FinishCollection,
     /// A rewind of this other task, in this round, has replaced the task.
     Supersede(TaskId, u32),
+    /// Skip the cleanup of a turn that had finished, and is cancelled before its rewind takes
+    /// effect. It has nothing to release, and would run beside another turn.
+    AbandonTurn,
     /// Undo the effects of an earlier generation.
     UndoGeneration,
     /// This generation is undone. It leads to these others, the next one last.
@@ -82,6 +86,10 @@ pub(crate) fn decide(view: &View, command: &LineageCommand) -> Result<Decision, 
             .superseded
             .is_none()
             .then(|| LineageChange::Superseded { by: by.clone(), round: *round }),
+        LineageCommand::AbandonTurn => (lineage.is_collecting
+            && matches!(header.phase, Phase::Closing { .. })
+            && !header.needs_cleanup.is_empty())
+        .then_some(LineageChange::TurnAbandoned),
         LineageCommand::UndoGeneration => return continuation::undo_generation(view),
         LineageCommand::GenerationUndone(task, further) => {
             let mut pending = lineage.chain.as_ref().map(Chain::pending).unwrap_or_default();

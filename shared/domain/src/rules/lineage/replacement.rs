@@ -71,9 +71,22 @@ pub fn collect_effects(
     Ok(entries)
 }
 
+/// Counts the confirmed effects that a task has collected from others, and no step has taken.
+pub fn count_collected_effects(view: &View) -> Result<u32, DecideError> {
+    let effects = view.outstanding_effects(|it| it.sender.is_some() && it.receipt.is_some())?;
+    Ok(effects.iter().filter(|it| it.ledger.is_none()).count() as u32)
+}
+
 /// Returns what the last replaced generation has spent and received since `rewound` continued.
 pub fn carried_back(last: &View, rewound: &View) -> Result<(CarriedState, Records), DecideError> {
     let mut spent = last.lease()?.map(|lease| lease.all_spent()).unwrap_or_default();
+    // Detached tasks are charged to the generation that first shared its budget.
+    let (before, after) = (&rewound.header()?.lineage().budgets, &last.header()?.lineage().budgets);
+    for (owner, lease) in last.shared_budgets()? {
+        if after.contains(owner) && !before.contains(owner) {
+            spent.raise_to(&lease.all_spent());
+        }
+    }
     spent.subtract(&rewound.lease()?.map(|lease| lease.all_spent()).unwrap_or_default());
     let costs = (last.header()?.chain_cost_usd_micros(), rewound.header()?.chain_cost_usd_micros());
     let (own, later) = (rewound.signals()?, last.signals()?);

@@ -16,6 +16,7 @@ use crate::state::record::{
     CarriedState, Chain, ContinuationStage, ContinueOptions, Definition, KeptSignal, Key, Lineage,
     Payload, Record, Restart, Signals, StepStatus, TaskState,
 };
+use crate::state::record::{Header, WorkspaceHead};
 use crate::state::view::View;
 
 /// Records to store with a change.
@@ -63,6 +64,7 @@ pub fn successor(
             ..chain.clone()
         }),
         budgets: header.lineage().budgets.clone(),
+        conversation_budget: header.lineage().conversation_budget.clone(),
         starters: header.lineage().starters.clone(),
         ledgers: open_ledgers(view)?,
         finishes_work: header.lineage().finishes_work,
@@ -82,10 +84,7 @@ pub fn successor(
     let (signals, payloads) = unread_signals(view, call, &options)?;
     let mut inherited = Inheritance::of_lineage(lineage, payloads);
     inherited.carried = Some(Box::new(CarriedState { signals, ..carried(view)? }));
-    inherited.workspace = header.workspace.clone().map(|mut head| {
-        head.has_earlier_changes |= !std::mem::take(&mut head.changed_by).is_empty();
-        head
-    });
+    inherited.workspace = carried_workspace(header);
     let submission = Submission {
         plan: plan(view, call, children, &options)?,
         sha256: crate::canonical::digest_hex(&serde_json::json!(children.plan)),
@@ -104,6 +103,21 @@ pub fn successor(
         prewritten: false,
     };
     Ok(Some(Successor { task: continuation.task.clone(), submission, is_pinned }))
+}
+
+fn carried_workspace(header: &Header) -> Option<Box<WorkspaceHead>> {
+    header.workspace.clone().map(|mut head| {
+        head.has_earlier_changes |= !std::mem::take(&mut head.changed_by).is_empty();
+        head
+    })
+}
+
+/// Returns what a turn inherits from the previous one: its workspace and its outstanding effects.
+pub fn after_turn(previous: &View, lineage: Lineage) -> Result<Inheritance, DecideError> {
+    let lineage = Lineage { ledgers: open_ledgers(previous)?, ..lineage };
+    let mut inherited = Inheritance::of_lineage(lineage, Vec::new());
+    inherited.workspace = carried_workspace(previous.header()?);
+    Ok(inherited)
 }
 
 /// Returns true if a task draws on the budget of an earlier generation, which covers its own.
@@ -155,7 +169,12 @@ fn plan(
         artifacts: meta.artifacts.clone()
     );
     let priority = if is_set("priority") { called.flow.priority } else { meta.flow.priority };
-    plan.flow = TaskFlow { priority, ..meta.flow.inherited() };
+    plan.flow = TaskFlow {
+        priority,
+        key: meta.flow.task_key().cloned(),
+        key_scope: meta.flow.key_scope.clone(),
+        ..meta.flow.inherited()
+    };
     plan.approve.extend(&meta.approve);
     let terms = view.lease()?.map(|lease| lease.terms.clone()).unwrap_or_default();
     plan.lease = if is_set("lease") { narrowed(&called.lease, terms) } else { terms };
@@ -274,6 +293,7 @@ pub fn child_lineage(parent: &View, step: &StepId) -> Result<Option<Lineage>, De
     let own = header.lineage();
     let mut lineage = Lineage {
         budgets: own.budgets.clone(),
+        conversation_budget: own.conversation_budget.clone(),
         starters: own.starters.clone(),
         ledgers: own.ledgers.clone(),
         restart: own.restart.as_ref().map(|it| Restart { step: None, at: it.at }),

@@ -176,7 +176,8 @@ impl TaskRole {
 }
 
 /// The groups that a principal belongs to.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Groups {
     /// Every group. Used for the local user of embedded mode.
     All,

@@ -8,6 +8,7 @@ use crate::queries::rewind_plan::{RewoundTasks, TasksChoice};
 use crate::rules::effects::superseded::has_tasks_in_source;
 use crate::rules::functions::build_rule::is_mismatched;
 use crate::state::event::{Change, LineageChange};
+use crate::state::record::{Key, Turn};
 use crate::state::record::{Phase, Restart, StepState};
 use crate::state::superseded::{ParentStep, ReplacedTasks};
 use crate::state::view::View;
@@ -63,6 +64,19 @@ pub(super) fn changes(
         let why = "its continuation does not depend on this step; rewind to an earlier call";
         return Err(CommandRejection::RewindRefused(why.to_owned()).into());
     }
+    if let Some(turn) = header.turn() {
+        changes.push(rewind_turn(view, turn, target, scope)?);
+        // The mailbox stands for the later turns, which only it can list.
+        let parent = ParentStep::new(view.task(), &view.names(&Key::Order(0))?[0]);
+        let (round, successor) = (header.round + 1, Some(turn.mailbox.clone()));
+        tasks.push(ReplacedTasks {
+            parent,
+            round,
+            is_stopped: true,
+            is_collected: true,
+            successor,
+        });
+    }
     changes.extend((!tasks.is_empty()).then_some(LineageChange::TasksReplaced { tasks }));
     let step = match target {
         RewindTarget::Failed | RewindTarget::Steps(_) => None,
@@ -87,4 +101,21 @@ pub(super) fn changes(
 /// Returns true for a function that another build could not replay. That build may run it next.
 fn is_waiting_for_build(state: &StepState) -> bool {
     state.function.as_ref().is_some_and(|it| !it.incompatible.is_empty())
+}
+
+fn rewind_turn(
+    view: &View,
+    turn: &Turn,
+    target: &RewindTarget,
+    scope: &RewindScope,
+) -> Result<LineageChange, DecideError> {
+    if let RewindTarget::Output(step, _) = target
+        && view.definition(step)?.turn_call().is_some()
+    {
+        let why = format!("`{step}` belongs to the conversation; correct the message or a step");
+        return Err(CommandRejection::RewindRefused(why).into());
+    }
+    let calls = turn.calls.iter().map(|(step, _)| step);
+    let withdrawn = calls.filter(|it| it.is_cleanup() || scope.added.withdrawn.contains(it));
+    Ok(LineageChange::TurnRewound { withdrawn: withdrawn.cloned().collect() })
 }

@@ -79,6 +79,9 @@ pub struct RewindRequest {
     pub reason: Option<String>,
     /// Rewind only if a failed step matches this filter. Used for bulk rewinds.
     pub if_failed: Option<FailureFilter>,
+    /// The number of confirmed effects in each later turn of the task's conversation. The digest
+    /// covers them.
+    pub later_turns: Vec<u32>,
 }
 
 pub(super) fn decide(
@@ -268,6 +271,7 @@ fn plan(
     }
     if let Value::Array(known) = &mut known {
         known.extend(scope.journals.starts.iter().map(|call| json!(call)));
+        known.extend(wanted.later_turns.iter().map(|effects| json!(effects)));
     }
     let digest = digest_hex(&known);
     let withdrawn = scope.added.withdrawn.clone();

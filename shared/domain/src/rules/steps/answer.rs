@@ -108,7 +108,8 @@ fn apply(
         }
         (step, Answer::Grant) => {
             changes.push(leases::grant(view, step, &hold, given)?);
-            changes.extend(leases::leave_other_budgets(view)?.filter(|_| hold.limit.is_some()));
+            let gets_own_budget = hold.limit.as_ref().is_some_and(|it| !it.of_conversation);
+            changes.extend(leases::leave_other_budgets(view)?.filter(|_| gets_own_budget));
             match step {
                 Some(step) => changes.extend(retry(view, step, given)?),
                 None => changes.push(released(hold)),
@@ -276,8 +277,9 @@ fn fail_if_undone(
     hold: &Hold,
     given: &DecisionContext,
 ) -> Result<Option<Decision>, DecideError> {
-    let Some(key) = hold.repeats.as_ref().map(|it| &it.key) else { return Ok(None) };
-    if !view.undone_keys([key])?.contains(key) {
+    let Some(earlier) = &hold.repeats else { return Ok(None) };
+    let key = &earlier.key;
+    if !view.undone_entries([&**earlier])?.contains(key) {
         return Ok(None);
     }
     let why = format!("effect `{key}` cannot be kept, because it has since been undone");

@@ -1,9 +1,11 @@
 //! Delivers a signal to a waiting step, or buffers it so that an early signal is not lost.
 
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::Principal;
+use crate::ids::StepId;
 use crate::plan::ApprovalRequestPlan;
 use crate::rules::approvals::audience;
 use crate::rules::approvals::audience::{is_approver, matches_actor};
@@ -13,10 +15,12 @@ use crate::rules::steps::transitions;
 use crate::state::event::{Change, ReceivedSignal, TakenSignal};
 use crate::state::hold::{Hold, SignalName};
 use crate::state::outcome::Payload;
+use crate::state::record::MessageRef;
 use crate::state::record::{
     Definition, KeptSignal, Key, Meta, Phase, Record, SIGNALS_KEPT_MAX, StepState, StepStatus,
 };
 use crate::state::view::View;
+use crate::time::Time;
 
 /// A signal and its sender's permissions.
 #[derive(Clone, Debug, PartialEq)]
@@ -97,6 +101,7 @@ pub(crate) fn receive(
             payload_sha256: digest(&Payload::Inline(sent.payload.clone())),
             kept,
             step,
+            message: None,
         })
     };
     let waits = signals.waits.iter().filter(|(wanted, _)| *wanted == sent.signal);
@@ -142,6 +147,55 @@ pub(crate) fn receive(
         changes: vec![received(Some(Box::new(kept)), None)],
         payloads: vec![(Key::Signal(number), payload)],
     })
+}
+
+/// One wait of a step. Once it has ended, no later one is equal to it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Wait {
+    pub since: Time,
+    pub step: StepId,
+    pub round: u32,
+}
+
+/// A message that its mailbox has assigned to a wait, after checking its sender.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MessageDelivery {
+    pub message: MessageRef,
+    pub signal: SignalName,
+    pub payload: Value,
+    pub wait: Wait,
+}
+
+/// Completes the wait. Idempotent. A rejection is final, so the mailbox can assign the message
+/// again.
+pub(crate) fn deliver(view: &View, sent: &MessageDelivery) -> Result<Decision, DecideError> {
+    let MessageDelivery { message, wait, .. } = sent;
+    view.require_steps([&wait.step])?;
+    let (header, state) = (view.header()?, view.step(&wait.step)?);
+    // A rewind resets the step, but not the task's recent IDs.
+    let id = format!("{}/{}/{}", message.mailbox, message.number, message.sent_at.0);
+    if state.message.as_deref() == Some(message) || view.signals()?.ids.contains(&id) {
+        return Ok(Decision::unchanged());
+    }
+    let is_waiting = matches!(&state.status, StepStatus::Held { hold }
+        if hold.signal.is_some() && (hold.since, state.round) == (wait.since, wait.round));
+    if header.phase != Phase::Main || !is_waiting {
+        return Err(CommandRejection::SignalRefused("the wait has ended".to_owned()).into());
+    }
+    let (output, SignalName { name, key }) =
+        (Payload::Inline(sent.payload.clone()), sent.signal.clone());
+    let received = ReceivedSignal {
+        name,
+        key,
+        id: Some(id),
+        payload_sha256: digest(&output),
+        kept: None,
+        step: Some(wait.step.clone()),
+        message: Some(Box::new(message.clone())),
+    };
+    let mut decision = transitions::succeeded(view.definition(&wait.step)?, &state, output);
+    decision.changes.insert(0, Change::SignalReceived(received));
+    Ok(decision)
 }
 
 fn only_from(hold: &Hold) -> String {

@@ -40,10 +40,14 @@ pub enum TimerKind {
     Start,
     /// A task that has not started expires.
     Expiry,
+    /// Check the mailboxes that concern a task, in case the process that changed it has not.
+    MailCheck,
+    /// Continue the work of a mailbox, whose ID stands in place of a task's.
+    Mailbox,
 }
 
 impl TimerKind {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::Retry,
         Self::Hold,
         Self::Remind,
@@ -55,6 +59,8 @@ impl TimerKind {
         Self::Creation,
         Self::Start,
         Self::Expiry,
+        Self::MailCheck,
+        Self::Mailbox,
     ];
 
     /// Returns the name that is stored in index entries.
@@ -71,6 +77,8 @@ impl TimerKind {
             Self::Creation => "birth",
             Self::Start => "start",
             Self::Expiry => "expiry",
+            Self::MailCheck => "mail",
+            Self::Mailbox => "mailbox",
         }
     }
 }
@@ -156,7 +164,9 @@ fn fire_step(
             | TimerKind::Remove
             | TimerKind::Creation
             | TimerKind::Start
-            | TimerKind::Expiry,
+            | TimerKind::Expiry
+            | TimerKind::MailCheck
+            | TimerKind::Mailbox,
             _,
         ) => Ok(Decision::unchanged()),
     }

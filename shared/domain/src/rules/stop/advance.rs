@@ -42,7 +42,10 @@ fn close(
     ending: TaskOutcome,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    if claimed.len() > CLAIMS_COVERED_MAX || view.header()?.children_open > 0 {
+    let header = view.header()?;
+    // The next turn inherits this one's ledger, which must therefore be complete.
+    let is_collecting = header.turn().is_some() && header.lineage().is_collecting;
+    if claimed.len() > CLAIMS_COVERED_MAX || header.children_open > 0 || is_collecting {
         return Ok(Decision::unchanged());
     }
     view.require(claimed.iter().map(|step| Key::Claim(step.clone())))?;

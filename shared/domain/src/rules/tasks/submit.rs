@@ -59,6 +59,13 @@ pub struct Submission {
     pub prewritten: bool,
 }
 
+impl Submission {
+    /// Returns the principal within whose keys its idempotency and singleton keys are unique.
+    pub fn key_owner(&self) -> &Principal {
+        self.plan.flow.key_owner(&self.submitted_by)
+    }
+}
+
 /// Returns true for the payloads that are never prewritten. List and outbox entries derive from
 /// them, and must not refer to a task that does not exist yet.
 pub fn is_written_at_creation(key: &Key) -> bool {

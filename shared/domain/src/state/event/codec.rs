@@ -4,6 +4,7 @@ use std::io::Write;
 
 use sha2::{Digest, Sha256};
 
+use super::LineageChange;
 use super::{Change, Event, JournalChange, TreeChange};
 use crate::canonical::base64url;
 use crate::commit::CommitId;
@@ -13,7 +14,8 @@ use crate::state::outcome::FailureClass;
 use crate::state::record::{
     AGENTS_FORMAT, APPROVALS_FORMAT, BUILDS_FORMAT, CHILDREN_FORMAT, CLEANUP_FORMAT, DecodeError,
     FIRST_FORMAT, FIRST_HASH, FLOW_FORMAT, FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT, GUARDS_FORMAT,
-    LEASE_FORMAT, LINEAGE_FORMAT, RESULTS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason,
+    LEASE_FORMAT, LINEAGE_FORMAT, MAILBOX_FORMAT, RESULTS_FORMAT, SUSPENDED_TIMERS_FORMAT,
+    SkipReason,
 };
 
 impl Change {
@@ -23,6 +25,22 @@ impl Change {
             Self::LeaseChanged(change) => change.terms.needs_agents_format(),
             Self::RepeatDecided(decided) => decided.remains.is_some(),
             Self::ChildrenEnded { ended, .. } => ended.iter().any(|run| run.is_steered),
+            _ => false,
+        }
+    }
+
+    fn needs_mailbox_format(&self) -> bool {
+        match self {
+            Self::TreeChanged(TreeChange::Lineage(change)) => match change {
+                LineageChange::Joined(lineage) => lineage.needs_mailbox_format(),
+                LineageChange::TurnStopDeferred { .. }
+                | LineageChange::TurnRewound { .. }
+                | LineageChange::TurnAbandoned
+                | LineageChange::ConversationBudgetRaised { .. } => true,
+                _ => false,
+            },
+            Self::SignalReceived(signal) => signal.message.is_some(),
+            Self::StepHeld { hold, .. } | Self::TaskHeld { hold } => hold.needs_mailbox_format(),
             _ => false,
         }
     }
@@ -61,6 +79,7 @@ impl Change {
                 | JournalChange::Offered { .. }
                 | JournalChange::Retried { .. },
             ) => BUILDS_FORMAT,
+            _ if self.needs_mailbox_format() => MAILBOX_FORMAT,
             Self::StepHeld { hold, .. } if hold.call.is_some() => BUILDS_FORMAT,
             Self::StepSucceeded { build, .. }
             | Self::AttemptFailed { build, .. }

@@ -45,6 +45,14 @@ pub enum LineageChange {
     CallRemoved { call: StepId },
     /// An earlier generation is undone.
     GenerationUndone { pending: Vec<TaskId> },
+    /// The turn stops once its code has received the message.
+    TurnStopDeferred { reason: String },
+    /// The turn runs again, without these calls to its conversation.
+    TurnRewound { withdrawn: Vec<StepId> },
+    /// The conversation has refused the rewind of this finished turn, so none of its code runs.
+    TurnAbandoned,
+    /// An operator has raised a limit of the conversation's budget.
+    ConversationBudgetRaised { meter: crate::ids::Meter, limit: crate::state::lease::Limit },
     /// Other tasks still need its records.
     RetentionExtended { until: Time },
     /// The child tasks of a step have read these versions of data sources, since these times.

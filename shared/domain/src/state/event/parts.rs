@@ -174,6 +174,9 @@ pub struct ReceivedSignal {
     /// The buffered signal, if no step was waiting for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<Box<KeptSignal>>,
+    /// Set if it came from a mailbox.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<Box<crate::state::record::MessageRef>>,
     /// The step that waited for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<StepId>,
@@ -253,6 +256,8 @@ pub struct ClaimRenewal {
     pub last_alive_at: Time,
     /// What the attempt has cost so far.
     pub cost: Option<Amounts>,
+    /// A reservation that fits its budgets, and is not charged if its worker is lost.
+    pub headroom: Amounts,
 }
 
 /// The outcome of an attempt that its worker no longer held.

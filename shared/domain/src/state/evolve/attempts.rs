@@ -73,7 +73,7 @@ pub(super) fn step_claimed(
 
 /// Extends a claim and records the progress and cost in its heartbeat.
 pub(super) fn claim_renewed(view: &mut View, renewal: &ClaimRenewal) -> Result<(), DecideError> {
-    let ClaimRenewal { step, expires_at, details, last_alive_at, cost } = renewal;
+    let ClaimRenewal { step, expires_at, details, last_alive_at, cost, headroom } = renewal;
     let Some(mut claim) = view.claim(step)?.cloned() else { return Ok(()) };
     claim.expires_at = *expires_at;
     claim.details = details.clone().or(claim.details);
@@ -83,6 +83,11 @@ pub(super) fn claim_renewed(view: &mut View, renewal: &ClaimRenewal) -> Result<(
         // Keep the highest cost: an amount reserved for a call may be spent even if a later
         // heartbeat reports less.
         claim.cost.get_or_insert_default().raise_to(cost);
+    }
+    if !headroom.is_empty() {
+        let was_over_limit = claim.is_over_limit;
+        lease::grow(view, step, &mut claim, headroom)?;
+        claim.is_over_limit = was_over_limit;
     }
     claim.is_over_limit |= lease::has_ended_above(view, step)?;
     view.put(Key::Claim(step.clone()), Some(Record::Claim(claim)))

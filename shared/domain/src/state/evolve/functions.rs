@@ -8,6 +8,7 @@ use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::Uses;
 use crate::state::event::JournalChange;
+use crate::state::record::TurnCall;
 use crate::state::record::{CallKind, FunctionState, JOURNAL_CHUNK, Key, Record, StepStatus};
 use crate::state::view::{FollowUp, View};
 use crate::time::Time;
@@ -44,7 +45,7 @@ pub(super) fn call_added(view: &mut View, step: &StepId) -> Result<(), DecideErr
 /// Lists a function in the header while an end of its task would have to run its cleanup.
 ///
 /// Without cleanup steps, that only reports the calls in its `finally` blocks, which is pointless
-/// once it has failed.
+/// once it has failed. The exception is a turn, whose cleanup saves the conversation's state.
 pub(super) fn update_needs_cleanup(view: &mut View, step: &StepId) -> Result<(), DecideError> {
     let (state, function) = (view.step(step)?, view.function(step)?);
     if function.cleanup.is_none() || step.is_cleanup() {
@@ -52,7 +53,7 @@ pub(super) fn update_needs_cleanup(view: &mut View, step: &StepId) -> Result<(),
     }
     let is_needed = match state.status {
         StepStatus::Succeeded { .. } => false,
-        _ => !state.is_settled() || function.has_cleanup_steps(),
+        _ => !state.is_settled() || function.has_cleanup_steps() || view.header()?.turn().is_some(),
     };
     view.edit_header(|header| match is_needed {
         true if header.needs_cleanup.contains(step) => {}
@@ -98,6 +99,11 @@ pub(super) fn call_settled(view: &mut View, step: &StepId, at: Time) -> Result<(
     let position = view.function(&function)?.length;
     view.edit_step(step, |state| state.position = Some(position))?;
     append(view, &function, step)?;
+    match view.definition(step)?.turn_call() {
+        Some(TurnCall::Messages { after, through }) if after == through => {}
+        Some(call) => view.edit_turn(|turn| turn.calls.push((step.clone(), call)))?,
+        None => {}
+    }
     let has_fired = view.definition(step)?.plan.uses == Uses::Timer
         && matches!(view.step(step)?.status, StepStatus::Succeeded { .. });
     view.edit_step(&function, |state| {

@@ -48,6 +48,22 @@ pub(super) fn changed(view: &mut View, change: &LineageChange) -> Result<(), Dec
         LineageChange::GenerationUndone { pending } => {
             edit_chain(view, |chain| chain.undone = Some(Undone { pending: pending.clone() }))
         }
+        LineageChange::TurnStopDeferred { reason } => {
+            view.edit_turn(|turn| turn.pending_stop = Some(reason.clone()))
+        }
+        LineageChange::TurnRewound { withdrawn } => view.edit_turn(|turn| {
+            turn.rewinds += 1;
+            turn.calls.retain(|(step, _)| !withdrawn.contains(step));
+        }),
+        LineageChange::TurnAbandoned => view.edit_header(|header| header.needs_cleanup.clear()),
+        LineageChange::ConversationBudgetRaised { meter, limit } => {
+            let Some(mailbox) = view.header()?.lineage().conversation_budget.clone() else {
+                return Ok(());
+            };
+            view.edit_ancestor_lease(&mailbox, |it| {
+                it.terms.limits.extend([(meter.clone(), *limit)])
+            })
+        }
         LineageChange::RetentionExtended { until } => {
             view.edit_header(|header| header.remove_at = Some(*until))
         }

@@ -44,11 +44,13 @@ pub(super) fn end_wait(view: &mut View, step: &StepId) -> Result<(), DecideError
 }
 
 fn received(view: &mut View, event: &Event) -> Result<(), DecideError> {
-    let Change::SignalReceived(ReceivedSignal { id, kept, step, .. }) = &event.change else {
+    let Change::SignalReceived(ReceivedSignal { id, kept, step, message, .. }) = &event.change
+    else {
         return Ok(());
     };
     if let Some(step) = step {
-        record_arrival(view, step, event.at)?;
+        record_arrival(view, step, message.as_ref().map_or(event.at, |it| it.sent_at))?;
+        view.edit_step(step, |state| state.message.clone_from(message))?;
     }
     edit(view, |signals| {
         if let Some(id) = id {

@@ -91,6 +91,9 @@ impl Record {
     /// Returns the lowest format version that can represent the record, so that older programs can
     /// read as much as possible.
     fn format(&self) -> u32 {
+        if self.needs_mailbox_format() {
+            return super::MAILBOX_FORMAT;
+        }
         if self.needs_builds_format() {
             return super::BUILDS_FORMAT;
         }
@@ -362,6 +365,7 @@ impl Record {
             | Key::Check(..)
             | Key::ModifiedInput(..)
             | Key::Input(_)
+            | Key::State(_)
             | Key::Description(..) => serde_json::from_slice(json).map(Self::Value),
             Key::Output(..)
             | Key::Result(_)

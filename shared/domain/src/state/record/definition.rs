@@ -310,6 +310,10 @@ impl Definition {
         gate.cancels(self.step_group()) && !(gate.closed && self.is_cleanup_call())
     }
 
+    pub fn turn_call(&self) -> Option<super::TurnCall> {
+        self.call.as_ref()?.turn
+    }
+
     /// Returns the step whose dependents wait for this added step. Ancestors without dependents
     /// are bypassed, like tail calls, so the end of a loop does not update each of its turns.
     pub fn waiter(&self) -> Option<&StepId> {

@@ -193,6 +193,9 @@ pub struct Call {
     /// The options of a [`CallKind::Continue`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub continuation: Option<Box<super::ContinueOptions>>,
+    /// What a [`CallKind::Value`] does in a conversation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub turn: Option<super::TurnCall>,
 }
 
 /// Arguments without the parts that an earlier call already has.
@@ -202,6 +205,9 @@ pub struct Delta {
     pub base: StepId,
     /// By JSON Pointer, the number of leading items or bytes to take from it; `None` for all.
     pub shared: BTreeMap<String, Option<usize>>,
+    /// The parts to take from a conversation's state, if the earlier call has returned that.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub copies: Vec<crate::patch::SharedPart>,
     /// The rest of the arguments.
     pub args: Value,
     /// The call's fingerprint, so that the digest of a delta identifies the whole arguments.

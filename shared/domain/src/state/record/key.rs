@@ -87,6 +87,8 @@ pub enum Key {
     Matched(u32),
     /// A record of another task of the same job. It is read again for each command.
     Foreign(TaskId, Box<Self>),
+    /// A patch of a conversation's state. It is a record of the mailbox, which turns only read.
+    State(u64),
     /// The definitions that were replaced in one round.
     Revision(u32),
     /// The tasks that were forked from this one.
@@ -146,6 +148,7 @@ impl Key {
             | Self::Result(_)
             | Self::Failure(_)
             | Self::Input(_)
+            | Self::State(_)
             | Self::Check(..)
             | Self::Request(..)
             | Self::Receipt(..)
@@ -273,6 +276,7 @@ impl Key {
             Self::Matched(shard) => format!("matched/{shard}"),
             Self::Foreign(_, key) => key.field(),
             Self::Revision(round) => format!("revision/{round}"),
+            Self::State(number) => format!("state/{number}"),
             Self::Forks => "forks".to_owned(),
             Self::Signals => "signals".to_owned(),
             Self::Signal(number) => format!("signal/{number}"),

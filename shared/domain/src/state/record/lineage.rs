@@ -58,6 +58,19 @@ pub struct Lineage {
     /// A rewound call that the code no longer made. Any new effect may be its renamed version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub removed_call: Option<StepId>,
+    /// Its place in a conversation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub turn: Option<Box<super::Turn>>,
+    /// The mailbox of the conversation whose budget it draws on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversation_budget: Option<TaskId>,
+}
+
+impl Lineage {
+    /// Returns the owners of the budgets that it shares, other than its ancestors, nearest first.
+    pub fn other_budgets(&self) -> impl Iterator<Item = &TaskId> + Clone {
+        self.budgets.iter().rev().chain(&self.conversation_budget)
+    }
 }
 
 /// A task's position in a chain of continuations, and the totals of the earlier generations.
@@ -202,6 +215,8 @@ static ALONE: Lineage = Lineage {
     restart: None,
     kept_at: None,
     removed_call: None,
+    turn: None,
+    conversation_budget: None,
 };
 
 impl Header {

@@ -300,6 +300,9 @@ pub struct StepState {
     /// For a call that received a signal, when the signal arrived. Not recorded for version 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal_at: Option<Time>,
+    /// The message that it has received from a mailbox.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<Box<super::MessageRef>>,
     /// For a call, whether an operator kept it although the code has changed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_kept: bool,
@@ -363,6 +366,7 @@ impl StepState {
             function: None,
             position: None,
             signal_at: None,
+            message: None,
             is_kept: false,
             has_changed: false,
             flow: None,

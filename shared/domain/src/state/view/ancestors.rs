@@ -50,11 +50,12 @@ impl View {
     }
 
     /// Returns the leases of other tasks whose limits this task draws on: those of its ancestors,
-    /// and of the tasks that it was detached from.
+    /// of the tasks that it was detached from, and of its conversation.
     pub fn shared_budgets(&self) -> Result<Vec<(&TaskId, &LeaseState)>, DecideError> {
-        let (mut found, others) = (self.ancestor_leases()?, &self.header()?.lineage().budgets);
-        self.require(others.iter().cloned().map(Key::AncestorLease))?;
-        for task in others.iter().rev() {
+        let (mut found, others) =
+            (self.ancestor_leases()?, self.header()?.lineage().other_budgets());
+        self.require(others.clone().cloned().map(Key::AncestorLease))?;
+        for task in others {
             if let Some(Record::Lease(lease)) = self.get(&Key::AncestorLease(task.clone()))? {
                 found.push((task, &**lease));
             }
@@ -103,7 +104,7 @@ impl View {
         let keys = |it: &TaskId| [Key::AncestorGate(it.clone()), Key::AncestorLease(it.clone())];
         let ancestors = link.into_iter().flat_map(|link| &link.ancestors);
         let header = self.knows(&Key::Header).then(|| self.header().ok()).flatten();
-        let others = header.into_iter().flat_map(|header| &header.lineage().budgets);
+        let others = header.into_iter().flat_map(|header| header.lineage().other_budgets());
         let others = others.cloned().map(Key::AncestorLease);
         ancestors.flat_map(keys).chain(others).filter(|key| self.knows(key)).collect()
     }

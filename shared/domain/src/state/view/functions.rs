@@ -10,7 +10,9 @@ use serde_json::Value;
 use super::View;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
+use crate::patch::Patch;
 use crate::plan::EffectClass;
+use crate::state::record::TurnCall;
 use crate::state::record::{Definition, Delta, FunctionState, JOURNAL_CHUNK, Key, Record};
 
 impl View {
@@ -91,7 +93,11 @@ impl View {
                 deltas.push(delta);
             }
         }
-        deltas.into_iter().rev().try_fold(base.plan.with.clone(), apply)
+        let whole = match base.turn_call() {
+            Some(TurnCall::State) => self.turn_state()?.unwrap_or_default(),
+            _ => base.plan.with.clone(),
+        };
+        deltas.into_iter().rev().try_fold(whole, apply)
     }
 }
 
@@ -124,5 +130,6 @@ fn apply(mut base: Value, mut delta: Delta) -> Result<Value, DecideError> {
             }
         }
     }
-    Ok(delta.args)
+    let patch = Patch { value: delta.args, copies: delta.copies };
+    patch.apply(base).map_err(|why| CommandRejection::InvalidCall(why).into())
 }

@@ -90,6 +90,7 @@ fn slot_position(key: &Key) -> SlotPosition<'_> {
         | Key::Result(_)
         | Key::ResultQueues
         | Key::Input(_)
+        | Key::State(_)
         | Key::Artifacts(_)
         | Key::Failure(_)
         | Key::Log(..)

@@ -7,6 +7,7 @@ use super::superseded::key_in;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::state::record::{Definition, EffectClass, Key, Record, StepStatus, StopMode, sender_of};
+use crate::state::superseded::SupersededEffect;
 
 /// Returns true if a cancellation with `undo` lets a running attempt of this step finish. An
 /// interrupted one would leave no receipt, without which its effect cannot be undone.
@@ -22,15 +23,29 @@ impl View {
             && finishes_before_undo(self.definition(step)?))
     }
 
-    /// Returns a set that contains those of some idempotency keys whose effects were undone. Only
-    /// the task that sent an effect records its undo, whichever tasks have the receipt.
+    /// Like [`Self::undone_keys`], for entries of the ledger.
+    pub(crate) fn undone_entries<'e>(
+        &self,
+        entries: impl IntoIterator<Item = &'e SupersededEffect>,
+    ) -> Result<BTreeSet<String>, DecideError> {
+        self.undone_keys(entries.into_iter().map(|it| {
+            (&it.key, it.sender.as_ref().map(|sender| &sender.task).or(it.ledger.as_ref()))
+        }))
+    }
+
+    /// Returns a set that contains those of some idempotency keys whose effects were undone. Each
+    /// comes with the task that passed it on, if any.
+    ///
+    /// The task that sent an effect records its undo, whichever tasks have the receipt. For an
+    /// orphaned effect, that is the task that confirmed it and not the one that its key names.
     pub(crate) fn undone_keys<'k>(
         &self,
-        keys: impl IntoIterator<Item = &'k String>,
+        keys: impl IntoIterator<Item = (&'k String, Option<&'k TaskId>)>,
     ) -> Result<BTreeSet<String>, DecideError> {
-        let senders = keys.into_iter().filter_map(|key| sender_of(key));
-        // This task may have confirmed an orphaned effect, whose key names another.
-        let tasks = senders.flat_map(|(task, _)| [task, self.task().clone()]);
+        let tasks = keys.into_iter().flat_map(|(key, source)| {
+            let named = sender_of(key).map(|(task, _)| task);
+            named.into_iter().chain(source.cloned()).chain([self.task().clone()])
+        });
         let tasks: BTreeSet<TaskId> = tasks.collect();
         self.require(tasks.iter().map(|task| self.key_of(task, Key::Header)))?;
         let mut confirmations = Vec::new();

@@ -384,6 +384,7 @@ pub fn claim_command(step: &str, worker: &str) -> Command {
         worker: WorkerId::new(worker).expect("a name"),
         length: Span::from_secs(30),
         handlers: None,
+        connected: None,
         request: None,
         permit: None,
     }

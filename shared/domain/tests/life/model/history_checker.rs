@@ -317,6 +317,8 @@ impl HistoryChecker {
             return; // a rewound task that had ended still lacks some entries
         }
         let starts = !matches!(header.phase, Phase::Closing { .. } | Phase::Ended { .. });
+        // The engine removes these once it has checked the mailboxes.
+        store.indexes.retain(|(index, member)| index != "timers" || !member.ends_with("|mail"));
         let extra: Vec<_> = store.indexes.difference(&wanted).collect();
         assert!(extra.is_empty(), "orphaned entries: {extra:?}\nafter {:#?}", self.history);
         let missing = wanted.difference(&store.indexes).filter(|entry @ (index, member)| {

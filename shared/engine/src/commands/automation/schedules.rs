@@ -8,16 +8,16 @@ use serde_json::{Value, json};
 use standfast_domain::commit::{CommitId, IndexChange, IndexScope, Scope};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::plan::automation::read_schedule;
+use standfast_domain::plan::flow::KeyScope;
 use standfast_domain::rules::Submission;
-use standfast_domain::rules::permissions::Identity;
+use standfast_domain::rules::permissions::{Identity, Permission};
 use standfast_domain::schedule::{Calendar, Creator, RunOutcome, Schedule};
 use standfast_domain::state::index::{SEPARATOR, time_key};
-use standfast_domain::state::record::FLOW_FORMAT;
+use standfast_domain::state::record::{FLOW_FORMAT, MAILBOX_FORMAT};
 use standfast_domain::time::{Span, Time};
-use standfast_expressions::EvaluationContext;
 
-use super::{Automation, evaluate_input, require_name, require_valid};
-use crate::commands::submission::flow::check_template;
+use super::templates::{SCHEDULE, evaluate_input, run_body};
+use super::{Automation, require_name, require_valid};
 use crate::ports::crash;
 use crate::ports::{BATCH_MAX, IndexRange};
 use crate::runtime::versioned;
@@ -50,12 +50,13 @@ impl Automation<'_> {
         let now = self.engine.now().await?;
         let (spec, calendar) = read_schedule(definition, now).map_err(RequestError::Invalid)?;
         let mut errors = Vec::new();
-        let readable = "`schedule.time` and `schedule.name`";
-        check_template(&json!(spec.target.input), "/input", "schedule", readable, &mut errors);
+        SCHEDULE.check_target(&spec.target, &mut errors);
         require_valid(errors)?;
         retry_on_conflict(|| async {
             let stored = self.read_schedule(name).await?;
             match &stored.0 {
+                Some(other)
+                    if caller.has_permission(Permission::Work) && other.is_adopted_by(&spec) => {}
                 Some(other) if !may_manage(caller, other) => {
                     let message = format!("schedule `{name}` belongs to another principal");
                     return Err(RequestError::NotApplicable(message));
@@ -163,16 +164,25 @@ impl Automation<'_> {
         &self,
         caller: &Identity,
         name: &str,
-        from: Time,
-        to: Option<Time>,
+        from: &str,
+        to: Option<&str>,
     ) -> Result<(Schedule, Vec<(Time, RunOutcome)>), RequestError> {
         let (schedule, now) = (self.schedule(caller, name).await?, self.engine.now().await?);
         self.prepare_run(caller, &schedule, now, None).await?;
-        let to = to.map_or(now, |to| to.min(now));
+        let calendar = calendar(&schedule)?;
+        let parse = |at, text| {
+            calendar.parse_time(text).ok_or_else(|| {
+                RequestError::invalid(
+                    at,
+                    "expected a date such as `2026-03-29`, or an RFC 3339 time",
+                )
+            })
+        };
+        let (from, to) =
+            (parse("/from", from)?, to.map_or(Ok(now), |to| parse("/to", to))?.min(now));
         if from >= to {
             return Err(RequestError::invalid("/from", "expected a past time before `to`"));
         }
-        let calendar = calendar(&schedule)?;
         let slots = calendar.slots_after(Time(from.0 - 1)).take_while(|slot| *slot < to);
         let slots: Vec<Time> = slots.take(BACKFILL_MAX + 1).collect();
         if slots.len() > BACKFILL_MAX {
@@ -276,10 +286,22 @@ impl Automation<'_> {
         key: Option<String>,
     ) -> Result<Submission, RequestError> {
         let values = json!({ "name": schedule.name, "time": calendar(schedule)?.format(slot) });
-        let context = EvaluationContext { local: Some(("schedule", values)), ..Default::default() };
-        let target = &schedule.spec.target;
-        let body = target.submission(evaluate_input(target, &context)?.unwrap_or_default());
-        self.prepare(caller, body, "schedule", &schedule.name, key).await
+        let (mut context, target) = (SCHEDULE.context(values), &schedule.spec.target);
+        let body =
+            run_body(target, evaluate_input(target, &context)?.unwrap_or_default(), &mut context)?;
+        let mut submission = self.prepare(caller, body, key).await?;
+        let plan = &mut submission.plan;
+        if plan.flow.conversation.is_some() {
+            return Err(RequestError::invalid(
+                "/function",
+                "is a conversation; schedule a task that sends it a message",
+            ));
+        }
+        plan.labels.insert("schedule".to_owned(), schedule.name.clone());
+        plan.viewers.extend(schedule.owner.clone());
+        plan.flow.key_scope =
+            schedule.key_owner.clone().map(|owner| KeyScope { owner, is_trigger: false });
+        Ok(submission)
     }
 
     async fn read_schedule(&self, name: &str) -> Result<Stored, EngineError> {
@@ -304,7 +326,16 @@ impl Automation<'_> {
         let commit =
             commit.change_indexes(removed).change_indexes(new.into_iter().map(IndexChange::add));
         let commit = match after {
-            Some(schedule) => commit.put(field(name), versioned::encode(FLOW_FORMAT, schedule)),
+            Some(schedule) => {
+                let is_plain = schedule.key_owner.is_none() && schedule.owner.is_none();
+                commit.put(
+                    field(name),
+                    versioned::encode(
+                        if is_plain { FLOW_FORMAT } else { MAILBOX_FORMAT },
+                        schedule,
+                    ),
+                )
+            }
             None => commit.remove(field(name)),
         };
         self.engine.commit_raw(commit).await
@@ -316,7 +347,9 @@ fn field(name: &str) -> String {
 }
 
 fn may_manage(caller: &Identity, schedule: &Schedule) -> bool {
-    caller.is_admin() || caller.principal == schedule.creator.principal
+    caller.is_admin()
+        || caller.principal == schedule.creator.principal
+        || schedule.owner.as_ref() == Some(&caller.principal)
 }
 
 fn visible<'s>(

@@ -1,7 +1,7 @@
 //! Supports budgets that the tasks of a tree share.
 
 use standfast_domain::commit::stage::Wake;
-use standfast_domain::error::{CommandRejection, DecideError};
+use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Queue, TaskId};
 use standfast_domain::rules::TreeCommand;
 use standfast_domain::state::index::{parse_ready_member, ready_index};
@@ -54,26 +54,6 @@ impl Engine {
     pub async fn ancestor_leases(&self, task: &TaskId) -> Result<Vec<LeaseState>, EngineError> {
         let read =
             |view: &View| Ok(view.ancestor_leases()?.iter().map(|it| it.1.clone()).collect());
-        self.query_tree(&mut View::new(task.clone()), read).await
-    }
-
-    /// Runs a function of the domain, loading records of the task and its ancestors on demand.
-    pub(crate) async fn query_tree<T>(
-        &self,
-        view: &mut View,
-        function: impl Fn(&View) -> Result<T, DecideError>,
-    ) -> Result<T, EngineError> {
-        loop {
-            let keys = match function(view) {
-                Ok(value) => return Ok(value),
-                Err(DecideError::Rejected(rejection)) => return Err(rejection.into()),
-                Err(DecideError::MissingRecords(keys)) => keys,
-            };
-            let locate = |key: Key| (key.other_task().unwrap_or(view.task()).clone(), key);
-            let wants: Vec<_> = keys.into_iter().map(locate).collect();
-            for (record, (_, key)) in self.read_each(&wants).await?.into_iter().zip(wants) {
-                view.load(key, record, None);
-            }
-        }
+        self.query(task, read).await
     }
 }

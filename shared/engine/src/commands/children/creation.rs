@@ -170,8 +170,8 @@ async fn read_family(
     view.load(Key::Gate, Some(Record::Gate(own.gate.clone())), None);
     view.load(Key::Meta, Some(Record::Meta(meta.clone())), None);
     let lease = |view: &View| child_lease(view, plan, &own.children.share);
-    let (lease, leases_from) = engine.query_tree(&mut view, lease).await?;
-    let lineage = engine.query_tree(&mut view, |view| child_lineage(view, step)).await?;
+    let (lease, leases_from) = engine.query_view(&mut view, lease).await?;
+    let lineage = engine.query_view(&mut view, |view| child_lineage(view, step)).await?;
     let with = match keys.get(2).and_then(take) {
         Some(Record::Value(with)) => with,
         _ => definition.plan.with.clone(),
@@ -195,7 +195,7 @@ async fn read_family(
     let span = SpanKey::Step(step.clone(), own.round);
     let meta = Meta { traceparent: engine.core.observers.traceparent(task, &meta, &span), ..*meta };
     let earlier = earlier_tasks(engine, task, definition, own, input.items.as_deref()).await?;
-    let cancelled = engine.query_tree(&mut view, |view| view.cancellation_for(step)).await?;
+    let cancelled = engine.query_view(&mut view, |view| view.cancellation_for(step)).await?;
     Ok(Some(Family {
         meta,
         owner,
@@ -256,6 +256,7 @@ impl Family {
                 flow: TaskFlow {
                     priority: plan.flow.priority.or(meta.flow.priority),
                     fairness: meta.flow.inherited().fairness,
+                    key_scope: meta.flow.key_scope.clone(),
                     ..plan.flow.clone()
                 },
                 ..plan.clone()

@@ -31,7 +31,7 @@ impl Engine {
 
     async fn undo_next_children(&self, task: &TaskId) -> Result<(), EngineError> {
         let mut view = View::new(task.clone());
-        let Some(until) = self.query_tree(&mut view, awaited_children).await? else {
+        let Some(until) = self.query_view(&mut view, awaited_children).await? else {
             return Ok(());
         };
         let header = view.header().map_err(view_error)?;

@@ -36,6 +36,9 @@ impl Engine {
     async fn collect_ended(&self, task: &TaskId) -> Result<(), EngineError> {
         let read = |view: &View| Ok((replaced_tasks(view)?, view.header()?.clone()));
         let ((listed, header), _) = self.read_consistent(task, read).await?;
+        if let Some(turn) = header.turn().filter(|_| header.lineage().is_collecting) {
+            self.rewind_conversation(task, turn).await?;
+        }
         let mut part = Collection { round: header.round, ..Collection::default() };
         for mut replaced in listed {
             let members = self.members(&replaced).await?;
@@ -47,7 +50,9 @@ impl Engine {
                 self.collect_members(task, &replaced, &members, &mut part).await?;
             }
             if !self.check_collected_tasks(task, &replaced).await? {
-                return Ok(());
+                let Some(turn) = header.turn() else { return Ok(()) };
+                // The later messages could repeat the effects that are now unknown.
+                self.close_conversation(&turn.mailbox, u64::MAX, &Principal::system()).await?;
             }
             if replaced.is_stopped && replaced.successor.is_some() {
                 self.carry_back(task, &header, &members, &mut part).await?;
@@ -67,12 +72,20 @@ impl Engine {
         members: &Members,
         part: &mut Collection,
     ) -> Result<(), EngineError> {
-        let mut keys = BTreeSet::new();
+        let mut keys = self.kept_effects(task, replaced).await?;
+        // The replacement of a child task does not inherit the effects of the step's other runs.
+        let inheritable = match members.first_run {
+            Some(count) => Some(self.effect_keys(&members.tasks[..count], replaced).await?),
+            None => None,
+        };
         // A later task may have the receipt of an earlier one, and then stands for both.
         for (member, header) in members.tasks.iter().rev() {
             if header.effects > 0 || header.has_superseded {
                 let read = |view: &View| collect_effects(view, replaced);
-                for (effect, receipt) in self.query(member, read).await? {
+                for (mut effect, receipt) in self.query(member, read).await? {
+                    if inheritable.as_ref().is_some_and(|it| !it.contains(&effect.key)) {
+                        effect.sender.iter_mut().for_each(|sender| sender.child = None);
+                    }
                     if keys.insert(effect.key.clone()) {
                         part.effects.push(effect);
                         part.records.extend(receipt);
@@ -89,6 +102,40 @@ impl Engine {
             }
         }
         Ok(())
+    }
+
+    /// Returns the keys of the effects behind a result that a task has kept from its source.
+    #[boxed]
+    async fn kept_effects(
+        &self,
+        task: &TaskId,
+        replaced: &ReplacedTasks,
+    ) -> Result<BTreeSet<String>, EngineError> {
+        let step = &replaced.parent.step;
+        let read = |view: &View| {
+            Ok(view.inherited(step)?.and_then(|it| it.result.as_ref()?.status.settled_at()))
+        };
+        let mut kept = Vec::new();
+        if replaced.parent.task != *task
+            && let Some(settled_at) = self.query(task, read).await?
+        {
+            kept = self.members_in_source(task, step).await?.tasks;
+            kept.retain(|(_, header)| header.created_at <= settled_at);
+        }
+        self.effect_keys(&kept, replaced).await
+    }
+
+    async fn effect_keys(
+        &self,
+        tasks: &[(TaskId, Header)],
+        replaced: &ReplacedTasks,
+    ) -> Result<BTreeSet<String>, EngineError> {
+        let mut keys = BTreeSet::new();
+        for (task, _) in tasks {
+            let effects = self.query(task, |view| collect_effects(view, replaced)).await?;
+            keys.extend(effects.into_iter().map(|(effect, _)| effect.key));
+        }
+        Ok(keys)
     }
 
     /// Commits a part once it has `least` items.
@@ -121,6 +168,7 @@ impl Engine {
                 || header.has_superseded
                 || header.state == TaskState::Cancelled;
             let is_marked = header.lineage().chain.is_some()
+                || header.turn().is_some()
                 || (replaced.is_collected && has_work)
                 || (is_open && !header.is_child);
             if is_marked && header.lineage().superseded.is_none() {
@@ -128,6 +176,11 @@ impl Engine {
                 self.command_lineage(member, mark).await?;
                 // A concurrent rewind may have reopened it and changed its child tasks.
                 if let Some(marked) = self.read_header(member).await? {
+                    let is_own =
+                        marked.lineage().superseded.as_ref().is_some_and(|(by, _)| by == task);
+                    if marked.turn().is_some() && !is_own {
+                        return Ok(false); // a concurrent rewind collects it with its child tasks
+                    }
                     have_ended &= marked.round == header.round;
                     is_open |= !marked.state.is_final();
                 }

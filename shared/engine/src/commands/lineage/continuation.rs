@@ -38,7 +38,7 @@ impl Engine {
         self.command_lineage(task, continued).await.map(drop)
     }
 
-    async fn create_successor(
+    pub(crate) async fn create_successor(
         &self,
         task: &TaskId,
         next: &TaskId,

@@ -1,4 +1,5 @@
-//! Refuses a rewind or fork that could repeat the effects of tasks which no longer exist.
+//! Refuses a command that could repeat effects which are unknown, because their tasks no longer
+//! exist or are still running.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +8,8 @@ use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::rewind_plan::{RewindPlan, TasksChoice};
 use standfast_domain::rules::lineage::sources_of_calls;
-use standfast_domain::state::record::{Header, Key, Record};
+use standfast_domain::state::hold::{Answer, HoldReason};
+use standfast_domain::state::record::{Header, Key, Record, StepStatus};
 use standfast_domain::state::superseded::{ParentStep, ReplacedTasks};
 
 use crate::{Engine, EngineError};
@@ -58,8 +60,26 @@ impl Engine {
         if header.continued().is_some() {
             require_known_outcomes(self.latest_generation(task, header).await?)?;
         }
-        let mut replaced = Vec::new();
-        for tasks in plan.tasks.iter().filter(|it| it.choice != TasksChoice::Adopt) {
+        if let Some(turn) = header.turn() {
+            for later in self.later_turns(turn).await? {
+                self.read_header(&later)
+                    .await?
+                    .map_or(Ok(()), |it| require_known_outcomes((later, it)))?;
+            }
+        }
+        for tasks in plan.tasks.iter().filter(|it| it.choice == TasksChoice::Adopt) {
+            let is_call = self.query(task, |it| Ok(it.definition(&tasks.step)?.call.is_some()));
+            if is_call.await?
+                && let Some(why) = self.describe_detached(task, &tasks.step).await?
+            {
+                return Err(CommandRejection::RewindRefused(format!(
+                    "{why} or use `--tasks stop`"
+                ))
+                .into());
+            }
+        }
+        let (mut replaced, turns) = (Vec::new(), self.rewound_turns(task).await?);
+        for tasks in plan.tasks.iter().chain(&turns).filter(|it| it.choice != TasksChoice::Adopt) {
             let parent = ParentStep::new(task, &tasks.step);
             replaced.push(ReplacedTasks::in_use(parent, tasks.successor.clone()));
         }
@@ -70,6 +90,43 @@ impl Engine {
             Some(gap) => Err(CommandRejection::RewindRefused(gap.to_string()).into()),
             None => Ok(()),
         }
+    }
+
+    /// Rejects `keep` for a changed or removed call while a detached task of that call is running.
+    #[boxed]
+    pub(crate) async fn check_kept_call(
+        &self,
+        task: &TaskId,
+        function: &StepId,
+    ) -> Result<(), EngineError> {
+        let record = self.read(task, &[Key::Step(function.clone())]).await?;
+        if let Some(Record::Step(state)) = record.into_values().flatten().next()
+            && let StepStatus::Held { hold } = &state.status
+            && let Some(call) =
+                hold.call.as_ref().filter(|_| hold.reason == HoldReason::ReplayMismatch)
+            && let Some(why) = self.describe_detached(task, call).await?
+        {
+            let why = format!("{why} or use `standfast rewind {task}/{call}`");
+            return Err(CommandRejection::AnswerNotApplicable { answer: Answer::Keep, why }.into());
+        }
+        Ok(())
+    }
+
+    /// Describes an unfinished detached task that a call has started, directly or through others.
+    async fn describe_detached(
+        &self,
+        task: &TaskId,
+        call: &StepId,
+    ) -> Result<Option<String>, EngineError> {
+        let members =
+            self.members(&ReplacedTasks::in_use(ParentStep::new(task, call), None)).await?;
+        let open = members.tasks.iter().find(|(_, it)| !it.is_child && !it.state.is_final());
+        Ok(open.map(|(open, _)| {
+            format!(
+                "call `{call}` has started task {open}, whose later side effects the new code \
+                 could repeat; wait for that task, cancel it"
+            )
+        }))
     }
 
     /// Cancels a task if tasks that it replaces were deleted after its rewind or fork was accepted.
@@ -114,7 +171,13 @@ impl Engine {
         for ReplacedTasks { parent, successor, round, .. } in replaced {
             if let Some(successor) = successor {
                 self.start_successor(&parent.task).await?;
-                level.push((successor.clone(), true));
+                let tasks =
+                    match self.read_header(&parent.task).await?.as_ref().and_then(Header::turn) {
+                        Some(turn) => self.later_turns(turn).await?,
+                        None => vec![successor.clone()],
+                    };
+                generations += tasks.len().saturating_sub(1);
+                level.extend(tasks.into_iter().map(|task| (task, true)));
             } else {
                 let steps = vec![parent.step.clone()];
                 level.extend(self.started_by(&parent.task, steps, *round > 0).await?);

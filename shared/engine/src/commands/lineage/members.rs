@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use standfast_domain::ids::{Principal, StepId, TaskId};
-use standfast_domain::queries::rewind_plan::RewindPlan;
-use standfast_domain::rules::lineage::replaced_tasks;
+use standfast_domain::queries::rewind_plan::{RewindPlan, RewoundTasks, TasksChoice};
+use standfast_domain::rules::lineage::{count_collected_effects, replaced_tasks};
 use standfast_domain::state::index::DETACHED;
 use standfast_domain::state::record::{Header, Key, Record};
 use standfast_domain::state::superseded::{ParentStep, ReplacedTasks};
@@ -18,6 +18,8 @@ pub(super) struct Members {
     pub child: Option<TaskId>,
     /// Each task precedes those that it has started.
     pub tasks: Vec<(TaskId, Header)>,
+    /// If the step has run several times, the number of tasks that belong to the run of `child`.
+    pub first_run: Option<usize>,
 }
 
 impl Members {
@@ -47,10 +49,11 @@ impl Engine {
         let mut next = 0;
         while let Some((task, header)) = members.tasks.get(next) {
             next += 1;
-            if !header.lineage().is_collecting {
+            if !header.lineage().is_collecting || header.turn().is_some() {
                 continue;
             }
-            // A task that is stopped while it collects never finishes its own ledger.
+            // Except for a turn, a task that is stopped while it collects never finishes its
+            // ledger.
             let task = task.clone();
             let (pending, _) = self.read_consistent(&task, replaced_tasks).await?;
             for tasks in pending.iter().filter(|it| it.is_stopped && it.parent.task == task) {
@@ -71,7 +74,10 @@ impl Engine {
         let own =
             inherited.filter(|_| replaced.round == 0).or(Some((parent.clone(), replaced.round)));
         if let Some(successor) = &replaced.successor {
-            let mut first = vec![successor.clone()];
+            let mut first = match header.as_ref().and_then(Header::turn) {
+                Some(turn) => self.later_turns(turn).await?,
+                None => vec![successor.clone()],
+            };
             // The latest generation is found even if one before it was deleted.
             if let Some(chain) = header.as_ref().and_then(|it| it.lineage().chain.as_ref()) {
                 for task in self.indexed_generations(&chain.first).await? {
@@ -82,7 +88,8 @@ impl Engine {
                     }
                 }
             }
-            return Ok(Members { child: None, tasks: self.with_started(first, own).await? });
+            let tasks = self.with_started(first, own).await?;
+            return Ok(Members { tasks, ..Members::default() });
         }
         let keys = [Key::Definition(step.clone()), Key::Step(step.clone())];
         let view = self.view(parent, &keys).await?;
@@ -103,12 +110,12 @@ impl Engine {
             return self.members_in_source(parent, step).await;
         }
         let child = tasks.first().filter(|_| places <= 1).map(|(task, _)| task.clone());
-        Ok(Members { child, tasks })
+        Ok(Members { child, tasks, first_run: None })
     }
 
     /// Reads the tasks of a call whose result was inherited. They belong to the source, which may
     /// have replaced them since.
-    async fn members_in_source(
+    pub(super) async fn members_in_source(
         &self,
         task: &TaskId,
         step: &StepId,
@@ -132,6 +139,9 @@ impl Engine {
         for child in self.tasks_ever_started(&source, step, 0..places).await? {
             let Some(header) = self.read_header(&child).await? else { continue };
             let mark = header.lineage().superseded.clone();
+            if places == 1 && !members.tasks.is_empty() {
+                members.first_run.get_or_insert(members.tasks.len());
+            }
             members.tasks.extend(self.with_started(vec![child], mark).await?);
         }
         members.child = members.tasks.first().filter(|_| places <= 1).map(|(task, _)| task.clone());
@@ -209,12 +219,30 @@ impl Engine {
         Ok(Vec::from_iter(open))
     }
 
+    /// Returns the entry of a preview for the turns after a rewound one, if there are any.
+    pub(super) async fn rewound_turns(
+        &self,
+        task: &TaskId,
+    ) -> Result<Option<RewoundTasks>, EngineError> {
+        let header = self.read_header(task).await?;
+        let Some(turn) = header.as_ref().and_then(Header::turn) else { return Ok(None) };
+        let (later, main) =
+            (self.later_turns(turn).await?, StepId::new("main").expect("a valid ID"));
+        let (successor, turns) = (later.first().cloned(), later.len() as u32);
+        Ok((turns > 0).then(|| RewoundTasks {
+            successor,
+            turns,
+            ..RewoundTasks::new(&main, TasksChoice::Stop, turns, 0)
+        }))
+    }
+
     /// Adds what only the other tasks of the job know to the preview of a rewind.
     pub(crate) async fn add_members(
         &self,
         task: &TaskId,
         plan: &mut RewindPlan,
     ) -> Result<(), EngineError> {
+        plan.tasks.extend(self.rewound_turns(task).await?);
         for tasks in &mut plan.tasks {
             let parent = ParentStep::new(task, &tasks.step);
             let replaced = ReplacedTasks::in_use(parent, tasks.successor.clone());
@@ -224,6 +252,12 @@ impl Engine {
             tasks.open += open.count() as u32;
             tasks.total = tasks.total.max(independent.count() as u32).max(tasks.open);
             tasks.effects = members.iter().map(|(_, header)| header.effects_confirmed).sum();
+            if tasks.turns > 0 {
+                let ledgers = members.iter().filter(|it| it.1.has_superseded).map(|it| &it.0);
+                for ledger in Vec::from_iter(ledgers.chain([task])) {
+                    tasks.effects += self.query(ledger, count_collected_effects).await?;
+                }
+            }
             let gates = Vec::from_iter(members.into_iter().map(|(task, _)| (task, Key::Gate)));
             for gate in self.read_each(&gates).await? {
                 let Some(Record::Gate(gate)) = gate else { continue };

@@ -29,6 +29,11 @@ impl Engine {
             let is_needed = latest != *task && latest_header.lineage().superseded.is_none();
             until = latest_header.remove_at.or(Some(later)).filter(|at| is_needed && *at > now);
         }
+        if let Some(turn) = header.turn()
+            && self.is_turn_needed(task, turn).await?
+        {
+            until = Some(later);
+        }
         if until.is_none() {
             let dependent = self.find_dependent(task, header, Some(now)).await?;
             until = dependent.map(|(_, header)| header.remove_at.unwrap_or(later));
@@ -54,7 +59,7 @@ impl Engine {
         {
             return Ok(Some((by.clone(), rewound)));
         }
-        if header.children == 0 && header.lineage().chain.is_none() {
+        if header.children == 0 && header.lineage().chain.is_none() && header.turn().is_none() {
             return Ok(None);
         }
         let below = match self.descendants(task, header).await {

@@ -15,11 +15,12 @@ use standfast_domain::queries::journal::JournalEntry;
 use standfast_domain::rules::Command;
 use standfast_domain::rules::flow::needs_permit;
 use standfast_domain::rules::functions::offers::BuildMatch;
+use standfast_domain::rules::functions::parent_builds::parent_call;
 use standfast_domain::rules::functions::{Cleanup, FunctionAction, FunctionRequest, SdkSupport};
-use standfast_domain::state::record::{ClaimRequestId, Key, Runtime};
+use standfast_domain::state::record::{ClaimRequestId, Key, Runtime, StepStatus};
 use standfast_domain::state::view::{Attempt, View};
 
-pub use self::calls::{FunctionContext, RawCall};
+pub use self::calls::{FunctionContext, RawCall, SharedArguments};
 pub use self::trials::TrialState;
 use super::{ClaimService, ClaimedAttempt, OutcomeReport, StepClaimRequest, view_error};
 use crate::EngineError;
@@ -111,6 +112,10 @@ fn has_mismatch(view: &View, at: &Attempt) -> Result<bool, DecideError> {
     Ok(last.is_some_and(|it| it.attempt == at.attempt))
 }
 
+fn is_delayed(view: &View, step: &StepId) -> bool {
+    view.step(step).is_ok_and(|state| matches!(state.status, StepStatus::Retrying { .. }))
+}
+
 impl ClaimService {
     /// Executes a function's request, and returns the journal entries that follow `from`.
     #[boxed]
@@ -147,6 +152,8 @@ impl ClaimService {
         let mut synced = Synced::of(&view, &starter, suspends).map_err(view_error)?;
         if has_mismatch(&view, &at).map_err(view_error)? {
             self.after_mismatch(&view, &at.step, has_raised).await?;
+        } else if synced.status != AttemptStatus::Running && is_delayed(&view, &at.step) {
+            self.replay_parent(task).await?;
         }
         let (limited, others): (Vec<_>, Vec<_>) =
             starter.start.iter().partition(|step| needs_permit(&view, step));
@@ -177,13 +184,26 @@ impl ClaimService {
     ) -> Result<(), EngineError> {
         let function = view.function(step).map_err(view_error)?;
         let failed = function.incompatibility.as_ref().map(|it| &it.build);
-        // Code that raises an error may be broken, and must not get all new tasks.
-        if let Some(failed) = failed.filter(|it| **it != function.build && !has_raised) {
+        // Code that raises an error may be broken, and must not get all new tasks. A child task
+        // that follows its parent shows nothing new about the builds.
+        let is_conflict = !has_raised && function.mismatch.as_ref() != Some(step);
+        if let Some(failed) = failed.filter(|it| **it != function.build && is_conflict) {
             self.registry.note_conflict(failed, &function.build).await?;
         }
         let connected = self.registry.load_builds().await?;
         let request = BuildMatch { step: step.clone(), connected, follows_mismatch: true };
         self.registry.match_builds(view.task(), request).await
+    }
+
+    /// Offers the parent of a task to the newest build, since the task may be waiting for that.
+    #[boxed]
+    async fn replay_parent(&self, task: &TaskId) -> Result<(), EngineError> {
+        let Some((parent, step)) = self.engine.query(task, parent_call).await? else {
+            return Ok(());
+        };
+        let connected = self.registry.load_builds().await?;
+        let request = BuildMatch { step, connected, follows_mismatch: false };
+        self.registry.match_builds(&parent, request).await
     }
 
     async fn execute_request(

@@ -116,13 +116,15 @@ impl WorkerRegistry {
     ) -> Result<(), EngineError> {
         let caller = self.engine.query(task, |view| {
             let Some(function) = view.definition(step)?.called_by() else { return Ok(None) };
-            Ok(Some((function.clone(), view.function(function)?.build.clone())))
+            let plan = &view.definition(function)?.plan;
+            Ok(Some((plan.clone(), view.function(function)?.build.clone())))
         });
-        let Some((step, build)) = caller.await? else { return Ok(()) };
+        let Some((plan, build)) = caller.await? else { return Ok(()) };
         let connected = self.connected_builds().await?;
-        if !connected.is_replaced(&build) {
+        if connected.serving(&plan).next() == Some(&build) {
             return Ok(());
         }
+        let step = plan.id;
         self.match_builds(task, BuildMatch { step, connected, follows_mismatch: false }).await
     }
 }

@@ -168,6 +168,17 @@ fn decode(bytes: &[u8]) -> Option<Vec<Served>> {
 }
 
 impl WorkerRegistry {
+    /// Returns the JSON Schema of the input of the function that a start names, if it has one.
+    pub(crate) async fn parameters(&self, start: &Value) -> Result<Option<Value>, EngineError> {
+        let read = |announced: &dyn Announced| match start["function"].as_str() {
+            Some(name) if !announced.has_handler(name) => Err(()),
+            _ => {
+                Ok(standfast_domain::arguments::parameters(start, announced.definitions()).cloned())
+            }
+        };
+        Ok(self.check(read).await?.unwrap_or_default())
+    }
+
     /// Runs a check against the announced handlers. It may pass on a cached list that is seconds
     /// old, but a failure is always rechecked against a fresh one.
     pub async fn check<T, F>(

@@ -240,6 +240,7 @@ pub(super) async fn run_deferred_work(
                 DeferredWork::CheckLimit(limit, upkeep) => {
                     engine.check_holders(limit, upkeep).await
                 }
+                DeferredWork::CheckMail(timer) => engine.fire_mail_timer(timer).await,
                 DeferredWork::ReleaseKey(task) => engine.release_key(task).await,
             };
             if let Err(error) = done {

@@ -147,7 +147,7 @@ impl Engine {
     }
 
     /// Rejects a new task if the store, or the queue of one of its first steps, is full.
-    pub(super) async fn require_queue_capacity(
+    pub(crate) async fn require_queue_capacity(
         &self,
         task: &TaskId,
         submission: &Submission,

@@ -45,11 +45,11 @@ impl Engine {
     ) -> Result<Vec<Option<Record>>, EngineError> {
         let mut records = Vec::with_capacity(wants.len());
         for part in wants.chunks(BATCH_MAX) {
-            let load = |(task, key): &(TaskId, Key)| LoadRequest {
-                scope: Scope::Task(task.clone()),
-                fields: vec![key.field()],
+            let load = |same: &[(TaskId, Key)]| LoadRequest {
+                scope: Scope::Task(same[0].0.clone()),
+                fields: same.iter().map(|(_, key)| key.field()).collect(),
             };
-            let loads: Vec<LoadRequest> = part.iter().map(load).collect();
+            let loads = Vec::from_iter(part.chunk_by(|a, b| a.0 == b.0).map(load));
             let loaded = self.core.load(&loads, READ_RETRY_TIMEOUT).await?;
             for ((_, key), stored) in part.iter().zip(loaded.into_iter().flatten()) {
                 let record = stored.map(|stored| Record::decode(key, &stored.bytes)).transpose();
@@ -91,14 +91,22 @@ impl Engine {
         task: &TaskId,
         query: impl Fn(&View) -> Result<T, DecideError>,
     ) -> Result<T, EngineError> {
-        let mut view = View::new(task.clone());
+        self.query_view(&mut View::new(task.clone()), query).await
+    }
+
+    /// Like [`Self::query`], with the records that a view has already loaded.
+    pub(crate) async fn query_view<T>(
+        &self,
+        view: &mut View,
+        query: impl Fn(&View) -> Result<T, DecideError>,
+    ) -> Result<T, EngineError> {
         loop {
-            let missing = match query(&view) {
+            let missing = match query(view) {
                 Ok(result) => return Ok(result),
                 Err(DecideError::Rejected(rejection)) => return Err(rejection.into()),
                 Err(DecideError::MissingRecords(keys)) => keys,
             };
-            self.load_missing(&mut view, missing).await?;
+            self.load_missing(view, missing).await?;
         }
     }
 
@@ -108,13 +116,9 @@ impl Engine {
         view: &mut View,
         keys: Vec<Key>,
     ) -> Result<(), EngineError> {
-        let (others, own): (Vec<Key>, Vec<Key>) =
-            keys.into_iter().partition(|key| matches!(key, Key::Foreign(..)));
-        for (key, record) in self.read(view.task(), &own).await? {
-            view.load(key, record, None);
-        }
-        let locate = |key: Key| Some((key.other_task()?.clone(), key));
-        let wants = Vec::from_iter(others.into_iter().filter_map(locate));
+        let locate = |key: Key| (key.other_task().unwrap_or(view.task()).clone(), key);
+        let mut wants = Vec::from_iter(keys.into_iter().map(locate));
+        wants.sort_by_key(|(task, _)| task != view.task()); // its own records in one snapshot
         for (record, (_, key)) in self.read_each(&wants).await?.into_iter().zip(wants) {
             view.load(key, record, None);
         }

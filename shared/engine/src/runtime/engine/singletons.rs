@@ -37,6 +37,10 @@ impl KeyRecord {
         Self { field: format!("{prefix}/{submitter}/{kind}/{}", key.key), exclusion: key.exclusion }
     }
 
+    fn of(meta: &Meta, key: &SingletonKey) -> Self {
+        Self::new(meta.flow.key_owner(&meta.submitted_by), &meta.kind, key)
+    }
+
     fn scope(&self) -> Scope {
         Scope::Partition(partition_of(&self.field))
     }
@@ -65,7 +69,7 @@ impl Engine {
     ) -> Result<ExecutionResult, EngineError> {
         let (by, plan) = (submission.submitted_by.clone(), &submission.plan);
         let key = plan.flow.singleton.as_ref().expect("the caller has checked it");
-        let key = KeyRecord::new(&by, &plan.kind, key);
+        let key = KeyRecord::new(submission.key_owner(), &plan.kind, key);
         let partition = usize::from(partition_of(&key.field).number());
         let _lock = self.shared.key_locks.0[partition].lock().await;
         let (status, now) = (self.read_key(&key).await?, self.now().await?);
@@ -84,6 +88,24 @@ impl Engine {
             Some(owner) if yields => self.yield_to(&key, &owner, wants).await,
             Some(_) | None => Ok(created),
         }
+    }
+
+    /// Returns the open task that has a submission's singleton key.
+    pub(crate) async fn key_holder(
+        &self,
+        submission: &Submission,
+    ) -> Result<Option<TaskId>, EngineError> {
+        let Some(key) = &submission.plan.flow.singleton else { return Ok(None) };
+        let status = self
+            .read_key(&KeyRecord::new(submission.key_owner(), &submission.plan.kind, key))
+            .await?;
+        let open = status.state.as_ref().filter(|it| status.liveness(&it.owner) == Liveness::Open);
+        Ok(open.map(|it| it.owner.task.clone()))
+    }
+
+    /// Serialises a process's changes to a mailbox, which would otherwise conflict.
+    pub(crate) async fn lock_mailbox(&self, id: &TaskId) -> tokio::sync::MutexGuard<'_, ()> {
+        self.shared.mailbox_locks.0[usize::from(id.partition().number())].lock().await
     }
 
     async fn yield_to(
@@ -109,7 +131,7 @@ impl Engine {
             return Ok(None);
         }
         let key = meta.flow.singleton.as_ref();
-        if let Some(key) = key.map(|key| KeyRecord::new(&meta.submitted_by, &meta.kind, key))
+        if let Some(key) = key.map(|key| KeyRecord::of(meta, key))
             && !self.is_held_by_ancestor(&key, meta).await?
         {
             let own = Contender { task: task.clone(), created_at: header.created_at };
@@ -154,7 +176,7 @@ impl Engine {
         let Some(key) = meta.flow.singleton.as_ref().filter(|_| is_withdrawn) else {
             return Ok(None);
         };
-        let key = KeyRecord::new(&meta.submitted_by, &meta.kind, key);
+        let key = KeyRecord::of(meta, key);
         Ok(self.read_key(&key).await?.state.map(|state| (key.exclusion, state.owner.task)))
     }
 
@@ -217,7 +239,7 @@ impl Engine {
         let meta = self.read_each(&[(task.clone(), Key::Meta)]).await?.pop();
         let Some(Some(Record::Meta(meta))) = meta else { return Ok(()) };
         let Some(key) = &meta.flow.singleton else { return Ok(()) };
-        let key = KeyRecord::new(&meta.submitted_by, &meta.kind, key);
+        let key = KeyRecord::of(&meta, key);
         let status = self.read_key(&key).await?;
         let Some(state) = &status.state else { return Ok(()) };
         if status.tasks.iter().all(|(_, liveness)| *liveness == Liveness::Closed) {

@@ -1,6 +1,7 @@
 //! Defers the work that follows a commit and needs indexes or the lanes of other tasks.
 
 use standfast_domain::ids::StepId;
+use standfast_domain::mailbox::mail_check;
 use standfast_domain::rules::TreeCommand;
 use standfast_domain::state::event::{Change, Event, LineageChange, TreeChange};
 use standfast_domain::state::record::Phase;
@@ -41,6 +42,9 @@ pub(super) fn defer(core: &EngineCore, view: &View, events: &[Event]) {
             }
             _ => {}
         }
+    }
+    if let Some(timer) = mail_check(view, events) {
+        core.defer(DeferredWork::CheckMail(timer));
     }
     if continues {
         core.defer(DeferredWork::Continue(task()));

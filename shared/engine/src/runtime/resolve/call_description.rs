@@ -78,7 +78,9 @@ fn filled(mut rest: &str, context: &EvaluationContext) -> String {
 
 fn evaluate(template: &str, context: &EvaluationContext) -> Option<Value> {
     let template = Template::parse(template).ok()??;
-    let only_args = References { locals: BTreeSet::from(["args"]), ..References::default() };
+    let local_fields = template.references().local_fields.clone();
+    let only_args =
+        References { locals: BTreeSet::from(["args"]), local_fields, ..References::default() };
     (*template.references() == only_args).then(|| template.evaluate(context).ok())?
 }
 

@@ -57,6 +57,7 @@ fn for_field(schema: &str, field: &str) -> Value {
         (_, "reason" | "note") => json!({ "maxLength": NOTE_BYTES_MAX }),
         ("AmendRequest", "goal") => json!({ "maxLength": GOAL_BYTES_MAX }),
         (_, "wait_ms") => json!({ "maximum": WAIT_MS_MAX }),
+        ("TriggerRequest", "queue") => json!({}), // another application names it
         (_, "worker" | "queue") | ("AnnouncedHandler" | "AddWebhookRequest", "name") => name(),
         (_, "queues") | ("ClaimRequest", "handlers") => {
             json!({ "maxItems": ANNOUNCED_MAX, "items": name() })

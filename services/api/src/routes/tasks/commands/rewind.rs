@@ -109,6 +109,7 @@ fn view(plan: domain::RewindPlan) -> RewindPlan {
         successor: tasks.successor.map(|task| task.to_string()),
         effects: tasks.effects,
         cancelled: tasks.cancelled,
+        turns: tasks.turns,
         choice: match tasks.choice {
             domain::TasksChoice::Stop => TasksChoice::Stop,
             domain::TasksChoice::Keep => TasksChoice::Keep,

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use standfast_domain::ids::TaskId;
+use standfast_engine::runtime::result_notices::ResultWatch;
 use tokio::sync::{OwnedSemaphorePermit, broadcast};
 use tokio::time::{Instant, sleep_until};
 
@@ -26,6 +28,8 @@ pub(crate) struct ChangeListener {
     changed: broadcast::Receiver<TaskId>,
     poll_interval: Duration,
     until: Option<Instant>,
+    /// Reports the changes that other processes make to a mailbox.
+    mailbox: Option<ResultWatch>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -36,7 +40,16 @@ impl ChangeListener {
             changed: api.engine().subscribe_changes(),
             poll_interval: POLL_INTERVAL_MIN,
             until: longest.map(|longest| Instant::now() + longest),
+            mailbox: None,
             _permit: wait_permit(api)?,
+        })
+    }
+
+    /// Also wakes when any process changes a conversation's mailbox.
+    pub fn of_mailbox(api: &Api, id: &TaskId, longest: Option<Duration>) -> Result<Self, ApiError> {
+        Ok(Self {
+            mailbox: Some(api.engine().watch_results([id.clone()].into())),
+            ..Self::begin(api, longest)?
         })
     }
 
@@ -56,6 +69,7 @@ impl ChangeListener {
         let (changed, look) = (&mut self.changed, &mut self.poll_interval);
         tokio::select! {
             () = api.shutdown.cancelled() => false,
+            Some(_) = OptionFuture::from(self.mailbox.as_mut().map(ResultWatch::changed)) => true,
             () = wait_for_event(changed, task) => {
                 *look = POLL_INTERVAL_MIN.min(*look);
                 true

@@ -23,7 +23,7 @@ use crate::routes::tasks::queries::sse;
 /// How often a stream rechecks its caller's access.
 const ACCESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The poll interval after a chunk, for chunks that another process stores.
-const POLL_INTERVAL_MIN: Duration = Duration::from_millis(40);
+pub(crate) const POLL_INTERVAL_MIN: Duration = Duration::from_millis(40);
 
 /// Streams the chunks that a task's steps emit. Each event's data is a `StreamEvent`.
 #[utoipa::path(get, path = paths::STREAM, tag = "events",

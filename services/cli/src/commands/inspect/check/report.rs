@@ -22,6 +22,9 @@ pub struct Report {
     pinned: BTreeMap<String, u64>,
     /// By function and step, the number of calls that keep a result for other arguments.
     kept: BTreeMap<String, BTreeMap<String, u64>>,
+    /// The compatible functions of child tasks, by their parent.
+    #[serde(skip)]
+    children: BTreeMap<String, Vec<OpenFunction>>,
 }
 
 /// A function that the code cannot replay. Ordered by group.
@@ -49,6 +52,9 @@ impl Report {
         changed: impl Iterator<Item = &'a String>,
     ) {
         self.compatible += 1;
+        if let Some(parent) = &open.parent {
+            self.children.entry(parent.clone()).or_default().push(open.clone());
+        }
         for call in changed {
             let step = call.rsplit_once('-').map_or(call.as_str(), |(step, _)| step);
             let steps = self.kept.entry(open.function.clone()).or_default();
@@ -72,7 +78,16 @@ impl Report {
         *self.skipped.entry(open.function.clone()).or_default() += 1;
     }
 
-    pub fn sorted(mut self) -> Self {
+    /// Adds the child tasks that stay behind with their parents, and sorts the groups.
+    pub fn complete(mut self) -> Self {
+        let mut parents = Vec::from_iter(self.incompatible.iter().map(|it| it.task.clone()));
+        while let Some(parent) = parents.pop() {
+            for child in self.children.remove(&parent).unwrap_or_default() {
+                self.compatible -= 1;
+                parents.push(child.task.clone());
+                self.add(child, None, "stays with its parent, which cannot move".to_owned());
+            }
+        }
         self.incompatible.sort();
         self
     }
@@ -87,11 +102,7 @@ impl Report {
                 format!("`{function}` has changed the arguments of `{step}`; old results: {calls}")
             }));
         }
-        if !self.kept.is_empty() {
-            let advice = "results are kept by position; if you have also reordered calls of one \
-                          step, use `patched`";
-            lines.extend([advice.to_owned(), String::new()]);
-        }
+        lines.extend((!self.kept.is_empty()).then(String::new));
         lines.extend(self.pinned.iter().map(|(build, count)| {
             format!("pinned to build {build}: {}", quantities::count(*count, "task"))
         }));

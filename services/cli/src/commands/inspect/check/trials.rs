@@ -148,7 +148,7 @@ impl Trials {
                 }
             }
         }
-        report.sorted()
+        report.complete()
     }
 }
 

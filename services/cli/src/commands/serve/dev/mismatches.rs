@@ -37,7 +37,8 @@ fn lines(tasks: &[TaskView], known: &mut BTreeSet<(String, String)>) -> Vec<Stri
     for task in tasks {
         for (call, hold) in task.holds.iter().filter_map(|it| Some((it.call.as_ref()?, it))) {
             let key = (task.id.clone(), hold.since.clone());
-            if !before.contains(&key) {
+            // A child task that follows its parent names its own function.
+            if !before.contains(&key) && hold.step.as_ref() != Some(call) {
                 groups
                     .entry((&task.kind, call))
                     .or_insert((hold, Vec::new()))

@@ -150,6 +150,7 @@ pub(crate) fn request(
         let about =
             awaited.key.as_ref().map_or_else(String::new, |key| format!(" with key `{key}`"));
         hold.message = format!("waits for the signal `{}`{about}", awaited.name);
+        hold.task_key = view.meta()?.flow.task_key().filter(|_| awaited.key.is_none()).cloned();
         hold.signal = Some(awaited);
     }
     let changes = request_changes(definition, state, request, hold, with.as_ref().map(digest));

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{HandlerName, Queue, StepId, TaskId};
 use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
+use standfast_domain::patch::SharedPart;
 use standfast_domain::plan::definition::Definitions;
 use standfast_domain::plan::read::{CallSite, read_call, read_checkpoint};
 use standfast_domain::plan::{Fault, StepPlan, Uses, nested_steps};
@@ -31,8 +32,15 @@ pub struct RawCall {
     pub step: Value,
     /// The call's kind, fingerprint and journal position.
     pub call: Call,
-    /// The [`Delta::base`] and [`Delta::shared`] of its arguments.
-    pub extends: Option<(StepId, BTreeMap<String, Option<usize>>)>,
+    pub extends: Option<SharedArguments>,
+}
+
+/// The fields of a [`Delta`] that say where the omitted arguments are.
+#[derive(Clone, Debug)]
+pub struct SharedArguments {
+    pub base: StepId,
+    pub shared: BTreeMap<String, Option<usize>>,
+    pub copies: Vec<SharedPart>,
 }
 
 /// Facts about a function that do not change during an attempt.
@@ -61,7 +69,7 @@ impl FunctionContext {
         let delta = extends.map(|extends| delta(extends, &step, &call));
         let site = CallSite { queue: Some(&self.queue), is_inline: call.kind == CallKind::Inline };
         let plan = match call.kind {
-            CallKind::Value => value_step(id, step, self)?,
+            CallKind::Value => value_step(id, step, &call, self)?,
             _ => read_call(&step, id, &site, &Definitions::NONE).0,
         };
         Ok(NewCall { plan, templated: false, call, delta })
@@ -108,11 +116,14 @@ impl ClaimService {
         &self,
         task: &TaskId,
         context: &FunctionContext,
-        RawCall { mut step, call, extends }: RawCall,
+        RawCall { mut step, mut call, extends }: RawCall,
     ) -> Result<NewCall, EngineError> {
         let id = call_id(&step["id"], &context.steps.by)?;
         if call.kind == CallKind::Value {
-            let plan = value_step(id, step, context)?;
+            let mut plan = value_step(id, step, &call, context)?;
+            if let Some(kind) = &mut call.turn {
+                plan.with = self.engine.turn_value(task, kind, plan.with.take()).await?;
+            }
             return Ok(NewCall { plan, templated: false, call, delta: None });
         }
         if call.binds.as_ref().is_some_and(|it| json_bytes(&json!(it)) > BINDS_BYTES_MAX) {
@@ -158,9 +169,15 @@ impl ClaimService {
     }
 }
 
-fn delta(extends: (StepId, BTreeMap<String, Option<usize>>), step: &Value, call: &Call) -> Delta {
-    let (base, shared) = extends;
-    Delta { base, shared, args: step["args"].clone(), fingerprint: call.fingerprint.clone() }
+fn delta(extends: SharedArguments, step: &Value, call: &Call) -> Delta {
+    let SharedArguments { base, shared, copies } = extends;
+    Delta {
+        base,
+        shared,
+        copies,
+        args: step["args"].clone(),
+        fingerprint: call.fingerprint.clone(),
+    }
 }
 
 /// Parses a call's ID. A cleanup step prefixes the IDs of its calls with its own, which no plan
@@ -192,9 +209,10 @@ fn check_inline(
 fn value_step(
     id: StepId,
     mut sent: Value,
+    call: &Call,
     context: &FunctionContext,
 ) -> Result<StepPlan, EngineError> {
-    if json_bytes(&sent) > OUTPUT_INLINE_BYTES_MAX {
+    if call.turn.is_none() && json_bytes(&sent) > OUTPUT_INLINE_BYTES_MAX {
         let message = "a recorded value can have 256 KiB; return it from a step instead";
         return Err(invalid(id.as_str(), message));
     }
