@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use super::actions;
-use super::app::Release;
+use super::app::{Release, awaits_rollback};
 use super::client::Client;
 use super::journal::{Call, Task, items, text};
 use super::plans::{ADMIN, APPROVERS, USERS, role};
@@ -39,6 +39,9 @@ fn holds(task: &Task) -> impl Iterator<Item = (usize, &str, &Value)> {
 async fn resolve(client: &Client, task: usize, step: &str, reason: &str) -> Option<()> {
     let world = &client.world;
     if ["signal", "paused", "uncertain_effect"].contains(&reason) && world.chance(750) {
+        return None;
+    }
+    if reason == "replay_mismatch" && awaits_rollback(client, task) {
         return None;
     }
     let mut call = begin_answer(client, task, step);

@@ -99,6 +99,10 @@ impl Client {
         self.installation.journal.lock().unwrap()
     }
 
+    pub fn mail(&self) -> MutexGuard<'_, Journal> {
+        self.installation.mail.lock().unwrap()
+    }
+
     pub fn token(&self, user: &str) -> &str {
         &self.tokens[user]
     }

@@ -48,6 +48,7 @@ table! {
         CorrectInput, CorrectInput, CorrectOutput, CorrectOutput, CorrectOutput
     ] "event task_rewound",
     ContinueRewind: [] "event steps_rewound",
+    ReserveHeadroom: [] "headroom reserved",
     ReserveCost: [] "cost reserved",
     CompleteAttempt: [] "event steps_added",
     RecordIntent: [] "event effect_intended",
@@ -59,6 +60,8 @@ table! {
     Answer: [Answer] "answer retry",
     DecideApproval: [Answer] "answer approve",
     Signal: [Signal, Signal] "event signal_received",
+    DeliverMessage: [] "mail SignalArrivesOnce",
+    StopTurn: [] "mail StoppedTurnStaysStopped",
     Stop: [Stop, StopChild] "action Stop",
     StopAsPlanned: [StopAsPreviewed] "action StopAsPreviewed",
     StopAttempt: [StopAttempt, StopAttempt] "action StopAttempt",
@@ -149,6 +152,12 @@ const COMBINATIONS: &[&str] = &[
     "rewind suggested",
     "shape LongChain",
     "shape LargeData",
+    "mail rewound",
+    "mail steered",
+    "mail discarded",
+    "mail busy",
+    "mail BudgetIsShared",
+    "mail MessageIsPaidOnce",
 ];
 
 /// Returns the counters that every run must have.

@@ -169,7 +169,13 @@ impl RecordingHandler {
                 }
                 return Err(failure(HandlerFailureClass::Cancelled));
             }
-            3 | 4 => {
+            3 => {
+                let (at, most) = (effect.attempt().await?, Amounts::of(USD, 5 * ATTEMPT_COST));
+                if claims.reserve_headroom(&task, at, most, actor).await.is_ok() {
+                    world.trace.count("headroom reserved");
+                }
+            }
+            4 | 5 => {
                 let (at, cost) = (effect.attempt().await?, Amounts::of(USD, ATTEMPT_COST));
                 if let Ok(Ok(_)) = claims.reserve(&task, at, cost, actor).await {
                     world.trace.count("cost reserved");

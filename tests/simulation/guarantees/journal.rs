@@ -18,6 +18,8 @@ pub const CALL_PREFIX: &str = "call-";
 
 #[derive(Default)]
 pub struct Journal {
+    /// Whether it has the tasks of [`super::mail`] instead of those of jobs.
+    pub is_mail: bool,
     pub jobs: Vec<Job>,
     /// In order of creation. An ID occurs again when its idempotency key is reused.
     pub tasks: Vec<Task>,
@@ -65,6 +67,8 @@ pub struct Task {
 
 pub struct Event {
     pub moment: u64,
+    /// The true time of its commit in milliseconds, which no clock fault changes.
+    pub elapsed: i64,
     /// The moment of its commit.
     pub commit: u64,
     pub kind: String,
@@ -258,7 +262,9 @@ impl Journal {
         let mut record = |kind: String, step: String, data: Value, json: &str| {
             let moment = trace.record(&process.name, format_args!("{id}/{step} {kind} {json}"));
             let call = call_number(&data["note"]).or_else(|| call_number(&data["reason"]));
-            Event { moment, commit: *first.get_or_insert(moment), kind, step, call, data }
+            let (commit, elapsed) =
+                (*first.get_or_insert(moment), trace.elapsed().as_millis() as i64);
+            Event { moment, elapsed, commit, kind, step, call, data }
         };
         for bytes in &commit.events {
             let (json, data) = (json_of(bytes), parse(bytes));
@@ -295,6 +301,10 @@ impl Journal {
     }
 
     fn add_task(&mut self, id: &str, meta: &Value) {
+        let job = text(&meta["kind"]).strip_prefix("job-");
+        if job.is_some() == self.is_mail {
+            return;
+        }
         let link = &meta["parent"];
         let parent = items(&link["ancestors"]).last().and_then(|id| self.find(text(id)));
         let mut path = parent.map_or_else(Vec::new, |parent| self.tasks[parent].path.clone());
@@ -305,7 +315,7 @@ impl Journal {
         self.tasks.push(Task {
             id: id.to_owned(),
             index: self.tasks.len(),
-            job: text(&meta["kind"]).trim_start_matches("job-").parse().unwrap(),
+            job: job.map_or(0, |number| number.parse().unwrap()),
             parent,
             previous: self.tasks.iter().position(|task| task.events.iter().any(names_it)),
             input: meta["input"].clone(),

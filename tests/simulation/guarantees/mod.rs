@@ -13,6 +13,7 @@ pub mod coverage;
 mod function;
 mod handlers;
 mod journal;
+mod mail;
 mod oracle;
 mod plans;
 mod sessions;
@@ -50,10 +51,17 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 #[derive(Default)]
 pub struct Installation {
     journal: Arc<Mutex<Journal>>,
+    mail: Mutex<Journal>,
     endpoints: Mutex<Vec<Endpoint>>,
     has_archives: bool,
     /// How the application is started, if this run has one.
     entry: Option<Entry>,
+}
+
+impl Installation {
+    fn journals(&self) -> impl Iterator<Item = std::sync::MutexGuard<'_, Journal>> {
+        [&*self.journal, &self.mail].into_iter().map(|it| it.lock().unwrap())
+    }
 }
 
 impl Workload for Installation {
@@ -66,9 +74,11 @@ impl Workload for Installation {
     }
 
     fn committed(&self, process: &SimulatedProcess, commit: &Commit) {
-        let mut journal = self.journal.lock().unwrap();
-        journal.check_archived_commit(process, commit);
-        journal.record_commit(process, commit);
+        for mut journal in self.journals() {
+            journal.check_archived_commit(process, commit);
+            journal.record_commit(process, commit);
+        }
+        mail::check_overlap(&mut self.mail.lock().unwrap());
     }
 
     fn archive_after(&self) -> Option<Span> {
@@ -90,11 +100,12 @@ impl Workload for Installation {
         before: ScopeContents,
         after: &ScopeContents,
     ) {
-        self.journal.lock().unwrap().record_replacement(process, task.as_str(), before, after);
+        let own = self.journals().find(|it| it.find(task.as_str()).is_some());
+        own.expect("it was submitted").record_replacement(process, task.as_str(), before, after);
     }
 
     fn erased(&self, process: &SimulatedProcess, task: &TaskId) {
-        self.journal.lock().unwrap().record_erasure(process, task.as_str());
+        self.journals().for_each(|mut it| it.record_erasure(process, task.as_str()));
     }
 }
 
@@ -108,15 +119,18 @@ async fn run(seed: u64) -> SimulationResult {
     let (has_archives, entry) = (archives::applies_to(seed), app::entry_of(seed));
     let installation = Arc::new(Installation { has_archives, entry, ..Installation::default() });
     installation.journal.lock().unwrap().has_agents = agents::applies_to(seed);
+    installation.mail.lock().unwrap().is_mail = true;
     let world = new_simulation(seed, installation.clone());
     let data = plans::sample_data(seed);
     let client = Client::new(world.clone(), installation.clone(), data.clone()).await;
     start_processes(&world);
-    let application = OptionFuture::from(entry.map(|entry| app::run(&client, entry)));
+    let application = OptionFuture::from(entry.map(|entry| app::run(&client, entry, seed)));
+    let mail = OptionFuture::from(mail::applies_to(seed).then(|| Box::pin(mail::run(&client))));
+    let jobs = async { tokio::join!(biased; sessions::run(&client, seed), application, mail) };
     let users = async {
         tokio::select! {
             biased;
-            _ = async { tokio::join!(biased; sessions::run(&client, seed), application) } => {}
+            _ = jobs => {}
             () = app::serve(&client), if entry.is_some() => {}
             () = agents::run(&client), if agents::applies_to(seed) => {}
             _ = async { tokio::join!(biased; answers::run(&client), answers::run(&client)) } => {}
@@ -125,8 +139,10 @@ async fn run(seed: u64) -> SimulationResult {
     let timed_out = tokio::time::timeout(RUN_TIMEOUT, Box::pin(users)).await.is_err();
     let journal = std::mem::take(&mut *client.journal());
     let mut faults = oracle::check(&journal, &world, &data);
+    let mail = std::mem::take(&mut *client.mail());
+    faults.extend(mail.violations);
     if timed_out {
-        let open = journal.tasks.iter().filter(|task| task.is_open());
+        let open = journal.tasks.iter().chain(&mail.tasks).filter(|task| task.is_open());
         let open: Vec<&str> = open.map(|task| task.id.as_str()).collect();
         faults.push(format!("progress: the run timed out with these tasks open: {open:?}"));
     }

@@ -38,6 +38,9 @@ const RERUNS: [Action; 10] = [
     Action::StopChild,
 ];
 
+/// How long operators leave replay mismatches alone after a rollback.
+const ROLLBACK_WAIT: Duration = Duration::from_secs(40);
+
 /// What the application, its payment provider and its users have observed.
 #[derive(Default)]
 pub struct App {
@@ -51,6 +54,9 @@ pub struct App {
     pub announced: usize,
     /// Whether its workers name their builds. Older SDKs do not.
     pub has_builds: bool,
+    /// Whether the first replay mismatch causes a rollback, and when it did.
+    pub rolls_back: bool,
+    pub rolled_back_at: Option<Duration>,
     /// When each release was last announced.
     pub seen_at: BTreeMap<usize, Duration>,
     /// The build and ID of each call that the code has sent.
@@ -108,7 +114,7 @@ pub fn entry_of(seed: u64) -> Option<Entry> {
 }
 
 /// Starts the application, and then deploys code and sends commands until its tasks end.
-pub async fn run(client: &Client, entry: Entry) {
+pub async fn run(client: &Client, entry: Entry, seed: u64) {
     let world = &client.world;
     let (job, is_early) = (client.journal().jobs.len(), world.chance(350));
     let has_other_steps = entry == Entry::Plan && world.chance(500);
@@ -119,6 +125,7 @@ pub async fn run(client: &Client, entry: Entry) {
         journal.jobs.push(Job { plan: plan.clone(), ..Job::default() });
         let (job, entry, has_builds) = (Some(job), Some(entry), world.chance(700));
         journal.app = App { job, entry, starts_early: is_early, has_builds, ..App::default() };
+        journal.app.rolls_back = has_builds && seed % 16 == 2;
     }
     if !is_early {
         deploy(client, first.clone()).await;
@@ -170,6 +177,23 @@ async fn interfere(client: &Client, job: usize) {
         true => actions::perform_one_of(client, job, &RERUNS).await,
         false => actions::perform_any(client, job).await,
     }
+}
+
+/// Returns true while operators expect a rollback to resolve a task's replay mismatch.
+pub fn awaits_rollback(client: &Client, task: usize) -> bool {
+    let (now, mut journal) = (client.world.trace.elapsed(), client.journal());
+    let mut steps = journal.tasks[task].records("step/");
+    let build = steps.find_map(|(_, it)| it["function"]["build"].as_str().map(str::to_owned));
+    drop(steps);
+    let app = &mut journal.app;
+    if app.rolls_back
+        && app.rolled_back_at.is_none()
+        && let Some(release) = app.releases.iter().find(|it| Some(it.build()) == build).cloned()
+    {
+        app.releases.push(release);
+        app.rolled_back_at = Some(now);
+    }
+    app.rolled_back_at.is_some_and(|at| now < at + ROLLBACK_WAIT)
 }
 
 async fn deploy(client: &Client, release: Release) {

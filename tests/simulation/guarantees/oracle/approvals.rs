@@ -115,9 +115,14 @@ impl Oracle<'_> {
         let Ok(expires_ms) = text(&terms["expires"]).trim_end_matches("ms").parse::<i64>() else {
             return false;
         };
-        // A request to renew an upstream approval states its reason and does not expire.
+        // A request to renew an upstream approval states its reason and does not expire. Nor does
+        // one that only the lease requires.
+        let is_of_lease = role(&asked.step) == "pay"
+            && self.definition(task, &asked.step)["approval"].is_null()
+            && !self.journal.jobs[task.job].plan["lease"]["approve"].is_null();
         if self.call(vote).is_some_and(|call| {
-            call.shown["expires_at"].is_null() && call.shown["asked"]["card"]["reason"].is_string()
+            call.shown["expires_at"].is_null()
+                && (is_of_lease || call.shown["asked"]["card"]["reason"].is_string())
         }) {
             return false;
         }

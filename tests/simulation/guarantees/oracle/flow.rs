@@ -36,25 +36,22 @@ impl Oracle<'_> {
 
     /// A start is granted after its step becomes ready and before its claim is stored.
     fn check_rate(&self) {
-        let mut claims = self.claims_with("rate");
-        // After the store's clock goes back, the times of a task's events stand still.
-        claims.retain(|(task, claim)| {
-            let at = started_at(claim);
-            let mut ends = task.between(claim.moment, u64::MAX).filter(|it| it.step == claim.step);
-            !ends.any(|end| {
-                end.kind != "claimed" && end.data["started_at"] == at && end.time() == at
-            })
-        });
+        let claims = self.claims_with("rate");
+        // A jump of the store's clock distorts the recorded times, or ends a period early. Starts
+        // are too close if both the recorded and the true times say so.
         let interval = |(task, claim): &(&Task, &Event)| {
             let ready = task.between(0, claim.moment).rfind(|event| {
                 event.step == claim.step
                     && ["step_ready", "step_unthrottled"].contains(&&*event.kind)
             });
-            (ready.unwrap_or(&task.events[0]).time(), started_at(claim))
+            let ready = ready.unwrap_or(&task.events[0]);
+            [(ready.time(), started_at(claim)), (ready.elapsed, claim.elapsed)]
         };
-        let intervals: Vec<(i64, i64)> = claims.iter().map(interval).collect();
-        for ((task, claim), (from, _)) in claims.iter().zip(&intervals) {
-            let within = intervals.iter().filter(|it| it.0 >= *from && it.1 < from + RATE.1);
+        let intervals = Vec::from_iter(claims.iter().map(interval));
+        for ((task, claim), own) in claims.iter().zip(&intervals) {
+            let within = intervals.iter().filter(|other| {
+                other.iter().zip(own).all(|(it, (from, _))| it.0 >= *from && it.1 < from + RATE.1)
+            });
             let holds = within.count() <= RATE.0;
             self.require(Check::RateIsKept, holds, task, claim.moment, &claim.step);
         }

@@ -194,8 +194,12 @@ impl Oracle<'_> {
         let mut below = self.journal.ancestry(run.task).take_while(|it| it.index != task.index);
         let is_awaited = below.any(|it| self.definition(it, &it.parent_step)["on_stop"] == "wait");
         let (mut is_paused, mut is_stopped) = (false, false);
+        // Claims are not logged, so the journal lists them last in their commit. A pause or stop in
+        // that commit was still unacknowledged, and may have been decided after the claim.
+        let commit = task.all("claimed").find(|it| it.moment == run.claimed).map(|it| it.commit);
         for event in task.between(0, run.claimed) {
             match event.kind.as_str() {
+                "task_held" | "stop_requested" if Some(event.commit) == commit => {}
                 "task_held" if event.data["hold"]["reason"] == "paused" => is_paused = true,
                 "task_released" if event.data["reason"] == "paused" => is_paused = false,
                 "task_failing" => is_paused = false,
@@ -219,8 +223,14 @@ impl Oracle<'_> {
                 let on_stop = &self.definition(task, &task.parent_step)["on_stop"];
                 task.detached.is_none() && on_stop.is_null()
             });
+            // A task that a rewind left running still owns the payment that has its key.
+            let owner = payment.request.key.split('/').next().and_then(|id| self.journal.find(id));
+            let is_of_kept_task = owner.is_some_and(|it| {
+                it != task.index && self.kept_at(&self.journal.tasks[it]).is_some()
+            });
             if task.parent.is_some()
                 && follows_root
+                && !is_of_kept_task
                 && self.definition(task, &run.step)["undo"].is_object()
                 && self.confirmation(payment).is_some_and(|event| event.moment < stop.moment)
             {

@@ -1,0 +1,143 @@
+//! Sends messages to one conversation while it is stopped, rewound and closed, and checks its
+//! state.
+
+use serde_json::{Value, json};
+
+use super::worker::{Payments, serve};
+use crate::guarantees::client::Client;
+use crate::guarantees::journal::{Task, items, text};
+use crate::guarantees::plans::OWNER;
+use crate::guarantees::sessions::POLL_INTERVAL;
+use crate::trace::pause;
+
+fn url(route: &str) -> String {
+    format!("/v1/conversations/chat{route}?key=k")
+}
+
+fn is_turn(task: &&Task) -> bool {
+    task.input["message"].is_object()
+}
+
+pub async fn run(client: &Client) {
+    let (world, payments) = (&client.world, Payments::default());
+    let busy = client.pick(&["queue", "queue", "steer", "steer", "interrupt", "reject"]);
+    let budget = if world.chance(300) { world.random_between(2, 6) } else { 1_000 };
+    let conversation = json!({ "busy": busy, "budget": { "usd": budget } });
+    let options =
+        json!({ "queue": "chat", "wait_for_handlers": true, "conversation": conversation });
+    let message = |id: &str| {
+        let message = json!({ "id": id, "pays": world.chance(500) });
+        json!({ "id": id, "message": message, "options": options })
+    };
+    let users = async {
+        let (path, commands) =
+            (url("/messages"), futures::future::join(interfere(client), interfere(client)));
+        let (sent, _) = tokio::join!(biased; client.send_messages(&path, message), commands);
+        // Twice in a row, because a command whose response was lost may still take effect.
+        while !(is_idle(client).await && is_idle(client).await) {}
+        check(client, &sent, budget).await;
+    };
+    tokio::select! {
+        biased;
+        () = users => {}
+        () = serve(client, &payments) => {}
+        () = unblock(client) => {}
+    }
+    for paid in payments.take() {
+        client.require("MessageIsPaidOnce", paid.1.len() == 1, &paid);
+    }
+}
+
+async fn is_idle(client: &Client) -> bool {
+    pause(4 * POLL_INTERVAL).await;
+    ["idle", "closed"].contains(&text(&client.get(&url("")).await["status"]))
+        && !client.mail().tasks.iter().filter(is_turn).any(Task::is_open)
+}
+
+async fn interfere(client: &Client) {
+    let world = &client.world;
+    for _ in 0..world.random_between(1, 3) {
+        pause(world.random_duration(500, 7_000)).await;
+        let task = client.pick_any(
+            client.mail().tasks.iter().filter(is_turn).map(|it| format!("/v1/tasks/{}", it.id)),
+        );
+        let (Some(task), number) = (task, world.random_between(1, 6)) else { continue };
+        let (path, body) = match world.random_between(0, 19) {
+            0 => (url("/close"), json!({ "through": number })),
+            1..=2 => (format!("{task}/stop"), json!({ "reason": "stopped by hand" })),
+            3..=8 => (url("/stop"), json!({ "turn": number })),
+            _ => {
+                let to = client.pick(&["main", "main", "credit-1", "messages-1", "reply-1"]);
+                let mut body = json!({ "to": to });
+                let (200, preview) =
+                    client.insist(OWNER, &format!("{task}/rewind/plan"), &body).await
+                else {
+                    continue;
+                };
+                body["digest"] = preview["digest"].clone();
+                (format!("{task}/rewind"), body)
+            }
+        };
+        if client.insist(OWNER, &path, &body).await.0 == 200 && path.ends_with("rewind") {
+            world.trace.count("mail rewound");
+        }
+    }
+}
+
+/// Stops every turn that needs an operator, such as one that has reached the budget.
+async fn unblock(client: &Client) {
+    loop {
+        pause(4 * POLL_INTERVAL).await;
+        let turn = &client.get(&url("")).await["turn"];
+        if turn["state"] == "blocked" {
+            client.insist(OWNER, &url("/stop"), &json!({ "turn": turn["number"] })).await;
+        }
+    }
+}
+
+async fn check(client: &Client, sent: &[String], budget: u64) {
+    let closed = client.get(&url("")).await["closed_through"].as_u64();
+    let (page, mut expected) = (client.get(&url("/messages")).await, Vec::new());
+    client.require("MessageIsStored", items(&page["messages"]).map(|it| &it["id"]).eq(sent), &page);
+    for message in items(&page["messages"]) {
+        client.world.trace.count(&format!("mail {}", text(&message["status"])));
+        if message["number"].as_u64() > closed && is_consumed(client, message) {
+            expected.push(&message["id"]);
+        }
+    }
+    let state = &client.get(&url("/state")).await["state"];
+    client.require(
+        "MessageIsConsumedOnce",
+        items(state).eq(expected.iter().copied()),
+        (state, &expected),
+    );
+    let replies = client
+        .mail()
+        .tasks
+        .iter()
+        .flat_map(|it| it.all("step_succeeded"))
+        .filter(|it| it.step == "reply-1")
+        .count();
+    if closed == Some(0) {
+        client.require("BudgetIsShared", replies as u64 <= budget, replies);
+    }
+}
+
+/// Returns false if a message's turn was cancelled before its code had received it.
+fn is_consumed(client: &Client, message: &Value) -> bool {
+    let mail = client.mail();
+    let task =
+        &mail.tasks[mail.find(text(&message["task"])).expect("every message has had a turn")];
+    let has_read = task.records.get("step/state-1").is_some_and(|it| it["status"] == "succeeded");
+    let is_cancelled = task.state() == "cancelled";
+    let was_stopped =
+        mail.tasks.iter().filter(|it| it.input["message"]["id"] == message["id"]).any(|it| {
+            it.state() == "cancelled"
+                && it.records.get("gate").is_some_and(|gate| gate["stop"]["by"] == OWNER)
+        });
+    drop(mail);
+    if was_stopped {
+        client.require("StoppedTurnStaysStopped", is_cancelled, message);
+    }
+    has_read || !is_cancelled
+}

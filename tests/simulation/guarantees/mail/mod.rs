@@ -1,0 +1,34 @@
+//! A conversation and kept signals, which a share of the seeds runs beside their plans.
+
+mod conversation;
+mod requests;
+mod signals;
+mod worker;
+
+use serde_json::Value;
+
+use super::client::Client;
+use super::journal::{Journal, Task};
+use super::plans::ADMIN;
+
+pub fn applies_to(seed: u64) -> bool {
+    [4, 7].contains(&(seed % 8))
+}
+
+pub async fn run(client: &Client) {
+    tokio::join!(biased; conversation::run(client), signals::run(client));
+    let tasks = Vec::from_iter(client.mail().tasks.iter().map(|task| task.id.clone()));
+    for task in tasks {
+        let (status, report) =
+            client.insist(ADMIN, &format!("/v1/tasks/{task}/verify"), &Value::Null).await;
+        client.require("TaskVerifies", status == 404 || report["ok"] == true, &report);
+    }
+}
+
+/// Checks after each commit that only one turn has running attempts.
+pub fn check_overlap(mail: &mut Journal) {
+    let runs = |task: &&Task| task.records("claim/").next().is_some();
+    if let [one, other, ..] = Vec::from_iter(mail.tasks.iter().filter(runs))[..] {
+        mail.violations.push(format!("TurnsDoNotOverlap: {} and {}", one.id, other.id));
+    }
+}

@@ -1,0 +1,144 @@
+//! The worker of the conversation `chat`, whose state lists the messages that it has consumed.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use serde_json::{Value, json};
+
+use crate::guarantees::app::WORKER;
+use crate::guarantees::client::Client;
+use crate::guarantees::journal::{items, text};
+use crate::trace::pause;
+
+const CRASH_PERMILLE: u64 = 20;
+const SCAN_INTERVAL: Duration = Duration::from_millis(150);
+const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
+
+/// By message, the idempotency keys under which it was paid.
+pub type Payments = RefCell<BTreeMap<String, BTreeSet<String>>>;
+
+/// Runs the steps of all turns for ever. A crash is an attempt that it abandons.
+pub async fn serve(client: &Client, payments: &Payments) {
+    let (mut running, mut tried) = (FuturesUnordered::new(), BTreeMap::new());
+    loop {
+        tokio::select! {
+            biased;
+            Some(_) = running.next() => continue,
+            () = pause(SCAN_INTERVAL) => {}
+        }
+        let now = client.world.trace.elapsed();
+        tried.retain(|_, again| *again > now);
+        for task in
+            client.mail().tasks.iter().filter(|it| it.is_open() && it.input["message"].is_object())
+        {
+            for (step, record) in task.records("step/") {
+                if record["status"] == "ready"
+                    && !task.records.contains_key(&format!("claim/{step}"))
+                {
+                    let attempt = record["attempt"].as_u64().unwrap_or(1);
+                    let step =
+                        json!({ "task": task.id, "step": step, "epoch": 1, "attempt": attempt });
+                    tried.entry(step.to_string()).or_insert_with(|| {
+                        running.push(claim_and_run(client, step, payments));
+                        now + CLAIM_INTERVAL
+                    });
+                }
+            }
+        }
+    }
+}
+
+async fn claim_and_run(client: &Client, step: Value, payments: &Payments) -> Option<Value> {
+    let handlers = ["chat", "credit", "reply"];
+    let body = json!({ "worker": "chat", "queue": "chat", "handlers": handlers, "step": step });
+    let (200, claim) = client.request(WORKER, "/v1/claims", "", &body).await else { return None };
+    let mut work = Work { client, claim, entries: Vec::new() };
+    if work.claim["handler"] == "chat" {
+        work.turn().await?;
+    } else {
+        if let Some(key) = work.claim["effect"]["key"].as_str() {
+            payments
+                .borrow_mut()
+                .entry(text(&work.claim["input"]["id"]).to_owned())
+                .or_default()
+                .insert(key.to_owned());
+        }
+        pause(client.world.random_duration(0, 600)).await;
+    }
+    work.post("complete", json!({ "outcome": { "status": "succeeded", "output": null } })).await
+}
+
+/// An attempt. Its methods return `None` once it has ended.
+struct Work<'a> {
+    client: &'a Client,
+    claim: Value,
+    entries: Vec<Value>,
+}
+
+impl Work<'_> {
+    async fn turn(&mut self) -> Option<()> {
+        let is_cleanup = self.sync(json!({})).await?["cleanup"].is_object();
+        let (message, mut save) = (self.claim["input"]["message"].clone(), "save-1".to_owned());
+        if !is_cleanup {
+            self.call("state", json!({ "id": "state-1" })).await?;
+            if message["pays"] == true {
+                let mut step =
+                    json!({ "id": "credit-1", "uses": "credit", "effect": "idempotent" });
+                step["args"] = json!({ "id": message["id"] });
+                self.call("step", step).await?;
+            }
+            self.call("messages", json!({ "id": "messages-1" })).await?;
+            self.call(
+                "step",
+                json!({ "id": "reply-1", "uses": "reply", "cost": { "estimate": { "usd": 1 } } }),
+            )
+            .await?;
+        } else if self.output("state-1").is_none() || self.output(&save).is_some() {
+            return Some(());
+        } else {
+            save = format!("{}.{save}", text(&self.claim["step"]));
+        }
+        let taken = self.output("messages-1").into_iter().flat_map(items).map(|it| &it["message"]);
+        let ids = Vec::from_iter([&message].into_iter().chain(taken).map(|it| &it["id"]));
+        let copies = Vec::from_iter(
+            self.output("state-1")?["state"].as_array().map(|it| json!({ "count": it.len() })),
+        );
+        self.call("save", json!({ "id": save, "args": { "value": ids, "copies": copies } })).await
+    }
+
+    fn output(&self, id: &str) -> Option<&Value> {
+        self.entries.iter().find(|it| it["step"] == id).map(|it| &it["output"])
+    }
+
+    async fn call(&mut self, kind: &str, step: Value) -> Option<()> {
+        let call =
+            json!({ "kind": kind, "step": step, "seen": self.entries.len(), "fingerprint": kind });
+        let mut request = json!({ "calls": [call] });
+        while self.output(text(&step["id"])).is_none() {
+            self.sync(std::mem::replace(&mut request, json!({ "suspend": true }))).await?;
+        }
+        Some(())
+    }
+
+    async fn sync(&mut self, mut request: Value) -> Option<Value> {
+        (request["from"], request["runtime"], request["cleanup"]) =
+            (json!(self.entries.len()), json!(2), json!([]));
+        let response = self.post("sync", request).await?;
+        self.entries.extend(items(&response["entries"]).cloned());
+        (response["status"] == "running").then_some(response)
+    }
+
+    async fn post(&self, route: &str, mut body: Value) -> Option<Value> {
+        let Self { client, claim, .. } = self;
+        (!client.world.chance(CRASH_PERMILLE)).then_some(())?;
+        (body["worker"], body["attempt"], body["epoch"]) =
+            (json!("chat"), claim["attempt"].clone(), claim["epoch"].clone());
+        let path = format!("/v1/claims/{}/{}/{route}", text(&claim["task"]), text(&claim["step"]));
+        let (status, response) = client.insist(WORKER, &path, &body).await;
+        client.require("WorkerIsUnderstood", [200, 404, 409].contains(&status), &response);
+        (status == 200).then_some(response)
+    }
+}
