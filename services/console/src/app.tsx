@@ -10,6 +10,9 @@ import { Navigation } from "./components/navigation";
 import { EmptyState } from "./components/page";
 import { onSignedOut } from "./lib/api";
 import { Routing } from "./lib/router";
+import { Conversation } from "./pages/conversation";
+import { Conversations } from "./pages/conversations";
+import { Events } from "./pages/events";
 import { Inbox } from "./pages/inbox";
 import { Report } from "./pages/report";
 import { Schedules } from "./pages/schedules";
@@ -41,6 +44,9 @@ export function App() {
           <Route path="/" component={Tasks} />
           <Route path="/tasks/report" component={Report} />
           <Route path="/tasks/schedules" component={Schedules} />
+          <Route path="/tasks/events" component={Events} />
+          <Route path="/tasks/conversations" component={Conversations} />
+          <Route path="/tasks/conversations/:name" component={Conversation} />
           <Route path="/tasks/:id" component={Task} />
           <Route path="/inbox" component={Inbox} />
           <Route path="/workers" component={Workers} />

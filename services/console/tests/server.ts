@@ -11,13 +11,12 @@ import { preview } from "vite";
 const BUILT = fileURLToPath(new URL("../../../target/debug/standfast", import.meta.url));
 const BINARY = process.env.STANDFAST_TEST_BINARY ?? BUILT;
 
-/** With STANDFAST_TEST_DIST=1, pages come from `dist` instead of those that the binary carries. */
+/** With STANDFAST_TEST_DIST=1, scripts and styles come from `dist` instead of the binary. */
 async function pagesBefore(api: string): Promise<string> {
   if (!process.env.STANDFAST_TEST_DIST) return api;
-  const proxy = { "/v1": { target: api, changeOrigin: false, ws: true } };
-  const policy = (await fetch(api)).headers.get("Content-Security-Policy") ?? "";
-  const headers = { "Content-Security-Policy": policy };
-  const { resolvedUrls } = await preview({ preview: { port: 0, proxy, headers } });
+  // The document comes from the API too, which makes its URLs relative for a path prefix.
+  const proxy = { "^/(?!console/)": { target: api, changeOrigin: false, ws: true } };
+  const { resolvedUrls } = await preview({ preview: { port: 0, proxy } });
   return resolvedUrls?.local[0]?.replace(/\/$/, "") ?? api;
 }
 

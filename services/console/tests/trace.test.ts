@@ -299,6 +299,16 @@ describe("messages", () => {
     expect(messages[2]?.parts).toEqual([{ type: "result", name: "find", value: 3 }]);
   });
 
+  test.each([
+    [{ $python: { changes: {} }, price: 80 }, { price: 80 }],
+    [{ $typescript: {}, $value: 3 }, 3],
+  ])("a tool result is shown as the model saw it: %j", (output, value) => {
+    const message = { tool_calls: [{ type: "tool_call", name: "find", args: {} }] };
+    const model = call("model-1", { input: { model: "m" }, output: { message } });
+    const messages = conversationOf([model, call("find-1", { output })]);
+    expect(messages[1]?.parts).toEqual([{ type: "result", name: "find-1", value }]);
+  });
+
   test("streamed text is joined", () => {
     const chunks = [
       { type: "reasoning", text: "Hm" },

@@ -12,8 +12,10 @@ const BADGE_MAX = 20;
 const PAGES = [
   { href: "/", name: "Tasks", glyph: "tasks" },
   { href: "/inbox", name: "Inbox", glyph: "inbox" },
+  { href: "/tasks/conversations", name: "Conversations", glyph: "conversations" },
   { href: "/workers", name: "Workers", glyph: "workers" },
   { href: "/tasks/schedules", name: "Schedules", glyph: "schedules" },
+  { href: "/tasks/events", name: "Events", glyph: "events" },
   { href: "/tasks/report", name: "Report", glyph: "report" },
 ] as const;
 
@@ -30,8 +32,8 @@ export function Navigation({ onSignOut }: { onSignOut: () => void }) {
   const { path } = useLocation();
   const session = useSession();
   const { error, run } = useChange();
-  const isListed = PAGES.some(({ href }) => href === path);
-  const current = !isListed && path.startsWith("/tasks/") ? "/" : path;
+  const listed = PAGES.find(({ href }) => href === path || path.startsWith(`${href}/`));
+  const current = listed?.href ?? (path.startsWith("/tasks/") ? "/" : path);
   const signOut = async () => {
     if (await run(() => unwrap(client.DELETE("/v1/session")))) onSignOut();
   };

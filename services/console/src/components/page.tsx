@@ -132,3 +132,14 @@ export function Age({ at, now, suffix = "" }: { at: string; now: number; suffix?
     </time>
   );
 }
+
+export function ShowMore({ onClick }: { onClick: (() => void) | undefined }) {
+  if (!onClick) return null;
+  return (
+    <div class="list-end">
+      <button type="button" onClick={onClick}>
+        Show more
+      </button>
+    </div>
+  );
+}

@@ -169,7 +169,15 @@ function warningLines({ signals = [], cleaned_up = [], forks = [] }: RewindPlan)
 
 /** Describes what happens to the tasks that a step has started. */
 function startedLines(tasks: Schemas["RewoundTasks"]): Line[] {
-  const { step, successor, open, choice, effects = 0, cancelled = 0 } = tasks;
+  const { step, successor, open, choice, effects = 0, cancelled = 0, turns = 0 } = tasks;
+  if (turns > 0) {
+    const rerun: Line = ["Rerun", `${plural(turns, "later turn")} of the conversation`];
+    const kept: Line = [
+      "Keep",
+      `${plural(effects, "side effect")} of later turns (not sent again)`,
+    ];
+    return effects > 0 ? [rerun, kept] : [rerun];
+  }
   const lines: Line[] = [
     successor
       ? ["Replace", `the continuation ${successor} and all later generations`]
@@ -218,8 +226,8 @@ interface TasksProps {
 
 /** Selects how child tasks are handled. */
 function Tasks({ tasks, chosen, onChoose }: TasksProps) {
-  // A continuation is always replaced.
-  if (tasks.every(({ successor }) => successor)) return null;
+  // Continuations and later turns are always replaced.
+  if (tasks.every(({ successor, turns }) => successor || turns)) return null;
   return (
     <label>
       Child and detached tasks

@@ -83,8 +83,12 @@ export function costs(micros: Record<string, number>): string[] {
 /** Formats a shell-quoted CLI option on one line. */
 export function option(name: string, value: string): string {
   const text = value.trim().replace(/\s*\n\s*/g, " ");
-  const word = /^[\w./:=@%+,-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
-  return ` --${name} ${word}`;
+  return ` --${name} ${quoted(text)}`;
+}
+
+/** Quotes a shell argument if necessary. */
+export function quoted(text: string): string {
+  return /^[\w./:=@%+,-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 }
 
 export function parseJson(text: string): unknown {

@@ -52,6 +52,11 @@ function Row({ schedule, onChange }: { schedule: Schemas["ScheduleView"]; onChan
         ) : (
           `Every ${definition.every}`
         )}
+        {schedule.warnings?.map((warning) => (
+          <div key={warning} class="schedule-warning">
+            Warning: {warning}
+          </div>
+        ))}
       </td>
       <td data-label="Next run">
         {paused ? <State name="paused" /> : next ? <NextRun at={next} /> : "None"}

@@ -60,7 +60,7 @@ export function Attention(props: TaskProps) {
   );
 }
 
-function Holds({ summary, trace, onChange }: TaskProps) {
+export function Holds({ summary, trace, onChange }: Omit<TaskProps, "now">) {
   const { task, explain, holds, questions } = summary;
   const [isExpanded, setExpanded] = useState(false);
   const shown = isExpanded ? holds : holds.slice(0, HOLDS_AT_FIRST);
@@ -141,7 +141,13 @@ function Result({ output }: { output: unknown }) {
   );
 }
 
-function TaskError({ task, error }: { task: Schemas["TaskView"]; error: Schemas["TaskError"] }) {
+export function TaskError({
+  task,
+  error,
+}: {
+  task: Schemas["TaskView"];
+  error: Schemas["TaskError"];
+}) {
   const { stop } = task;
   if (task.state === "cancelled" && stop) {
     return (
@@ -172,7 +178,7 @@ function TaskError({ task, error }: { task: Schemas["TaskView"]; error: Schemas[
   );
 }
 
-function Activity({ summary: { task, explain }, trace }: TaskProps) {
+export function Activity({ summary: { task, explain }, trace }: Omit<TaskProps, "now">) {
   const chunksOf = useChunks(task.id, task.state === "running");
   const unfinished = trace.steps.filter(({ state }) =>
     /^(running|ready|retrying|held)$/.test(state),

@@ -124,7 +124,7 @@ function Bubble({ message: { role, parts, step }, model, state = "", linkTo }: B
   );
 }
 
-function Content({
+export function Content({
   part,
   isMarkdown,
   isOpen,

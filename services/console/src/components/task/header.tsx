@@ -7,6 +7,7 @@ import { RewindButton, stepsBack } from "../../dialogs/rewind";
 import { StopButton } from "../../dialogs/stop";
 import { type Action, amend, handOver, pause, resume } from "../../lib/actions";
 import type { Schemas } from "../../lib/api";
+import { conversationLink } from "../../lib/conversations";
 import type { Summary } from "../../lib/task/follow";
 import type { Step } from "../../lib/task/history";
 import { generationOf, jobState } from "../../lib/task/lineage";
@@ -50,7 +51,7 @@ export function Header({ summary, trace, now, onChange }: TaskProps) {
           <ActionButton action={task.pause ? resume(id) : pause(id)} onDone={onChange} />
         )}
         {back.length > 0 && <RewindButton id={id} title="Rewind" steps={back} onDone={onChange} />}
-        {!task.parent && (
+        {!task.parent && !task.conversation && (
           <ForkButton id={id} title="Fork" steps={trace.steps.filter(isCheckpoint).map(idOf)} />
         )}
         {!task.ended_at && <StopButton id={id} onDone={onChange} />}
@@ -124,7 +125,7 @@ export function Fact({ name, children }: { name: string; children: ComponentChil
 
 function Facts({ summary, now }: Pick<TaskProps, "summary" | "now">) {
   const { task, explain } = summary;
-  const { parent, forked_from: source, deadline } = task;
+  const { parent, forked_from: source, deadline, conversation } = task;
   const forks = explain.task.forks ?? [];
   return (
     <dl class="facts">
@@ -134,6 +135,14 @@ function Facts({ summary, now }: Pick<TaskProps, "summary" | "now">) {
       <Fact name="Submitted">{second(task.created_at)}</Fact>
       {deadline && <Fact name="Deadline">{minute(deadline)}</Fact>}
       <Fact name="Owner">{task.owner}</Fact>
+      {task.key && <Fact name="Key">{task.key}</Fact>}
+      {conversation && (
+        <Fact name="Conversation">
+          <a href={conversationLink(conversation, conversation.turn)}>
+            Turn {conversation.turn} of {conversation.name}
+          </a>
+        </Fact>
+      )}
       {task.lineage && <Lineage id={task.id} lineage={task.lineage} />}
       {parent && (
         <Fact name="Parent task">
@@ -180,7 +189,18 @@ function Spending({ name, meter, summary }: { name: string; meter: string; summa
   const limit = lease.limits?.find((one) => one.meter === meter);
   const own = meter === "usd" ? task.cost_usd_micros : 0;
   const spent = Number(limit?.spent_micros ?? lease.spent_micros[meter] ?? own);
-  const most = limit?.limit_micros;
+  return <Spent {...{ name, meter, spent }} most={limit?.limit_micros} />;
+}
+
+interface SpentProps {
+  name: string;
+  meter: string;
+  /** The total and its limit, in millionths. */
+  spent: number;
+  most: number | null | undefined;
+}
+
+export function Spent({ name, meter, spent, most }: SpentProps) {
   if (spent === 0 && most == null) return null;
   return (
     <Fact name={name}>

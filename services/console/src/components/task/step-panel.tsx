@@ -93,7 +93,7 @@ function Actions({ trace: { task }, id, step, onChange }: LoadedProps) {
       {canRewind && (
         <RewindButton id={task.id} title="Rewind to here" steps={[id]} onDone={onChange} />
       )}
-      {!task.parent && isCheckpoint(step) && (
+      {!task.parent && !task.conversation && isCheckpoint(step) && (
         <ForkButton id={task.id} title="Fork from here" steps={[id]} after={id} />
       )}
       {step.state === "running" && (

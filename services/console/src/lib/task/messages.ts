@@ -1,5 +1,5 @@
 // Recognises chat messages in step inputs and outputs. It knows the formats of Pydantic AI, the
-// OpenAI Agents SDK, the AI SDK, and the OpenAI and Anthropic APIs.
+// OpenAI Agents SDK, LangChain, the AI SDK, and the OpenAI and Anthropic APIs.
 
 import { json, readValue } from "../text";
 import type { Step } from "./history";
@@ -95,7 +95,7 @@ function partOf(value: unknown): Part[] {
   }
   const call = { ...part, ...fieldsOf(part.function) };
   const name = textOf(call.tool_name ?? call.toolName ?? call.name);
-  if (/^(tool-call|tool_use|function_call)$/.test(type) || part.function) {
+  if (/^(tool[-_]call|tool_use|function_call)$/.test(type) || part.function) {
     return [{ type: "call", name, value: parsed(call.args ?? call.input ?? call.arguments) }];
   }
   if (/^(tool-result|tool_result|function_call_output)$/.test(type)) {
@@ -162,5 +162,12 @@ function resultOf({ id, uses, state, output, failure }: Step): Part {
   if (state !== "succeeded") return { type: "result", name: id, value: failure?.message ?? state };
   const { results } = fieldsOf(output);
   const value = uses === "task" && Array.isArray(results) ? fieldsOf(results[0]).output : output;
-  return { type: "result", name: id, value };
+  return { type: "result", name: id, value: withoutMarker(value) };
+}
+
+/** An SDK stores a result's types and its changes to the context, which the model never sees. */
+function withoutMarker(value: unknown): unknown {
+  const { $python, $typescript, ...fields } = fieldsOf(value);
+  if (!$python && !$typescript) return value;
+  return "$value" in fields ? fields.$value : fields;
 }
