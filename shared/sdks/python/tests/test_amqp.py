@@ -33,6 +33,7 @@ from standfast import (
     Unreachable,
     Worker,
     continue_as_new,
+    wait_for_signal,
 )
 from standfast.amqp import AmqpPublisher
 
@@ -95,7 +96,14 @@ class Services:
             process.wait(30)
         with pika.BlockingConnection(pika.URLParameters(AMQP)) as connection:
             channel = connection.channel()
-            for queue in ("intake", "rejected", "dead.steps", "steps.default"):
+            for queue in (
+                "intake",
+                "mailbox",
+                "overflow",
+                "rejected",
+                "dead.steps",
+                "steps.default",
+            ):
                 channel.queue_delete(f"{self.prefix}.{queue}")
             for exchange in ("", ".dead", ".control", ".events", ".referrals", ".results"):
                 channel.exchange_delete(f"{self.prefix}{exchange}")
@@ -146,6 +154,29 @@ class Amqp(unittest.TestCase):
         task = self.publisher.submit(waiting("order"))
         self.publisher.stop(task["id"], reason="enough")
         self.assertEqual(self.client.wait(task["id"])["state"], "cancelled")
+
+    def test_a_retried_step_keeps_and_starts_once(self) -> None:
+        app = App(self.services.url, self.services.token)
+        self.addCleanup(app.client.close)
+        replies: list[Any] = []
+
+        @app.task
+        async def basket() -> list[str]:
+            return [await wait_for_signal("item") for _ in range(3)]
+
+        @app.step(retry={"backoff": "1ms"})
+        def fill() -> None:
+            self.publisher.signal("item", key="7", payload="tea", keep=60)
+            replies.append(self.publisher.signal("item", key="7", payload="milk", start="basket"))
+            if len(replies) == 1:
+                raise OSError
+
+        shop = app.task(name="shop")(lambda: fill())
+        run_worker(self, app.worker(), self.client)
+        shop.start().result(PATIENCE_SECONDS)
+        self.publisher.signal("item", key="7", payload="jam", keep="1m", wait=False)
+        items = self.client.task(replies[0]["tasks"][0]).result(PATIENCE_SECONDS)
+        self.assertEqual(items, ["tea", "milk", "jam"])
 
     def test_rejections_are_raised(self) -> None:
         with self.assertRaises(ApiError) as refused:

@@ -41,6 +41,12 @@ async def {name}(order: int = 0) -> None:
 async def {parent}() -> None:
     await {name}(9)
 
+@app.conversation(busy="steer")
+async def chat(orders: list[int], order: int) -> None:
+    orders += [order, *await sf.new_messages()]
+    if len(orders) > 1:
+        await refund(orders[{index}])
+
 app.run()
 """
 
@@ -69,7 +75,7 @@ class DevProject(unittest.TestCase):
 
     def save(self, file: str = "app.py", **changes: str) -> None:
         fields = {"url": "", "cron": "None", "name": "support", "inserted": "", "parent": "batch"}
-        fields |= {"prompt": "'Be kind'", **changes}
+        fields |= {"prompt": "'Be kind'", "index": "0", **changes}
         (self.folder / file).write_text(APP.format(**fields))
 
     def holds(self, reason: str, count: int) -> None:
@@ -91,6 +97,17 @@ class DevProject(unittest.TestCase):
 
     def logged(self, text: str) -> None:
         until(text, lambda: text in (self.folder / "log").read_text())
+
+    def test_the_check_replays_a_turn_and_takes_no_messages(self) -> None:
+        chat = self.client.conversation("chat")
+        chat.send("k", 1).result(PATIENCE_SECONDS)
+        chat.send("k", 2)
+        self.holds("approval", 3)
+        chat.send("k", 3)
+        before = chat.info("k")
+        self.assertIn("4 open tasks checked: this code can replay all", self.check(code=0))
+        self.assertIn("1 task of `chat`", self.check(code=2, index="1"))
+        self.assertEqual((chat.info("k"), chat.state("k")), (before, [1]))
 
     def test_the_check_groups_differences_and_sends_nothing(self) -> None:
         def events() -> list[str]:

@@ -134,7 +134,7 @@ class Deployments(FunctionTest):
                 return sum(it.cents + getattr(it, "bonus", 0) for it in items)
 
             refund.__annotations__["items"] = list[model]
-            step = app.step(effect="irreversible", approval=True)(refund)
+            step = app.step(refund).options(approval=True)
 
             @app.task(name="job")
             async def job() -> int:
@@ -191,6 +191,104 @@ class Deployments(FunctionTest):
                 self.answer(handle, "refund-1", "approve")
                 self.assertIn("changed on replay", self.mismatch(handle))
                 self.assertEqual(self.refunds(), [])
+
+    def test_a_call_that_was_moved_and_edited_does_not_get_the_result_of_another(self) -> None:
+        def drafting(*prompts: str) -> Any:
+            async def code(steps: dict[str, Step]) -> None:
+                for prompt in prompts:
+                    await steps["draft"](f"{prompt}: the order is late")
+                await steps["refund"](5)
+
+            return code
+
+        first = drafting("Summarize", "List risks")
+        for build, waits_for, changed in [
+            ("v1", "refund-1", drafting("List all risks", "Summarize briefly")),
+            ("failing", "draft-1", drafting("Sort by urgency", "Summarize briefly")),
+        ]:
+            with self.subTest(waits_for):
+                self.queue += "x"
+                old = self.deploy(build, first)
+                handle = self.start(waits_for)
+                self.retire(old)
+                self.deploy("v2", changed)
+                self.assertIn("inserted or reordered", self.mismatch(handle))
+
+    def test_a_child_task_does_not_pay_without_a_check_inserted_into_its_parent(self) -> None:
+        children: list[str] = []
+
+        def deploy(build: str, has_check: bool) -> Worker:
+            app = App(self.server.url, self.server.token, queue=self.queue, build=build)
+            self.addCleanup(app.client.close)
+
+            @app.step(effect="irreversible")
+            async def refund() -> str:
+                self.ran.append((build, "refund", None))
+                return build
+
+            @app.task
+            async def settle() -> str:
+                await sf.run_step("note", lambda: children.append(sf.current_attempt().task))
+                await sf.wait_for_signal("go")
+                return await refund()
+
+            @app.task(name="job")
+            async def job() -> str:
+                if has_check:
+                    await sf.sleep(0.01)
+                return await settle()
+
+            return run_worker(self, app.worker(), self.client)
+
+        old = deploy("v1", has_check=False)
+        parent = self.start("settle-1")
+        child = self.client.task(until("the child", lambda: children)[0])
+        self.suspended(child, "signal.go-1")
+        self.retire(old)
+        bad = deploy("v2", has_check=True)
+        child.signal("go")
+        self.assertIn(f"started by task {parent.id}", self.mismatch(child))
+        self.assertEqual(self.refunds(), [])
+        self.retire(bad)
+        deploy("v3", has_check=False)
+        self.unblocked(child)
+        self.unblocked(parent)
+        self.assertEqual(self.finish(parent), "v3")
+
+    def test_a_worker_for_a_steps_queue_does_not_pay_without_an_inserted_check(self) -> None:
+        def deploy(build: str, queue: str) -> Worker:
+            app = App(self.server.url, self.server.token, queue=self.queue, build=build)
+            self.addCleanup(app.client.close)
+
+            @app.step(effect="irreversible", approval=True, queue=bank)
+            async def refund() -> str:
+                self.ran.append((build, "refund", None))
+                return build
+
+            @app.task(name="job")
+            async def job() -> str:
+                if build == "checked":
+                    await sf.sleep(0.01)
+                return await refund()
+
+            return run_worker(self, app.worker(queues=[queue]), self.client)
+
+        for build in ("checked", "harmless"):
+            self.queue += "x"
+            bank = f"{self.queue}-bank"
+            old = deploy("v1", self.queue)
+            handle = self.start("refund-1")
+            self.retire(old)
+            deploy(build, bank)
+            self.answer(handle, "refund-1", "approve")
+            step = partial(self.client.step, handle.id, "main")
+            until("the replay to be due", partial(lambda read: read()["state"] == "ready", step))
+            deploy(build, self.queue)
+            if build == "checked":
+                self.mismatch(handle)
+                self.assertEqual(self.refunds(), [])
+            else:
+                self.assertEqual(self.finish(handle), build)
 
     def test_an_incompatible_build_pays_nothing_and_a_rollback_continues(self) -> None:
         async def plain(steps: dict[str, Step]) -> Any:

@@ -66,6 +66,24 @@ class Commands(FunctionTest):
         self.assertNotIn("task", own)
         self.assertEqual(self.client.get(grandchild["task"])["parent"]["id"], child["task"])
 
+    def test_an_approval_below_a_paused_child_is_shown_at_the_root(self) -> None:
+        ids: dict[int, str] = {}
+
+        @self.app.task
+        async def relay(depth: int) -> None:
+            ids[depth] = sf.current_attempt().task
+            await (relay(depth + 1) if depth < 2 else self.echo.options(approval=True)(1))
+
+        def approvals() -> list[Any]:
+            holds = self.client.explain(handle.id)["why"]["holds"]
+            return [it for it in holds if it["reason"] == "approval"]
+
+        self.serve()
+        handle = relay.start(0)
+        until("the approval", approvals)
+        self.client.pause(ids[1])
+        self.assertEqual(len(approvals()), 1)
+
     def test_effects_of_children_are_read_from_every_page(self) -> None:
         @self.app.step(effect="idempotent")
         async def notify() -> None:

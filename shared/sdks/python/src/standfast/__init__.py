@@ -5,11 +5,14 @@ from .ambient import current_attempt, in_task
 from .app import App
 from .attempt import AsyncAttempt, Attempt
 from .client import AsyncClient, Client
+from .conversations import AsyncTurn, Conversation, Turn
 from .definitions import Step, Task
 from .durable import (
     call,
     checkpoint,
     continue_as_new,
+    conversation_key,
+    new_messages,
     now,
     patched,
     propose,
@@ -63,6 +66,7 @@ __all__ = [
     "AsyncAttempt",
     "AsyncClient",
     "AsyncTaskHandle",
+    "AsyncTurn",
     "Attempt",
     "AttemptEnded",
     "BatchError",
@@ -72,6 +76,7 @@ __all__ = [
     "Client",
     "CodecError",
     "ConfigurationError",
+    "Conversation",
     "Expired",
     "Feedback",
     "LimitReached",
@@ -92,14 +97,17 @@ __all__ = [
     "TaskError",
     "TaskFailed",
     "TaskHandle",
+    "Turn",
     "Unreachable",
     "UsageError",
     "Worker",
     "call",
     "checkpoint",
     "continue_as_new",
+    "conversation_key",
     "current_attempt",
     "in_task",
+    "new_messages",
     "now",
     "patched",
     "propose",

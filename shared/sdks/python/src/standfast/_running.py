@@ -29,7 +29,7 @@ from ._worker.link import Link
 from ._worker.logs import LogWriter
 from ._worker.outcomes import completion_of, failed, is_fenced, report_answer
 from ._worker.socket import Reply, now_ms
-from ._worker.state import AttemptState, Perform, Returned
+from ._worker.state import AttemptState, Headroom, Perform, Returned
 from ._workspace import Workspace
 from .errors import ApiError, AttemptEnded, LimitReached, Permanent, StandfastError
 from .types import Json
@@ -456,7 +456,16 @@ class RunningAttempt(AttemptState):
     async def reserve(self, more: dict[str, Fraction]) -> None:
         await self._ask_lease("reserve", {"cost": self.costs.total(more)})
 
-    async def _ask_lease(self, route: str, body: Json) -> None:
+    async def headroom(self, more: dict[str, Fraction]) -> Headroom | None:
+        try:
+            room = await self._ask_lease("headroom", {"cost": self.costs.total(more)})
+        except ApiError as error:
+            if error.status == 404:
+                return None
+            raise
+        return Headroom(room["reserved_micros"], room["unspent_micros"])
+
+    async def _ask_lease(self, route: str, body: Json) -> Any:
         call = Call.post(self._path(route), {**self._holder, **body})
         try:
             response = await self._link.session.send(call)
@@ -468,6 +477,7 @@ class RunningAttempt(AttemptState):
             raise
         if self.cancelled or response.get("stop"):
             raise AttemptEnded("the attempt was cancelled")
+        return response
 
     async def upload(self, name: str, content: bytes) -> Json:
         url = self._path("artifacts", name)

@@ -21,7 +21,15 @@ except ImportError as error:
     raise ImportError('standfast.amqp needs pika: pip install "standfast[amqp]"') from error
 
 from ._client.continuations import successor
-from ._client.plans import NO_INPUT, HandlerCall, encode_plan, function_plan, idempotency_key
+from ._client.message_ids import message_id
+from ._client.plans import (
+    NO_INPUT,
+    HandlerCall,
+    duration_field,
+    encode_plan,
+    function_plan,
+    idempotency_key,
+)
 from ._client.results import output_of, seconds, timed_out
 from ._codec import Channel, dumps, encode, pack
 from ._tracing import trace_fields
@@ -30,7 +38,7 @@ from ._transport.endpoint import clean_token
 from ._transport.loops import background_loop, block_on, settle
 from ._transport.retries import PATIENCE_SECONDS, Retries, is_transient
 from .errors import ApiError, ConfigurationError, StandfastError, Unreachable
-from .types import Json, StartOptions, TaskOptions
+from .types import Duration, Json, StartOptions, TaskOptions
 
 TRY_SECONDS_MIN = 1.0
 """The time that a try gets even if `patience` is used up."""
@@ -156,10 +164,16 @@ class AmqpPublisher:
         payload: Any = None,
         id: str | None = None,
         wait: bool = True,
+        keep: Duration | None = None,
+        start: str | Mapping[str, Any] | None = None,
+        to: str | None = None,
     ) -> Json:
-        """Sends a signal to one task, or to all tasks that wait for it. `id` deduplicates it."""
-        body = encode({"name": name, "task": task, "key": key}, "signal")
+        """Sends a signal to one task, or by key. See `Client.signal`."""
+        fields = dict(name=name, task=task, key=key, keep=duration_field(keep), start=start, to=to)
+        body = encode({k: v for k, v in fields.items() if v is not None}, "signal")
         body["payload"] = pack(payload, Any, "signal.payload", Channel.EXTERNAL)
+        if keep is not None or start:
+            id = message_id(id, body)
         return self._send("signal", body, self._properties(id, wait))
 
     def announce_source(self, name: str, version: str, *, wait: bool = True) -> Json:

@@ -4,28 +4,36 @@ from __future__ import annotations
 
 import functools
 import weakref
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, ParamSpec, Protocol, TypeVar, overload
+from collections.abc import Callable, Coroutine, Iterable, Mapping
+from typing import Any, Literal, ParamSpec, Protocol, TypeVar, overload
 
 from typing_extensions import TypedDict, Unpack
 
-from ._client.plans import check_options, function_fields, schedule_fields
+from ._agents.langchain_hook import cover_langchain
+from ._agents.openai_hook import cover_openai_agents
+from ._agents.pydantic_hook import cover_pydantic_ai
+from ._client.plans import check_options, duration_field, function_fields, schedule_fields
+from ._codec import encode
 from ._functions.acceptance import Acceptance, AcceptingHandler
 from ._functions.binding import DefinedStep, injected_parameters, is_method
 from ._functions.cache import CACHE_BYTES, CACHE_SIZE, Cache
 from ._functions.handlers import StepHandler, TaskHandler
 from ._functions.steps import check_flag, step_defaults
+from ._functions.turns import ConversationHandler
 from ._worker.chain import Layer, as_layer
 from ._worker.costs import NAME
 from ._worker.schedules import DeclaredSchedules
 from .client import Client
+from .conversations import Conversation
 from .definitions import Method, Step, Task
 from .middleware import CallInfo
-from .types import AcceptanceOptions, Json, ScheduleOptions, StepOptions, TaskOptions
+from .types import AcceptanceOptions, Duration, Json, ScheduleOptions, StepOptions, TaskOptions
 from .worker import Worker
 
 P = ParamSpec("P")
 R = TypeVar("R")
+S = TypeVar("S")
+T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
 M = TypeVar("M", bound=Callable[[CallInfo], Any])
 
@@ -74,6 +82,16 @@ class _TaskDecorator(Protocol):
     def __call__(self, function: Callable[P, R], /) -> Task[P, R]: ...
 
 
+class _ConversationDecorator(Protocol):
+    @overload
+    def __call__(
+        self, function: Callable[[S, T], Coroutine[Any, Any, R]], /
+    ) -> Conversation[S, T, R]: ...
+
+    @overload
+    def __call__(self, function: Callable[[S, T], R], /) -> Conversation[S, T, R]: ...
+
+
 class App:
     """A set of tasks and steps. It connects on first use.
 
@@ -89,6 +107,9 @@ class App:
         queue: str = "default",
         build: str | None = None,
     ) -> None:
+        cover_pydantic_ai()
+        cover_openai_agents()
+        cover_langchain()
         self._build = build
         self._url, self._token, self._queue = url, token, queue
         self._handlers: dict[str, StepHandler] = {}
@@ -203,6 +224,65 @@ class App:
             if schedule:
                 self._schedules[handler.name] = schedule
             return task
+
+        return define if function is None else define(function)
+
+    @overload
+    def conversation(
+        self, function: Callable[[S, T], Coroutine[Any, Any, R]], /
+    ) -> Conversation[S, T, R]: ...
+
+    @overload
+    def conversation(self, function: Callable[[S, T], R], /) -> Conversation[S, T, R]: ...
+
+    @overload
+    def conversation(
+        self,
+        /,
+        *,
+        name: str | None = None,
+        state: Callable[[], Any] | None = None,
+        busy: Literal["queue", "steer", "interrupt", "reject"] = "queue",
+        budget: Mapping[str, Any] | None = None,
+        expires: Duration | None = None,
+        **options: Unpack[TaskOptions],
+    ) -> _ConversationDecorator: ...
+
+    def conversation(
+        self,
+        function: Any = None,
+        /,
+        *,
+        name: str | None = None,
+        state: Callable[[], Any] | None = None,
+        busy: str = "queue",
+        budget: Any = None,
+        expires: Any = None,
+        **options: Any,
+    ) -> Any:
+        """Defines a conversation: a task that runs once per message, as `function(state, message)`.
+
+        `state` creates the initial state, which the function changes in place. By default, that is
+        the parameter's annotated class, or `list`. `busy` decides what a message does during a
+        turn. `budget`, such as `{"usd": 5}`, limits all turns together, and `lease` each one.
+        After being idle for `expires`, the conversation closes.
+        """
+        if busy not in ("queue", "steer", "interrupt", "reject"):
+            raise ValueError(f"`busy` must be queue, steer, interrupt or reject, not {busy!r}")
+        if state is not None and not callable(state):
+            raise TypeError("`state` must create the initial state, as in `state=list`")
+        terms = {"busy": busy, "budget": budget, "expires": duration_field(expires)}
+        terms = encode({k: v for k, v in terms.items() if v is not None}, "conversation")
+        defaults = {"queue": self._queue, **function_fields(options), "conversation": terms}
+
+        def define(function: Callable[..., Any]) -> Any:
+            handler = ConversationHandler(_undecorated_method(function), name, defaults, state)
+            handler.injected = injected_parameters(handler.signature.parameters.values())
+            defined: Any = Conversation(
+                lambda: self.client._operations, handler.name, handler, self
+            )
+            self._register(handler, defined, defaults["queue"])
+            return defined
 
         return define if function is None else define(function)
 

@@ -15,6 +15,7 @@ from ._client.submissions import accepted, batch_item, batch_items
 from ._transport.endpoint import DEFAULT_URL, Target
 from ._transport.loops import block_on
 from ._transport.retries import PATIENCE_SECONDS
+from .conversations import Conversation
 from .handles import AsyncTaskHandle, TaskHandle
 from .types import Json as Json
 from .types import StartOptions, Submission, TaskOptions
@@ -211,6 +212,10 @@ class Client(BlockingOperations):
         """Returns a handle for a task ID, or for a response that has an `id`. Sends no request."""
         return TaskHandle(self._operations, task, result_type or Any)
 
+    def conversation(self, name: str) -> Conversation[Any, Any, Any]:
+        """Returns a conversation that another process defines. Its initial state is `None`."""
+        return Conversation(lambda: self._operations, name)
+
 
 class AsyncClient(Operations):
     """The asyncio version of `Client`, with the same arguments and methods."""
@@ -381,3 +386,7 @@ class AsyncClient(Operations):
     ) -> AsyncTaskHandle[R]:
         """Returns a handle for a task ID, or for a response that has an `id`. Sends no request."""
         return AsyncTaskHandle(self, task, result_type or Any)
+
+    def conversation(self, name: str) -> Conversation[Any, Any, Any]:
+        """Returns a conversation that another process defines. Its initial state is `None`."""
+        return Conversation(lambda: self, name)

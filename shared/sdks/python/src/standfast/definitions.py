@@ -20,10 +20,18 @@ from typing import (
     cast,
     overload,
 )
+from uuid import UUID
 
 from typing_extensions import Self, Unpack
 
-from ._client.plans import ROOT_OPTIONS, function_fields, merge_fields
+from ._client.plans import (
+    ROOT_OPTIONS,
+    business_key,
+    check_options,
+    function_fields,
+    idempotency_key,
+    merge_fields,
+)
 from ._direct import refuse_lost_call, refuse_on_unknown_thread, warn_once
 from ._functions.approvals import Binding, may_need_approval
 from ._functions.binding import NO_INSTANCE, DefinedStep
@@ -46,7 +54,7 @@ from ._transport.loops import block_on
 from ._worker.state import current
 from .errors import CodecError, UsageError
 from .handles import AsyncTaskHandle, TaskHandle
-from .types import Json, StepOptions, TaskOptions
+from .types import Json, SignalOptions, StepOptions, TaskOptions
 
 if TYPE_CHECKING:
     from .app import App
@@ -298,6 +306,71 @@ class Task(_Definition[P, R]):
         """The asyncio version of `start`."""
         start = self._detach if isinstance(current.get(), Execution) else self._submit
         return start(AsyncTaskHandle, self._start_arguments(args, kwargs))
+
+    @overload
+    def start_or_signal(
+        self: Task[P, Coroutine[Any, Any, T]],
+        key: str | int | UUID,
+        name: str,
+        payload: Any = None,
+        **options: Unpack[SignalOptions],
+    ) -> TaskHandle[T]: ...
+
+    @overload
+    def start_or_signal(
+        self,
+        key: str | int | UUID,
+        name: str,
+        payload: Any = None,
+        **options: Unpack[SignalOptions],
+    ) -> TaskHandle[R]: ...
+
+    def start_or_signal(self, key: object, name: str, payload: Any = None, **options: Any) -> Any:
+        """Signals the open task that has `key`, after starting one if there is none.
+
+        The task receives it with `wait_for_signal(name)`. `input` has the arguments of a new task.
+        """
+        return block_on(self._signal(TaskHandle, key, name, payload, options))
+
+    @overload
+    def start_or_signal_async(
+        self: Task[P, Coroutine[Any, Any, T]],
+        key: str | int | UUID,
+        name: str,
+        payload: Any = None,
+        **options: Unpack[SignalOptions],
+    ) -> Coroutine[Any, Any, AsyncTaskHandle[T]]: ...
+
+    @overload
+    def start_or_signal_async(
+        self,
+        key: str | int | UUID,
+        name: str,
+        payload: Any = None,
+        **options: Unpack[SignalOptions],
+    ) -> Coroutine[Any, Any, AsyncTaskHandle[R]]: ...
+
+    def start_or_signal_async(
+        self, key: object, name: str, payload: Any = None, **options: Any
+    ) -> Any:
+        """The asyncio version of `start_or_signal`."""
+        return self._signal(AsyncTaskHandle, key, name, payload, options)
+
+    async def _signal(
+        self, kind: type[Any], key: object, name: str, payload: Any, options: Json
+    ) -> Any:
+        check_options(options, SignalOptions)
+        args = self._handler.arguments((), options.pop("input", {}))
+        start = {"wait_for_handlers": True, **self._as_plan(), "input": args} | start_encoding(args)
+        if self._key:
+            start["idempotency_key"] = idempotency_key(self._key)
+        sent = await self._app.client._operations.signal(
+            name, key=business_key(key), payload=payload, start=start, **options
+        )
+        if not sent["tasks"]:
+            raise UsageError("a signal without a task was already sent with this `id`")
+        is_new = bool(sent.get("started") and not sent.get("duplicate"))
+        return self._handle(kind, {"id": sent["tasks"][0], "created": is_new})
 
     def _start_arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Json:
         if current.get() is None:

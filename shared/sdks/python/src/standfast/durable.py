@@ -27,6 +27,7 @@ from ._functions.context import dispatch, execution_for, make, scopes
 from ._functions.handlers import ClosureHandler, InlineHandler
 from ._functions.identity import valid_name
 from ._functions.steps import child_call, step_fields
+from ._functions.turns import running
 from ._functions.values import external_decoder, external_input
 from ._worker.state import AttemptState, Returned, current
 from .attempt import AsyncAttempt
@@ -122,6 +123,25 @@ def request_input(
     fields = {"says": question, **_wait_fields(timeout, by)}
     step = encode({"uses": "input", "with": fields, "args": args}, "request_input")
     return _make(Call("input", "input", question, step, external_decoder(result_type)))
+
+
+def new_messages() -> Pending[list[Any]]:
+    """Takes the messages that have arrived during this turn, without waiting for any.
+
+    They get no turns of their own. The list is empty unless the conversation has `busy="steer"`.
+    """
+    execution, turn = execution_for("new_messages"), running.get()
+    if turn and turn.steers:
+        return _make(execution.definition.messages_call())
+    return cast(Pending[list[Any]], dispatch(execution, asyncio.sleep(0, [])))
+
+
+def conversation_key() -> str:
+    """Returns the key of the conversation whose turn is running. Pass it to steps that need it."""
+    execution_for("conversation_key")
+    if turn := running.get():
+        return turn.key
+    raise UsageError("`conversation_key` can only be called inside an @app.conversation")
 
 
 def propose(result: Any) -> Pending[Feedback | None]:
@@ -283,6 +303,8 @@ def continue_as_new(*args: Any, **kwargs: Any) -> Pending[NoReturn]:
     the unread signals. Handles follow it.
     """
     execution = execution_for("continue_as_new")
+    if running.get():
+        raise UsageError("a conversation needs no `continue_as_new`: each turn is a new task")
     task = execution.definition
     fields = {k: v for k, v in task.defaults.items() if k in FUNCTION_OPTIONS}
     start = child_call(task.name, fields, task.arguments(args, kwargs), str, detached=True)

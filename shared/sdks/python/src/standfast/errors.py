@@ -137,7 +137,8 @@ class TaskError(StandfastError):
         where = f" at step {self.step}" if self.step else ""
         if self.failed_task != self.task:
             where += f" in child task {self.failed_task}"
-        text = f"task {self.task} {result['status']}{where}: {self.message}"
+        text = f"task {self.task} {result['status']}{where}: " if self.task else ""
+        text += self.message
         if self.reason == "uncertain_effect" and self.type:
             # The message describes the hold. The exception's own text is only in the traceback.
             lines = re.findall(rf"(?m)^\S*{re.escape(self.type)}: .*", self.traceback or "")

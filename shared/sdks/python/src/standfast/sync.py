@@ -15,6 +15,7 @@ from ._functions.threads import Branch
 from ._worker.state import current
 from .ambient import in_task as in_task
 from .attempt import Attempt
+from .durable import conversation_key as conversation_key
 from .durable import scope as scope
 from .types import StepOptions
 
@@ -29,6 +30,7 @@ def _blocking(operation: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, T]:
 call = _blocking(durable.call)
 checkpoint = _blocking(durable.checkpoint)
 continue_as_new = _blocking(durable.continue_as_new)
+new_messages = _blocking(durable.new_messages)
 now = _blocking(durable.now)
 patched = _blocking(durable.patched)
 propose = _blocking(durable.propose)

@@ -20,6 +20,7 @@ from standfast import Client
 from world import World
 
 os.environ["OPENAI_AGENTS_DISABLE_TRACING"] = "1"
+os.environ["DO_NOT_TRACK"] = "1"  # Pydantic AI would check for a newer version.
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -1,27 +1,41 @@
-"""A Chat Completions server on loopback that follows a script for each prompt."""
+"""A model provider on loopback that follows a script for each prompt."""
 
 from __future__ import annotations
 
+import hashlib
 import json
 import threading
 import uuid
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
+from scripted_apis import APIS
+from scripted_apis import INPUT_TOKENS as INPUT_TOKENS
+from scripted_apis import OUTPUT_TOKENS as OUTPUT_TOKENS
+from scripted_apis import Answer as Answer
+from scripted_apis import messages as messages
+
 Json = dict[str, Any]
-INPUT_TOKENS, OUTPUT_TOKENS = 100, 10
 
 
 @dataclass
 class Failure:
     status: int
     headers: dict[str, str] = field(default_factory=dict)
+    code: str | None = None
 
 
-Reply = str | Sequence[tuple[str, Any]] | Failure
+@dataclass
+class Raw:
+    """A response body, or the events of a stream."""
+
+    body: Json | list[Json]
+
+
+Reply = str | Sequence[tuple[str, Any]] | Answer | Failure | Raw
 """Text, tool calls as names and arguments, or an error."""
 
 Turn = Reply | Callable[[Json], Reply]
@@ -29,8 +43,7 @@ Turn = Reply | Callable[[Json], Reply]
 
 def results(request: Json) -> str:
     """A turn that repeats the results of the conversation's tool calls."""
-    contents = [m["content"] for m in request["messages"] if m["role"] == "tool"]
-    return " | ".join(c if isinstance(c, str) else c[0]["text"] for c in contents)
+    return " | ".join(m["content"] for m in messages(request) if m["role"] == "tool")
 
 
 class ScriptedModel(ThreadingHTTPServer):
@@ -40,24 +53,55 @@ class ScriptedModel(ThreadingHTTPServer):
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
-        self.url = f"http://127.0.0.1:{self.server_port}/v1"
+        self.origin = f"http://127.0.0.1:{self.server_port}"
+        self.url = f"{self.origin}/v1"
+        #: Answers the requests without a known prompt.
+        self.fallback: Turn = Failure(400, code="no_script")
+        #: The conversation up to each response, for `previous_response_id` and threads.
+        self.stored: dict[str, list[Json]] = {}
         self.scripts: dict[str, Sequence[Turn]] = {}
         self.requests: dict[str, list[Json]] = defaultdict(list)
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
 
-    def script(self, *turns: Turn) -> str:
+    def script(self, *turns: Turn, prompt: str | None = None) -> str:
         """Returns the prompt that starts the script."""
-        prompt = f"prompt-{uuid.uuid4().hex[:8]}"
+        prompt = prompt or f"prompt-{uuid.uuid4().hex[:8]}"
         self.scripts[prompt] = turns
         return prompt
 
+    def history(self, request: Json) -> list[Json]:
+        in_thread = request.get("thread", {}).get("previous_message_id")
+        return self.stored.get(request.get("previous_response_id", in_thread), []) + messages(
+            request
+        )
+
+    def position(self, request: Json) -> tuple[str, int]:
+        """Returns the prompt of a request's script, or an empty string, and its turn."""
+        turn = 0
+        for message in reversed(self.history(request)):
+            turn += message["role"] == "assistant"
+            if message["role"] == "user":
+                if known := [it for it in list(self.scripts) if it in message["content"]]:
+                    return max(known, key=len), turn
+        return "", turn
+
     def reply(self, request: Json) -> Reply:
-        messages = request["messages"]
-        start = max(n for n, message in enumerate(messages) if message["role"] == "user")
-        prompt = messages[start]["content"]
+        prompt, number = self.position(request)
         self.requests[prompt].append(request)
-        turn = self.scripts[prompt][sum(m["role"] == "assistant" for m in messages[start:])]
+        turn = self.scripts[prompt][number] if prompt else self.fallback
         return turn(request) if callable(turn) else turn
+
+    def render(self, path: str, request: Json, answer: Answer) -> Json | list[Any]:
+        history = self.history(request)
+        said = [it["content"] if it["role"] == "user" else it["role"] for it in history]
+        id = hashlib.sha256(json.dumps(said).encode()).hexdigest()[:12]
+        api = APIS[path.partition("?")[0].rpartition("/")[2]](request, answer, id)
+        for key in (f"resp_{id}", f"msg_{id}"):
+            self.stored[key] = [*history, {"role": "assistant", "content": answer.text}]
+        if not request.get("stream"):
+            return api.response()
+        events = list(api.events())
+        return events[: len(events) // 2] if answer.ends_early else events
 
     def handle_error(self, request: Any, client_address: Any) -> None:
         """Killed workers reset their connections."""
@@ -72,24 +116,20 @@ class _Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         reply = self.server.reply(request)
-        head: Json = {"id": uuid.uuid4().hex, "created": 1, "model": request["model"]}
-        usage = {"prompt_tokens": INPUT_TOKENS, "completion_tokens": OUTPUT_TOKENS}
-        usage["total_tokens"] = INPUT_TOKENS + OUTPUT_TOKENS
-        counts = {} if request["model"] == "no-usage" else {"usage": usage}
         if isinstance(reply, Failure):
-            body = json.dumps({"error": {"message": "scripted failure"}})
-            self._send(reply.status, "application/json", body, reply.headers)
-        elif request.get("stream"):
-            chunks: list[Json] = [{"choices": [choice]} for choice in _deltas(reply)]
-            if request.get("stream_options", {}).get("include_usage"):
-                chunks.append({"choices": [], **counts})
-            events = [json.dumps({**head, "object": "chat.completion.chunk", **c}) for c in chunks]
-            body = "".join(f"data: {event}\n\n" for event in [*events, "[DONE]"])
-            self._send(200, "text/event-stream", body, {})
+            error = {"message": "scripted failure"} | ({"code": reply.code} if reply.code else {})
+            self._send(
+                reply.status, "application/json", json.dumps({"error": error}), reply.headers
+            )
+            return
+        if isinstance(reply, Raw):
+            body = reply.body
         else:
-            choice = {"index": 0, "message": _message(reply), "finish_reason": _reason(reply)}
-            body = json.dumps({**head, "object": "chat.completion", "choices": [choice], **counts})
-            self._send(200, "application/json", body, {})
+            body = self.server.render(self.path, request, _answer(request, reply))
+        if isinstance(body, list):
+            self._send(200, "text/event-stream", "".join(map(_frame, body)), {})
+        else:
+            self._send(200, "application/json", json.dumps(body), {})
 
     def _send(self, status: int, kind: str, body: str, headers: dict[str, str]) -> None:
         self.send_response(status)
@@ -99,31 +139,25 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(body.encode())
 
 
-def _reason(reply: Reply) -> str:
+def _frame(event: Json | str) -> str:
+    if isinstance(event, str):
+        return f"data: {event}\n\n"
+    name = f"event: {event['type']}\n" if "type" in event else ""
+    return f"{name}data: {json.dumps(event)}\n\n"
+
+
+def _answer(request: Json, reply: str | Sequence[tuple[str, Any]] | Answer) -> Answer:
     """Empty text stands for a model that used up its output limit while it reasoned."""
-    return ("stop" if reply else "length") if isinstance(reply, str) else "tool_calls"
-
-
-def _message(reply: str | Sequence[tuple[str, Any]]) -> Json:
     if isinstance(reply, str):
-        return {"role": "assistant", "content": reply}
-    calls = [
-        {
-            "index": index,
-            "id": f"call_{uuid.uuid4().hex[:12]}",
-            "type": "function",
-            "function": {"name": name, "arguments": a if isinstance(a, str) else json.dumps(a)},
-        }
-        for index, (name, a) in enumerate(reply)
-    ]
-    return {"role": "assistant", "content": None, "tool_calls": calls}
+        return Answer(reply, is_cut=not reply)
+    if not isinstance(reply, Answer):
+        return Answer(calls=reply)
+    if (limit := output_limit(request)) and reply.output_tokens > limit:
+        text = reply.text[: len(reply.text) // 2]
+        return replace(reply, text=text, calls=(), output_tokens=limit, is_cut=True)
+    return reply
 
 
-def _deltas(reply: str | Sequence[tuple[str, Any]]) -> Iterator[Json]:
-    deltas: list[Json] = [{"role": "assistant", "reasoning_content": "Thinking."}]
-    if isinstance(reply, str):
-        deltas += [{"content": reply[n : n + 4]} for n in range(0, len(reply), 4)]
-    else:
-        deltas += [{"tool_calls": [call]} for call in _message(reply)["tool_calls"]]
-    yield from ({"index": 0, "delta": delta, "finish_reason": None} for delta in deltas)
-    yield {"index": 0, "delta": {}, "finish_reason": _reason(reply)}
+def output_limit(request: Json) -> int | None:
+    names = ("max_tokens", "max_completion_tokens", "max_output_tokens")
+    return next((request[name] for name in names if request.get(name)), None)

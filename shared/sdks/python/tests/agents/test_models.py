@@ -12,7 +12,7 @@ import pytest
 
 from frameworks import MODEL
 from harness import PATIENCE_SECONDS
-from scripted_model import Failure, Reply, results
+from scripted_model import Answer, Failure, Reply, output_limit, results
 from standfast import TaskBlocked, run_step
 from standfast.usage import set_price
 from world import World
@@ -79,13 +79,30 @@ def test_an_unknown_price_fails_only_under_a_dollar_limit(world: World, agent: A
     assert world.spent(handle)["usd"] == 0.00012
 
 
-def test_a_listed_price_applies_and_a_budget_bounds_the_output(world: World, agent: Any) -> None:
+def test_a_listed_price_applies_and_an_ample_budget_adds_no_limit(world: World, agent: Any) -> None:
     prompt = world.model.script("done")
     handle = world.start(agent(model="gpt-4o", settings={}), prompt, lease=BUDGET)
     world.finish(handle)
     [request] = world.model.requests[prompt]
-    assert request.get("max_tokens", request.get("max_completion_tokens")) == 8192
+    assert output_limit(request) is None
     assert world.spent(handle)["usd"] == 0.00035
+
+
+@pytest.mark.parametrize("stream", [False, True])
+@pytest.mark.parametrize("responses_api", [False, True])
+def test_a_reply_that_the_budget_cuts_is_requested_again_after_a_grant(
+    world: World, agent: Any, stream: bool, responses_api: bool
+) -> None:
+    prompt = world.model.script(Answer("the whole reply", output_tokens=120_000))
+    run = agent(model="gpt-5.2", settings={}, stream=stream, responses_api=responses_api)
+    handle = world.start(run, prompt, lease={"limits": {"output_tokens": 100_000}})
+    world.answer(handle, "limit", "grant")
+    assert world.finish(handle) == "the whole reply"
+    first, second = world.model.requests[prompt]
+    name = "max_output_tokens" if responses_api else "max_completion_tokens"
+    assert first == second | {name: 100_000}
+    assert output_limit(second) is None
+    assert world.spent(handle)["output_tokens"] == 220_000
 
 
 def test_a_response_without_usage_costs_its_estimate(world: World, agent: Any) -> None:

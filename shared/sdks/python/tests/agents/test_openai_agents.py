@@ -1,10 +1,14 @@
 """The features that only the OpenAI Agents SDK has."""
 
 import asyncio
+import re
 import sys
+import uuid
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
+import agents
 import pytest
 from agents import (
     Agent,
@@ -17,9 +21,9 @@ from agents import (
 )
 from agents.mcp import MCPServerStdio
 
-from frameworks import MODEL, client, openai_model
+from frameworks import MODEL, Spec, client, openai_model, with_openai_agents
 from harness import PATIENCE_SECONDS
-from scripted_model import results
+from scripted_model import Answer, Failure, Raw, results
 from standfast import TaskBlocked
 from standfast.openai_agents import Runner, as_tool, step_options
 from world import World
@@ -78,14 +82,130 @@ def test_a_sub_agent_as_a_tool_makes_its_own_steps(world: World) -> None:
     assert world.finish(handle) == "paid 5"
 
 
-def test_tools_that_would_bypass_the_journal_are_refused(world: World) -> None:
-    refused: dict[str, Any] = {
-        "standfast.openai_agents.as_tool": build(world).as_tool("helper", "Helps."),
-        "would repeat a LocalShellTool": LocalShellTool(lambda _: ""),
-    }
-    for message, tool in refused.items():
-        with pytest.raises(TaskBlocked, match=message):
-            start(world, build(world, tools=[tool])).result(PATIENCE_SECONDS)
+def test_a_tool_that_would_bypass_the_journal_is_refused(world: World) -> None:
+    with pytest.raises(TaskBlocked, match="would repeat a ComputerTool"):
+        world.finish(start(world, build(world, tools=[agents.ComputerTool(Mock(agents.Computer))])))
+
+
+@pytest.mark.parametrize(
+    ("kind", "field", "tool"),
+    [("shell", "commands", agents.ShellTool), ("local_shell", "command", LocalShellTool)],
+)
+def test_an_approver_edits_and_rejects_commands(
+    world: World, kind: str, field: str, tool: Any
+) -> None:
+    def turn(request: Any) -> Any:
+        if outputs := [it["output"] for it in request["input"] if "output" in it]:
+            return str(outputs)
+        action = {field: ["ls"]} | ({} if kind == "shell" else {"type": "exec", "env": {}})
+        call = {"type": f"{kind}_call", "status": "completed", "action": action}
+        return Answer(items=[{**call, "id": id, "call_id": id} for id in "ab"])
+
+    shell = tool(lambda it: f"ran {getattr(it.data.action, field)[0]}")
+    model = openai_model(world.model.url, responses_api=True)
+    agent = Agent[None]("agent", model=model, tools=[shell])
+    handle = start(world, agent, turn, turn, tool_steps={kind: {"approval": True}})
+    world.answer(handle, "approval", "modify", input={field: ["pwd"]})
+    world.answer(handle, "approval", "reject")
+    assert re.fullmatch(".*ran pwd.*An approver rejected.*", world.finish(handle))
+
+
+def test_a_fork_inherits_changes_and_draws_new_values_afterwards(world: World) -> None:
+    async def run(prompt: str) -> Any:
+        ids = [uuid.uuid4().hex]
+
+        @function_tool
+        def draw(run: agents.RunContextWrapper[list[str]]) -> None:
+            ids.append(uuid.uuid4().hex)
+            run.context.append(uuid.uuid4().hex)
+
+        agent: Agent[Any] = build(world, tools=[draw])
+        result = await Runner.run(agent, prompt, context=[])
+        return [*ids, *result.context_wrapper.context, uuid.uuid4().hex]
+
+    handle = world.start(run, world.model.script([("draw", {})], [("draw", {})], "done"))
+    first = world.finish(handle)
+    second = world.finish(world.client.task(world.client.fork(handle.id, "draw-1")["id"]))
+    same = [one == other for one, other in zip(first, second, strict=True)]
+    assert same == [True, True, False, True, False, False]
+
+
+def test_a_stream_that_is_done_without_a_finish_reason_is_retried(world: World) -> None:
+    half = {"id": "c", "created": 1, "choices": [{"index": 0, "delta": {"content": "one"}}]}
+    events: list[Any] = [half, "[DONE]"]
+    replies: list[Any] = ["one two", Raw(events)]
+    run = with_openai_agents(Spec(world.model.url, stream=True))
+    assert world.finish(world.start(run, world.model.script(lambda _: replies.pop()))) == "one two"
+
+
+LATE_IMPORT = """
+import sys
+from standfast import App
+
+app = App(queue=sys.argv[2])
+
+import agents, openai
+
+agents.set_tracing_disabled(True)
+client = openai.AsyncOpenAI(base_url=sys.argv[1], api_key="test")
+agent = agents.Agent("agent", model=agents.OpenAIChatCompletionsModel("gpt-4o", client))
+
+@app.task
+async def ask(prompt: str) -> str:
+    return (await agents.Runner.run(agent, prompt)).final_output
+
+app.run()
+"""
+
+
+def test_an_agent_is_covered_without_importing_the_adapter(world: World) -> None:
+    @world.app.task
+    async def ask(prompt: str) -> str:
+        raise AssertionError("the other process serves this")
+
+    handle = ask.start(world.model.script("hi"))
+    with world.python("-c", LATE_IMPORT, world.model.url, world.queue):
+        assert world.finish(handle, 3 * PATIENCE_SECONDS) == "hi"
+    assert list(world.steps(handle)) == ["model-1"]
+
+
+def test_the_sdks_own_runner_and_sub_agents_keep_their_approvals(world: World) -> None:
+    agent = build(world, tools=[build(world, tools=[pay]).as_tool("billing", "Pays.")])
+
+    async def run(prompt: str) -> Any:
+        config = RunConfig(tool_error_formatter=lambda it: f"{it.kind}: {it.default_message}")
+        return (await agents.Runner.run(agent, prompt, run_config=config)).final_output
+
+    question = world.model.script([("pay", {"cents": 5})], results)
+    handle = world.start(run, world.model.script([("billing", {"input": question})], results))
+    assert world.answer(handle, "approval", "reject")["hold"]["step"] == "billing-1.pay-1"
+    assert world.finish(handle) == "approval_rejected: An approver rejected this call."
+
+
+@pytest.mark.parametrize("responses_api", [False, True])
+def test_a_stream_that_ends_early_is_retried(world: World, responses_api: bool) -> None:
+    text = "one two three four five six"
+    replies = [Answer(text), Answer(text, ends_early=True)]
+    run = with_openai_agents(Spec(world.model.url, stream=True, responses_api=responses_api))
+    assert world.finish(world.start(run, world.model.script(lambda _: replies.pop()))) == text
+    assert not replies
+
+
+def test_the_price_is_that_of_the_tier_that_served_the_request(world: World) -> None:
+    usage = {"prompt_tokens": 1000}
+    reply = Answer("hi", output_tokens=1000, usage=usage, fields={"service_tier": "priority"})
+    handle = start(world, Agent("agent", model=openai_model(world.model.url, "gpt-5.2")), reply)
+    world.finish(handle)
+    assert world.spent(handle)["usd"] == 0.0315
+
+
+def test_a_request_with_hosted_mcp_tools_is_not_repeated(world: World) -> None:
+    tool = agents.HostedMCPTool({"type": "mcp", "server_label": "shop"})
+    model, replies = openai_model(world.model.url, responses_api=True), ["done", Failure(500)]
+    handle = start(world, Agent("agent", model=model, tools=[tool]), lambda _: replies.pop())
+    with pytest.raises(TaskBlocked, match="scripted failure"):
+        world.finish(handle)
+    assert replies == ["done"]
 
 
 def test_an_approval_policy_fails_closed(world: World) -> None:

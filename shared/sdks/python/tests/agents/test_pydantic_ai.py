@@ -1,20 +1,24 @@
 """The features that only Pydantic AI has."""
 
 import asyncio
+import json
 import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
 from fastmcp.client.transports import StdioTransport
 from pydantic import BaseModel
-from pydantic_ai import Agent, ApprovalRequired, FunctionToolset, ModelRetry, RunContext
+from pydantic_ai import Agent, ApprovalRequired, FunctionToolset, ModelRetry, RunContext, ToolReturn
 from pydantic_ai.capabilities import ModelFallback
 from pydantic_ai.exceptions import ModelHTTPError
 from pydantic_ai.mcp import MCPToolset
 from pydantic_ai.toolsets import DynamicToolset
 
 from frameworks import pydantic_model
-from scripted_model import Failure, results
+from pydantic_cases import APIS, Counter, Stock
+from scripted_model import Answer, Failure, output_limit, results
+from standfast import TaskBlocked, wait_for_signal
 from standfast.pydantic_ai import Durability
 from world import World
 
@@ -157,3 +161,128 @@ def test_run_stream_and_run_sync(world: World) -> None:
     for handle in (world.start(streaming, prompt), blocking.start(prompt)):
         assert world.finish(handle) == "hi"
         assert list(world.steps(handle)) == ["model-1", "echo-1", "model-2"]
+
+
+def streaming(agent: Agent[None, Any]) -> Any:
+    async def run(prompt: str) -> Any:
+        async with agent.run_stream(prompt) as result:
+            return await result.get_output()
+
+    return run
+
+
+@pytest.mark.parametrize("api", APIS)
+def test_a_stream_that_ends_early_is_retried(world: World, api: str) -> None:
+    text = "The whole reply, in many deltas."
+    replies = [Answer(text, ends_early=True), Answer(text)]
+    durability: Any = Durability(model_step={"retry": {"backoff": "1ms"}})
+    agent = Agent(APIS[api](world.model.url), capabilities=[durability])
+    handle = world.start(streaming(agent), world.model.script(lambda _: replies.pop(0)))
+    assert (world.finish(handle), replies) == (text, [])
+
+
+def test_a_stream_stores_its_text_once(world: World) -> None:
+    text = "word " * 800
+    handle = world.start(streaming(build(world)), world.model.script(text))
+    assert world.finish(handle) == text
+    assert len(json.dumps(world.client.step(handle.id, "model-1")["output"])) < 3 * len(text)
+
+
+def test_a_streamed_reply_that_the_budget_cut_is_not_returned(world: World) -> None:
+    prompt = world.model.script(Answer("A long reply.", output_tokens=12_000))
+    run = streaming(Agent(APIS["chat"](world.model.url)))
+    handle = world.start(run, prompt, lease={"limits": {"usd": 0.1}})
+    world.answer(handle, "limit", "grant")
+    assert world.finish(handle) == "A long reply."
+    assert [bool(output_limit(it)) for it in world.model.requests[prompt]] == [True, False]
+
+
+def test_an_uncaught_exception_blocks_the_task_until_a_retry(world: World) -> None:
+    agent, errors = build(world), [KeyError("first"), KeyError("last")]
+
+    @agent.tool_plain(metadata={"standfast": {"retry": {"max_attempts": 2, "backoff": "1ms"}}})
+    async def read() -> str:
+        if errors:
+            raise errors.pop(0)
+        return "found"
+
+    handle = start(world, agent, [("read", {})], results)
+    with pytest.raises(TaskBlocked, match="last"):
+        world.finish(handle)
+    world.retry(handle)
+    assert world.finish(handle) == "found"
+
+
+def test_a_custom_tool_has_an_effect_whose_undo_gets_the_return_value(world: World) -> None:
+    undone = []
+
+    @world.app.step
+    def restock(stock: Stock) -> None:
+        undone.append(stock)
+
+    async def work(number: int) -> Any:
+        return ToolReturn(Stock(left=number), metadata="private")
+
+    durability: Any = Durability(tool_steps={"count": {"effect": "checkable", "undo": restock}})
+    agent = build(world, toolsets=[Counter(work)], capabilities=[durability])
+    handle = start(world, agent, [("count", {})], results)
+    first = world.finish(handle)
+    world.rewind(handle, "model-1", undo=["count-1"])
+    assert (world.finish(handle), undone) == (first, [Stock(left=1)])
+
+
+def test_a_custom_tool_that_was_only_admitted_still_replays(world: World) -> None:
+    """Earlier releases recorded custom tools as they still record those that opt out."""
+
+    async def work(number: int) -> int:
+        return number
+
+    toolsets = [Counter(work).with_metadata(standfast=False)]
+
+    async def run(prompt: str) -> Any:
+        result = await build(world, toolsets=toolsets).run(prompt)
+        await wait_for_signal("resume")
+        return result.all_messages()[2].parts[0].__dict__["content"]
+
+    handle = world.start(run, world.model.script([("count", {})], results))
+    world.suspended(handle)
+    toolsets[0] = Counter(work).with_metadata()
+    handle.signal("resume")
+    assert world.finish(handle) == 1
+
+
+def test_a_file_in_the_form_of_earlier_releases_is_still_a_file(world: World) -> None:
+    agent = build(world)
+
+    @agent.tool_plain(metadata=IRREVERSIBLE)
+    async def photograph() -> None:
+        raise ConnectionError
+
+    handle = start(world, agent, [("photograph", {})], results)
+    stored = {"kind": "binary", "data": "eA==", "media_type": "image/png"}
+    world.answer(handle, "uncertain_effect", "happened", receipt=stored)
+    assert world.finish(handle).startswith("See file")
+
+
+LATE_IMPORT = """
+import sys
+from standfast import App
+from standfast.testing import run_task
+
+app = App()
+assert "pydantic_ai" not in sys.modules
+
+@app.task
+async def job():
+    from pydantic_ai import Agent, Tool
+
+    pay = Tool(lambda: 1, name="pay", metadata={"standfast": {"approval": True}})
+    return (await Agent("test", tools=[pay]).run("Pay")).output
+
+print(run_task(job, {}, approvals={"pay": False}).output)
+"""
+
+
+def test_an_agent_is_covered_without_importing_the_adapter(world: World) -> None:
+    with world.python("-c", LATE_IMPORT) as process:
+        assert "An approver rejected this call" in process.communicate()[0]

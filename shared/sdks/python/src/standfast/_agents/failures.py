@@ -2,9 +2,26 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import json
+import time
+from collections.abc import Iterator, Mapping
+from email.utils import parsedate_to_datetime
 
-from ..errors import CallError, Expired, NotSent, Permanent, RateLimited, Rejected, Skipped
+from .._codec.exceptions import FAILURE
+from ..errors import (
+    CallError,
+    Expired,
+    NotSent,
+    Permanent,
+    RateLimited,
+    Rejected,
+    Skipped,
+    StandfastError,
+)
+from .stored_errors import describe_error as describe_error
+from .stored_errors import rebuild_error as rebuild_error
 
 REFUSALS = (Rejected, Expired, Skipped)
 
@@ -13,6 +30,11 @@ _PASSING_STATUSES = (408, 409, 425, 429)
 
 class Declined(NotSent, Permanent):
     """A tool with an effect did nothing, and has a message for the model."""
+
+
+class StreamEnded(ConnectionError):
+    def __init__(self, message: str = "the model's stream ended in mid-reply") -> None:
+        super().__init__(message)
 
 
 def refusal(error: CallError) -> str:
@@ -44,4 +66,64 @@ def model_failure(
     error = renamed(RateLimited, name)(message)
     assert isinstance(error, RateLimited)
     error.retry_after = retry_after
+    return error
+
+
+def is_refused(status: int | None, code: object, headers: Mapping[str, str]) -> bool:
+    """Whether sending the same request again is pointless."""
+    if advice := headers.get("x-should-retry"):
+        return advice == "false"
+    return is_permanent(status) or code == "insufficient_quota"
+
+
+def retry_delay(headers: Mapping[str, str]) -> float | None:
+    for name, per_second in (("retry-after-ms", 1000), ("retry-after", 1)):
+        with contextlib.suppress(KeyError, ValueError):
+            return float(headers[name]) / per_second
+    with contextlib.suppress(KeyError, ValueError):
+        return max(parsedate_to_datetime(headers["retry-after"]).timestamp() - time.time(), 0)
+    return None
+
+
+def stored_failure(
+    error: Exception,
+    *,
+    permanent: bool | None = None,
+    retry_after: float | None = None,
+    name: str | None = None,
+) -> Exception:
+    """Returns the exception with which a step fails, so that `restored` can rebuild `error`."""
+    headers = getattr(getattr(error, "response", None), "headers", None) or {}
+    status = getattr(error, "status_code", None)
+    status = status if isinstance(status, int) else None
+    if permanent is None:
+        permanent = is_refused(status, getattr(error, "code", None), headers)
+    delay = retry_delay(headers) if retry_after is None else retry_after
+    name = name or type(error).__name__
+    failure = model_failure(name, str(error), permanent=permanent, retry_after=delay)
+    with contextlib.suppress(Exception):  # Reading attributes runs the library's code.
+        # As a string, it passes the filters for nesting and credentials, which it has applied.
+        vars(failure)["raised"] = json.dumps(describe_error(error), ensure_ascii=False)
+    return failure
+
+
+@contextlib.contextmanager
+def classified() -> Iterator[None]:
+    """Tells Standfast whether and when to retry an error of a provider's client."""
+    try:
+        yield
+    except StandfastError:
+        raise
+    except Exception as error:
+        raise stored_failure(error) from error
+
+
+def restored(failure: CallError) -> Exception | None:
+    """Returns the original error of a step. Uncaught, it fails the task as `failure` would."""
+    try:
+        error = rebuild_error(json.loads(failure.data["raised"]))
+    except (KeyError, TypeError, ValueError):
+        return None
+    if error is not None:
+        vars(error)[FAILURE] = failure
     return error

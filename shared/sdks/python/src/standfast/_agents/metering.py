@@ -2,24 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
-import weakref
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from contextvars import ContextVar
 from decimal import ROUND_CEILING, Decimal
 from typing import Any
 
 from .._functions.execution import Execution
-from .._worker.state import AttemptState, current
+from .._worker.handoffs import owner
+from .._worker.state import AttemptState
 from ..ambient import current_attempt
-from ..attempt import AsyncAttempt
-from ..errors import Permanent, UsageError
+from ..errors import LimitReached, Permanent, UsageError
+from .output_limits import OUTPUT_TOKENS_DEFAULT, OUTPUT_TOKENS_UNKNOWN, longest_reply
 from .prices import ModelName, Usage, find_price
+from .reservations import Micros, Share
 
 METERS = frozenset({"usd", "tokens", "input_tokens", "output_tokens"})
-
-OUTPUT_TOKENS_MAX = 8192
-"""The output limit of a call that has a budget but no limit. Most models accept this much."""
 
 CHUNK_CHARS_MAX = 32 << 10
 """Keeps a chunk below the server's limit, even if every character is escaped."""
@@ -29,18 +30,21 @@ CAUSES_MAX = 8
 
 _MICRO = Decimal("0.000001")
 
-# An attempt has one reservation, which must cover all of its unfinished calls, in millionths.
-_unfinished: weakref.WeakKeyDictionary[AttemptState, Counter[str]] = weakref.WeakKeyDictionary()
+_latest: ContextVar[ModelCall | None] = ContextVar("standfast.model_call", default=None)
 
 
 class UnknownPrice(Permanent):
     """A model has no price, so a dollar limit could not be enforced."""
 
 
+class ReplyCut(LimitReached):
+    """A reply reached the output limit that the budget imposed. It is charged, but not returned."""
+
+
 def limited_meters() -> frozenset[str]:
     """Returns the meters that the leases of the current step or task limit."""
-    owner = current.get()
-    state = owner.attempt if isinstance(owner, Execution) else owner
+    running = owner()
+    state = running.attempt if isinstance(running, Execution) else running
     return frozenset(state.claim.get("limited", ()) if isinstance(state, AttemptState) else ())
 
 
@@ -52,26 +56,53 @@ def upper_estimate(
     models: Sequence[ModelName], input_tokens: int, output_tokens: int | None
 ) -> dict[str, Decimal]:
     """Returns the most that a call to one of `models` costs. Unknown prices are left out."""
-    output_tokens = output_tokens or OUTPUT_TOKENS_MAX
+    output_tokens = output_tokens or OUTPUT_TOKENS_DEFAULT
+    output_tokens *= max(model.terms.choices for model in models)
     counts = {"input_tokens": input_tokens, "output_tokens": output_tokens}
-    # Writing to a cache can cost more than plain input.
-    usages = [Usage(**counts, cache_write_tokens=n) for n in (0, input_tokens)]
-    costs = [price(usage) for model in models if (price := find_price(model)) for usage in usages]
+    costs = [cost for model in models for cost in _possible_costs(model, **counts)]
     amounts = {meter: Decimal(count) for meter, count in counts.items()}
     amounts["tokens"] = Decimal(input_tokens + output_tokens)
     return amounts | ({"usd": max(costs).quantize(_MICRO, ROUND_CEILING)} if costs else {})
 
 
+def _possible_costs(model: ModelName, input_tokens: int, output_tokens: int) -> list[Decimal]:
+    terms, price = model.terms, find_price(model)
+    counts = {"input_tokens": input_tokens, "output_tokens": output_tokens}
+    counts |= {"web_searches": terms.web_searches, "storage_searches": terms.storage_searches}
+    # Writing to a cache can cost more than plain input.
+    for_an_hour = input_tokens if terms.long_cache else 0
+    cases = [{}, {"cache_write_tokens": input_tokens, "cache_write_1h_tokens": for_an_hour}]
+    if terms.audio or "audio" in model.name:
+        spoken = output_tokens if terms.audio else 0
+        cases.append({"input_audio_tokens": input_tokens, "output_audio_tokens": spoken})
+    return [price(Usage(**counts, **case)) for case in cases] if price else []
+
+
+def is_metered() -> bool:
+    """Whether an adapter or `metered` accounts for the request that is about to be sent."""
+    call = _latest.get()
+    # The code that consumes a stream shares its context, but makes requests of its own.
+    return bool(call and call._is_open and not call._is_streaming)
+
+
 class ModelCall:
     """One request to a model."""
 
-    def __init__(
-        self, attempt: AsyncAttempt, models: Sequence[ModelName], max_output_tokens: int | None
-    ) -> None:
-        self._attempt, self._models = attempt, models
-        #: The output limit to send. Under a budget, it is never `None`.
-        self.max_output_tokens = max_output_tokens or (OUTPUT_TOKENS_MAX if has_budget() else None)
-        self._is_recorded = self._has_output = False
+    def __init__(self, models: Sequence[ModelName], max_output_tokens: int | None) -> None:
+        if isinstance(owner(), Execution):
+            raise UsageError("a model call must be in a step; move it to an @app.step")
+        self._attempt, self._models = current_attempt(), models
+        self._own_limit = max_output_tokens
+        #: The output limit that the budget adds to a request without one.
+        self.added_limit: int | None = None
+        self._share: Share | None = None
+        self._is_open, self._is_refused = True, False
+        self._is_recorded = self._has_output = self._is_streaming = self._is_truncated = False
+
+    @property
+    def max_output_tokens(self) -> int | None:
+        """The output limit to send."""
+        return self._own_limit or self.added_limit
 
     def record(
         self,
@@ -80,73 +111,148 @@ class ModelCall:
         output_tokens: int,
         cache_read_tokens: int = 0,
         cache_write_tokens: int = 0,
+        service_tier: str | None = None,
+        speed: str | None = None,
+        model: str = "",
+        **units: int | None,
     ) -> None:
-        """Records the usage that the provider reported. `input_tokens` includes cached tokens."""
+        """Records the usage that the provider reported. `input_tokens` includes cached tokens.
+
+        `units` are other counts of `genai_prices.Usage`, such as `web_searches`.
+        """
         usage = Usage(
             input_tokens=input_tokens,
             output_tokens=output_tokens,
             cache_read_tokens=cache_read_tokens,
             cache_write_tokens=cache_write_tokens,
+            **{name: count for name, count in units.items() if count},
         )
-        self._record(usage)
+        self._record(usage, model, {"service_tier": service_tier, "speed": speed})
 
-    def _record(self, usage: Any, served_by: str = "") -> None:
+    def mark_billed(self) -> None:
+        """Reports that the model replied. Unless usage is recorded, the call costs its estimate."""
+        self._has_output = True
+
+    def mark_truncated(self) -> None:
+        """Reports that the reply reached its output limit. If the budget set it, the call fails."""
+        self._has_output = self._is_truncated = True
+
+    def _answered(self, *, is_billed: bool) -> None:
+        """Notes the headers of an HTTP response, which is not an exception even if it refuses."""
+        self._has_output, self._is_refused, self._is_streaming = is_billed, not is_billed, True
+
+    def _record(
+        self, usage: Any, served_by: str = "", context: Mapping[str, Any] | None = None
+    ) -> None:
         """`served_by` selects one of several models. Providers append versions to the name."""
         if not (tokens := usage.input_tokens + usage.output_tokens):
             return
         named = [model for model in self._models if served_by.startswith(model.name)]
         models = [max(named, key=lambda model: len(model.name))] if named else self._models
-        usd = max((price(usage) for model in models if (price := find_price(model))), default=None)
+        costs = [price(usage) for model in models if (price := find_price(model, context))]
         self._attempt.cost(
-            usd=usd,
+            usd=max(costs, default=None),
             tokens=tokens,
             input_tokens=usage.input_tokens,
             output_tokens=usage.output_tokens,
         )
+        if self._share:
+            self._share.release()
         self._is_recorded = True
+        self._is_truncated |= usage.output_tokens == self.max_output_tokens
 
     def _emit_text(self, kind: str, text: str | None) -> None:
-        self._has_output = True
-        for start in range(0, len(text or ""), CHUNK_CHARS_MAX):
-            self._attempt.emit({"type": kind, "text": str(text)[start : start + CHUNK_CHARS_MAX]})
+        self._has_output = self._is_streaming = True
+        text = text if isinstance(text, str) else ""
+        for start in range(0, len(text), CHUNK_CHARS_MAX):
+            self._attempt.emit({"type": kind, "text": text[start : start + CHUNK_CHARS_MAX]})
 
     def _emit_tool_call(self, name: str) -> None:
-        self._has_output = True
+        self._has_output = self._is_streaming = True
         self._attempt.emit({"type": "tool_call", "name": name})
+
+    def _reserve(self, input_tokens: Callable[[], int]) -> Future[int | None] | None:
+        """Under a budget, returns the future value of `added_limit`."""
+        if not has_budget():
+            return None
+        _require_prices(self._models)
+        tokens, own = input_tokens(), self._own_limit
+
+        def cost(limit: int) -> Micros:
+            amounts = upper_estimate(self._models, tokens, limit)
+            return Counter({meter: int(amount / _MICRO) for meter, amount in amounts.items()})
+
+        longest = [longest_reply(model) for model in self._models]
+        most = own or max(it or OUTPUT_TOKENS_UNKNOWN for it in longest)
+        self._share = Share(owner(), cost, own or OUTPUT_TOKENS_DEFAULT, most)
+        accepted = min(it or OUTPUT_TOKENS_DEFAULT for it in longest)
+        return self._attempt._submit(self._share.acquire(accepted))
+
+    @contextlib.contextmanager
+    def _sending(self) -> Iterator[None]:
+        _latest.set(self)  # It is not reset, because a stream can end in another context.
+        try:
+            yield
+        except BaseException as error:
+            self._has_output |= _was_abandoned(error)
+            if not (isinstance(error, Exception) and self.added_limit and self._is_truncated):
+                raise
+        self._has_output = not self._is_refused
+
+    def _close(self) -> None:
+        """Under a budget, a call that may be billed but reported no usage costs its estimate."""
+        self._is_open = False
+        if share := self._share:
+            # Reporting 0 keeps a request that the provider refused from costing its reservation.
+            unit = _MICRO if self._has_output and not self._is_recorded else 0
+            owed: dict[str, Any] = {meter: it * unit for meter, it in share.estimate.items()}
+            self._attempt.cost(**owed)
+            share.release()
+
+    def _reject_cut_reply(self) -> Future[None] | None:
+        async def reject(share: Share) -> None:
+            await share.request_bound()
+            raise ReplyCut(
+                f"the budget cut the reply of `{self._models[0].name}` at {self.added_limit} "
+                "tokens; grant more budget, or set an output limit to accept shorter replies"
+            )
+
+        if self._share and self.added_limit and self._is_truncated:
+            return self._attempt._submit(reject(self._share))
+        return None
 
 
 @contextlib.asynccontextmanager
 async def metering(
     models: Sequence[ModelName], input_tokens: Callable[[], int], max_output_tokens: int | None
 ) -> AsyncIterator[ModelCall]:
-    """Under a budget, a call that may be billed but reported no usage costs its estimate."""
-    state, attempt = current.get(), current_attempt()
-    if isinstance(state, Execution):
-        raise UsageError("a model call must be in a step; move it to an @app.step")
-    call = ModelCall(attempt, models, max_output_tokens)
-    if not isinstance(state, AttemptState) or not has_budget():
-        yield call
-        return
-    _require_prices(models)
-    estimate: dict[str, Any] = upper_estimate(models, input_tokens(), max_output_tokens)
-    own = Counter({meter: int(amount / _MICRO) for meter, amount in estimate.items()})
-    unfinished = _unfinished.setdefault(state, Counter())
-    unfinished.update(own)
+    """Raises `LimitReached` on entry if the call does not fit, and `ReplyCut` on exit."""
+    call = ModelCall(models, max_output_tokens)
     try:
-        total: dict[str, Any] = {meter: count * _MICRO for meter, count in unfinished.items()}
-        await attempt.reserve(**total)
-        try:
+        if limit := call._reserve(input_tokens):
+            call.added_limit = await asyncio.wrap_future(limit)
+        with call._sending():
             yield call
-        except BaseException as error:
-            call._has_output |= _was_abandoned(error)
-            raise
-        call._has_output = True
     finally:
-        unfinished.subtract(own)
-        if call._has_output and not call._is_recorded:
-            attempt.cost(**estimate)
-        else:  # A request that the provider refused must not cost its reservation.
-            attempt.cost(**dict.fromkeys(estimate, 0))
+        call._close()
+    if rejection := call._reject_cut_reply():
+        await asyncio.wrap_future(rejection)
+
+
+@contextlib.contextmanager
+def metering_sync(
+    models: Sequence[ModelName], input_tokens: Callable[[], int], max_output_tokens: int | None
+) -> Iterator[ModelCall]:
+    call = ModelCall(models, max_output_tokens)
+    try:
+        if limit := call._reserve(input_tokens):
+            call.added_limit = limit.result()
+        with call._sending():
+            yield call
+    finally:
+        call._close()
+    if rejection := call._reject_cut_reply():
+        rejection.result()
 
 
 def _was_abandoned(error: BaseException | None) -> bool:
@@ -159,8 +265,10 @@ def _was_abandoned(error: BaseException | None) -> bool:
     return was_sent and any(name == "CancelledError" or "Timeout" in name for name in names)
 
 
-def record_unreserved(model: ModelName, usage: Any) -> None:
-    ModelCall(current_attempt(), [model], None)._record(usage)
+def record_unreserved(
+    model: ModelName, usage: Any, context: Mapping[str, Any] | None = None
+) -> None:
+    ModelCall([model], None)._record(usage, context=context)
     _require_prices([model])
 
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+import functools
+from collections.abc import Callable, Mapping
 from decimal import Decimal, InvalidOperation
 from typing import Any, NamedTuple
 
 from .._worker.costs import Amount
+from .terms import Terms
 
 try:
     import genai_prices
@@ -22,12 +24,14 @@ Price = Callable[[object], Decimal]
 """Returns the dollars for an object with the attributes of `genai_prices.Usage`."""
 
 _overrides: dict[str, ModelPrice] = {}
+output_overrides: dict[str, int] = {}
 
 
 class ModelName(NamedTuple):
     name: str
     provider: str | None = None
     url: str | None = None
+    terms: Terms = Terms()
 
 
 def set_price(
@@ -37,15 +41,25 @@ def set_price(
     output: Amount,
     cache_read: Amount | None = None,
     cache_write: Amount | None = None,
+    max_output_tokens: int | None = None,
 ) -> None:
     """Sets a model's prices for this process, in dollars per million tokens.
 
     `model` is the name that is sent to the provider. The cache prices default to `input`.
+    `max_output_tokens` is the model's longest reply.
     """
+    if max_output_tokens is not None and not (
+        type(max_output_tokens) is int and max_output_tokens > 0
+    ):
+        raise ValueError(f"`max_output_tokens` must be a positive integer: {max_output_tokens!r}")
     given = {"input": input, "output": output, "cache_read": cache_read, "cache_write": cache_write}
     optional = [name for name in given if name.startswith("cache") and given[name] is None]
     prices = {f"{k}_mtok": _dollars(k, v) for k, v in given.items() if k not in optional}
     _overrides[model] = ModelPrice(**prices)
+    if max_output_tokens:
+        output_overrides[model] = max_output_tokens
+    else:
+        output_overrides.pop(model, None)
 
 
 def _dollars(field: str, amount: object) -> Decimal:
@@ -55,17 +69,39 @@ def _dollars(field: str, amount: object) -> Decimal:
     raise ValueError(f"`{field}` must be dollars per million tokens, such as 2.5, not {amount!r}")
 
 
-def find_price(model: ModelName) -> Price | None:
-    """A known model behind an unknown address, such as a proxy, has its maker's price."""
+def find_price(model: ModelName, context: Mapping[str, Any] | None = None) -> Price | None:
+    """A known model behind an unknown address, such as a proxy, has its maker's price.
+
+    `context` has what the response says about its price, such as the `service_tier`.
+    """
     if override := _overrides.get(model.name):
-        return lambda usage: override.calc_price(usage)["total_price"]
-    hints = [{"provider_api_url": model.url}, {"provider_id": model.provider}]
-    for hint in [*(hint for hint in hints if all(hint.values())), {}]:
+        return functools.partial(_total, override)
+    asked = {"service_tier": model.terms.service_tier, "speed": model.terms.speed}
+    variant = {k: v for it in (asked, context or {}) for k, v in it.items() if isinstance(v, str)}
+    hints: list[Any] = [{"provider_api_url": model.url}, {"provider_id": model.provider}, {}]
+    for hint in (hint for hint in hints if all(hint.values())):
         with contextlib.suppress(LookupError):
-            return _listed(model.name, hint)
+            found = genai_prices.calc_price(Usage(), model.name, price_context=variant, **hint)
+            return functools.partial(_total, found.model_price)
     return None
 
 
-def _listed(name: str, hint: dict[str, Any]) -> Price:
-    found = genai_prices.calc_price(Usage(), name, **hint)
-    return lambda usage: Decimal(found.model_price.calc_price(usage)["total_price"])
+def _total(price: ModelPrice, usage: Any) -> Decimal:
+    """A paid reply must not fail because its detailed counts are ambiguous or inconsistent."""
+    with contextlib.suppress(ValueError):
+        return price.calc_price(usage)["total_price"]
+    counts = {k: v for k, v in vars(Usage.from_raw(usage)).items() if "cache" not in k}
+    with contextlib.suppress(ValueError):
+        return price.calc_price(Usage(**counts))["total_price"]
+    totals = Usage(input_tokens=usage.input_tokens, output_tokens=usage.output_tokens)
+    return price.calc_price(totals)["total_price"]
+
+
+def reported_units(response: Mapping[str, Any], provider: str, flavor: str) -> dict[str, Any]:
+    """Returns the counts in a response's `usage`, by their names in `Usage`."""
+    try:
+        counts = {"usage": response.get("usage")}
+        found = genai_prices.extract_usage(counts, provider_id=provider, api_flavor=flavor)
+    except ValueError:
+        return {}
+    return dict(vars(found.usage))

@@ -9,11 +9,11 @@ import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from .._codec import clip, encode
-from .._functions.approvals import Binding, may_need_approval
+from .._functions.approvals import may_need_approval
 from .._functions.calls import Call
 from .._functions.context import execution_for, make, scopes
 from .._functions.execution import Execution
@@ -25,8 +25,11 @@ from ..app import _BUILT_IN
 from ..definitions import Step, Task
 from ..errors import UsageError
 from ..types import Json
+from .bindings import binding_of
+from .contexts import with_changes
 from .metering import has_budget, limited_meters, upper_estimate
 from .prices import ModelName
+from .randomness import seed_of
 from .tokens import Parts, measure, most_tokens
 
 MODEL = "model"
@@ -69,6 +72,14 @@ class ToolCall:
     options: Mapping[str, Any]
     #: Whether the framework asks for an approval.
     is_flagged: bool = False
+    #: The application's object whose changes are recorded with the result.
+    context: Any = None
+    #: Whether the tool runs in a thread.
+    is_blocking: bool = False
+    #: The application's function or tool. Its changes to the task's variables are recorded too.
+    code: Any = None
+    #: The function whose reads an approval or an effect covers, if not `code`. See `binding_of`.
+    reader: Any = None
 
     def fields(self, declared: Json | None = None) -> Json:
         fields = {**(declared or {}), **step_fields(self.options)}
@@ -122,19 +133,19 @@ class Run:
     def end(self) -> None:
         self._active.discard(self._scope)
 
-    def _next_id(self, name: str) -> str:
+    def next_id(self, name: str) -> str:
         scope = scopes.get()
         return self._call_ids.next(*(self._scope if scope == self._outer else scope), name)
 
     def expect_tools(self, calls: Iterable[tuple[str, str]]) -> None:
         """Numbers tool calls, given as names and provider IDs, in the order of the response."""
         for name, provider_id in calls:
-            id = self._next_id(_handler_name(name))
+            id = self.next_id(_handler_name(name))
             self._ids.setdefault((name, provider_id), deque()).append(id)
 
     def tool_id(self, name: str, provider_id: str) -> str:
         ids = self._ids.get((name, provider_id))
-        return ids.popleft() if ids else self._next_id(_handler_name(name))
+        return ids.popleft() if ids else self.next_id(_handler_name(name))
 
     def is_expected(self, name: str, provider_id: str) -> bool:
         return bool(self._ids.get((name, provider_id)))
@@ -151,7 +162,7 @@ class Run:
         The request is not stored: it consists of earlier results, and its instructions may change
         between deployments. The ID makes each fingerprint unique, so `repeats` ignores the call.
         """
-        id, models = self._next_id(MODEL), tuple(request.models)
+        id, models = self.next_id(MODEL), tuple(request.models)
         fields = step_fields({"retry": MODEL_ATTEMPTS, **options})
         parts = measure(request.parts()) if has_budget() else None
         tokens = None if parts is None else most_tokens(parts, self._counted.get(models))
@@ -165,14 +176,18 @@ class Run:
 
         shown = {"model": models[0].name, **self._shown}
         is_interruptible = options.get("interruptible", True)
-        output = await _step(id, MODEL, [id, self._prompt], shown, fields, body, is_interruptible)
+        output = await run_step(
+            id, MODEL, [id, self._prompt], shown, fields, body, is_interruptible
+        )
         if parts is not None and (counted := counted_tokens(output)):
             self._counted[models] = parts, counted
         return output
 
-    async def framework(self, name: str, work: Callable[[], Awaitable[Any]]) -> Any:
-        id = self._next_id(name)
-        return await _step(id, FRAMEWORK, id, None, {}, lambda _: work())
+    async def framework(
+        self, name: str, work: Callable[[], Awaitable[Any]], *, context: Any = None
+    ) -> Any:
+        id = self.next_id(name)
+        return await run_step(id, FRAMEWORK, id, None, {}, lambda _: work(), context=context)
 
 
 async def call_tool(call: ToolCall, args: Json, body: Body, defaults: Json | None = None) -> Any:
@@ -182,8 +197,19 @@ async def call_tool(call: ToolCall, args: Json, body: Body, defaults: Json | Non
     """
     check_step_options(f"tool {call.name}", call.options)
     uses, is_interruptible = _handler_name(call.name), call.options.get("interruptible", False)
-    return await _step(
-        call.id, uses, call.sent, args, call.fields(), body, is_interruptible, defaults
+    return await run_step(
+        call.id,
+        uses,
+        call.sent,
+        args,
+        call.fields(),
+        body,
+        is_interruptible,
+        defaults,
+        context=call.context,
+        is_blocking=call.is_blocking,
+        code=call.code,
+        reader=call.reader or call.code,
     )
 
 
@@ -195,14 +221,14 @@ async def admit(call: ToolCall, args: Json) -> Json:
     async def unchanged(given: Json) -> Json:
         return given
 
-    approved: Json = await call_tool(call, args, unchanged)
+    approved: Json = await call_tool(replace(call, context=None, code=None), args, unchanged)
     return approved
 
 
 async def call_definition(
     call: ToolCall, definition: Step[..., Any] | Task[..., Any], args: Mapping[str, Any]
 ) -> Any:
-    """Runs a tool that is an `@app.step` or an `@app.task`, and returns its result as JSON."""
+    """Runs a tool that is an `@app.step` or an `@app.task`."""
     given = definition._handler.arguments((), args)
     if isinstance(definition, Step):
         made = definition._call(given)
@@ -213,7 +239,8 @@ async def call_definition(
     else:
         made = definition._call(given)
         made.id = call.id
-    return encode(await make(made), "result")
+    made.label = seed_of(execution_for(call.name))
+    return await make(made)
 
 
 @contextlib.contextmanager
@@ -243,7 +270,7 @@ class _BodyHandler(InlineHandler):
         return functools.partial(self.function, value)
 
 
-async def _step(
+async def run_step(
     id: str,
     uses: str,
     identity: Any,
@@ -252,11 +279,25 @@ async def _step(
     body: Body,
     is_interruptible: bool = False,
     defaults: Json | None = None,
+    *,
+    context: Any = None,
+    is_blocking: bool = False,
+    code: Any = None,
+    reader: Any = None,
 ) -> Any:
+    """Runs `body` as an inline step, and records its changes to `context` and `code`."""
     step = {"uses": uses, **({} if args is None else {"args": args}), **_estimated(fields)}
     call = Call(uses, f"inline:{uses}", identity, step, lambda output: output, "inline")
-    call.id, call.closure = id, _BodyHandler(body, uses)
-    call.is_interruptible = is_interruptible
-    if defaults and may_need_approval(step):
-        call.binding = Binding(functools.partial(dict, **defaults), with_code=False)
-    return await make(call)
+    call.id, call.is_interruptible = id, is_interruptible
+    execution = execution_for(uses)
+    if may_need_approval(step):
+        call.binding = binding_of(execution, reader, defaults)
+
+    async def perform(recorded: Body) -> Any:
+        call.closure = _BodyHandler(recorded, uses)
+        return await make(call)
+
+    call.label = seed_of(execution)
+    return await with_changes(
+        execution, id, context, body, perform, is_blocking=is_blocking, code=code
+    )

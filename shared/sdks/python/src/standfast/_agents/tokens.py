@@ -31,9 +31,15 @@ def _total(parts: Parts) -> int:
     return sum(size * count for (_, size), count in parts.items())
 
 
+def _is_embedded(part: dict[str, Any]) -> bool:
+    """Recognises media in the forms of Anthropic, OpenAI's audio and LangChain."""
+    is_block = "base64" in part and "mime_type" in part
+    return is_block or part.get("type") in ("base64", "input_audio")
+
+
 def _size(value: Any) -> int:
     if isinstance(value, dict):
-        if value.get("kind") == "binary":
+        if value.get("kind") == "binary" or _is_embedded(value):
             return MEDIA_TOKENS_MAX
         return 2 + sum(_size(k) + _size(v) for k, v in value.items() if v is not None)
     if isinstance(value, list):

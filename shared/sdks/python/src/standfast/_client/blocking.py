@@ -101,6 +101,8 @@ class BlockingOperations:
     revoke_standing_approval = _method(Operations.revoke_standing_approval)
     announce_source = _method(Operations.announce_source)
     signal = _method(Operations.signal)
+    signals = _iterator(Operations.signals)
+    conversations = _iterator(Operations.conversations)
     stop_plan = _method(Operations.stop_plan)
     stop = _method(Operations.stop)
     hand_over = _method(Operations.hand_over)

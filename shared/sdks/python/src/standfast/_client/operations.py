@@ -20,6 +20,7 @@ from .._transport.session import RESPONSE_SECONDS, Call, path
 from ..errors import ApiError, StandfastError
 from ..types import Json
 from .connections import Connections
+from .message_ids import message_id
 from .plans import (
     duration_field,
     encode_plan,
@@ -336,23 +337,27 @@ class Operations:
 
     async def apply_trigger(
         self,
+        /,
         name: str,
         *,
-        exchange: str,
-        routing_key: str,
+        exchange: str | None = None,
+        routing_key: str | None = None,
         function: str | None = None,
         plan: Mapping[str, Any] | None = None,
         if_: str | None = None,
         key: str | None = None,
         input: Mapping[str, Any] | None = None,
+        **fields: Any,
     ) -> types.Trigger:
         """Creates or replaces a trigger, which starts `function` or `plan` for each message.
 
         All trigger methods require the admin role.
         `if_` is a CEL expression that selects messages. `key` is a template for the deduplication
         key, by default the message ID. `input` defaults to the message body.
+
+        The other fields are `queue`, `webhook`, `unwrap`, `id`, `signal`, `labels` and `goal`.
         """
-        source = {"exchange": exchange, "routing_key": routing_key, "if_": if_, "key": key}
+        source = {"exchange": exchange, "routing_key": routing_key, "if_": if_, "key": key} | fields
         call = _post("triggers", name, function=function, plan=plan, input=input, **source)
         call.method = "PUT"
         return await self._send(types.Trigger, call)
@@ -453,11 +458,25 @@ class Operations:
     async def signal(self, /, name: str, task: str | None = None, **fields: Any) -> types.Signaled:
         """Sends a signal to one task, or to all tasks that wait for it.
 
-        The fields are `payload`, `key` and a deduplication `id`.
+        The fields are `payload`, `key` and a deduplication `id`. With `keep`, a duration, it waits
+        until one task with that `key` receives it. `start` names a function to start if there is
+        none, and `to` the principal whose tasks it is for.
         """
+        if fields.get("keep") is not None or fields.get("start"):
+            fields["keep"] = duration_field(fields.get("keep"))
+            content = [name, *(_field(fields.get(it), it) for it in ("key", "to", "payload"))]
+            fields["id"] = message_id(fields.get("id"), content)
         fields["id"] = fields.get("id") or idempotency_key()
-        recipient = ("tasks", task) if task else ()
-        return await self._send(types.Signaled, _post(*recipient, "signals", name=name, **fields))
+        call = _post(*(("tasks", task) if task else ()), "signals", name=name, **fields)
+        return await self._send(types.Signaled, dataclasses.replace(call, headers=trace_fields()))
+
+    def signals(self, status: str = "waiting") -> AsyncIterator[types.Message]:
+        """Lists your kept signals that are `waiting` or have `expired`, newest first."""
+        return self._items("messages", "signals", status=status)
+
+    def conversations(self) -> AsyncIterator[types.ConversationInfo]:
+        """Lists your conversations, most recently active first."""
+        return self._items("conversations", "conversations")
 
     async def stop_plan(self, task: str, *, mode: str = "halt") -> types.StopPlan:
         """Previews a `stop` and returns the digest that confirms it."""

@@ -162,6 +162,13 @@ def idempotency_key(key: object = None) -> str:
     return text
 
 
+def business_key(key: object) -> str:
+    """Accepts what applications use as IDs: strings, integers and UUIDs."""
+    if type(text := encode(key, "key")) not in (str, int):
+        raise TypeError(f"`key` must be a string, an integer or a UUID, not {key!r:.80}")
+    return str(text)
+
+
 def task_id(task: object) -> str:
     """Validates an ID, so that a bad one cannot fail a request that it shares with others."""
     if not isinstance(task, str):

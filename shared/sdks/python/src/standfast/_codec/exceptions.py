@@ -24,6 +24,9 @@ DATA_BYTES_MAX = 16 << 10
 DEPTH_MAX = 8
 """Deeper parts are omitted, which also ends a cycle."""
 
+FAILURE = "_standfast_failure"
+"""The attribute of a library's exception, or the extension of its request, for `failure_of`."""
+
 _SENSITIVE = re.compile(
     r"headers?$|^hdrs$|cookie|passw|passphrase|secret|credential|authorization|^auth$|^env(iron)?$"
     r"|token$|(api|access|private|signing)[_-]?key$|^(request|request_info|config|cmd|dsn)$",
@@ -32,6 +35,18 @@ _SENSITIVE = re.compile(
 _URL_LOGIN = re.compile(r"(?<=://)[^/@\s]+@")
 _URL_QUERY = re.compile(r"^((?:\w+://|/)[^?\s]*)\?\S*$")
 _OMITTED: Any = object()
+
+
+def failure_of(error: BaseException) -> BaseException:
+    """Returns the exception that decides about retries if nothing catches `error`.
+
+    A provider's exception keeps its own class, so it cannot also be `Permanent` or `RateLimited`.
+    """
+    fields = vars(error)
+    found = fields.get(FAILURE)
+    with contextlib.suppress(Exception):  # Most exceptions have no request.
+        found = found or (fields.get("request") or fields["_request"]).extensions[FAILURE]
+    return found if isinstance(found, BaseException) else error
 
 
 def data_of(error: BaseException) -> dict[str, Any]:
@@ -66,9 +81,16 @@ def read_data(stored: Any) -> dict[str, Any]:
     return data
 
 
-def _attributes(error: BaseException) -> dict[str, Any]:
-    if isinstance(error, CallError):  # An uncaught failure reaches the parent task with its data.
-        return error.data
+def is_sensitive(name: str) -> bool:
+    return bool(_SENSITIVE.search(name.lstrip("_")))
+
+
+def safe_data(value: Any) -> Any:
+    """Returns a value without credentials, or `None` if it is not data."""
+    return None if (cleaned := _cleaned(value, DEPTH_MAX)) is _OMITTED else cleaned
+
+
+def attributes_of(error: BaseException) -> dict[str, Any]:
     found = {}
     for cls in reversed(type(error).__mro__):
         for name, member in vars(cls).items():
@@ -77,6 +99,13 @@ def _attributes(error: BaseException) -> dict[str, Any]:
                 if (value := getattr(error, name, None)) is not None:
                     found[name] = value
     found |= vars(error)
+    return {k: v for k, v in found.items() if not k.startswith("__") and k != FAILURE}
+
+
+def _attributes(error: BaseException) -> dict[str, Any]:
+    if isinstance(error, CallError):  # An uncaught failure reaches the parent task with its data.
+        return error.data
+    found = attributes_of(error)
     with contextlib.suppress(Exception):
         found.setdefault("status_code", int(found["response"].status_code))
     return {k: v for k, v in found.items() if not k.startswith("_") and not _SENSITIVE.search(k)}

@@ -14,16 +14,21 @@ wrapped: `{"$python": "tuple", "$value": [1, 2]}`. A string is short for `{"type
 | `pairs` | A mapping is an array of keys and values. This also escapes a key named `$python` |
 | `text` | A number that JSON cannot hold is a string |
 | `zone`, `fold`, `factory`, `maxlen` | The attributes of a time, `defaultdict` or `deque` |
+| `exact`, `changes`, `details`, `run` | A tool's result, its context changes, and framework state |
 """
 
 from __future__ import annotations
 
 import json
+import marshal
 from enum import Enum, auto
 from typing import Any
 
 MARKER = "$python"
 VALUE = "$value"
+
+#: The marker after its length, so that a longer string does not match.
+_MARSHALLED = marshal.dumps(MARKER, 2)[1:]
 
 _ENTRIES: dict[str, type] = {
     "type": str,
@@ -38,6 +43,10 @@ _ENTRIES: dict[str, type] = {
     "fold": int,
     "factory": str,
     "maxlen": int,
+    "exact": list,
+    "changes": dict,
+    "details": dict,
+    "run": dict,
 }
 
 Marker = dict[str, Any]
@@ -86,4 +95,9 @@ def with_type(data: Any, name: str) -> Any:
 
 def has_markers(data: Any) -> bool:
     """May report a marker that is only text. Serializing is faster than a walk in Python."""
-    return isinstance(data, (dict, list)) and f'"{MARKER}"' in json.dumps(data)
+    if not isinstance(data, (dict, list)):
+        return False
+    try:
+        return _MARSHALLED in marshal.dumps(data, 2)
+    except ValueError:  # It has an instance of a subclass.
+        return f'"{MARKER}"' in json.dumps(data)

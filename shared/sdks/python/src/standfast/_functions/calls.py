@@ -6,12 +6,14 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from .._codec import dumps
 from .._handlers import Handler
 from ..errors import CallError, ChildFailed, Expired, Rejected, Skipped, StepFailed
 from ..types import Json
 from .approvals import Binding
 from .captures import Captures
 from .identity import canonical, digest
+from .patches import share_state
 from .sharing import SHARED_BYTES_MIN, Base, best_base, share
 
 _ERRORS: dict[str, type[CallError]] = {"rejected": Rejected, "expired": Expired, "skipped": Skipped}
@@ -77,6 +79,8 @@ class Call:
         self.is_cleanup = False
         #: Replaces the worker's handler if the call runs in this process.
         self.local: Handler | None = None
+        #: How many of an adapter's nodes or tools are waiting around it.
+        self.depth = 0
         self.id = ""
         #: Its scopes and its name.
         self.path: tuple[str, ...] = (name,)
@@ -89,6 +93,7 @@ class Call:
         self.is_shielded = False
         self.task: asyncio.Task[Any] | None = None
         self.bases: tuple[Base, ...] = ()
+        self.state: Base | None = None
         self.entry: asyncio.Future[Json]
 
     @property
@@ -104,7 +109,7 @@ class Call:
         step = {"id": self.id, **self.step}
         message = {"step": step, "seen": self.seen, "fingerprint": self.fingerprint, **self.fields}
         if self.kind != "step":
-            message["kind"] = self.kind
+            message.setdefault("kind", self.kind)
         if self.binding:
             message["binds"] = self.binding.current()
         if self.hint:
@@ -115,6 +120,11 @@ class Call:
             step["args"], shared = share(base.args, step["args"])
             if shared:
                 message |= {"base": base.id, "shared": shared}
+        if self.can_share and self.state:
+            args, copies = share_state(self.state.args, self.step["args"])
+            if copies and ("base" not in message or len(dumps(args)) < len(dumps(step["args"]))):
+                step["args"] = args
+                message |= {"base": self.state.id, "copies": copies, "shared": {}}
         return message
 
     def result(self, entry: Json) -> Any:

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING
 
+from .._codec.exceptions import failure_of
 from .._worker.state import Returned
 from ..errors import CallError, Permanent
 from ..types import Json
@@ -120,7 +121,7 @@ class Cleanup:
             return True
         if isinstance(members := getattr(error, "exceptions", None), tuple):  # A group.
             return all(map(self._is_expected, members))
-        if isinstance(error, CallError):
+        if isinstance(error := failure_of(error), CallError):
             return not error.step.startswith(self._prefix)
         return isinstance(error, asyncio.CancelledError)
 

@@ -60,6 +60,9 @@ class Delivery:
 
     async def deliver(self, entry: Json) -> None:
         code, id = self.code, entry["step"]
+        if self._pacing.is_reacting:
+            await self._pacing.pause()
+            return
         if own_kind(id):
             return await self._deliver_own(entry)
         record = Record.of(id, entry)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-from collections import deque
-from collections.abc import Awaitable, Callable, Mapping
+from collections import Counter, deque
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Protocol
 
 from .._handlers import Handler
@@ -231,14 +231,14 @@ class Driver:
             await self._sync({})
         elif code.is_catching_up or code.replay.unmatched:
             await self._delivery.match_open_calls()
-        elif (changed := code.replay.changes.unreported) and not code.cleanup:
-            await self._sync({"changed": changed[:BATCH_CALLS_MAX]})
-            del changed[:BATCH_CALLS_MAX]
+        elif code.replay.changes.unreported and not code.cleanup:
+            if report := code.replay.changes.next_report(BATCH_CALLS_MAX):
+                await self._sync(report)
         elif event := self._due_event():
             self._fire(event)
         elif code.cancelled:
             await self._cancel()
-        elif self._host.is_draining and code.calls and not code.returned:
+        elif self._should_hand_back():
             if not self._running:
                 self._host.hand_back()
             await code.changed.wait()
@@ -251,6 +251,14 @@ class Driver:
         else:
             return await self._rest()
         return None
+
+    def _should_hand_back(self) -> bool:
+        """Unfinished code gets the grace period like a step, but starts no side effect in it."""
+        code = self.code
+        if not self._host.is_draining or not code.calls or code.returned:
+            return False
+        waiting = (call for id, call in code.calls.items() if id not in self._running)
+        return not code.waits.has(Wait.UNFINISHED) or any("effect" in it.step for it in waiting)
 
     async def _pass_signal(self, offers: list[Offer]) -> bool:
         """Delivers the oldest signal. Returns false if an older one is still pending."""
@@ -370,29 +378,41 @@ class Driver:
                 "`continue_as_new` is not available in a child task or a step of a plan; "
                 "return a value and let the caller start the next task"
             )
-        local: dict[str, tuple[Handler, Any]] = {}
-        room = LOCAL_CALLS_MAX - len(self._running)
+        ready: list[tuple[Call, Handler]] = []
         for call in batch:
             del self.code.unsent[call.id]
             handler = (
                 call.closure or call.local or self._host.handlers.get(call.step.get("uses", ""))
             )
             # The server declines the calls that belong to another queue.
-            if handler and handler.defaults is None and len(local) < room:
-                local[call.id] = handler, call.step.get("args")
-        await self._sync({"calls": [call.message() for call in batch]}, local)
+            if handler and handler.defaults is None:
+                ready.append((call, handler))
+        await self._sync({"calls": [call.message() for call in batch]}, self._admit(ready))
         if not own_kind(batch[-1].id):
             self._pacing.progressed()
             self._refusals = 0
 
     def _startable_inline(self) -> Local:
         ready = (
-            (id, (call.closure, call.step.get("args")))
+            (call, call.closure)
             for id, call in self.code.inline.items()
             if call.closure and id in self.code.open and id not in self._declined
             if id not in self._running
         )
-        return dict(itertools.islice(ready, max(LOCAL_CALLS_MAX - len(self._running), 0)))
+        return self._admit(ready)
+
+    def _admit(self, ready: Iterable[tuple[Call, Handler]]) -> Local:
+        """Each depth has its own limit: running nodes may wait for a lock that a caller holds."""
+        calls, has_depths = self.code.calls, self.code.waits.has(Wait.UNFINISHED)
+        used = Counter(calls[id].depth if id in calls else 0 for id in self._running)
+        local: dict[str, tuple[Handler, Any]] = {}
+        for call, handler in ready:
+            if used[call.depth] < LOCAL_CALLS_MAX and len(local) < LOCAL_CALLS_MAX:
+                used[call.depth] += 1
+                local[call.id] = handler, call.step.get("args")
+            elif not has_depths:
+                break
+        return local
 
     async def _rest(self) -> Returned | None:
         """Waits, suspends or returns, when there is nothing to deliver or send."""
@@ -412,12 +432,22 @@ class Driver:
                 await self._suspend()
         elif code.events.unrecorded and (code.open or min(code.events.unrecorded) < code.seen):
             code.events.record()  # For a rewind, which replays a function that has returned.
-        elif CLOSE_CALLS_MAX < len(code.open) < self._open_at_close:
-            self._open_at_close = len(code.open)
-            await self._sync({"close": True})
+        elif request := self._closing_request():
+            await self._sync(request)
         else:
             return code.returned
         return None
+
+    def _closing_request(self) -> Json | None:
+        """Ends the remaining waits, and then returns unread signals to their mailboxes."""
+        code = self.code
+        is_last = not code.signals.is_passed_on and not code.cleanup
+        if len(code.open) > CLOSE_CALLS_MAX or (is_last and code.may_get_signal):
+            if len(code.open) < self._open_at_close:
+                self._open_at_close = len(code.open)
+                return {"close": True}
+        unread, code.unread = code.unread[:BATCH_CALLS_MAX], code.unread[BATCH_CALLS_MAX:]
+        return {"unread": unread} if unread and is_last else None
 
     def _record_timers(self) -> bool:
         """Adds the calls that a suspension needs first. Returns whether there are any."""

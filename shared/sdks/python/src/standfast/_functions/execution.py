@@ -12,7 +12,7 @@ from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from typing import Any
 
-from .._codec import dumps
+from .._codec.exceptions import failure_of
 from .._transport.loops import settle
 from .._worker.state import AttemptState, Returned, current
 from ..errors import CallError, UsageError
@@ -23,6 +23,7 @@ from .cleanup import Cleanup
 from .events import Events
 from .identity import CallIds
 from .origins import current_origin, origin
+from .patches import exact_bytes
 from .replay import Record, Replay
 from .scheduler import Scheduler
 from .sharing import BASES_MAX, Base
@@ -88,6 +89,8 @@ class Execution(Scheduler):
         #: Once set, the code gets no more results and its calls are ignored.
         self.is_frozen = False
         self.is_suspended = False
+        #: The waits whose signals the code has returned without.
+        self.unread: list[str] = []
         self.notifications = 0
         self._is_unwinding = self._is_closed = False
         #: The Unix time at which the last entry was delivered, on the code's clock.
@@ -96,6 +99,8 @@ class Execution(Scheduler):
         #: The IDs that calls have given up for those of their records, by stem.
         self._spare_ids: dict[str, deque[str]] = {}
         self._bases: tuple[Base, ...] = ()
+        #: In a turn, the stored state of its conversation.
+        self.state: Base | None = None
         self._last_error: tuple[int, Exception | None] = 0, None
         self._output_bytes = 0
         self._teardown_calls = 0
@@ -186,7 +191,8 @@ class Execution(Scheduler):
     def unexpected_error(self) -> Exception | None:
         """Returns an exception that the replay has just raised, which may explain a mismatch."""
         seen, error = self._last_error
-        return error if seen == self.seen and not isinstance(error, CallError) else None
+        is_recorded = error and isinstance(failure_of(error), CallError)
+        return error if seen == self.seen and not is_recorded else None
 
     def identify(self, call: Call, path: tuple[str, ...]) -> None:
         """Numbers a call. One that brings its own ID is matched by that alone."""
@@ -247,8 +253,13 @@ class Execution(Scheduler):
     def _is_signal(self, call: Call) -> bool:
         return self.runtime > 1 and call.kind == "step" and call.step["uses"] == "signal"
 
+    @property
+    def may_get_signal(self) -> bool:
+        return any(id in self.open and self._is_signal(call) for id, call in self.calls.items())
+
     def submit(self, call: Call) -> None:
         call.seen, call.bases = self.seen, () if self.cleanup else self._bases
+        call.state = None if self.cleanup else self.state
         if self.runtime > 1:
             point = self.seen, self.events_seen, self.delivered_at
             call.hint = str(Hint(*point, call.position, call.label, call.captures))
@@ -338,12 +349,13 @@ class Execution(Scheduler):
         """Passes the next entry to the code."""
         entry = self.next_entry()
         self.last_result, self.events.wakes = self.seen, 0
-        self._output_bytes += len(dumps(entry.get("output")))
+        self._output_bytes += len(exact_bytes(entry.get("output")))
         call = self.drop(entry["step"])
         if call is None:
             self._passed_over[entry["step"]] = entry
         elif self.is_frozen and not self._outlives_return(call):
-            pass
+            if self._is_signal(call) and entry["status"] == "succeeded":
+                self.unread.append(call.id)
         elif self._is_signal(call):
             self.signals.settle(call, entry)
         else:
@@ -386,6 +398,7 @@ class Execution(Scheduler):
 
     def _warn_of_unread_signals(self) -> None:
         if unread := self.signals.unreceived():
+            self.unread += unread
             log.warning(
                 "task %s: %s returned without receiving the signal of %s; no wait was left for it",
                 self.attempt.claim["task"],

@@ -18,7 +18,7 @@ from .._handlers import Handler
 from .._worker.state import AttemptState, current
 from ..errors import Permanent, UsageError
 from ..types import Json
-from .approvals import default_arguments, may_need_approval
+from .approvals import default_arguments
 from .driver import Driver, Host
 from .execution import Execution
 from .task_middleware import around_task
@@ -59,12 +59,12 @@ class StepHandler(Handler):
     @functools.cached_property
     def announced_step(self) -> Json:
         """Adds the defaults of fields. A stored argument lacks those that a release has added."""
-        options = self.step_defaults or {}
-        if not may_need_approval(options):
-            return options
+        return (self.step_defaults or {}) | self._all_defaults()
+
+    def _all_defaults(self) -> Json:
         fields = (it for name, kind in self._types.items() for it in field_defaults(kind, name))
         defaults = default_arguments(self.function, self.signature, fields)
-        return options | ({"defaults": defaults} if defaults else {})
+        return {"defaults": defaults} if defaults else {}
 
     def arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Json:
         """Encodes a call. Defaults are omitted, so adding a parameter does not break replay."""
@@ -174,7 +174,7 @@ class TaskHandler(StepHandler):
             "required": [p.name for p in named if p.default is p.empty],
             "additionalProperties": bool(self._rest),
         }
-        return {**self.defaults, "parameters": schema, **self.announced_defaults()}
+        return {**self.defaults, "parameters": schema, **self._all_defaults()}
 
     def output(self, value: Any, claim: Json) -> Any:
         return value  # `_main` has packed it.

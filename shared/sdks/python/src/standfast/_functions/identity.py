@@ -26,11 +26,15 @@ class CallIds:
         self._prefix = () if step == "main" else (step,)
         self._counters: dict[str, Iterator[int]] = {}
 
+    def stem(self, *path: str) -> str:
+        """Returns what precedes the number in the IDs for `path`."""
+        return self._verbatim + valid_name(*self._prefix, *path)
+
     def next(self, *path: str) -> str:
         """Returns the next ID for a name, which follows its scopes in `path`."""
-        stem = valid_name(*self._prefix, *path)
+        stem = self.stem(*path)
         count = next(self._counters.setdefault(stem, itertools.count(1)))  # Safe in threads.
-        return f"{self._verbatim}{stem}-{count}"
+        return f"{stem}-{count}"
 
 
 @functools.lru_cache(maxsize=1024)

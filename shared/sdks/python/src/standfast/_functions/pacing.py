@@ -26,6 +26,9 @@ IO_SECONDS = 10.0
 LOCK_SECONDS = 1.0
 """How long a wait for a shared lock keeps its slot, or waits for a function that has none."""
 
+RETRY_SECONDS = 120.0
+"""How long unfinished code keeps its slot while one of its calls is retried."""
+
 ORDER_SECONDS = 0.25
 """In a journal of version 1, how long such waits postpone a result, to keep the order of calls."""
 
@@ -77,9 +80,17 @@ class Pacing:
     def is_waiting(self, patience: float | None) -> bool:
         """Whether something other than a call or a timer may soon wake the code."""
         code = self.code
+        if code.waits.has(Wait.WORK):
+            return True
         if code.is_spinning or code.waits.has(*_UNRECORDED):
             return patience is None or self.quiet_seconds() < patience
         return False
+
+    @property
+    def is_reacting(self) -> bool:
+        """Whether a replay's work is busy with a result, which the next one must not overtake."""
+        is_working = self.code.is_catching_up and self.code.waits.has(Wait.WORK)
+        return is_working and self.quiet_seconds() < LOCK_SECONDS
 
     def _is_sleeping(self) -> bool:
         return self.code.waits.has(Wait.SLEEP) and self.quiet_seconds() < IO_SECONDS
@@ -96,6 +107,9 @@ class Pacing:
             # If it were evicted, I/O under a timeout would not continue before that has expired.
             return self.is_waiting(IO_SECONDS if timer.is_sleep else None)
         if self.is_waiting(LOCK_SECONDS if code.waits.has(Wait.LOCK) else IO_SECONDS):
+            return True
+        is_retrying = code.waits.has(Wait.RETRY) and not self.skips_time
+        if is_retrying and self.quiet_seconds() < RETRY_SECONDS:
             return True
         if not events.is_durable:
             return self._is_sleeping() or (

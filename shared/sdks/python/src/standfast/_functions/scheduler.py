@@ -11,7 +11,7 @@ import asyncio
 import contextvars
 from abc import ABC, abstractmethod
 from collections import deque
-from typing import Any
+from typing import Any, Protocol
 
 from .interception import intercept
 from .origins import Origin, origin
@@ -29,6 +29,14 @@ TURNS_PER_ITERATION = 16
 _alive: dict[int, FunctionTask] = {}
 
 
+class Observer(Protocol):
+    """Is notified around the function's code, to tell its actions from those of inline steps."""
+
+    def before_code(self) -> None: ...
+
+    def after_code(self) -> None: ...
+
+
 class Scheduler(ABC):
     """Owns the callbacks and tasks that are created while `current` is this object."""
 
@@ -39,6 +47,7 @@ class Scheduler(ABC):
         #: The unfinished tasks, in the order of their creation.
         self.tasks: dict[FunctionTask, None] = {}
         self.waits = Waits()
+        self.observers: list[Observer] = []
         #: Set when the driver has something to do.
         self.changed = asyncio.Event()
         #: For callbacks that act on the function from outside.
@@ -120,10 +129,14 @@ class Scheduler(ABC):
     def _run(self) -> None:
         was_spinning = self.is_spinning
         try:
+            for observer in self.observers:
+                observer.before_code()
             for _ in range(TURNS_PER_ITERATION):
                 if self._is_paused or not self._ready:
                     break
                 self._turn()
+            for observer in self.observers:
+                observer.after_code()
         finally:
             self._is_scheduled = False
             if not self._ready:

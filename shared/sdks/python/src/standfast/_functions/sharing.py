@@ -50,25 +50,29 @@ def share(
         old: Any = base.get(key)
         if type(old) is not type(new):
             continue
-        pointer = f"{path}/{key.replace('~', '~0').replace('/', '~1')}"
+        pointer = child_pointer(path, key)
         if same(old, new):
-            if _is_large(new):
+            if is_large(new):
                 sent[key], shared[pointer] = None, None
         elif isinstance(old, dict):
             sent[key], nested = share(old, new, same, pointer)
             shared |= nested
         elif isinstance(old, list):
             count = [*map(same, old, new), False].index(False)
-            if _is_large(new[:count]):
+            if is_large(new[:count]):
                 sent[key], shared[pointer] = new[count:], count
         elif isinstance(old, str):
-            count = _common_characters(old, new)
-            if _is_large(new[:count]):
+            count = common_characters(old, new)
+            if is_large(new[:count]):
                 sent[key], shared[pointer] = new[count:], len(new[:count].encode())
     return sent, shared
 
 
-def _common_characters(old: str, new: str) -> int:
+def child_pointer(parent: str, key: str) -> str:
+    return f"{parent}/{key.replace('~', '~0').replace('/', '~1')}"
+
+
+def common_characters(old: str, new: str) -> int:
     low, high = 0, min(len(old), len(new))
     while low < high:
         middle = (low + high + 1) // 2
@@ -76,7 +80,7 @@ def _common_characters(old: str, new: str) -> int:
     return low
 
 
-def _is_large(value: Any) -> bool:
+def is_large(value: Any) -> bool:
     """Measures no more of an array or string than it has to."""
     if isinstance(value, list):
         size = 1

@@ -50,7 +50,8 @@ def check_cleanup(name: str, fields: Json) -> None:
 
 def step_defaults(fields: Json) -> Json:
     """Returns the fields of a step that its worker announces."""
-    return {k: v for k, v in fields.items() if k in ANNOUNCED_OPTIONS and v is not False}
+    announced = (*ANNOUNCED_OPTIONS, "queue")
+    return {k: v for k, v in fields.items() if k in announced and v is not False}
 
 
 def needs_approval(fields: Json) -> bool:

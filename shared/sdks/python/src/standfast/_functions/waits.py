@@ -37,6 +37,12 @@ class Wait(enum.Enum):
     IO = enum.auto()
     #: A thread of a synchronous function that has made no call for a while.
     THREAD = enum.auto()
+    #: Code that an adapter runs on the function's behalf. A suspension could repeat it.
+    WORK = enum.auto()
+    #: Such code, from its start until its result is recorded. A replay would repeat it.
+    UNFINISHED = enum.auto()
+    #: The delay before the next attempt of a call that unfinished code has made.
+    RETRY = enum.auto()
 
 
 class Waits:

@@ -29,12 +29,19 @@ def amounts(
     return {"usd": Fraction(str(usd or 0)) + Fraction(usd_micros or 0) / 1_000_000} | given
 
 
+def _millionths(amount: Fraction) -> int:
+    """Rounds halves up, so that adding whole millionths never changes the rounding."""
+    return int(amount * 1_000_000 + Fraction(1, 2))
+
+
 class Costs:
     """The running total of one attempt. Thread-safe."""
 
     def __init__(self) -> None:
         self._total: dict[str, Fraction] = {}
         self._adding = threading.Lock()
+        #: The estimates of unfinished calls, which count if the attempt ends before they do.
+        self.unsettled: dict[object, Mapping[str, Fraction]] = {}
 
     def add(self, more: Mapping[str, Fraction]) -> None:
         """Adds all amounts, or none if one is invalid."""
@@ -46,12 +53,15 @@ class Costs:
         if not self._total and not more:
             return {}
         total = self._with(more or {})
-        millionths = {name: round(amount * 1_000_000) for name, amount in total.items()}
+        millionths = {name: _millionths(amount) for name, amount in total.items()}
         return {name: amount / 1_000_000 for name, amount in millionths.items() if amount}
 
     def reported(self) -> dict[str, float]:
         """Like `total`, with the meters that were reported as zero. Others cost their estimate."""
-        return dict.fromkeys(self._total, 0.0) | self.total()
+        owed: dict[str, Fraction] = {}
+        for estimate in self.unsettled.copy().values():
+            owed |= {name: owed.get(name, 0) + amount for name, amount in estimate.items()}
+        return dict.fromkeys(self._total, 0.0) | self.total(owed)
 
     def _with(self, more: Mapping[str, Fraction]) -> dict[str, Fraction]:
         total = dict(self._total)

@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import Any
 
 from .._codec import clip
-from .._codec.exceptions import data_of
+from .._codec.exceptions import data_of, failure_of
 from ..errors import (
     ApiError,
     AttemptEnded,
@@ -57,10 +57,10 @@ def completion_of(error: BaseException) -> Json:
             break
         error = members[0]
     outcome = failed(_class(error), _summary(error))
-    if isinstance(error, RateLimited):
+    if isinstance(failure := failure_of(error), RateLimited):
         # The delay often comes straight from a header. If it is unusable, the backoff applies.
         with contextlib.suppress(Exception):
-            delay: Any = error.retry_after
+            delay: Any = failure.retry_after
             seconds = delay.total_seconds() if isinstance(delay, timedelta) else float(delay)
             outcome["retry_after_ms"] = max(int(seconds * 1000), 0)
     details: Json = {"type": type(error).__name__, "stack": stack}
@@ -77,6 +77,7 @@ def completion_of(error: BaseException) -> Json:
 
 
 def _class(error: BaseException) -> str:
+    error = failure_of(error)
     if isinstance(error, (Permanent, CodecError)):
         return "permanent"
     if isinstance(error, RateLimited):

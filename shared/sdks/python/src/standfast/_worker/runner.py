@@ -167,7 +167,7 @@ class Runner:
     def _announcement(self) -> Json:
         handlers = list(self._handlers.values())
         functions = {h.name: h.announced_options() for h in handlers if h.defaults}
-        steps = {h.name: h.announced_step for h in handlers if h.step_defaults}
+        steps = {h.name: h.announced_step for h in handlers if not h.defaults and h.announced_step}
         return {
             **({"functions": functions} if functions else {}),
             **({"steps": steps} if steps else {}),

@@ -10,7 +10,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from fractions import Fraction
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from .._transport.loops import Mailbox
 from ..types import Json
@@ -38,6 +38,14 @@ class Returned:
         if self.error is not None:
             raise self.error
         return self.value
+
+
+class Headroom(NamedTuple):
+    """What an attempt can spend in total on each limited meter, in millionths."""
+
+    reserved: dict[str, int]
+    #: The most that it could reserve if no other attempt were running.
+    unspent: dict[str, int]
 
 
 Perform = Callable[[str, str], Awaitable[Returned]]
@@ -90,6 +98,10 @@ class AttemptState(ABC):
 
     @abstractmethod
     async def reserve(self, more: dict[str, Fraction]) -> None: ...
+
+    @abstractmethod
+    async def headroom(self, more: dict[str, Fraction]) -> Headroom | None:
+        """Reserves as much of `more` as is free. Returns `None` if the server is too old."""
 
     @abstractmethod
     async def upload(self, name: str, content: bytes) -> Json: ...

@@ -7,6 +7,9 @@ if not find_spec("agents"):
 
 from ..app import App
 from ._runner import Runner, as_tool
+from ._runner import install as _install
 from ._tools import step_options
 
 __all__ = ["App", "Runner", "as_tool", "step_options"]
+
+_install()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import dataclasses
 import inspect
@@ -10,26 +11,29 @@ from typing import Any, cast
 
 import agents
 from agents import Model, ModelProvider, ModelResponse, ModelRetryAdviceRequest, Usage
-from openai.types import responses
-from pydantic import TypeAdapter
 
-from .._agents.failures import is_permanent, model_failure
+from .._agents import wire
+from .._agents.failures import StreamEnded, restored, stored_failure
 from .._agents.metering import ModelCall, metering
 from .._agents.prices import ModelName
 from .._agents.runs import ModelRequest
+from .._agents.terms import terms_of
 from .._codec import encode
 from .._worker.state import current
-from ..errors import StandfastError
+from ..errors import StandfastError, StepFailed
 from ..types import Json
+from . import _responses as responses
+from ._replies import Reply, client_of
 from ._runs import AgentRun, current_run
 
+SUB_AGENT_EVENTS_MAX = 1000
+"""`as_tool(on_stream=…)` fails if 1,024 events arrive at once, so longer streams are merged."""
+
+READER_TURNS = 4
+"""How many turns of the event loop a stream's reader gets to cancel the run before tools start."""
+
 _SIGNATURE = inspect.signature(Model.get_response)
-_USAGE = TypeAdapter(Usage)
-_DELTAS = {
-    "response.output_text.delta": "text",
-    "response.reasoning_text.delta": "reasoning",
-    "response.reasoning_summary_text.delta": "reasoning",
-}
+_LIMITS = ("max_tokens", "max_completion_tokens", "max_output_tokens")
 
 
 class DurableProvider(ModelProvider):
@@ -43,15 +47,18 @@ class DurableProvider(ModelProvider):
         await self._provider.aclose()
 
 
-def durable_model(model: Model) -> Model:
-    return model if isinstance(model, _DurableModel) else cast(Model, _DurableModel(model))
+def durable_model(model: Model, *, is_of_agent: bool = False) -> Model:
+    inner = model._inner if isinstance(model, DurableModel) else model
+    return cast(Model, DurableModel(inner, is_of_agent))
 
 
-class _DurableModel:
+class DurableModel:
     """A proxy rather than a subclass, so that the SDK still sees the model's type and defaults."""
 
-    def __init__(self, model: Model) -> None:
+    def __init__(self, model: Model, is_of_agent: bool) -> None:
         self._inner = model
+        #: True if it is in a `RunConfig` only to stand in for the current agent's own model.
+        self.is_of_agent = is_of_agent
 
     def __getattr__(self, name: str) -> Any:
         return getattr(object.__getattribute__(self, "_inner"), name)
@@ -63,48 +70,54 @@ class _DurableModel:
     async def get_response(self, *args: Any, **kwargs: Any) -> ModelResponse:
         if current.get() is None:
             return await self._inner.get_response(*args, **kwargs)
-        request = _Request(self._inner, args, kwargs)
         if not (run := current_run()):
-            return await request.send()
+            return await _Request(self._inner, args, kwargs).send()
+        request = _Request(self._inner, args, kwargs)
 
         async def send() -> Json:
-            with request.classified():
-                response = await request.send()
-            return _store(response.response_id, response.output, response.usage)
+            return responses.store_response(await request.send())
 
-        stored = await request.step(run, send)
-        return ModelResponse(_load(stored).output, _usage(stored), stored["id"])
+        return responses.load_response(await request.step(run, send))
 
     async def stream_response(self, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
         request, run = _Request(self._inner, args, kwargs), current_run()
         if not run:
             is_plain = current.get() is None
-            events = self._inner.stream_response(*args, **kwargs) if is_plain else request.stream()
-            async for event in events:
-                yield event
+            live = self._inner.stream_response(*args, **kwargs) if is_plain else request.stream()
+            async with _closing(live):
+                async for event in live:
+                    yield event
             return
 
         async def send() -> Json:
-            with request.classified():
-                finals = [e.response async for e in request.stream() if _is_final(e)]
-            if not finals:
-                raise ConnectionError("the model's stream ended without a complete response")
-            return _store(finals[-1].id, finals[-1].output, _stream_usage(finals[-1]))
+            recording = responses.Recording()
+            async for event in request.stream():
+                recording.add(event)
+            return recording.stored()
 
-        for event in _events(_load(await request.step(run, send))):
+        events = responses.load_events(stored := await request.step(run, send), request.given)
+        if run.is_sub_agent and len(events) > SUB_AGENT_EVENTS_MAX:
+            events = responses.whole_events(stored)
+        for event in events[:-1]:
             yield event
+        for _ in range(READER_TURNS):
+            await asyncio.sleep(0)
+        yield events[-1]
 
 
 class _Request:
     def __init__(self, model: Model, args: tuple[Any, ...], kwargs: Json) -> None:
-        self._model = model
-        self._given = _SIGNATURE.bind_partial(model, *args, **kwargs).arguments
-        del self._given["self"]
-        settings = self._given["model_settings"]
-        self._described = ModelRequest([_name(model)], self._parts, settings.max_tokens)
+        self._model, self._reply = model, Reply(model)
+        self.given = dict(zip(list(_SIGNATURE.parameters)[1:], args, strict=False)) | kwargs
+        self._settings = settings = self.given["model_settings"]
+        tools = (it for it in self.given["tools"] if not isinstance(it, agents.FunctionTool))
+        options = {"max_tokens": settings.max_tokens, "tools": [{"type": t.name} for t in tools]}
+        options |= {**(settings.extra_args or {}), **(settings.extra_body or {})}
+        limit = next((options[name] for name in _LIMITS if options.get(name)), None)
+        self._described = ModelRequest([_name(model, options)], self._parts, limit)
 
     def _parts(self) -> Iterator[Any]:
-        given = self._given
+        given = self.given
         items, schema = given["input"], given["output_schema"]
         yield given["system_instructions"]
         yield from encode([items] if isinstance(items, str) else items, "input", lossy=True)
@@ -116,127 +129,129 @@ class _Request:
             yield schema.json_schema()
 
     async def step(self, run: AgentRun, send: Any) -> Json:
-        stored: Json = await run.model(
-            self._described, run.model_step, send, lambda output: _usage(output).input_tokens
-        )
+        async def body() -> Any:
+            try:
+                return await send()
+            except StandfastError:
+                raise
+            except Exception as error:
+                raise self._failure(error, "retry" in run.model_step) from error
+
+        run.note_model_call()
+        self.given["input"] = run.order.sorted(self.given["input"])
+        if run.transcript:
+            await run.transcript.store()
+        try:
+            stored: Json = await run.model(self._described, run.model_step, body, _input_tokens)
+        except StepFailed as failure:
+            error = _with_usage(restored(failure) or failure)
+            raise error from error.__cause__
         calls = [item for item in stored["output"] if item.get("type") == "function_call"]
         run.expect_tools((call["name"], call["call_id"]) for call in calls)
+        run.order.add_response(stored["output"], {it.tool_name for it in self.given["handoffs"]})
+        if run.transcript:
+            run.transcript.add_response(stored["output"])
         return stored
+
+    def _failure(self, error: Exception, has_own_retries: bool) -> Exception:
+        """Tells Standfast whether and when to retry an error."""
+        permanent = None
+        if isinstance(error, agents.AgentsException):
+            permanent = self._reply.is_whole or not self._reply.was_seen
+        elif getattr(error, "code", None) == "conversation_locked":
+            permanent = False
+        # The provider may have called the server's tools, so the SDK does not retry either.
+        has_effects = any(isinstance(it, agents.HostedMCPTool) for it in self.given["tools"])
+        if has_effects and not has_own_retries and getattr(error, "status_code", None) != 429:
+            permanent = True
+        advice = self._model.get_retry_advice(ModelRetryAdviceRequest(error, 1, False))
+        delay = advice.retry_after if advice else None
+        return stored_failure(error, permanent=permanent, retry_after=delay)
+
+    def _limited(self, limit: int | None) -> Json:
+        """Returns the settings that add the budget's output limit."""
+        extra = self._settings.extra_args or {}
+        if limit and self._reply.api is wire.CHAT and "prediction" not in extra:
+            if (name := wire.CHAT.limit_parameter(self._described.models[0])) != "max_tokens":
+                return {"extra_args": {**extra, name: limit}}
+        return {"max_tokens": limit} if limit else {}
 
     @contextlib.asynccontextmanager
     async def _metering(self, **settings: Any) -> AsyncIterator[tuple[ModelCall, Json]]:
-        request = self._described
+        request, self._reply = self._described, Reply(self._model)
         limit = request.max_output_tokens
         async with metering(request.models, request.input_tokens, limit) as call:
-            settings["max_tokens"] = call.max_output_tokens
-            sent = dataclasses.replace(self._given["model_settings"], **settings)
+            settings |= self._limited(call.added_limit)
+            sent = dataclasses.replace(self._settings, **settings) if settings else self._settings
             try:
-                yield call, {**self._given, "model_settings": sent}
-            except agents.ModelBehaviorError as error:
-                call._has_output |= _is_truncated(error)
+                yield call, {**self.given, "model_settings": sent}
+            except (agents.ModelBehaviorError, StreamEnded) as error:
+                self._record(call, None)
+                if not (self._reply.was_seen or isinstance(error, StreamEnded)):
+                    call.mark_truncated()  # Other causes cannot be told from this one.
                 raise
+
+    def _record(self, call: ModelCall, usage: Usage | None) -> None:
+        """Prefers the provider's own figures, which have more of the details that set the price."""
+        reply = self._reply
+        reply.parse()
+        reply.api.record(call, reply.fields)
+        if usage and not reply.api.units(reply.fields):
+            details = usage.input_tokens_details
+            call.record(
+                input_tokens=usage.input_tokens,
+                output_tokens=usage.output_tokens,
+                cache_read_tokens=details.cached_tokens or 0,
+                cache_write_tokens=getattr(details, "cache_write_tokens", 0) or 0,
+            )
 
     async def send(self) -> ModelResponse:
         async with self._metering() as (call, given):
-            response = await self._model.get_response(**given)
-            _record(call, response.usage)
-            return response
+            with self._reply.listening():
+                response = await self._model.get_response(**given)
+            self._record(call, response.usage)
+        return response
 
     async def stream(self) -> AsyncIterator[Any]:
         # Chat Completions servers report the usage of a stream only on request.
-        include_usage = self._given["model_settings"].include_usage is not False
+        include_usage, final = self._settings.include_usage is not False, None
         async with self._metering(include_usage=include_usage) as (call, given):
-            async for event in self._model.stream_response(**given):
-                if event.type in _DELTAS:
-                    call._emit_text(_DELTAS[event.type], cast(Any, event).delta)
-                elif event.type == "response.output_item.added":
-                    if event.item.type == "function_call":
-                        call._emit_tool_call(event.item.name)
-                elif _is_final(event):
-                    _record(call, _stream_usage(cast(Any, event).response))
-                yield event
+            async with _closing(events := self._model.stream_response(**given)):
+                while event := await self._next(events):
+                    if event.type == "response.completed":
+                        final = event
+                        continue
+                    wire.RESPONSES.emit(call, responses.dump(event, {"response"}))
+                    yield event
+            if not final:
+                raise StreamEnded
+            self._record(call, responses.stream_usage(final.response))
+        if self._reply.was_seen and not self._reply.is_whole:
+            raise StreamEnded
+        yield final
 
-    @contextlib.contextmanager
-    def classified(self) -> Iterator[None]:
-        """Tells Standfast whether and when to retry an error."""
-        try:
-            yield
-        except StandfastError:
-            raise
-        except Exception as error:
-            advice = self._model.get_retry_advice(ModelRetryAdviceRequest(error, 1, False))
-            permanent = is_permanent(getattr(error, "status_code", None))
-            permanent |= isinstance(error, agents.UserError) or _is_truncated(error)
-            permanent |= getattr(error, "code", None) == "insufficient_quota"
-            delay = advice.retry_after if advice else None
-            name = type(error).__name__
-            raise model_failure(name, str(error), permanent=permanent, retry_after=delay) from error
+    async def _next(self, events: AsyncIterator[Any]) -> Any:
+        with self._reply.listening():
+            return await anext(events, None)
 
 
-def _name(model: Model) -> ModelName:
-    name = str(getattr(model, "model", None) or type(model).__name__)
-    return ModelName(name, "litellm" if "/" in name else None)
+def _with_usage(error: Exception) -> Exception:
+    """The SDK adds a failed call's usage to the run's, and a stored error has only its JSON."""
+    for name, value in vars(error).items() if isinstance(error, agents.AgentsException) else ():
+        if isinstance(value, dict) and {"requests", "total_tokens"} <= value.keys():
+            vars(error)[name] = responses.load_usage({"usage": value})
+    return error
 
 
-def _is_truncated(error: Exception) -> bool:
-    """Whether the model used up its output limit, which the provider charges for."""
-    signs = ("response.incomplete", "finish_reason='length'")
-    return isinstance(error, agents.ModelBehaviorError) and any(s in str(error) for s in signs)
+def _closing(events: Any) -> Any:
+    return contextlib.aclosing(events) if hasattr(events, "aclose") else contextlib.nullcontext()
 
 
-def _is_final(event: Any) -> bool:
-    return bool(event.type == "response.completed")
+def _input_tokens(stored: Json) -> int:
+    return responses.load_usage(stored).input_tokens
 
 
-def _record(call: ModelCall, usage: Usage) -> None:
-    details = usage.input_tokens_details
-    call.record(
-        input_tokens=usage.input_tokens,
-        output_tokens=usage.output_tokens,
-        cache_read_tokens=details.cached_tokens or 0,
-        cache_write_tokens=getattr(details, "cache_write_tokens", 0) or 0,
-    )
-
-
-def _stream_usage(response: responses.Response) -> Usage:
-    if not (usage := response.usage):
-        return Usage(requests=1)
-    names = [field.name for field in dataclasses.fields(Usage)]
-    return Usage(requests=1, **{k: v for k in names if (v := getattr(usage, k, None))})
-
-
-def _store(id: str | None, output: list[Any], usage: Usage) -> Json:
-    """Omits the rest of a response, which repeats the request's instructions and tools."""
-    items = [item.model_dump(mode="json", by_alias=True, exclude_unset=True) for item in output]
-    counts = _USAGE.dump_python(usage, mode="json", exclude={"request_usage_entries"})
-    return {"id": id, "output": items, "usage": counts}
-
-
-def _usage(stored: Json) -> Usage:
-    return _USAGE.validate_python(stored["usage"])
-
-
-def _load(stored: Json) -> responses.Response:
-    """Like the OpenAI client, this does not validate, since compatible servers omit fields."""
-    usage = {name: value for name, value in stored["usage"].items() if name != "requests"}
-    fields = {**stored, "usage": usage, "object": "response", "status": "completed"}
-    return responses.Response.model_construct(**fields)
-
-
-def _events(response: responses.Response) -> Iterator[Any]:
-    """Yields the events of a stream that has each part in one piece."""
-    events: list[tuple[Any, str, Json]] = [
-        (responses.ResponseCreatedEvent, "created", {"response": response})
-    ]
-    for index, item in enumerate(response.output):
-        whole = {"item": item, "output_index": index}
-        events.append((responses.ResponseOutputItemAddedEvent, "output_item.added", whole))
-        for number, part in enumerate(item.content if item.type == "message" else ()):
-            if part.type == "output_text":
-                position = {"item_id": item.id, "output_index": index, "content_index": number}
-                delta: Json = {**position, "delta": part.text, "logprobs": []}
-                events.append((responses.ResponseTextDeltaEvent, "output_text.delta", delta))
-        events.append((responses.ResponseOutputItemDoneEvent, "output_item.done", whole))
-    events.append((responses.ResponseCompletedEvent, "completed", {"response": response}))
-    for number, (kind, name, fields) in enumerate(events):
-        yield kind.model_construct(type=f"response.{name}", sequence_number=number, **fields)
+def _name(model: Model, options: Json) -> ModelName:
+    name, client = str(getattr(model, "model", None) or type(model).__name__), client_of(model)
+    url = str(client.base_url) if client else None
+    return ModelName(name, "litellm" if "/" in name else None, url, terms=terms_of(options))

@@ -1,54 +1,59 @@
-"""Runs copies of agents whose models, tools and sessions make steps."""
+"""Runs agents so that their models, tools and sessions make steps."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import copy
-import dataclasses
-from collections.abc import Iterator, Mapping
+import inspect
+from collections.abc import AsyncIterator, Iterator, Mapping
 from typing import Any, cast
 
 import agents
-from agents import (
-    Agent,
-    FunctionTool,
-    Handoff,
-    Model,
-    ModelRetrySettings,
-    ModelSettings,
-    RunConfig,
-    RunContextWrapper,
-    RunResult,
-    RunResultStreaming,
-    RunState,
-    Tool,
-    TResponseInputItem,
+from agents import Agent, FunctionTool, RunResult, RunResultStreaming, RunState, TResponseInputItem
+from agents.run import (
+    AgentRunner,
+    CallModelData,
+    ModelInputData,
+    get_default_agent_runner,
+    set_default_agent_runner,
 )
+from agents.tool_context import ToolContext
 
+from .._agents.metering import is_metered
+from .._agents.openai_hook import is_implicit
+from .._agents.transcripts import ToPrompt, in_agent
+from .._codec.exceptions import FAILURE
 from .._functions.execution import Execution
-from .._worker.state import current
+from .._worker.state import AttemptState, current
 from ..definitions import Step, Task
-from ..errors import StandfastError, UsageError
+from ..errors import StandfastError
 from ..types import Json, StepOptions
-from ._models import DurableProvider, durable_model
-from ._runs import AgentRun, active
-from ._sessions import DurableSession
-from ._tools import definition_tool, durable_tool, mark_sub_agent
+from ._runs import AgentRun, active, current_run
+from ._session_classes import cover_session_classes, durable_session
+from ._tools import definition_tool
+from ._transcripts import PROVIDER_OPTIONS, AgentTranscript
+from ._turns import configure, extend, run_config
 
 Input = str | list[TResponseInputItem] | RunState[Any]
 
-_ORIGINAL = "_standfast_original"
+_OWN_OPTIONS = ("model_step", "tool_steps", "to_prompt", "auxiliary", "interruptions")
+_SDK_OPTIONS = inspect.signature(agents.Runner.run)
 
 
 class Runner:
-    """A replacement for `agents.Runner`, with the same arguments and two more.
+    """A replacement for `agents.Runner`, with the same arguments and a few more.
 
     Inside a task, each model call and tool call is a step. Inside a step, the model calls are only
     metered. Elsewhere nothing changes.
 
     `model_step` has the step options of model calls. `tool_steps` has those of tools by name, for
     tools that cannot use `step_options`, such as those of MCP servers.
+
+    A tool with `needs_approval` waits for a Standfast approval. With `interruptions`, or with a
+    `RunState` as its input, the run returns its interruptions for the task's code to decide.
+
+    In a conversation, a run with a list of items or a session takes the steering messages, unless
+    it is `auxiliary`. `to_prompt` converts a message that is not a prompt already.
     """
 
     @staticmethod
@@ -58,17 +63,30 @@ class Runner:
         *,
         model_step: StepOptions | None = None,
         tool_steps: Mapping[str, StepOptions] | None = None,
+        to_prompt: ToPrompt | None = None,
+        auxiliary: bool = False,
+        interruptions: bool = False,
         **options: Any,
     ) -> RunResult:
-        run = _begin(starting_agent, input, model_step, tool_steps)
-        with _activated(run), _unwrapped(), _ending(run):
-            agent, options = _prepare(starting_agent, options)
-            return await agents.Runner.run(agent, input, **options)
+        if current.get() is None:
+            return await agents.Runner.run(starting_agent, input, **options)
+        run = _begin(starting_agent, input, options, model_step, tool_steps, interruptions)
+        with _unwrapped(), _ending(run), _activated(run, options):
+            if run and not auxiliary:
+                _join_turn(run, starting_agent, input, options, to_prompt)
+            with _nested():
+                result = await install().run(starting_agent, input, **options)
+        if run and result.raw_responses:
+            run.check_substitutes()
+            _sort_results(run, result)
+        if run and run.transcript:
+            run.transcript.complete(result)
+        return result
 
     @staticmethod
     def run_sync(starting_agent: Agent[Any], input: Input, **options: Any) -> RunResult:
         if current.get() is None:
-            own = {k: v for k, v in options.items() if k not in ("model_step", "tool_steps")}
+            own = {k: v for k, v in options.items() if k not in _OWN_OPTIONS}
             return agents.Runner.run_sync(starting_agent, input, **own)
         return asyncio.run(Runner.run(starting_agent, input, **options))
 
@@ -76,19 +94,67 @@ class Runner:
     def run_streamed(
         starting_agent: Agent[Any],
         input: Input,
-        *,
+        *args: Any,
         model_step: StepOptions | None = None,
         tool_steps: Mapping[str, StepOptions] | None = None,
+        to_prompt: ToPrompt | None = None,
+        auxiliary: bool = False,
+        interruptions: bool = False,
         **options: Any,
     ) -> RunResultStreaming:
-        """Clients get the deltas from `handle.stream()`. The task gets each response whole."""
-        agent, options = _prepare(starting_agent, options)
-        run = _begin(starting_agent, input, model_step, tool_steps)
-        with _activated(run):
-            result = agents.Runner.run_streamed(agent, input, **options)
+        """Clients get the deltas from `handle.stream()`, and the task after each response."""
+        if current.get() is None:
+            return agents.Runner.run_streamed(starting_agent, input, *args, **options)
+        names = list(inspect.signature(agents.Runner.run_streamed).parameters)[2:]
+        options.update(zip(names, args, strict=False))
+        run = _begin(starting_agent, input, options, model_step, tool_steps, interruptions)
+        with _activated(run, options):
+            if run and not auxiliary:
+                _join_turn(run, starting_agent, input, options, to_prompt)
+            with _nested():
+                result = install().run_streamed(starting_agent, input, **options)
+        _unwrap_stream_errors(result)
         if run and result.run_loop_task:
+            result.run_loop_task.add_done_callback(lambda _: _sort_results(run, result))
             result.run_loop_task.add_done_callback(lambda _: run.end())
+            if run.transcript:
+                following = run.transcript.follow(result, result.run_loop_task)
+                result.run_loop_task = asyncio.create_task(following)
         return result
+
+
+class _DefaultRunner(AgentRunner):
+    """Receives the runs of `agents.Runner`, including those of `Agent.as_tool`."""
+
+    def __init__(self, inner: AgentRunner) -> None:
+        self.inner = inner
+
+    def _call(self, method: str, agent: Any, input: Any, options: Json) -> Any:
+        # A step of an application that does not import the adapter may report its own cost.
+        is_plain = is_implicit.is_set() and isinstance(current.get(), AttemptState)
+        if current.get() is None or is_metered() or (is_plain and not in_agent.get()):
+            return getattr(self.inner, method)(agent, input, **options)
+        given = {k: v for k, v in options.items() if k not in PROVIDER_OPTIONS or v}
+        return getattr(Runner, method)(agent, input, **given)
+
+    async def run(self, starting_agent: Any, input: Any, **options: Any) -> Any:
+        return await self._call("run", starting_agent, input, options)
+
+    def run_sync(self, starting_agent: Any, input: Any, **options: Any) -> Any:
+        return self._call("run_sync", starting_agent, input, options)
+
+    def run_streamed(self, starting_agent: Any, input: Any, **options: Any) -> Any:
+        return self._call("run_streamed", starting_agent, input, options)
+
+
+def install() -> AgentRunner:
+    """Makes `agents.Runner` durable in a task, and returns the runner that does the work."""
+    runner = get_default_agent_runner()
+    if not isinstance(runner, _DefaultRunner):
+        set_default_agent_runner(runner := _DefaultRunner(runner))
+        extend(Agent)
+        cover_session_classes()
+    return runner.inner
 
 
 def as_tool(
@@ -104,34 +170,81 @@ def as_tool(
     """
     if not isinstance(target, Agent):
         return definition_tool(target, tool_name, tool_description, options)
-    if options.get("run_config") is not None:
-        options["run_config"] = _configure(options["run_config"])
-    if options.get("session") is not None:
-        options["session"] = DurableSession(options["session"])
-    return mark_sub_agent(_durable(target).as_tool(tool_name, tool_description, **options))
+    return target.as_tool(tool_name, tool_description, **options)
 
 
-def _begin(agent: Agent[Any], input: Input, model_step: Any, tool_steps: Any) -> AgentRun | None:
+def _begin(
+    agent: Agent[Any],
+    input: Input,
+    options: Json,
+    model_step: Any,
+    tool_steps: Any,
+    interrupts: bool,
+) -> AgentRun | None:
+    _SDK_OPTIONS.bind(agent, input, **options)  # An `AgentRunner` ignores unknown options.
     if not isinstance(current.get(), Execution):
         return None
-    if isinstance(input, RunState):
-        raise UsageError("`input` cannot be a RunState in a task; pass a string or a list of items")
-    return AgentRun(agent.name, input, model_step or {}, tool_steps or {})
+    run, is_resumed = current_run(), isinstance(input, RunState)
+    is_of_tool = isinstance(options.get("context"), ToolContext)
+    if not (run and run.is_sub_agent and not run.has_begun and is_of_tool):
+        prompt, steps = None if is_resumed else input, (model_step or {}, tool_steps or {})
+        run = AgentRun(agent.name, prompt, *steps, interrupts=interrupts or is_resumed)
+    run.has_begun = True
+    run.has_model = run.has_tools = is_resumed  # It can call tools, and end, without a new turn.
+    return run
+
+
+def _sort_results(run: AgentRun, result: RunResult | RunResultStreaming) -> None:
+    for items in (result.new_items, getattr(result, "_model_input_items", [])):
+        items[:] = run.order.sorted(items)
+
+
+def _join_turn(
+    run: AgentRun, agent: Agent[Any], input: Input, options: Json, to_prompt: ToPrompt | None
+) -> None:
+    if not AgentTranscript.applies(input, options):
+        return
+    transcript = run.transcript = AgentTranscript(agent, input, options, to_prompt)
+    given = options["run_config"].call_model_input_filter
+
+    async def steer(data: CallModelData[Any]) -> ModelInputData:
+        if current_run() is run:  # Sub-agents inherit the filter.
+            data.model_data.input = await transcript.steer(data.model_data.input, data.context)
+        filtered = given(data) if given else data.model_data
+        return cast(ModelInputData, await filtered if inspect.isawaitable(filtered) else filtered)
+
+    options["run_config"].call_model_input_filter = steer
 
 
 @contextlib.contextmanager
-def _activated(run: AgentRun | None) -> Iterator[None]:
-    token = active.set(run)
+def _activated(run: AgentRun | None, options: Json) -> Iterator[None]:
+    """Also replaces the configuration and the session in `options`."""
+    with contextlib.ExitStack() as stack:
+        stack.callback(active.reset, active.set(run))
+        options["run_config"] = configure(options.get("run_config"))
+        stack.callback(run_config.reset, run_config.set(options["run_config"]))
+        if options.get("session") is not None:
+            options["session"] = durable_session(options["session"])
+        yield
+
+
+@contextlib.contextmanager
+def _nested() -> Iterator[None]:
+    token = in_agent.set(True)
     try:
         yield
     finally:
-        active.reset(token)
+        in_agent.reset(token)
 
 
 @contextlib.contextmanager
 def _ending(run: AgentRun | None) -> Iterator[None]:
     try:
         yield
+    except Exception:
+        if run and run.transcript:
+            run.transcript.has_failed = True
+        raise
     finally:
         if run:
             run.end()
@@ -145,55 +258,18 @@ def _unwrapped() -> Iterator[None]:
     except agents.UserError as error:
         if isinstance(cause := error.__cause__, StandfastError):
             raise cause from cause.__cause__
+        if failure := getattr(cause, FAILURE, None):
+            vars(error)[FAILURE] = failure
         raise
 
 
-def _prepare(agent: Agent[Any], options: Json) -> tuple[Agent[Any], Json]:
-    if current.get() is None:
-        return agent, options
-    options = {**options, "run_config": _configure(options.get("run_config") or RunConfig())}
-    if options.get("session") is not None:
-        options["session"] = DurableSession(options["session"])
-    return _durable(agent), options
+def _unwrap_stream_errors(result: RunResultStreaming) -> None:
+    original: Any = result.stream_events
 
+    async def stream_events() -> AsyncIterator[Any]:
+        with _unwrapped():
+            async with contextlib.aclosing(original()) as events:
+                async for event in events:
+                    yield event
 
-def _configure(given: RunConfig | Json) -> RunConfig:
-    config = RunConfig(**given) if isinstance(given, dict) else given
-    if config.sandbox is not None:
-        raise UsageError("`run_config.sandbox` is not supported; use tools with `workspace=True`")
-    no_retries = ModelSettings(retry=ModelRetrySettings(max_retries=0))
-    return dataclasses.replace(
-        config,
-        model=durable_model(config.model) if isinstance(config.model, Model) else config.model,
-        model_provider=DurableProvider(config.model_provider),
-        model_settings=(config.model_settings or ModelSettings()).resolve(no_retries),
-    )
-
-
-def _durable(agent: Agent[Any], copies: dict[int, Agent[Any]] | None = None) -> Agent[Any]:
-    """Copies an agent and the agents that it hands off to, which may form a cycle."""
-    original: Agent[Any] = vars(agent).get(_ORIGINAL, agent)
-    known = {} if copies is None else copies
-    if id(original) in known:
-        return known[id(original)]
-    own = known[id(original)] = copy.copy(original)
-
-    async def get_all_tools(run_context: RunContextWrapper[Any]) -> list[Tool]:
-        return [durable_tool(tool) for tool in await original.get_all_tools(run_context)]
-
-    def durable_handoff(handoff: Handoff[Any, Any]) -> Handoff[Any, Any]:
-        async def invoke(context: RunContextWrapper[Any], arguments: str) -> Agent[Any]:
-            return _durable(await handoff.on_invoke_handoff(context, arguments), known)
-
-        copied = copy.copy(handoff)
-        copied.on_invoke_handoff = invoke
-        return copied
-
-    vars(own).update({_ORIGINAL: original, "get_all_tools": get_all_tools})
-    if isinstance(original.model, Model):
-        own.model = durable_model(original.model)
-    own.handoffs = [
-        durable_handoff(item) if isinstance(item, Handoff) else cast(Any, _durable(item, known))
-        for item in original.handoffs
-    ]
-    return own
+    vars(result)["stream_events"] = stream_events

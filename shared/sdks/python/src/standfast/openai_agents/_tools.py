@@ -2,26 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 import copy
 import functools
 import inspect
 import json
+import traceback
 from collections.abc import Callable
 from typing import Any
 
 import agents
 import jsonschema
-from agents import FunctionTool, ModelBehaviorError, Tool, ToolOriginType
-from agents.tool import (
-    get_function_tool_origin,
-    invoke_function_tool,
-    maybe_invoke_function_tool_failure_error_function,
-    set_function_tool_failure_error_function,
-)
+from agents import FunctionTool, ModelBehaviorError, Tool, ToolErrorFormatterArgs, ToolTimeoutError
 from agents.tool_context import ToolContext
 from typing_extensions import Unpack
 
-from .._agents.failures import REFUSALS, Declined, refusal, renamed
+from .._agents.bindings import parameters, with_context
+from .._agents.failures import REFUSALS, Declined, refusal, renamed, restored, stored_failure
+from .._agents.openai_hook import is_implicit
+from .._agents.results import pack_result, split_details, unpack_result, with_details
 from .._agents.runs import (
     ToolCall,
     admit,
@@ -32,21 +31,18 @@ from .._agents.runs import (
     options_by_name,
 )
 from .._codec import encode
+from .._functions.steps import needs_approval
+from .._worker.state import current
 from ..definitions import Step, Task
 from ..errors import CodecError, Permanent, StandfastError, StepFailed, UsageError
 from ..types import Json, StepOptions
-from ._runs import AgentRun, active, current_run
+from ._internals import failure_message, raising, runs_agent
+from ._local_tools import durable_local_tool
+from ._runs import AgentRun, active, current_run, resolved
 
-_OPTIONS, _SUB_AGENT = "_standfast_options", "_standfast_sub_agent"
+_OPTIONS = "_standfast_options"
 _DEFINITION = "_standfast_definition"
 _INVALID_ARGUMENTS = "InvalidArguments"
-
-_LOCAL_TOOLS = (
-    agents.ApplyPatchTool,
-    agents.ComputerTool,
-    agents.CustomTool,
-    agents.LocalShellTool,
-)
 
 
 def step_options(**options: Unpack[StepOptions]) -> Callable[[FunctionTool], FunctionTool]:
@@ -56,16 +52,12 @@ def step_options(**options: Unpack[StepOptions]) -> Callable[[FunctionTool], Fun
         if not isinstance(tool, FunctionTool):
             raise TypeError("`step_options` takes a FunctionTool; put it above @function_tool")
         check_step_options(f"tool {tool.name}", options)
+        is_implicit.clear()
         copied = copy.copy(tool)
         vars(copied)[_OPTIONS] = options
         return copied
 
     return decorate
-
-
-def mark_sub_agent(tool: FunctionTool) -> FunctionTool:
-    vars(tool)[_SUB_AGENT] = True
-    return tool
 
 
 def definition_tool(
@@ -91,25 +83,73 @@ def definition_tool(
 
 def durable_tool(tool: Tool) -> Tool:
     if not (run := current_run()):
-        return tool
-    if isinstance(tool, _LOCAL_TOOLS) or (isinstance(tool, agents.ShellTool) and tool.executor):
-        raise UsageError(f"a replay would repeat a {type(tool).__name__}; use a @function_tool")
+        return _within_step(tool) if isinstance(tool, FunctionTool) else tool
+    if isinstance(tool, agents.ComputerTool):
+        raise UsageError("a replay would repeat a ComputerTool; run its agent in an @app.step")
     if not isinstance(tool, FunctionTool):
-        return tool  # The provider runs it within the model call.
-    origin = get_function_tool_origin(tool)
-    if origin and origin.type is ToolOriginType.AGENT_AS_TOOL and _SUB_AGENT not in vars(tool):
-        raise UsageError(
-            f"tool {tool.name} would bypass the task's budget and approvals; replace "
-            "`agent.as_tool(…)` with `standfast.openai_agents.as_tool(agent, …)`"
-        )
+        return durable_local_tool(tool)
 
     async def invoke(context: ToolContext[Any], arguments: str) -> Any:
-        return await _Invocation(run, tool, context, arguments).result()
+        latest = current_run() or run  # A resumed run may have kept this copy.
+        latest.check_substitutes()
+        result = await _Invocation(latest, tool, context, arguments).result()
+        if latest.transcript and not tool.tool_output_guardrails:
+            latest.transcript.add_result(context.tool_call_id, result)
+        return result
 
-    # The approval and the timeout apply to the step instead.
+    # The timeout applies to the step instead, and by default so does the approval.
     own = copy.copy(tool)
-    own.on_invoke_tool, own.needs_approval, own.timeout_seconds = invoke, False, None
+    own.on_invoke_tool, own.timeout_seconds = invoke, None
+    if not run.interrupts:
+        own.needs_approval = False
+    elif callable(tool.needs_approval):
+        own.needs_approval = functools.partial(_needs_approval, tool)
     return own
+
+
+async def _needs_approval(tool: FunctionTool, context: Any, args: Json, call_id: str) -> bool:
+    if not callable(policy := tool.needs_approval):
+        return bool(policy)
+    # The policy would judge other values than the tool gets after defaults and conversions.
+    schema = tool.params_json_schema
+    if schema.get("properties", {}).keys() - args.keys():
+        return True
+    if not jsonschema.Draft202012Validator(schema).is_valid(args):
+        return True
+    return bool(await resolved(policy(context, copy.deepcopy(args), call_id)))
+
+
+def _within_step(tool: FunctionTool) -> FunctionTool:
+    """Refuses guards that need a step of their own, and keeps Standfast's errors from the model."""
+
+    async def invoke(context: ToolContext[Any], arguments: str) -> Any:
+        call = ToolCall("", tool.name, {}, vars(tool).get(_OPTIONS, {}))
+        is_covered = getattr(current.get(), "claim", {}).get("effect")
+        if needs_approval(call.fields()) or (call.has_effect and not is_covered):
+            raise UsageError(
+                f"the approval or effect of tool {tool.name} cannot apply, because its agent runs "
+                "inside a step; run the agent in the task, or with `agent.as_tool(…)`"
+            )
+        try:
+            return await raising(tool).on_invoke_tool(context, arguments)
+        except StandfastError:
+            raise
+        except Exception as error:
+            return await _for_model(tool, context, error)
+
+    if callable(tool.needs_approval) and _OPTIONS not in vars(tool):
+        return tool  # The SDK validates the arguments for the policy only with its own invoker.
+    own = copy.copy(tool)
+    own.on_invoke_tool = invoke
+    return own
+
+
+async def _for_model(tool: FunctionTool, context: ToolContext[Any], error: Exception) -> str:
+    # A tool that was built by hand has no error handling.
+    is_handled = raising(tool).on_invoke_tool != tool.on_invoke_tool
+    if not is_handled or inspect.ismethod(tool.on_invoke_tool):
+        raise error
+    return await failure_message(tool, context, error)
 
 
 class _Invocation:
@@ -117,10 +157,15 @@ class _Invocation:
         self, run: AgentRun, tool: FunctionTool, context: ToolContext[Any], arguments: str
     ) -> None:
         self._run, self._tool, self._context, self._arguments = run, tool, context, arguments
+        self._noted = dict(vars(context))
+        self._timeout: ToolTimeoutError | None = None
         named = options_by_name(run.tool_steps, tool.qualified_name)
         options = {**vars(tool).get(_OPTIONS, {}), **named}
         id = run.tool_id(tool.name, context.tool_call_id)
-        self._call = ToolCall(id, tool.qualified_name, {}, options)
+        self._call = ToolCall(id, tool.qualified_name, {}, options, context=context.context)
+        function = getattr(tool, "__wrapped__", None)
+        self._call.code = function or tool.on_invoke_tool
+        self._call.is_blocking = bool(function) and not inspect.iscoroutinefunction(function)
 
     async def result(self) -> Any:
         call, definition = self._call, vars(self._tool).get(_DEFINITION)
@@ -129,49 +174,76 @@ class _Invocation:
             if definition:
                 definition._handler.keywords(call.sent)
         except (ValueError, Permanent) as error:
-            return await self._for_model(ModelBehaviorError(f"Invalid JSON input: {error}"))
-        call.is_flagged = await self._needs_approval()
+            return await self._invalid(error)
+        if not self._run.interrupts:
+            id = self._context.tool_call_id
+            call.is_flagged = await _needs_approval(self._tool, self._context, call.sent, id)
+            self._run.order.note(id, call.is_flagged)
         try:
             if definition:
                 return await call_definition(call, definition, call.sent)
-            if _SUB_AGENT in vars(self._tool):
+            if runs_agent(self._tool):
                 return await self._sub_agent(await admit(call, call.sent))
-            return await call_tool(call, call.sent, self._body, self._defaults())
+            if self._takes_context():
+                call.reader = with_context(call.code, context=call.context)
+            stored = await call_tool(call, call.sent, self._body, self._defaults())
         except REFUSALS as error:
             if error.step != call.id:
                 raise
-            return refusal(error)
+            return await self._refusal(refusal(error))
         except StepFailed as failure:
-            if failure.step != call.id or failure.type != _INVALID_ARGUMENTS:
-                raise
-            return await self._for_model(ModelBehaviorError(failure.message))
+            if failure.step == call.id and failure.type == _INVALID_ARGUMENTS:
+                return await self._for_model(ModelBehaviorError(failure.message))
+            original = restored(failure) or failure
+            raise original from original.__cause__
+        output, details = split_details(stored)
+        vars(self._context).update(details)
+        return unpack_result(output)
+
+    async def _invalid(self, error: Exception) -> Any:
+        if isinstance(error, json.JSONDecodeError) and hasattr(self._tool, "__wrapped__"):
+            # The SDK reports this in its own words, without calling the function.
+            return await self._tool.on_invoke_tool(self._context, self._arguments)
+        invalid = ModelBehaviorError(f"Invalid JSON input for tool {self._tool.name}: {error}")
+        return await failure_message(self._tool, self._context, invalid)
+
+    async def _refusal(self, message: str) -> str:
+        context = self._context
+        if not (context.run_config and (formatter := context.run_config.tool_error_formatter)):
+            return message
+        call = self._call.name, context.tool_call_id
+        own = formatter(
+            ToolErrorFormatterArgs("approval_rejected", "function", *call, message, context)
+        )
+        own = await own if inspect.isawaitable(own) else own
+        return own if isinstance(own, str) else message
+
+    def _takes_context(self) -> bool:
+        if self._call.code is self._tool.on_invoke_tool:
+            return True
+        arguments = self._tool.params_json_schema.get("properties", {})
+        return any(name not in arguments for name in parameters(self._call.code)[:1])
 
     def _defaults(self) -> Json:
         fields = self._tool.params_json_schema.get("properties", {}).items()
         omitted = ((name, field) for name, field in fields if name not in self._call.sent)
         return {name: field["default"] for name, field in omitted if "default" in field}
 
-    async def _needs_approval(self) -> bool:
-        policy, args = self._tool.needs_approval, self._call.sent
-        if not callable(policy):
-            return bool(policy)
-        # The policy would judge other values than the tool gets after defaults and conversions.
-        schema = self._tool.params_json_schema
-        if schema.get("properties", {}).keys() - args.keys():
-            return True
-        if not jsonschema.Draft202012Validator(schema).is_valid(args):
-            return True
-        verdict: Any = policy(self._context, copy.deepcopy(args), self._context.tool_call_id)
-        return bool(await verdict if inspect.isawaitable(verdict) else verdict)
-
     async def _invoke(self, args: Json) -> Any:
         """Raises the exceptions that the SDK would turn into messages."""
-        tool = set_function_tool_failure_error_function(copy.copy(self._tool), None)
-        if self._call.has_effect:
-            tool.timeout_behavior = "raise_exception"
         text = self._arguments if args == self._call.sent else json.dumps(args)
         self._context.tool_arguments = text
-        return await invoke_function_tool(function_tool=tool, context=self._context, arguments=text)
+        work = raising(self._tool).on_invoke_tool(self._context, text)
+        if (seconds := self._tool.timeout_seconds) is None:
+            return await work
+        task = asyncio.ensure_future(work)
+        try:
+            return await asyncio.wait_for(task, seconds)
+        except asyncio.TimeoutError as error:
+            if not task.cancelled():
+                raise
+            self._timeout = ToolTimeoutError(self._tool.name, seconds)
+            raise self._timeout from error
 
     async def _body(self, args: Json) -> Any:
         try:
@@ -179,38 +251,70 @@ class _Invocation:
         except StandfastError:
             raise
         except Exception as error:
-            if isinstance(error, ModelBehaviorError) and str(error).startswith("Invalid JSON"):
-                raise renamed(Declined, _INVALID_ARGUMENTS)(str(error)) from error
-            if self._call.has_effect or "retry" in self._call.options:
-                raise
-            return await self._for_model(error)
+            result = await self._handle(error)
         try:
-            return encode(result, "result")
+            stored = pack_result(result)
         except CodecError:
-            return str(result)  # The SDK sends such a value to the model in the same way.
+            stored = str(result)  # The SDK sends such a value to the model in the same way.
+        return with_details(stored, self._details())
+
+    async def _handle(self, error: Exception) -> str:
+        """Returns a message for the model, or raises the error with which the step fails."""
+        if _is_about_arguments(error):
+            raise renamed(Declined, _INVALID_ARGUMENTS)(str(error)) from error
+        is_result = error is self._timeout and self._tool.timeout_behavior == "error_as_result"
+        if self._call.has_effect or ("retry" in self._call.options and not is_result):
+            raise error
+        try:
+            return await self._for_model(error)
+        except StandfastError:
+            raise
+        except Exception as unhandled:
+            raise stored_failure(unhandled, permanent=True) from unhandled
+
+    def _details(self) -> Json:
+        """Returns what the SDK has noted in the tool's context, such as an MCP server's data.
+
+        A flag exempts an error message from the tool's output schema.
+        """
+        kinds = (dict, bool) if self._tool.output_json_schema else dict
+        noted = vars(self._context).items()
+        new = {k: v for k, v in noted if isinstance(v, kinds) and v is not self._noted.get(k)}
+        details: Json = encode(new, "context", lossy=True)
+        return details
 
     async def _sub_agent(self, args: Json) -> Any:
         with inside(self._call):
-            run = AgentRun(self._call.name, args, self._run.model_step, self._run.tool_steps)
-            token = active.set(run)
+            steps = self._run.model_step, self._run.tool_steps
+            run = AgentRun(self._call.name, args, *steps, interrupts=self._run.interrupts)
+            run.is_sub_agent, token = True, active.set(run)
             try:
                 return await self._invoke(args)
-            except agents.AgentsException as error:
-                if isinstance(cause := error.__cause__, StandfastError):
-                    raise cause from cause.__cause__
+            except StandfastError:
+                raise
+            except Exception as error:
                 return await self._for_model(error)
             finally:
                 active.reset(token)
                 run.end()
+                resumes = self._call.is_flagged + run.order.resumes
+                self._run.order.note(self._context.tool_call_id, resumes)
 
     async def _for_model(self, error: Exception) -> str:
-        """Applies the tool's `failure_error_function`, and raises if it has none."""
-        message = await maybe_invoke_function_tool_failure_error_function(
-            function_tool=self._tool, context=self._context, error=error
-        )
-        if message is None:
+        if error is not self._timeout:
+            return await _for_model(self._tool, self._context, error)
+        if self._tool.timeout_behavior == "raise_exception":
             raise error
-        return message
+        explain = self._tool.timeout_error_function
+        message = explain(self._context, error) if explain else str(error)
+        return await message if inspect.isawaitable(message) else message
+
+
+def _is_about_arguments(error: Exception) -> bool:
+    """Whether the SDK blamed the model before any of the application's code ran."""
+    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
+    packages = {str(frame.f_globals.get("__name__")).partition(".")[0] for frame in frames}
+    return isinstance(error, ModelBehaviorError) and packages <= {"agents", "asyncio", "standfast"}
 
 
 def _parse(arguments: str) -> Json:

@@ -9,14 +9,15 @@ from typing import Any
 
 from pydantic_ai import RunContext
 from pydantic_ai import durable_exec as durable
-from pydantic_ai.agent import AbstractAgent
-from pydantic_ai.capabilities import AbstractCapability, ModelFallback
+from pydantic_ai.capabilities import AbstractCapability, ModelFallback, RetryOnModelErrors
 
 from .._worker.state import AttemptState, current
-from ..errors import StepFailed
-from ._errors import classified, restored
-from ._models import counted_tokens, describe, meter_afterwards
-from ._runs import run_of
+from ..errors import StandfastError, StepFailed
+from ._errors import classified, is_misuse, restored
+from ._models import LIVE_MODEL, counted_tokens, describe, meter_afterwards, restore_types
+from ._relay import NeedsTask
+from ._runs import AgentRun, run_of
+from ._streams import Recording, recording, with_events, with_stream
 from ._tools import run_tool
 
 Operation = durable.DurableOperation[Any, Any, Any]
@@ -27,14 +28,17 @@ class Backend(durable.DurableOperationBackend[dict[str, Any]]):
         self.model_step = model_step
         #: The IDs of the toolsets whose calls are steps.
         self.toolsets: set[str] = set()
+        #: Those of them that stand in for an MCP server.
+        self.servers: set[str] = set()
 
-    def for_agent(self, agent: AbstractAgent[Any, Any]) -> Backend:
+    def model_options(self, context: RunContext[Any]) -> Mapping[str, Any]:
         capabilities: list[AbstractCapability[Any]] = []
-        agent.root_capability.apply(capabilities.append)
-        if any(isinstance(capability, ModelFallback) for capability in capabilities):
-            # The error has to reach the agent for it to try the next model.
-            return Backend({"retry": 1, "raise_on_failure": True, **self.model_step})
-        return Backend(self.model_step)
+        if context.root_capability:
+            context.root_capability.apply(capabilities.append)
+        if any(isinstance(it, (ModelFallback, RetryOnModelErrors)) for it in capabilities):
+            # The error has to reach the agent for it to make the next attempt.
+            return {"retry": 1, "raise_on_failure": True, **self.model_step}
+        return self.model_step
 
     def bind(self, operation: Operation) -> _Bound:
         if isinstance(operation.operation_id, durable.ToolsetCallToolId):
@@ -60,32 +64,46 @@ class _Bound:
     operation: Operation
 
     async def __call__(self, params: Any, *, config: object | None = None) -> Any:
+        run = run_of(_context(params))
         try:
-            return self.operation.result_codec.load(await self._step(params))
-        except StepFailed as failure:
-            if error := restored(failure):
-                raise error from failure
-            raise
+            return await self._step(run, params)
+        except StandfastError as failure:
+            if is_misuse(failure) and not isinstance(failure, NeedsTask):
+                run.misuse = failure
+            if not (isinstance(failure, StepFailed) and (error := restored(failure))):
+                raise
+            raise error from error.__cause__ or failure
 
-    async def _step(self, params: Any) -> Any:
+    async def _step(self, run: AgentRun, params: Any) -> Any:
         id, context = self.operation.operation_id, _context(params)
-        run, body = run_of(context), functools.partial(self._body, params)
+        codec, body = self.operation.result_codec, functools.partial(self._body, params)
         if isinstance(id, durable.ToolsetCallToolId):
-            return await run_tool(run, params, self._body, is_remote=id.toolset_kind == "mcp")
-        if isinstance(id, durable.ModelRequestId):
-            model = run.serving_model or context.model
-            request = describe(
-                model, params.messages, params.model_settings, params.model_request_parameters
-            )
-            return await run.model(request, self._backend.model_step, body, counted_tokens)
-        return await run.framework(_name(id), body)
+            is_remote = id.toolset_kind == "mcp" or id.toolset_id in self._backend.servers
+            return await run_tool(run, params, self._invoke, codec, is_remote=is_remote)
+        if not isinstance(id, durable.ModelRequestId):
+            return codec.load(await run.framework(_name(id), body, context=context.deps))
+        model, options = run.serving_model or context.model, self._backend.model_options(context)
+        request = describe(
+            model, params.messages, params.model_settings, params.model_request_parameters
+        )
+        output = await run.model(request, options, body, counted_tokens)
+        result: Any = codec.load(with_events(output) if id.streaming else output)
+        restore_types(result.response if hasattr(result, "response") else result)
+        return result
+
+    async def _invoke(self, params: Any) -> Any:
+        with durable.durable_unit_scope(), classified():
+            return await self.operation.handler(params)
 
     async def _body(self, params: Any) -> Any:
-        with durable.durable_unit_scope(), classified():
-            result = await self.operation.handler(params)
+        events = Recording() if getattr(self.operation.operation_id, "streaming", False) else None
+        recording.set(events)
+        result = await self._invoke(params)
+        response = getattr(result, "response", result)
         if self.operation.config_role == "model":
-            meter_afterwards(getattr(result, "response", result))
-        return self.operation.result_codec.dump(result)
+            meter_afterwards(response)
+        output: Any = self.operation.result_codec.dump(result)
+        return with_stream(output, events, response) if events else output
 
 
 def _context(params: Any) -> RunContext[Any]:
@@ -106,4 +124,5 @@ def _name(id: durable.DurableOperationId) -> str:
             return "validate_args"
         case durable.EventStreamHandlerId():
             return "event"
-    return durable.JournalOperationNamer("").operation_name(id).lstrip("_")
+    name = durable.JournalOperationNamer("").operation_name(id).lstrip("_")
+    return name.partition(f".{LIVE_MODEL}")[0]

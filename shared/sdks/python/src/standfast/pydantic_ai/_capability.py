@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import copy
+import itertools
+import weakref
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Any, ClassVar
 
 from pydantic_ai import (
@@ -12,7 +13,6 @@ from pydantic_ai import (
     AgentRunResult,
     DeferredToolRequests,
     DeferredToolResults,
-    FunctionToolset,
     ModelResponse,
     RunContext,
     ToolCallPart,
@@ -21,34 +21,51 @@ from pydantic_ai import (
 )
 from pydantic_ai.agent import AbstractAgent, EventStreamHandler
 from pydantic_ai.capabilities import AbstractCapability, WrapRunHandler, WrapToolExecuteHandler
-from pydantic_ai.durable_exec import JSON_CODEC, BaseDurabilityCapability, DurabilityEngineSpec
+from pydantic_ai.durable_exec import (
+    JSON_CODEC,
+    BaseDurabilityCapability,
+    DurabilityEngineSpec,
+    conversation_id_from_run_id,
+)
 from pydantic_ai.models import Model, ModelRequestContext
 from pydantic_ai.tools import AgentDepsT
+from pydantic_ai.toolsets import DynamicToolset
 
 from .._agents.failures import REFUSALS, refusal
-from .._agents.runs import ToolCall, admit, check_step_options, inside, options_by_name
+from .._agents.runs import ToolCall, admit, check_step_options, inside
+from .._agents.transcripts import ToPrompt, in_agent
 from .._functions.execution import Execution
 from .._worker.state import current
 from ..durable import sleep
-from ..errors import CodecError
+from ..errors import CodecError, UsageError
 from ..types import StepOptions
 from ._backend import Backend
-from ._models import MeteredModel
-from ._runs import AgentRun, end_run, run_of
+from ._errors import is_misuse
+from ._guards import METADATA_KEY, refuse_skipped_guards, runs_in_task, tool_options
+from ._models import LIVE_MODEL, MeteredModel
+from ._relay import RELAY_ID, Relay, refuse_nested_call, relayed_call, relaying
+from ._runs import AgentRun, date_requests, end_run, new_run_id, run_of
 from ._tools import approved_args, executing, shown_args
+from ._toolsets import Registration, is_mcp, labelled, lists_with_io, registrable
+from ._transcripts import AgentTranscript
 
-METADATA_KEY = "standfast"
+_FRAMEWORK_TOOLS = ("tool-search", "capability-load")
+"""The kinds of tool that change the state of the run, so a replay has to repeat them."""
 
 
 class Durability(BaseDurabilityCapability[AgentDepsT]):
     """Inside a task, runs each model call and tool call as a step.
 
-    Inside a step, it only meters the model calls. Elsewhere it does nothing.
+    An agent that lacks it gets one with the defaults. Inside a step, it only meters the model
+    calls. Elsewhere it does nothing.
 
     `model_step` has the step options of model calls. A tool's options are in its metadata, as in
     `metadata={"standfast": {"effect": "irreversible"}}`, or in `tool_steps` under its name. With
     `stream`, `agent.run` streams too, so that clients can follow it with `handle.stream()`.
-    `models` lists the model objects, other than the agent's own, that runs may switch to.
+    `models` names model objects, so that a run can select one with a string.
+
+    In a conversation, a run with a `message_history` takes the steering messages, unless the agent
+    is `auxiliary`. `to_prompt` converts a message that is not a prompt already.
     """
 
     engine_spec: ClassVar[DurabilityEngineSpec] = DurabilityEngineSpec(
@@ -63,7 +80,6 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
             "mcp": "enter-in-durable-unit",
             "dynamic": "enter-never",
         },
-        unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
         tool_config_key=METADATA_KEY,
     )
 
@@ -76,17 +92,23 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
         models: Mapping[str, Model] | None = None,
         event_stream_handler: EventStreamHandler[AgentDepsT] | None = None,
         name: str | None = None,
+        to_prompt: ToPrompt | None = None,
+        auxiliary: bool = False,
     ) -> None:
         super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
         check_step_options("`model_step`", model_step or {})
         self._tool_steps, self._stream = dict(tool_steps or {}), stream
+        self._to_prompt, self._is_auxiliary = to_prompt, auxiliary
         self._backend = Backend(model_step or {})
+        self._toolsets: dict[str, AbstractToolset[Any]] = {}
+        self._live_models = weakref.WeakValueDictionary[str, Model]()
 
     def for_agent(self, agent: AbstractAgent[AgentDepsT, Any]) -> AbstractCapability[AgentDepsT]:
         own = copy.copy(self)
         own.name = self.name or agent.name or "agent"
-        own._backend = self._backend.for_agent(agent)
-        return super(Durability, own).for_agent(agent)
+        own._backend = Backend(self._backend.model_step)
+        own._toolsets = {**registrable(agent), RELAY_ID: Relay(id=RELAY_ID)}
+        return super(Durability, own).for_agent(Registration(agent, own._toolsets.values()))
 
     @property
     def in_durable_context(self) -> bool:
@@ -101,14 +123,50 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
     def get_wrapper_toolset(
         self, toolset: AbstractToolset[AgentDepsT]
     ) -> AbstractToolset[AgentDepsT] | None:
-        def label(leaf: AbstractToolset[AgentDepsT]) -> AbstractToolset[AgentDepsT]:
-            """Restores `toolset_id`, which the journaled tools of an MCP server lack."""
-            if isinstance(leaf, FunctionToolset) or leaf.id not in self._backend.toolsets:
-                return leaf
-            return leaf.prepared(lambda _, tools: [replace(t, toolset_id=leaf.id) for t in tools])
+        numbers = itertools.count(1)
 
-        labelled = toolset.visit_and_replace(label) if self.in_durable_context else toolset
-        return super().get_wrapper_toolset(labelled)
+        def prepare(leaf: AbstractToolset[AgentDepsT]) -> AbstractToolset[AgentDepsT]:
+            registered = self._toolsets.get(leaf.id or "")
+            if registered is leaf:
+                return labelled(leaf) if lists_with_io(leaf) else leaf
+            if registered or lists_with_io(leaf):
+                return self._register_late(leaf, next(numbers))
+            return leaf
+
+        prepared = toolset.visit_and_replace(prepare) if self.in_durable_context else toolset
+        return super().get_wrapper_toolset(prepared)
+
+    def _register_late(self, leaf: AbstractToolset[Any], number: int) -> AbstractToolset[Any]:
+        """Records the listing and the calls of a toolset for one run."""
+        id = f"{'mcp' if is_mcp(leaf) else 'toolset'}.{number}"
+        if is_mcp(leaf):
+            self._backend.servers.add(id)
+        dynamic = DynamicToolset[Any](lambda _: leaf, per_run_step=False, id=id)
+        assert self.agent
+        parts: list[Any] = []
+        super().for_agent(Registration(self.agent, [dynamic])).apply(parts.append)
+        return labelled(next(it for it in parts if isinstance(it, Durability))._recorded(dynamic))
+
+    def _recorded(self, registered: AbstractToolset[Any]) -> AbstractToolset[Any]:
+        return super().get_wrapper_toolset(registered) or registered
+
+    # Steps run in the task's process, so they can use any model object. The public
+    # `register_model` would keep each one forever.
+    def _find_model_id(self, model: Model) -> str | None:
+        is_durable = type(model).__module__.startswith("pydantic_ai.durable_exec")
+        if not is_durable and all(it is not model for it in self._registered_models.values()):
+            self._live_models[f"{LIVE_MODEL}{id(model)}"] = model
+        return super()._find_model_id(model)
+
+    @property
+    def _registered_models(self) -> dict[str, Model]:
+        return {**super()._registered_models, **dict(self._live_models.items())}
+
+    def get_default_run_id(self) -> str | None:
+        return new_run_id() if self.in_durable_context else None
+
+    def get_default_conversation_id(self, run_id: str) -> str | None:
+        return conversation_id_from_run_id(run_id) if self.in_durable_context else None
 
     async def durable_sleep(self, seconds: float) -> None:
         await sleep(seconds)
@@ -118,17 +176,41 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
     ) -> AgentRunResult[Any]:
         if not self.in_durable_context:
             return await handler()
-        run_of(ctx)
+        transcript = None
+        if not self._is_auxiliary:
+            transcript = AgentTranscript.begin(ctx, self.name, self._to_prompt)
+        run_of(ctx).transcript = transcript
+        token = in_agent.set(True)
         try:
-            return await super().wrap_run(ctx, handler=handler)
+            result = await super().wrap_run(ctx, handler=handler)
+            run_of(ctx).raise_misuse()
+        except Exception:
+            if transcript:
+                transcript.has_failed = True
+            raise
         finally:
+            in_agent.reset(token)
             end_run(ctx)
+        if transcript:
+            transcript.has_result = True
+        messages = result.new_messages()
+        if responses := [it for it in messages if isinstance(it, ModelResponse)]:
+            date_requests(messages, ctx.run_id, responses[-1])
+        return result
+
+    async def before_model_request(
+        self, ctx: RunContext[AgentDepsT], request_context: ModelRequestContext
+    ) -> ModelRequestContext:
+        if self.in_durable_context and (transcript := run_of(ctx).transcript):
+            await transcript.steer(ctx)
+        return await super().before_model_request(ctx, request_context)
 
     async def prepare_model_request(
         self, ctx: RunContext[AgentDepsT], request_context: ModelRequestContext
     ) -> ModelRequestContext:
         request_context = await super().prepare_model_request(ctx, request_context)
         if self.in_durable_context:
+            run_of(ctx).raise_misuse()
             run_of(ctx).serving_model = request_context.model
         return request_context
 
@@ -141,6 +223,7 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
     ) -> ModelResponse:
         if self.in_durable_context:
             run_of(ctx).expect_tools((c.tool_name, c.tool_call_id) for c in response.tool_calls)
+            date_requests(ctx.messages, ctx.run_id, response)
         return response
 
     async def handle_deferred_tool_calls(
@@ -162,15 +245,18 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
         handler: WrapToolExecuteHandler,
     ) -> Any:
         if not self.in_durable_context:
+            refuse_nested_call(ctx, call.tool_name)
+            refuse_skipped_guards(tool_def, self._tool_steps)
             return await handler(args)
-        planned = self._plan(run_of(ctx), call, tool_def)
-        is_step = self._is_step(tool_def)
+        run = run_of(ctx)
+        planned = self._plan(run, call, tool_def)
+        step, relay = self._route(planned, tool_def)
         try:
-            if not is_step:
+            if not step:
                 assert ctx.tool_manager and ctx.tool_manager.tools
                 tool = ctx.tool_manager.tools[call.tool_name]
                 args = approved_args(args, await admit(planned, shown_args(args)), ctx, tool)
-            with inside(planned), executing(planned if is_step else None):
+            with inside(planned), executing(step), relaying(relay, ctx):
                 return await super().wrap_tool_execute(
                     ctx, call=call, tool_def=tool_def, args=args, handler=handler
                 )
@@ -179,15 +265,30 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
                 raise
             return ToolDenied(refusal(error))
 
+    async def on_tool_execute_error(
+        self, ctx: RunContext[AgentDepsT], *, error: Exception, **call: Any
+    ) -> Any:
+        if self.in_durable_context and is_misuse(error):
+            run_of(ctx).misuse = error
+        raise error
+
     def _plan(self, run: AgentRun, call: ToolCallPart, tool_def: ToolDefinition) -> ToolCall:
         name, key = call.tool_name, (call.tool_name, call.tool_call_id)
-        declared = (tool_def.metadata or {}).get(METADATA_KEY) or {}
-        check_step_options(f"tool {name}", declared)
-        options = {**declared, **options_by_name(self._tool_steps, name)}
+        try:
+            options = tool_options(tool_def, name, self._tool_steps)
+        except UsageError as error:
+            run.misuse = error
+            raise
         return ToolCall(run.tool_id(*key), name, call.args_as_dict(), options, key in run.flagged)
 
-    def _is_step(self, tool_def: ToolDefinition) -> bool:
-        """Pydantic AI leaves custom toolsets, and tools that opt out, in the task's own code."""
-        declared = (tool_def.metadata or {}).get(METADATA_KEY)
-        opts_out = tool_def.durable is False if declared is None else declared is False
-        return not opts_out and tool_def.toolset_id in self._backend.toolsets
+    def _route(
+        self, call: ToolCall, tool_def: ToolDefinition
+    ) -> tuple[ToolCall | None, AbstractToolset[Any] | None]:
+        """Returns the call's step unless it runs in the task's code, and its relay, if any."""
+        if runs_in_task(tool_def):
+            return None, None
+        if tool_def.toolset_id in self._backend.toolsets:
+            return call, None
+        if tool_def.tool_kind in _FRAMEWORK_TOOLS or not (step := relayed_call(call)):
+            return None, None
+        return step, self._recorded(self._toolsets[RELAY_ID])

@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import json
 import re
 from collections.abc import Iterator
 from typing import Any
 
 from pydantic_ai import exceptions
-from pydantic_ai.durable_exec import is_non_retryable
+from pydantic_ai.durable_exec import JSON_CODEC, is_non_retryable
 from pydantic_ai.exceptions import ModelAPIError, ModelHTTPError
+from pydantic_ai.messages import ModelRequestAttempt
 
-from .._agents.failures import is_permanent, model_failure, renamed
-from ..errors import Permanent, StepFailed
+from .._agents import failures
+from ..errors import CodecError, Permanent, StandfastError, StepFailed, UsageError
 
 _REFUSED = (exceptions.ModelRequestRejectedError, exceptions.ModelQuotaExceededError)
 _FOR_THE_MODEL = ("ModelRetry", "ToolFailed")
+_MISUSES = ("UsageError", "NeedsTask", "CodecError", "IncompleteReceipt", "UnknownPrice")
 
 
 @contextlib.contextmanager
@@ -24,16 +27,34 @@ def classified() -> Iterator[None]:
     """Tells Standfast whether and when to retry an error."""
     try:
         yield
-    except Exception as error:
-        if isinstance(error, ModelAPIError):
-            permanent = is_permanent(getattr(error, "status_code", None))
-            permanent |= isinstance(error, _REFUSED) or is_non_retryable(error)
-            raise model_failure(
-                _public_name(error), str(error), permanent=permanent, retry_after=error.retry_after
-            ) from error
-        if is_non_retryable(error):
-            raise renamed(Permanent, _public_name(error))(str(error)) from error
+    except StandfastError:
         raise
+    except Exception as error:
+        if _is_permanent(error) or isinstance(error, ModelAPIError):
+            raise failures.stored_failure(
+                error,
+                permanent=_is_permanent(error),
+                retry_after=getattr(error, "retry_after", None),
+                name=_public_name(error),
+            ) from error
+        vars(error).pop("raised", None)
+        with contextlib.suppress(Exception):  # Reading attributes runs the application's code.
+            vars(error)["raised"] = json.dumps(failures.describe_error(error), ensure_ascii=False)
+        raise
+
+
+def _is_permanent(error: Exception) -> bool:
+    if isinstance(error, exceptions.FallbackExceptionGroup):
+        return all(map(_is_permanent, error.exceptions))
+    if isinstance(error, ModelHTTPError):
+        if failures.is_refused(error.status_code, error.provider_error_code, error.headers or {}):
+            return True
+    return isinstance(error, _REFUSED) or is_non_retryable(error)
+
+
+def is_misuse(error: Exception) -> bool:
+    is_stored = isinstance(error, StepFailed) and error.type in _MISUSES
+    return is_stored or isinstance(error, (UsageError, CodecError))
 
 
 def _public_name(error: Exception) -> str:
@@ -47,6 +68,16 @@ def _find(name: str) -> Any:
 
 def restored(failure: StepFailed) -> Exception | None:
     """Returns the error of a failed step. Unless the agent handles it, it fails the task."""
+    error = failures.restored(failure) or _from_message(failure)
+    if isinstance(error, exceptions.FallbackExceptionGroup):
+        error.attempts = JSON_CODEC.load(list[ModelRequestAttempt], error.attempts or [])
+    for name in [it for it in getattr(error, "__dict__", ()) if it.startswith("_pydantic_ai_")]:
+        delattr(error, name)  # The framework's own notes are only JSON now.
+    return error
+
+
+def _from_message(failure: StepFailed) -> Exception | None:
+    """For tools that declined, and for the journals of earlier releases."""
     kind, message = _find(failure.type or ""), failure.message.removeprefix(f"{failure.type}: ")
     error: Exception | None = None
     if kind is exceptions.ApprovalRequired:
@@ -61,6 +92,8 @@ def restored(failure: StepFailed) -> Exception | None:
             error = _permanent(ModelHTTPError, category)(int(http[1]), http[2], http[3])
         else:
             error = _permanent(kind)("", message)
+    if error:
+        error.__cause__ = failure
     return error
 
 

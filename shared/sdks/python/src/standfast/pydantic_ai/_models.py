@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from datetime import datetime
 from typing import Any, cast
 
 from pydantic_ai import (
+    FallbackExceptionGroup,
     ModelMessage,
     ModelResponse,
     ModelSettings,
@@ -18,16 +20,26 @@ from pydantic_ai import (
     ThinkingPart,
     ThinkingPartDelta,
     ToolCallPart,
+    UnexpectedModelBehavior,
 )
 from pydantic_ai.models import Model, ModelRequestParameters, StreamedResponse
 from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.wrapper import WrapperModel
 from pydantic_core import to_jsonable_python
 
+from .._agents.failures import StreamEnded
 from .._agents.metering import ModelCall, metering, record_unreserved
 from .._agents.prices import ModelName
 from .._agents.runs import ModelRequest
+from .._agents.terms import terms_of
+from .._agents.wire import CHAT, RESPONSES
 from .._worker.state import AttemptState, current
+from ._streams import recording
+
+LIVE_MODEL = "standfast-object-"
+"""Starts the ID of a model object that was not registered. It is only valid in this process."""
+
+_REQUIRES_FINISH = "openai_chat_streaming_requires_finish_reason"
 
 
 def _senders(model: Any) -> list[Model]:
@@ -51,14 +63,34 @@ def describe(
         for part in (*instructions, *definitions, parameters.output_object, *history):
             yield to_jsonable_python(part, bytes_mode="base64", fallback=lambda _: None)
 
-    senders = _senders(model)
-    names = [ModelName(sender.model_name, sender.system, sender.base_url) for sender in senders]
-    limits = [{**(s.settings or {}), **(settings or {})}.get("max_tokens") for s in senders]
-    return ModelRequest(names, parts, max(cast(list[int], limits)) if all(limits) else None)
+    hosted = [
+        {"type": tool.kind, "max_uses": getattr(tool, "max_uses", None)}
+        for tool in parameters.native_tools
+    ]
+    names, limits = [], []
+    for sender in _senders(model):
+        merged = {**(sender.settings or {}), **(settings or {})}
+        terms = terms_of({**merged, "tools": hosted})
+        names.append(ModelName(sender.model_name, sender.system, sender.base_url, terms=terms))
+        limits.append(_own_limit(merged))
+    return ModelRequest(names, parts, max(limits) if all(limits) else None)
+
+
+def _own_limit(settings: Mapping[str, Any]) -> int:
+    body = dict(extra) if isinstance(extra := settings.get("extra_body"), Mapping) else {}
+    return CHAT.own_limit(body) or RESPONSES.own_limit(body) or settings.get("max_tokens") or 0
 
 
 def counted_tokens(output: Any) -> int:
     return int(output.get("response", output).get("usage", {}).get("input_tokens", 0))
+
+
+def restore_types(response: ModelResponse) -> None:
+    """Reverts the two changes that a round trip through JSON makes."""
+    response.usage.audio_seconds = response.usage.audio_seconds or 0
+    details = response.provider_details or {}
+    with contextlib.suppress(KeyError, TypeError, ValueError):
+        details["timestamp"] = datetime.fromisoformat(details["timestamp"])
 
 
 def meter_afterwards(response: Any) -> None:
@@ -67,7 +99,36 @@ def meter_afterwards(response: Any) -> None:
     assert isinstance(state, AttemptState)
     if isinstance(response, ModelResponse) and not state.costs.total():
         name = ModelName(response.model_name or "", response.provider_name, response.provider_url)
-        record_unreserved(name, response.usage)
+        record_unreserved(name, response.usage, response.provider_details)
+
+
+def _record_attempts(call: ModelCall, attempts: Sequence[Any] | None) -> None:
+    """`FallbackModel` can reject a response that was paid for."""
+    for attempt in attempts or ():
+        if attempt.usage:
+            call._record(attempt.usage, attempt.model_name)
+
+
+def _record(call: ModelCall, response: ModelResponse) -> None:
+    _record_attempts(call, response.failed_attempts)
+    call._record(response.usage, response.model_name or "", response.provider_details)
+    if response.finish_reason == "length":
+        call.mark_truncated()
+
+
+def _ended_early(stream: StreamedResponse, model: Model) -> bool:
+    """Pydantic AI takes the end of the connection for the end of the reply."""
+    response = stream.get()
+    is_built_in = type(stream).__module__.startswith("pydantic_ai.") and response.provider_url
+    if not is_built_in or stream.cancelled or response.state == "suspended":
+        return False
+    if {"finish_reason", "refusal"} & (response.provider_details or {}).keys():
+        return False
+    if any(dict(sender.profile).get(_REQUIRES_FINISH) is False for sender in _senders(model)):
+        return False
+    # It makes up a finish reason for Chat Completions, whose last chunk has the usage.
+    is_made_up = response.finish_reason in ("stop", "tool_call") and not response.usage.total_tokens
+    return response.finish_reason is None or is_made_up
 
 
 class MeteredModel(WrapperModel):
@@ -88,9 +149,17 @@ class MeteredModel(WrapperModel):
             sent["max_retries"] = 0
         limit = request.max_output_tokens
         async with metering(request.models, request.input_tokens, limit) as call:
-            if call.max_output_tokens and not limit:
-                sent["max_tokens"] = call.max_output_tokens
-            yield call, sent
+            if call.added_limit:
+                own = (_own_limit(sender.settings or {}) for sender in _senders(self.wrapped))
+                sent["max_tokens"] = min([call.added_limit, *filter(None, own)])
+            try:
+                yield call, sent
+            except FallbackExceptionGroup as error:
+                _record_attempts(call, error.attempts)
+                raise
+            except UnexpectedModelBehavior:
+                call.mark_billed()
+                raise
 
     async def request(
         self,
@@ -106,8 +175,8 @@ class MeteredModel(WrapperModel):
             return stream.get()
         async with self._metering(messages, model_settings, parameters) as (call, settings):
             response = await self.wrapped.request(messages, settings, parameters)
-            call._record(response.usage, response.model_name or "")
-            return response
+            _record(call, response)
+        return response
 
     @contextlib.asynccontextmanager
     async def request_stream(
@@ -122,16 +191,20 @@ class MeteredModel(WrapperModel):
             self._metering(messages, model_settings, parameters) as (call, settings),
             self.wrapped.request_stream(messages, settings, parameters, run_context) as stream,
         ):
-            yield cast(StreamedResponse, _Emitting(stream, call))
-            response = stream.get()
-            call._record(response.usage, response.model_name or "")
+            emitting = _Emitting(stream, call, self.wrapped)
+            yield cast(StreamedResponse, emitting)
+            if emitting.is_exhausted:  # Otherwise the usage is partial, so it costs its estimate.
+                _record(call, stream.get())
 
 
 class _Emitting:
     """A stream that also sends its deltas to the task's clients."""
 
-    def __init__(self, stream: StreamedResponse, call: ModelCall) -> None:
-        self._source, self._call = stream, call
+    def __init__(self, stream: StreamedResponse, call: ModelCall, model: Model) -> None:
+        self._source, self._call, self._model = stream, call, model
+        self.is_exhausted = False
+        self._recording = recording.get()
+        recording.set(None)  # An event handler may run another agent.
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._source, name)
@@ -149,4 +222,10 @@ class _Emitting:
                     self._call._emit_text("reasoning", thought)
                 case PartStartEvent(part=ToolCallPart(tool_name=name)):
                     self._call._emit_tool_call(name)
+            if self._recording:
+                self._recording.add(event)
             yield event
+        if _ended_early(self._source, self._model):
+            self._call.mark_billed()
+            raise StreamEnded
+        self.is_exhausted = not self._source.cancelled

@@ -9,19 +9,26 @@ from dataclasses import replace
 from typing import Any
 
 from pydantic import ValidationError
-from pydantic_ai import FunctionToolset, RunContext, ToolsetTool
+from pydantic_ai import FunctionToolset, RunContext, Tool, ToolsetTool, WrapperToolset
+from pydantic_ai.durable_exec import ResultCodec
 from pydantic_core import to_jsonable_python
 
+from .._agents.bindings import with_context
+from .._agents.contexts import _module_level_ids, discard_changes
 from .._agents.failures import Declined, renamed
-from .._agents.runs import Run, ToolCall, call_definition, call_tool
+from .._agents.objects import is_application
+from .._agents.runs import ToolCall, call_definition, call_tool
 from .._codec import encode
+from .._functions.context import execution_for
 from ..definitions import Step, Task
 from ..types import Json
+from ._outcomes import OUTCOME_FIELD, load, noting_invalid_inputs, returning, store
+from ._relay import NeedsTask
+from ._runs import AgentRun
+from ._toolsets import leaves_of
 
-OUTCOME_FIELD = "$pydantic_ai"
-"""The only field of an output that is not a plain result, such as a request to retry."""
-
-_NO_FILES: Json = {"content_file_digests": []}
+_IN_TASK = "in_task"
+"""The outcome of a call that runs in the task's code. It has the approved arguments."""
 
 _DECLINED = {
     "model_retry": "ModelRetry",
@@ -70,44 +77,78 @@ def approved_args(
 
 
 async def run_tool(
-    run: Run, params: Any, invoke: Callable[[Any], Awaitable[Json]], *, is_remote: bool
-) -> Json:
-    """Returns the outcome in the encoding of Pydantic AI, as `invoke` does."""
-    args, tool = shown_args(params.tool_args), getattr(params, "tool", None)
+    run: AgentRun,
+    params: Any,
+    invoke: Callable[[Any], Awaitable[Any]],
+    codec: ResultCodec[Any],
+    *,
+    is_remote: bool,
+) -> Any:
+    """Returns Pydantic AI's record of the outcome, as `invoke` does."""
+    args, tool, ctx = shown_args(params.tool_args), getattr(params, "tool", None), params.ctx
     planned = _planned.get()
     call = next(planned) if planned else ToolCall("", params.name, args, {})
     call.id = call.id or run.tool_id(call.name, "")
+    if definition := _definition(tool, params.name):
+        return returning(await call_definition(call, definition, params.tool_args), codec)
+
+    execution = execution_for(call.name)
 
     async def body(approved: Json) -> Any:
-        given = approved_args(params.tool_args, approved, params.ctx, tool)
-        outcome = await invoke(replace(params, tool_args=given))
+        given = approved_args(params.tool_args, approved, ctx, tool)
+        notes: Json = {}
+        noting = {"tool": noting_invalid_inputs(tool, notes)} if hasattr(tool, "call_func") else {}
+        try:
+            with run.changes.watch(ctx, notes) as own:
+                outcome = await invoke(replace(params, tool_args=given, ctx=own, **noting))
+        except NeedsTask:
+            if call.options.keys() - {"approval"}:
+                raise
+            discard_changes(execution, call.id)
+            return {OUTCOME_FIELD: {_IN_TASK: approved}}
         if call.has_effect:
-            _check_effect(outcome, is_remote)
-        result = outcome.get("result")
-        if _NO_FILES | outcome == _plain(result) and not _is_wrapped(result):
-            return result
-        return {OUTCOME_FIELD: outcome}
+            _check_effect(vars(outcome), is_remote)
+        return store(outcome, codec, notes)
 
-    if definition := _definition(tool, params.name):
-        return _plain(await call_definition(call, definition, params.tool_args))
-    output = await call_tool(call, args, body)
-    wrapped: Json | None = output[OUTCOME_FIELD] if _is_wrapped(output) else None
-    return wrapped or _plain(output)
+    output = await call_tool(_as_step(call, ctx, tool, params.name), args, body)
+    if isinstance(output, dict) and list(output) == [OUTCOME_FIELD]:
+        if (approved := output[OUTCOME_FIELD].get(_IN_TASK)) is not None:
+            raise NeedsTask(call.name, approved_args(params.tool_args, approved, ctx, tool))
+    return load(output, codec, ctx)
 
 
-def _plain(result: Any) -> Json:
-    return {"kind": "tool_return", "result": result, **_NO_FILES}
+def _as_step(
+    call: ToolCall, ctx: RunContext[Any], tool: ToolsetTool[Any] | None, name: str
+) -> ToolCall:
+    declared = _declared(tool, name)
+    is_blocking = bool(declared and not declared.function_schema.is_async)
+    state, code = _state(ctx, tool), declared and declared.function
+    if declared and declared.takes_ctx:
+        call = replace(call, reader=with_context(code, deps=ctx.deps, metadata=ctx.metadata))
+    return replace(call, context=state, code=code, is_blocking=is_blocking)
 
 
-def _is_wrapped(output: Any) -> bool:
-    return isinstance(output, dict) and OUTCOME_FIELD in output
+def _state(ctx: RunContext[Any], tool: ToolsetTool[Any] | None) -> Any:
+    """Returns `deps`, with the attributes of a custom toolset unless other tasks share that."""
+    toolset = tool.toolset if tool else None
+    while isinstance(toolset, WrapperToolset) and not is_application(type(toolset).__module__):
+        toolset = toolset.wrapped
+    if not toolset or not is_application(type(toolset).__module__):
+        return ctx.deps
+    shared = _module_level_ids() - {id(None)}
+    if ctx.agent and id(ctx.agent) in shared:
+        shared.update(map(id, leaves_of(ctx.agent)))
+    return ctx.deps if shared & {id(toolset), id(ctx.deps)} else [ctx.deps, vars(toolset)]
+
+
+def _declared(tool: ToolsetTool[Any] | None, name: str) -> Tool[Any] | None:
+    toolset = tool.toolset if tool else None
+    return toolset.tools.get(name) if isinstance(toolset, FunctionToolset) else None
 
 
 def _definition(tool: ToolsetTool[Any] | None, name: str) -> Step[..., Any] | Task[..., Any] | None:
-    if tool and isinstance(tool.toolset, FunctionToolset) and name in tool.toolset.tools:
-        if isinstance(function := tool.toolset.tools[name].function, (Step, Task)):
-            return function
-    return None
+    function = getattr(_declared(tool, name), "function", None)
+    return function if isinstance(function, (Step, Task)) else None
 
 
 def _check_effect(outcome: Json, is_remote: bool) -> None:

@@ -66,6 +66,9 @@ class StepAttempt(LocalAttempt):
         for meter, amount in self.costs.total(more).items():
             self.reserved[meter] = max(amount, self.reserved.get(meter, 0))
 
+    def _unspent(self) -> dict[str, int]:
+        return self._lease.unspent() if self._lease else {}
+
     async def source(self, name: str, version: str) -> None:
         if self._lease and not self._lease.allows_source(name):
             self.forbidden_source = name

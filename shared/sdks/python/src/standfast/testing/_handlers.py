@@ -20,7 +20,7 @@ from .._codec import decode, encode
 from .._handlers import Handler
 from .._transport.loops import Mailbox, background_loop, settle
 from .._worker.invocation import Executor, Invocation
-from .._worker.state import AttemptState, Perform, Returned
+from .._worker.state import AttemptState, Headroom, Perform, Returned
 from ..errors import AttemptEnded, LimitReached, Permanent
 from ..types import Json
 
@@ -177,6 +177,14 @@ class LocalAttempt(AttemptState):
         for meter, amount in self.costs.total(more).items():
             if amount > self._limits.get(meter, amount):
                 raise LimitReached(f"{amount} {meter} exceeds the limit of {self._limits[meter]}")
+
+    async def headroom(self, more: dict[str, Fraction]) -> Headroom:
+        total, unspent = self.costs.total(more), self._unspent()
+        wanted = {meter: round(total.get(meter, 0) * 1_000_000) for meter in unspent}
+        return Headroom({meter: min(it, unspent[meter]) for meter, it in wanted.items()}, unspent)
+
+    def _unspent(self) -> dict[str, int]:
+        return {meter: round(limit * 1_000_000) for meter, limit in self._limits.items()}
 
     async def upload(self, name: str, content: bytes) -> Json:
         self.run.artifacts[name] = content

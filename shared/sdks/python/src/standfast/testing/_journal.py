@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, cast
 
 from .._codec import encode
@@ -82,7 +82,10 @@ class MemoryJournal:
     def _add(self, call: Json) -> Json | None:
         step = {**call, **encode(call["step"], "step")}
         id = step["id"]
-        if base := self._args.get(call.get("base", "")):
+        if copies := call.get("copies"):
+            opening = next(it for it in self.journal["entries"] if it["step"] == call["base"])
+            step["args"] = apply_patch(opening["output"]["state"], step["args"], copies)
+        elif base := self._args.get(call.get("base", "")):
             restore(base, step["args"], call["shared"])
         if recorded := self.described.get(id, {}).get("fingerprint"):
             self._fingerprints[id] = recorded
@@ -105,13 +108,36 @@ class MemoryJournal:
 def restore(base: Json, args: Json, shared: Json) -> None:
     """Puts the parts that a call shares with its base back into `args`."""
     for pointer, count in shared.items():
-        *parents, key = (k.replace("~1", "/").replace("~0", "~") for k in pointer.split("/")[1:])
-        old, new = base, args
-        for parent in parents:
-            old, new = old[parent], new[parent]
+        old, key = _locate({"": base}, pointer)
+        new, _ = _locate({"": args}, pointer)
         if count is None:
             new[key] = old[key]
         elif isinstance(old[key], str):
             new[key] = old[key].encode()[:count].decode() + new[key]
         else:
             new[key] = old[key][:count] + new[key]
+
+
+def apply_patch(base: Any, value: Any, copies: Iterable[Json]) -> Any:
+    """Returns a value with the parts that it shares with a conversation's state."""
+    root = {"": copy.deepcopy(value)}
+    for part in copies:
+        source, name = _locate({"": base}, str(part.get("from", part["to"])))
+        target, key = _locate(root, part["to"])
+        old, new = copy.deepcopy(source[name]), target[key]
+        at, start = part.get("at", 0), part.get("start", 0)
+        shared = slice(start, start + part.get("count", 0))
+        if isinstance(old, dict):
+            target[key] = {k: v for k, v in old.items() if k not in part.get("without", ())} | new
+        elif isinstance(old, str):
+            target[key] = (new.encode()[:at] + old.encode()[shared] + new.encode()[at:]).decode()
+        else:
+            new[at:at] = old[shared]
+    return root[""]
+
+
+def _locate(root: Json, pointer: str) -> tuple[Json, str]:
+    *parents, key = (k.replace("~1", "/").replace("~0", "~") for k in pointer.split("/"))
+    for parent in parents:
+        root = root[parent]
+    return root, key

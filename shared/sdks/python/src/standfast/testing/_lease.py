@@ -107,6 +107,11 @@ class Lease:
     def limited(self) -> list[str]:
         return sorted({meter for _, meter in self._meters()} - COUNTED)
 
+    def unspent(self) -> dict[str, int]:
+        """Returns the remainder of each meter's tightest limit."""
+        left = [(max(lease._left(meter), 0), meter) for lease, meter in self._meters()]
+        return {meter: it for it, meter in sorted(left, reverse=True) if meter not in COUNTED}
+
     def _left(self, meter: str) -> int:
         return self.limits[meter][0] - self._spent[meter]
 

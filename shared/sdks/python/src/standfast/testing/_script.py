@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Literal, NamedTuple
+from uuid import UUID
 
 from typing_extensions import TypedDict
 
@@ -34,8 +35,8 @@ class Modify:
 class After:
     """Delays a scripted item: `After("2h", payload)`.
 
-    A signal is sent that long after the task starts. An approval or an answer is given that long
-    after its request, and a fake takes that long.
+    A signal or message is sent that long after the task starts. An approval or an answer is given
+    that long after its request, and a fake takes that long.
     """
 
     delay: Duration
@@ -68,6 +69,11 @@ class Script(TypedDict, total=False):
     now: datetime
     #: If false, the task's exception is returned as `error` instead of raised.
     check: bool
+    #: For a conversation: its key, and its state before the turn, which is not modified.
+    key: str | int | UUID
+    state: Any
+    #: For a conversation with `busy="steer"`: the messages that arrive during the turn.
+    messages: Sequence[Any]
 
 
 class StepRun(NamedTuple):
@@ -108,6 +114,8 @@ class TaskRun:
     cost: dict[str, float] = field(default_factory=dict)
     #: The time that was skipped.
     elapsed: timedelta = timedelta()
+    #: The state of a conversation after the turn.
+    state: Any = None
 
 
 class ReplayMismatch(AssertionError):

@@ -15,11 +15,17 @@ from typing_extensions import Unpack
 from .._client.continuations import successor
 from .._client.plans import NO_INPUT, check_options
 from .._codec import decode, encode
+from .._codec.exceptions import failure_of
 from .._functions.cache import Cache
 from .._functions.driver import Local
 from .._functions.execution import Execution
+from .._functions.handlers import StepHandler
 from .._functions.identity import canonical
+from .._functions.states import comparable
+from .._functions.turns import ConversationHandler
 from .._functions.values import start_encoding
+from ..app import App
+from ..conversations import Conversation
 from ..definitions import Task
 from ..errors import CallError, TaskCancelled, TaskFailed
 from ..types import Duration, Journal, Json
@@ -28,27 +34,31 @@ from ._handlers import invoke
 from ._journal import MemoryHost, MemoryJournal
 from ._script import Cancel, NotSimulated, ReplayMismatch, Script, TaskRun, TaskStuck
 from ._simulation import Simulation
+from ._turns import ScriptedTurn
 from ._world import World
 
 T = TypeVar("T")
+Testable = Task[..., Any] | Conversation[Any, Any, Any]
 
 _CANCEL = "the test cancelled it"
 
 
 def run_task(
-    task: Task[..., Any], input: Mapping[str, Any] = NO_INPUT, **script: Unpack[Script]
+    task: Testable, input: Mapping[str, Any] = NO_INPUT, **script: Unpack[Script]
 ) -> TaskRun:
     """Runs a task to its end. `input` has its arguments by name.
 
     Steps really run unless they are faked, and time is skipped whenever the task waits. Options
     apply as on a server. Raises `TaskStuck` where the task would wait for an operator, and
     `NotSimulated` if the outcome depends on something that needs `local_server`.
+
+    For a conversation, it runs one turn, whose `input` is `{"message": …}`.
     """
     return _block(run_task_async(task, input, **script))
 
 
 def crash_test(
-    task: Task[..., Any], input: Mapping[str, Any] = NO_INPUT, **script: Unpack[Script]
+    task: Testable, input: Mapping[str, Any] = NO_INPUT, **script: Unpack[Script]
 ) -> TaskRun:
     """Like `run_task`, then reruns the task with a crash before and after each of its calls.
 
@@ -58,7 +68,7 @@ def crash_test(
     return _block(crash_test_async(task, input, **script))
 
 
-def replay(task: Task[..., Any], recorded: Journal | str | os.PathLike[str]) -> None:
+def replay(task: Testable, recorded: Journal | str | os.PathLike[str]) -> None:
     """Raises `ReplayMismatch` unless the code can continue a recorded task. No step runs.
 
     `recorded` is a task ID, the result of `Client.journal`, or the `Path` of a JSON file with one.
@@ -67,14 +77,14 @@ def replay(task: Task[..., Any], recorded: Journal | str | os.PathLike[str]) -> 
 
 
 async def run_task_async(
-    task: Task[..., Any], input: Mapping[str, Any] = NO_INPUT, **script: Unpack[Script]
+    task: Testable, input: Mapping[str, Any] = NO_INPUT, **script: Unpack[Script]
 ) -> TaskRun:
     """Like `run_task`, on the current event loop."""
     return (await _simulate(task, input, script)).run
 
 
 async def crash_test_async(
-    task: Task[..., Any], input: Mapping[str, Any] = NO_INPUT, **script: Unpack[Script]
+    task: Testable, input: Mapping[str, Any] = NO_INPUT, **script: Unpack[Script]
 ) -> TaskRun:
     """Like `crash_test`, on the current event loop."""
     baseline = await _simulate(task, input, script)
@@ -89,12 +99,13 @@ async def crash_test_async(
     return baseline.run
 
 
-async def replay_async(task: Task[..., Any], recorded: Journal | str | os.PathLike[str]) -> None:
+async def replay_async(task: Testable, recorded: Journal | str | os.PathLike[str]) -> None:
     """Like `replay`, on the current event loop."""
+    app, handler = _definition(task)
     if isinstance(recorded, os.PathLike):
         journal: Journal = json.loads(Path(recorded).read_bytes())
     elif isinstance(recorded, str):
-        journal = await task._app.client._operations.journal(recorded)
+        journal = await app.client._operations.journal(recorded)
     else:
         journal = recorded
     if journal["function"] != task.name:
@@ -117,30 +128,44 @@ async def replay_async(task: Task[..., Any], recorded: Journal | str | os.PathLi
 
     claim = {"step": journal.get("step", "main"), "attempt": 2, "input": journal["input"]}
     claim |= start_encoding(journal["input"])
-    host = MemoryHost(claim, task._app._handlers, Cache(), sync)
-    error = (await invoke(task._handler, host)).error
+    host = MemoryHost(claim, app._handlers, Cache(), sync)
+    error = (await invoke(handler, host)).error
     if mismatches:
         raise mismatches[0]
-    if error and not isinstance(error, CallError):
+    if error and not isinstance(failure_of(error), CallError):
         raise error
     if unmade := code and code.history():
         raise ReplayMismatch(min(unmade), "is in the journal, but the code did not make it")
 
 
+def _definition(task: Testable) -> tuple[App, StepHandler]:
+    if not task._app or not task._handler:
+        raise TypeError(f"pass the @app.conversation that defines {task.name}, not a client's")
+    return task._app, task._handler
+
+
 async def _simulate(
-    task: Task[..., Any], input: Mapping[str, Any], script: Script, crash_at: int = 0
+    task: Testable, input: Mapping[str, Any], script: Script, crash_at: int = 0
 ) -> World:
     check_options(script, Script)
-    if not isinstance(task, Task) or not isinstance(input, Mapping):
+    if not isinstance(task, (Task, Conversation)) or not isinstance(input, Mapping):
         raise TypeError('expected an @app.task and its arguments by name: (task, {"name": value})')
-    world = World(task._app._handlers, script, crash_at)
+    app, handler = _definition(task)
+    world, plan = World(app._handlers, script, crash_at), task._fields
+    if isinstance(handler, ConversationHandler):
+        world.turn = ScriptedTurn(handler, script)
+    elif names := script.keys() & {"key", "state", "messages"}:
+        raise TypeError(f"`{min(names)}` is for conversations, and {task.name} is a task")
     run, cancel = world.run, script.get("cancel")
     try:
-        last = await _run_chain(world, task, task._handler.arguments((), input), cancel)
+        last = await _run_chain(world, handler, plan, handler.arguments((), input), cancel)
         run.journal, run.elapsed = last.function.journal, world.clock.now - world.start
         run.status, run.error = last.status or "blocked", last.exception
+        if world.turn:
+            run.state = world.turn.state(run.status, has_effects=bool(run.effects or run.started))
+            world.turn.check_budget(run.cost)
         if last.output is not None:
-            run.output = decode(last.output, task._handler.output_type, "result", may_guess=True)
+            run.output = decode(last.output, handler.output_type, "result", may_guess=True)
         if not run.error and run.status != "completed" and last.reason != _CANCEL:
             result: Any = {"task": last.id, "status": run.status, "error": {"message": last.reason}}
             run.error = (TaskFailed if run.status == "failed" else TaskCancelled)(result)
@@ -159,7 +184,7 @@ async def _simulate(
 
 
 async def _run_chain(
-    world: World, task: Task[..., Any], args: Json, cancel: Duration | Cancel | None
+    world: World, handler: StepHandler, fields: Json, args: Json, cancel: Duration | Cancel | None
 ) -> Simulation:
     """Runs a task and its continuations, and returns the last of them."""
     last: Simulation
@@ -169,8 +194,8 @@ async def _run_chain(
         if id := successor(last.output):
             last = last.continue_as(id)
 
-    plan = task._fields | start_encoding(args)
-    last = Simulation(world, "test", task._handler, plan, encode(args, "input"), ended)
+    plan = fields | start_encoding(args)
+    last = Simulation(world, "test", handler, plan, encode(args, "input"), ended)
     if cancel is not None:
         cancel = cancel if isinstance(cancel, Cancel) else Cancel(cancel)
         if cancel.mode not in ("halt", "undo"):
@@ -200,7 +225,8 @@ def _observed(run: TaskRun) -> dict[str, Any]:
     """Parallel calls may run in another order after a crash, so the lists are sorted."""
     calls = {"effects": run.effects, "steps": run.steps, "started tasks": run.started}
     ordered = {k: sorted(v, key=lambda call: canonical(*call)) for k, v in calls.items()}
-    return {"error": repr(run.error), "status": run.status, "result": run.output, **ordered}
+    outcome = {"error": repr(run.error), "status": run.status, "result": run.output}
+    return {**outcome, **ordered, "state": comparable(run.state)}
 
 
 def _block(work: Coroutine[Any, Any, T]) -> T:

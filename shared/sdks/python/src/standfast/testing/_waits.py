@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from .._worker.outcomes import failed
 from ..types import Json
 from ._durations import parse_duration, parse_time
-from ._script import EXPIRE
+from ._script import EXPIRE, TaskStuck
 from ._steps import Step
 from ._values import external, recorded
 
@@ -20,6 +20,15 @@ class Value(Step):
         if "checkpoint" in self.fields:
             self.task.checkpoint(self.fields["checkpoint"], self.fields.get("next_action"))
         self.settle("succeeded", output=self.world.value(self.fields))
+
+
+class TurnCall(Step):
+    def begin(self) -> None:
+        turn, elapsed = self.world.turn, self.world.clock.now - self.world.start
+        if not turn or self.task.parent or self.task.generation > 1:
+            raise TaskStuck("a conversation cannot be started like a task; send it a message")
+        output = turn.output(self.fields["kind"], self.fields["args"], elapsed)
+        self.settle("succeeded", output=output)
 
 
 class Sleep(Step):
@@ -84,7 +93,13 @@ class ChildCall(Step):
         self.settle(**entry, error=child.error)
 
 
-KINDS: dict[str, type[Step]] = {"value": Value, "continue": Continuation}
+KINDS: dict[str, type[Step]] = {
+    "value": Value,
+    "continue": Continuation,
+    "state": TurnCall,
+    "messages": TurnCall,
+    "save": TurnCall,
+}
 
 WAITS: dict[str, type[Step]] = {
     "timer": Sleep,

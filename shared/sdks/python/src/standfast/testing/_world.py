@@ -20,6 +20,7 @@ from ._clock import Clock
 from ._durations import parse_duration
 from ._flow import Flow
 from ._script import EXPIRE, After, Modify, Reject, Script, TaskRun, TaskStuck, UnusedScript
+from ._turns import ScriptedTurn
 from ._values import Fake, external
 
 if TYPE_CHECKING:
@@ -49,6 +50,7 @@ class World:
         self.unasked: set[str] = set()
         #: Describes the cancellation if it had no effect.
         self.missed: list[str] = []
+        self.turn: ScriptedTurn | None = None
         self._crash_at = crash_at
         self._tables: dict[str, Json] = {
             "fakes": _by_name(script.get("fakes", {})),
@@ -87,6 +89,8 @@ class World:
     def check_unused(self) -> None:
         """Only warns if the outcome is right regardless, because tests often share a script."""
         unused = self.missed + [f"a signal {name!r}" for name, it in self._carried.items() if it]
+        if self.turn and self.turn.waiting:
+            unused.append(f"{[it.value for it in self.turn.waiting]!r:.200} in `messages`")
         for table in ("approvals", "signals", "inputs"):
             for key in self._tables[table]:
                 items = [it for it in self._unused(table, key) if it is not EXPIRE]

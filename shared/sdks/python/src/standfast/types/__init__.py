@@ -1,5 +1,6 @@
 """Types of options and responses. At run time, all of them are plain dictionaries."""
 
+from ._messages import ConversationEvent, ConversationInfo, Message
 from ._options import (
     AcceptanceOptions,
     ConcurrencyLimit,
@@ -9,6 +10,7 @@ from ._options import (
     RateLimit,
     ScheduleDefinition,
     ScheduleOptions,
+    SignalOptions,
     Singleton,
     StartOptions,
     StepOptions,
@@ -72,6 +74,8 @@ __all__ = [
     "CheckpointPage",
     "ChunkEvent",
     "ConcurrencyLimit",
+    "ConversationEvent",
+    "ConversationInfo",
     "Debounce",
     "DelayedStart",
     "Duration",
@@ -94,6 +98,7 @@ __all__ = [
     "Lease",
     "Limit",
     "Lineage",
+    "Message",
     "Purged",
     "Question",
     "Queue",
@@ -108,6 +113,7 @@ __all__ = [
     "ScheduleDefinition",
     "ScheduleOptions",
     "ScheduledRun",
+    "SignalOptions",
     "Signaled",
     "Singleton",
     "Source",

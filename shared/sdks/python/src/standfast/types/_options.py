@@ -121,6 +121,8 @@ class _PlanOptions(_TaskFlow, total=False):
     complete_when: str
     #: The artifacts without which the task cannot complete, as `STEP/NAME`.
     artifacts: str | Sequence[str]
+    #: Adds the result to the `task.completed` event, which every subscriber can read.
+    publish_result: bool
 
 
 class _AnnouncedOptions(_StepFlow, total=False):
@@ -192,3 +194,16 @@ class AcceptanceOptions(TypedDict, total=False):
     review: bool | Mapping[str, Any]
     #: The task is blocked after this many rejections. The default is 3.
     rounds: int
+
+
+class SignalOptions(TypedDict, total=False):
+    """Options of `start_or_signal`."""
+
+    #: The arguments of the task by name, if it has to be started.
+    input: Mapping[str, Any]
+    #: The deduplication ID.
+    id: str | int
+    #: How long the signal waits for the task to receive it. The default is seven days.
+    keep: Duration
+    #: A group of yours whose keys to use. An admin can name any principal.
+    to: str

@@ -403,6 +403,12 @@ class Signaled(TypedDict):
     task: NotRequired[str]
     became: NotRequired[str]
     tasks: NotRequired[list[str]]
+    #: With `keep` or `start`: `waiting`, `delivered` or `expired`.
+    status: NotRequired[str]
+    started: NotRequired[bool]
+    duplicate: NotRequired[bool]
+    #: Why it has not reached a task that waits for it.
+    note: NotRequired[str]
 
 
 class WorkerInfo(TypedDict):
@@ -478,6 +484,7 @@ class Schedule(TypedDict):
     #: The next five run times, without jitter. Empty while it is paused.
     next_runs: list[str]
     last_run: NotRequired[ScheduledRun]
+    warnings: NotRequired[list[str]]
 
 
 class Trigger(TypedDict):
@@ -488,6 +495,10 @@ class Trigger(TypedDict):
     #: The function's name or the plan's kind.
     starts: str
     created_by: str
+    #: The path of its webhook.
+    url: NotRequired[str]
+    #: Why it rejects every event.
+    error: NotRequired[str]
 
 
 class Triggered(TypedDict):
@@ -495,6 +506,8 @@ class Triggered(TypedDict):
 
     created: bool
     task: NotRequired[str]
+    #: The status of its signal.
+    signal: NotRequired[str]
 
 
 class KindReport(TypedDict):

@@ -2,10 +2,10 @@ import asyncio
 
 from pydantic_ai import Agent
 
-from standfast.pydantic_ai import App, Durability
+from standfast import App
 
 app = App()
-agent = Agent("openai-chat:gpt-4o", capabilities=[Durability()])
+agent = Agent("openai-chat:gpt-4o")
 
 
 @agent.tool_plain

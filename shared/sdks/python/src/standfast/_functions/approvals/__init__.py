@@ -15,7 +15,7 @@ from typing import Any
 from ...middleware import INJECTED
 from ...types import Json
 from ..identity import digest
-from .reach import Reach
+from .reach import Reach, Read
 from .redaction import NOT_COVERED
 from .values import Entry, Renderer
 
@@ -68,11 +68,17 @@ class Binding:
             log.warning("could not read the values that a step captures", exc_info=True)
             return {"all values": Entry()}, []
 
+    def _reach(self) -> Reach:
+        return Reach(self._function, self._supplied, self._task, with_code=self._with_code)
+
+    def _covers(self, read: Read) -> bool:
+        return True
+
     def _describe(self) -> tuple[dict[str, Entry], list[str]]:
-        reach = Reach(self._function, self._supplied, self._task, with_code=self._with_code)
+        reach = self._reach()
         while True:
             renderer, entries, count = Renderer(reach), dict[str, Entry](), len(reach.reads)
-            for read in list(reach.reads.values()):
+            for read in list(filter(self._covers, reach.reads.values())):
                 entry, name = renderer.entry(read), read.name
                 while entries.setdefault(name, entry) != entry:  # Another function has this name.
                     name = f"{name}'" if " in " in name else f"{name} in {read.function}"

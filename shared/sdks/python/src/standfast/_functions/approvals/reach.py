@@ -9,7 +9,7 @@ import logging
 import os
 import sys
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Container, Iterator
 from enum import EnumMeta
 from types import BuiltinMethodType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
@@ -100,11 +100,23 @@ class Writes:
 
 
 class Reach:
-    """`task` is the function that makes the call. What that captures outlives the task."""
+    """`task` is the function that makes the call. What that captures outlives the task.
+
+    `worker` has the IDs of further such objects, and of cells that count as globals. A value that
+    `is_opaque` is not described as a whole.
+    """
 
     def __init__(
-        self, function: Any, supplied: Collection[str], task: Any, *, with_code: bool
+        self,
+        function: Any,
+        supplied: Collection[str],
+        task: Any,
+        *,
+        with_code: bool,
+        worker: Container[int] = (),
+        is_opaque: Callable[[Any], bool] = lambda _: False,
     ) -> None:
+        self._worker, self.is_opaque = worker, is_opaque
         self._root = innermost(function)
         # A closure can be a library's function, which must not be followed.
         is_named = with_code and task and "<" not in getattr(self._root, "__qualname__", "")
@@ -140,7 +152,7 @@ class Reach:
         """Whether a mutable object is a variable of a module, or is captured by the task."""
         if self.application.has(type(value).__module__):
             self._share_module(type(value).__module__)
-        return id(value) in self._shared
+        return id(value) in self._shared or id(value) in self._worker
 
     def note_instance(self, kind: type) -> None:
         """Follows the methods of a class that the code may call."""
@@ -341,7 +353,8 @@ class Reach:
                 value = MISSING
             if name != "__class__" and (value is not wrapped(function) or value is None):
                 is_shared = origin.is_shared or id(cell) in self._shared
-                found[name] = Read(name, value, cell, name, is_shared, origin.is_global)
+                is_global = origin.is_global or id(cell) in self._worker
+                found[name] = Read(name, value, cell, name, is_shared, is_global)
         return found
 
     def _use_unknown(self, function: FunctionType, use: Use) -> None:

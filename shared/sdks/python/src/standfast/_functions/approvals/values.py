@@ -132,7 +132,7 @@ class Renderer:
 
     def _composite(self, value: Any, is_shared: bool) -> Any:
         kind, application = type(value), self._reach.application
-        if class_attribute(kind, "get_secret_value") is not MISSING:
+        if class_attribute(kind, "get_secret_value") is not MISSING or self._reach.is_opaque(value):
             return NOT_COVERED
         if self._reach.writes.changes(value):
             self._entry.is_changed_by_code = True

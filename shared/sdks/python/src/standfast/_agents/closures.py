@@ -1,0 +1,171 @@
+"""Finds the state that a tool shares with its task through closures and bound methods.
+
+Whatever the application's modules or the task's function can reach belongs to the worker instead.
+Other tasks change that state too, so it is neither restored nor reverted.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dis
+import functools
+import gc
+import sys
+import weakref
+from collections import Counter
+from collections.abc import Container, Iterable, Iterator
+from types import CellType, CodeType, FunctionType, MethodType
+from typing import Any
+
+from .._codec.annotations import PRIMITIVES
+from .._codec.classes import BUILT_IN_NAMES
+from .._functions.execution import Execution
+from .objects import has_parts, is_application, parts_of
+
+OBJECTS_MAX = 50_000
+"""Bounds the time of one search."""
+
+ITEMS_MAX = 1000
+"""A larger container is taken for data, and is not searched for functions."""
+
+_FRAMEWORKS = ("agents.", "pydantic_ai.", "langchain", "langgraph.", "standfast.langgraph._nodes")
+_SETTINGS = ("agents.agent", "agents.model_settings")
+_CACHED_FUNCTION = type(functools.cache(id))
+
+_searched: weakref.WeakKeyDictionary[Execution, set[str]] = weakref.WeakKeyDictionary()
+
+
+def module_level_values() -> list[Any]:
+    own = [module for name, module in list(sys.modules.items()) if is_application(name)]
+    return [it for module in own for it in list(getattr(module, "__dict__", {}).values())]
+
+
+def variables_of(execution: Execution, code: Any) -> dict[str, Any]:
+    """Returns the task's cells and objects that a function or tool can change, by name."""
+    shared = _worker_objects(execution.definition.function)
+    found = _variables(code, shared)
+    # The worker may have created them since the last search.
+    if found.keys() - _searched.get(execution, ()):
+        _search(execution, found)
+        found = _variables(code, shared)
+    return found
+
+
+def worker_ids(execution: Execution) -> Container[int]:
+    """Returns the IDs of the cells and objects that belong to the worker."""
+    if execution not in _searched:
+        _search(execution, ())
+    return _worker_objects(execution.definition.function)
+
+
+def _search(execution: Execution, variables: Iterable[str]) -> None:
+    function = execution.definition.function
+    _searched.setdefault(execution, set()).update(variables)
+    shared, latest = _worker_objects(function), _reachable([function, *module_level_values()], ())
+    for stale in shared.keys() - latest.keys():
+        shared.pop(stale, None)
+    shared.update(latest)
+
+
+def is_of_framework(value: Any) -> bool:
+    return _module(value).startswith(_FRAMEWORKS) and not is_application(_module(value))
+
+
+def is_foreign(execution: Execution, value: Any) -> bool:
+    """Whether a value in a variable is the worker's, or a framework's own state."""
+    return _is_foreign(value, _worker_objects(execution.definition.function))
+
+
+def _is_foreign(value: Any, shared: Container[int]) -> bool:
+    module = _module(value)
+    is_internal = module.startswith((*_FRAMEWORKS, "standfast.")) and module not in _SETTINGS
+    return id(value) in shared or (is_internal and not is_application(module))
+
+
+@functools.lru_cache(maxsize=256)
+def _worker_objects(task: Any) -> dict[int, Any]:
+    """The result of the latest search. It holds the objects, so that their IDs stay valid."""
+    return {}
+
+
+def _variables(code: Any, shared: Container[int]) -> dict[str, Any]:
+    found: dict[int, tuple[str, Any]] = {}
+    counts, can_change = Counter[str](), False
+    for holder in _reachable([code], shared).values():
+        for name, value, is_assigned in _held(holder, holder is code):
+            content = next(_children(value), None) if type(value) is CellType else value
+            if _is_foreign(value, shared) or (_is_scalar(content) and not is_assigned):
+                continue
+            is_code = type(content) is FunctionType or issubclass(type(content), type)
+            can_change |= is_assigned or not (is_code or _is_foreign(content, shared))
+            if id(value) not in found:
+                counts[name] += 1
+                found[id(value)] = f"{name}#{counts[name]}".removesuffix("#1"), value
+    return dict(found.values()) if can_change else {}
+
+
+def _held(holder: Any, is_tool: bool) -> Iterator[tuple[str, Any, bool]]:
+    """Yields each name, its cell or object, and whether the holder assigns to it."""
+    named: dict[str, Any] = {}
+    if type(holder) is FunctionType and is_application(holder.__globals__.get("__name__", "")):
+        code = holder.__code__
+        for name, cell in zip(code.co_freevars, holder.__closure__ or (), strict=True):
+            yield name, cell, name in _assigned(code)
+        parameters = reversed(code.co_varnames[: code.co_argcount])
+        named.update(zip(parameters, reversed(holder.__defaults__ or ()), strict=False))
+        named.update(holder.__kwdefaults__ or {})
+    elif type(holder) is functools.partial:
+        named = {f"args[{n}]": it for n, it in enumerate(holder.args)} | holder.keywords
+    elif is_tool or callable(holder):
+        owner = holder.__self__ if type(holder) is MethodType else holder
+        if is_application(_module(owner)) and not issubclass(type(owner), type):
+            yield "self", owner, False
+    yield from ((name, it, False) for name, it in named.items() if has_parts(it))
+
+
+@functools.lru_cache(maxsize=1024)
+def _assigned(code: CodeType) -> frozenset[str]:
+    writes = (i for i in dis.get_instructions(code) if i.opname in ("STORE_DEREF", "DELETE_DEREF"))
+    inner = (_assigned(it) for it in code.co_consts if isinstance(it, CodeType))
+    return frozenset(it.argval for it in writes).union(*inner)
+
+
+def _reachable(roots: Iterable[Any], skipped: Container[int]) -> dict[int, Any]:
+    found: dict[int, Any] = {}
+    queue = list(roots)
+    for value in queue:
+        if not (type(value) in PRIMITIVES or id(value) in found or id(value) in skipped):
+            found[id(value)] = value
+            if len(found) < OBJECTS_MAX:
+                with contextlib.suppress(Exception):  # A lazy proxy may refuse to be read.
+                    queue += _children(value)
+    return found
+
+
+def _children(value: Any) -> Iterator[Any]:
+    kind, module = type(value), _module(value)
+    if kind is FunctionType:
+        yield from (*(value.__closure__ or ()), value.__defaults__, value.__kwdefaults__)
+    elif kind is MethodType:
+        yield from (value.__self__, value.__func__)
+    elif kind in (CellType, functools.partial, _CACHED_FUNCTION, staticmethod, classmethod):
+        yield from gc.get_referents(value)
+    elif issubclass(kind, type):
+        if is_application(value.__module__):
+            yield from [it for k, it in vars(value).items() if k == "__call__" or k[:2] != "__"]
+    elif module.startswith("standfast.") and module not in _FRAMEWORKS:
+        return
+    elif has_parts(value) or module.startswith(_FRAMEWORKS) or is_application(module):
+        if not (isinstance(value, (dict, list, tuple, set)) and len(value) > ITEMS_MAX):
+            attributes, items = parts_of(value)
+            yield from (*attributes.values(), kind)
+            yield from items.values() if isinstance(items, dict) else items or ()
+
+
+def _is_scalar(value: Any) -> bool:
+    is_built_in = type(value) in PRIMITIVES or type(value) in BUILT_IN_NAMES
+    return is_built_in and not has_parts(value) and type(value) is not bytearray
+
+
+def _module(value: Any) -> str:
+    return str(type(value).__module__)

@@ -1,0 +1,435 @@
+"""Records what steps change in a run's context, and restores that when their results are replayed.
+
+The task's variables that a step's code can change count as part of its context.
+
+Parallel tools share the live context, so their changes form one numbered log. A result carries all
+entries that no delivered result has carried, and a replay applies each entry once, in order. An
+entry names its step, so that it can be reverted when that step runs again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import contextlib
+import functools
+import json
+import re
+import secrets
+import types
+import zlib
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Generator, Iterator
+from typing import Any
+
+from .._codec import dumps
+from .._codec.markers import mark, unmark
+from .._codec.warnings import warn_once
+from .._functions.execution import Execution
+from .._worker.state import current
+from ..errors import CallError, CodecError, IncompleteReceipt, NotSent, UsageError
+from ..types import Json
+from .closures import is_foreign, module_level_values, variables_of
+from .objects import Reader, has_parts, is_application, note_task_package
+from .snapshots import NUMBERS, Edit, Snapshot, follow, is_applied, load_edit
+
+HEAD_START_SECONDS = 0.1
+"""Threads start one after another, at most this far apart, to tell their changes apart."""
+
+FAILURE_CHARS_MAX = 12 << 10
+"""The changes of a failed attempt are part of its error's data, which is limited to 16 KiB."""
+
+WATCHED_OBJECTS_MAX = 5000
+"""A larger context is compared when a tool starts and ends, but not at each `await`."""
+
+SHARED_LOGS_MAX = 100_000
+"""How many logs of module-level contexts the process remembers having applied."""
+
+_ERROR_FIELD = "context_changes"
+_CREDENTIAL = re.compile(r"^_(access_|refresh_|auth_|bearer_)?token$|api_?key|secret|passw|headers")
+_SECRET_VARIABLE = re.compile(r"_?((access_|refresh_|auth_)?token|\w*(api_?key|password|_secret))")
+_TASK = ""
+"""The author of changes that the task's own code makes, such as a hook. A replay repeats them."""
+
+_applied_in_process: dict[str, int] = {}
+
+Body = Callable[[Any], Awaitable[Any]]
+
+
+async def with_changes(
+    execution: Execution,
+    step: str,
+    context: Any,
+    body: Body,
+    call: Callable[[Body], Awaitable[Any]],
+    *,
+    is_blocking: bool,
+    code: Any = None,
+    is_skipped: bool = False,
+) -> Any:
+    """Passes `call` a body that adds its changes to the output, and removes them from it again.
+
+    `code` is the application's function or tool. `is_skipped` says that a replay skips the caller
+    of the step, whose own variables therefore do not exist.
+    """
+    note_task_package()
+    is_own = is_application(type(context).__module__) and not isinstance(context, type)
+    roots = _variable_roots(execution, step, code)
+    # A module-level context is restored once in a process, but variables in every replay.
+    if (is_own or has_parts(context)) and not (roots and id(context) in _module_level_ids()):
+        roots[step] = context
+    if not roots:
+        return _split(await call(body))[0]
+    log, changes = _ChangeLog.join(execution, step, roots), None
+    try:
+        output, changes = _split(await call(lambda it: log.attempt(step, body, it, is_blocking)))
+        return output
+    except CallError as error:
+        if text := error.data.pop(_ERROR_FIELD, None):
+            changes = json.loads(zlib.decompress(base64.b64decode(text)))
+        raise
+    finally:
+        log.leave(step, changes, is_skipped)
+
+
+def snapshot_of(execution: Execution, context: Any, code: Any) -> Snapshot | None:
+    """Returns the state that `with_changes` would watch, if there is any."""
+    roots = _variable_roots(execution, "", code) | ({} if context is None else {"": context})
+    return _snapshot(execution, roots, _module_level_ids()) if roots else None
+
+
+def _variable_roots(execution: Execution, step: str, code: Any) -> dict[str, Any]:
+    variables = {} if code is None else variables_of(execution, code)
+    return {f"{step} {name}": value for name, value in variables.items()}
+
+
+def _snapshot(execution: Execution, roots: dict[str, Any], skipped: set[int]) -> Snapshot:
+    snapshot = Snapshot({name: it for name, it in roots.items() if " " not in name}, skipped)
+    if variables := {name: it for name, it in roots.items() if " " in name}:
+        snapshot.add_variables(variables, functools.partial(is_foreign, execution))
+    return snapshot
+
+
+def discard_changes(execution: Execution, step: str) -> None:
+    """Reverts what a running step has changed so far."""
+    for log in execution.observers:
+        if isinstance(log, _ChangeLog) and step in log._pending:
+            log._observe(step)
+            log._revert(step)
+
+
+def _split(output: Any) -> tuple[Any, Json | None]:
+    body, marker = unmark(output)
+    changes = marker.pop("changes", None)
+    return (mark(body, marker), changes) if changes else (output, None)
+
+
+def _module_level_ids() -> set[int]:
+    """These objects belong to the worker, and other tasks change them too."""
+    return set(map(id, module_level_values()))
+
+
+class _ChangeLog:
+    """The changes to contexts that share objects. It lasts while calls with them are pending."""
+
+    def __init__(self, execution: Execution, step: str, roots: dict[str, Any]) -> None:
+        self._execution, self._skipped = execution, _module_level_ids()
+        #: The roots of the pending calls, and of all calls, by step ID. A context is named after
+        #: its step, and a variable `STEP VARIABLE`.
+        self._pending, self._contexts = {step: roots}, {step: roots}
+        self._snapshot = self._look()
+        self._id = secrets.token_hex(6)
+        self._is_shared = step in roots and id(roots[step]) in self._skipped
+        #: The undelivered entries.
+        self._entries: list[Json] = []
+        #: How many entries of each log the context has, including this one's.
+        self._applied = _applied_in_process if self._is_shared else {}
+        self._edits: dict[str, list[Edit]] = defaultdict(list)
+        self._task_edits: dict[Any, Edit] = {}
+        self._unstorable: list[tuple[str, Edit, str]] = []
+        #: The steps with a running attempt, those in threads last.
+        self._running: list[str] = []
+        self._next_thread = asyncio.Lock()
+
+    @staticmethod
+    def join(execution: Execution, step: str, roots: dict[str, Any]) -> _ChangeLog:
+        new = _ChangeLog(execution, step, roots)
+        for log in execution.observers:
+            if isinstance(log, _ChangeLog) and log._is_related(new):
+                log._pending[step] = log._contexts[step] = roots
+                log._observe(_TASK)
+                return log
+        execution.observers.append(new)
+        return new
+
+    def _is_related(self, other: _ChangeLog) -> bool:
+        """The tools of one run share a log, because a third may have the variables of both."""
+
+        def scopes(log: _ChangeLog) -> set[str]:
+            return {id.rpartition(".")[0] for id, it in log._pending.items() if it.keys() - {id}}
+
+        return self._snapshot.overlaps(other._snapshot) or bool(scopes(self) & scopes(other))
+
+    def _look(self) -> Snapshot:
+        roots = {name: it for each in self._pending.values() for name, it in each.items()}
+        return _snapshot(self._execution, roots, self._skipped)
+
+    def leave(self, step: str, changes: Json | None, is_skipped: bool) -> None:
+        """Called in the task's code when the call ends."""
+        try:
+            if changes and changes["log"] == self._id:
+                unsent = self._applied.get(self._id, 0) - changes["count"]
+                del self._entries[: max(len(self._entries) - unsent, 0)]
+            elif changes:
+                self._restore(step, changes, is_skipped)
+            elif step in self._edits:
+                self._observe(_TASK)
+                self._revert(step)
+        finally:
+            if step not in self._running:
+                self._forget(step)
+            else:
+                self._contexts.pop(step)
+
+    def _forget(self, step: str) -> None:
+        del self._pending[step]
+        if not self._pending:
+            self._execution.observers.remove(self)
+
+    def before_code(self) -> None:
+        if self._running:
+            self._observe(self._running[-1])
+
+    def after_code(self) -> None:
+        if self._running:
+            self._observe(_TASK)
+
+    async def attempt(self, step: str, body: Body, args: Any, is_blocking: bool) -> Any:
+        if is_blocking:
+            await self._next_thread.acquire()
+        with self._head_start() if is_blocking else contextlib.nullcontext():
+            if step not in self._pending:  # The call was cancelled before it started.
+                return await body(args)
+            self._observe(self._running[-1] if self._running else _TASK)
+            self._revert(step)
+            self._running.insert(len(self._running) if is_blocking else 0, step)
+            try:
+                return await self._record(step, body(args), is_blocking)
+            finally:
+                self._running.remove(step)
+                if step not in self._contexts and step not in self._running:
+                    self._revert(step)  # The task no longer waits for this result.
+                    self._forget(step)
+
+    @contextlib.contextmanager
+    def _head_start(self) -> Iterator[None]:
+        def end() -> None:
+            if not timer.cancelled():
+                timer.cancel()
+                self._next_thread.release()
+
+        delay = HEAD_START_SECONDS / (len(self._running) + 1)
+        timer = asyncio.get_running_loop().call_later(delay, end)
+        try:
+            yield
+        finally:
+            end()
+
+    async def _record(self, step: str, work: Awaitable[Any], is_blocking: bool) -> Any:
+        opaque = self._snapshot.opaque_states()
+        try:
+            output = await (work if is_blocking else self._watched(step, work))
+        except BaseException as error:
+            self._observe(step)
+            self._add_to_error(step, error, self._problem(step, opaque))
+            raise
+        self._observe(step)
+        if problem := self._problem(step, opaque):
+            has_effect = getattr(current.get(), "claim", {}).get("effect")
+            raise IncompleteReceipt(problem, output) if has_effect else UsageError(problem)
+        if not (changes := self._changes(step)):
+            return output
+        body, marker = unmark(output)
+        return mark(body, {**marker, "changes": changes})
+
+    @types.coroutine
+    def _watched(self, step: str, work: Awaitable[Any]) -> Generator[Any, Any, Any]:
+        """Awaits `work`, and collects its changes before other tools can run."""
+        steps, error = work.__await__(), None
+        while True:
+            try:
+                awaited = steps.throw(error) if error else steps.send(None)
+            except StopIteration as stop:
+                return stop.value
+            if len(self._running) > 1 and len(self._snapshot.nodes) <= WATCHED_OBJECTS_MAX:
+                self._observe(step)
+            try:
+                error = yield awaited
+            except BaseException as thrown:
+                error = thrown
+
+    def _changes(self, step: str) -> Json | None:
+        if not (step in self._edits or self._entries):
+            return None
+        count = self._applied.get(self._id, 0)
+        return {"log": self._id, "count": count, "entries": list(self._entries)}
+
+    def _add_to_error(self, step: str, error: BaseException, problem: str | None) -> None:
+        """If this attempt is the last one, its changes stay, as they do in plain Python."""
+        vars(error).pop(_ERROR_FIELD, None)
+        changes = self._changes(step)
+        text = base64.b64encode(zlib.compress(dumps(changes))).decode()
+        if len(text) > FAILURE_CHARS_MAX and step in self._edits:
+            problem = f"{step} failed after a large change to the context; raise before the change"
+        if problem and isinstance(error, NotSent):  # The run would continue without the change.
+            raise type("UsageError", (NotSent, UsageError), {})(problem) from error
+        if changes and not problem and len(text) <= FAILURE_CHARS_MAX:
+            vars(error)[_ERROR_FIELD] = text
+
+    def _problem(self, step: str, opaque: dict[int, Any]) -> str | None:
+        found = [
+            text
+            for author, edit, text in self._unstorable
+            if author == step and (edit.kind == "index" or edit.current() is edit.new)
+        ]
+        for id, state in self._snapshot.opaque_states().items():
+            earlier = opaque.get(id, state)
+            if isinstance(earlier, dict) and isinstance(state, dict):  # An ORM loads lazily.
+                earlier, state = state | earlier, earlier | state
+            if earlier != state:
+                value = self._snapshot.nodes[id].value
+                place = f"`{self._snapshot.label(value)}` (a {type(value).__name__})"
+                is_live = _is_resource(value) and is_application(type(value).__module__)
+                if is_live or id in self._skipped:
+                    warn_once(
+                        f"{place} has changed, but a restart does not restore module-level or "
+                        "live objects; keep a run's data in objects that its task creates"
+                    )
+                else:
+                    found.append(place)
+        if not found:
+            return None
+        return (
+            f"{step} made a change that cannot be recorded, so a restart would lose it: "
+            f"{found[0]}. Let tools change only plain data, and create the rest before the run"
+        )
+
+    def _observe(self, author: str) -> None:
+        """Attributes the changes since the last look at the context."""
+        before, self._snapshot = self._snapshot, self._look()
+        if not (edits := _without_setup(list(before.edits_to(self._snapshot)), before)):
+            return
+        if author == _TASK:
+            self._task_edits.update((edit.slot, edit) for edit in edits)
+        # A tool's thread can also make changes while the task's code runs.
+        if self._running and (stored := self._store(author, edits, before)):
+            self._append({"by": author, "edits": stored})
+        self._edits[author] += edits
+
+    def _store(self, author: str, edits: list[Edit], before: Snapshot) -> list[Json]:
+        writer, stored = before.writer(self._snapshot), []
+        for edit in edits:
+            written = len(writer.numbers)
+            try:
+                if _is_secret_variable(edit, before):
+                    raise CodecError("its name is that of a credential")
+                stored.append(before.store(edit, writer))
+            except CodecError as error:
+                while len(writer.numbers) > written:
+                    writer.numbers.popitem()
+                self._unstorable.append((author, edit, f"`{before.place(edit)}` ({error})"))
+        return stored
+
+    def _append(self, entry: Json) -> None:
+        self._entries.append(entry)
+        self._note_applied(self._id, self._applied.get(self._id, 0) + 1)
+
+    def _note_applied(self, log: str, count: int) -> None:
+        self._applied[log] = count
+        if len(self._applied) > SHARED_LOGS_MAX:
+            del self._applied[next(iter(self._applied))]
+
+    def _revert(self, step: str) -> None:
+        self._unstorable = [it for it in self._unstorable if it[0] != step]
+        if step in self._edits and not self._is_shared:
+            self._undo(step)
+            self._append({"revert": step})
+            self._snapshot = self._look()
+
+    def _undo(self, step: str) -> None:
+        own = self._edits.pop(step, [])
+        others = {id(edit.target) for edits in self._edits.values() for edit in edits}
+        for edit in reversed(own):
+            edit.revert(others)
+
+    def _restore(self, step: str, changes: Json, is_skipped: bool) -> None:
+        if (missing := changes["count"] - self._applied.get(changes["log"], 0)) <= 0:
+            return
+        self._observe(_TASK)
+        self._note_applied(changes["log"], changes["count"])
+
+        def find(path: list[Any]) -> Any:
+            owner, space, variable = path[0].partition(" ")
+            owner = owner if path[0] in self._contexts.get(owner, ()) else step
+            if (name := owner + space + variable) not in self._contexts[owner]:
+                raise NameError(variable or "context")
+            return follow(self._contexts[owner][name], path[1:])
+
+        classes = self._snapshot.classes()
+        try:
+            for entry in changes["entries"][-missing:]:
+                if "revert" in entry:
+                    self._undo(entry["revert"])
+                else:
+                    self._apply(entry, Reader(find, classes), is_skipped)
+        except (LookupError, NameError, TypeError, AttributeError, ValueError) as error:
+            raise UsageError(
+                f"the recorded changes of {step} no longer fit the run's context ({error!r}); "
+                "restore its earlier structure and the tool's variables, or rewind the task"
+            ) from error
+        self._snapshot = self._look()
+
+    def _apply(self, entry: Json, reader: Reader, is_skipped: bool) -> None:
+        author, edits = entry["by"], []
+        absent = [NameError] if is_skipped else []
+        ignored = [LookupError, NameError] if author == _TASK else absent
+        for stored in entry["edits"]:  # All paths refer to the state before the entry.
+            with contextlib.suppress(*ignored):
+                edits.append((stored, load_edit(stored, reader)))
+        for stored, edit in edits:
+            repeated = self._task_edits.get(edit.slot)
+            if repeated and author == _TASK:
+                if stored.keys() & {"index", "from", "append"}:
+                    continue
+                edit.new = repeated.new
+            elif repeated and "from" in stored and type(edit.old) in NUMBERS:
+                edit.new += edit.old - reader.read(stored["from"])
+            elif not repeated and is_applied(stored, edit):
+                continue
+            edit.apply()
+            self._edits[author].append(edit)
+
+
+def _without_setup(edits: list[Edit], before: Snapshot) -> list[Edit]:
+    """Omits the private changes of an object that connects or logs in, so that it does so again."""
+
+    def is_private(edit: Edit) -> bool:
+        is_named = before.nodes[id(edit.target)].key == "__pydantic_private__"
+        return (edit.kind == "attribute" or is_named) and str(edit.key).startswith("_")
+
+    def is_setup(edit: Edit) -> bool:
+        is_live = _is_resource(edit.new) and not has_parts(edit.new)
+        return is_live or bool(_CREDENTIAL.search(edit.key))
+
+    owners = {id(edit.target) for edit in edits if is_private(edit) and is_setup(edit)}
+    return [edit for edit in edits if not (id(edit.target) in owners and is_private(edit))]
+
+
+def _is_secret_variable(edit: Edit, before: Snapshot) -> bool:
+    is_text = type(edit.target) is types.CellType and isinstance(edit.new, (str, bytes))
+    return is_text and bool(_SECRET_VARIABLE.fullmatch(before.place(edit)))
+
+
+def _is_resource(value: Any) -> bool:
+    """Whether a value is like a connection, which its owner opens again when it is missing."""
+    return any(hasattr(type(value), it) for it in ("close", "aclose", "__enter__", "__aenter__"))

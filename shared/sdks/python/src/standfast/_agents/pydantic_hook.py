@@ -1,0 +1,49 @@
+"""Sends every Pydantic AI run in a task through the adapter, even if nobody has imported that.
+
+Pydantic AI has no hook for all agents, so this wraps `Agent.iter`, with which every run starts.
+"""
+
+from __future__ import annotations
+
+import functools
+import importlib
+from types import ModuleType
+from typing import Any
+
+from .._worker.state import AttemptState, current
+from ..errors import UsageError
+from .imports import after_import
+from .randomness import cover_randomness
+
+
+@functools.cache
+def cover_pydantic_ai() -> None:
+    after_import("pydantic_ai", _wrap)
+
+
+def _wrap(package: ModuleType) -> None:
+    if not (start := getattr(getattr(package, "Agent", None), "iter", None)):
+        return
+    cover_randomness()
+
+    @functools.wraps(start)
+    def iter(agent: Any, /, *args: Any, **options: Any) -> Any:
+        if (owner := current.get()) is not None:
+            if not isinstance(adapter := _adapter(), ImportError):
+                options = adapter.covered(agent, options)
+            elif not isinstance(owner, AttemptState):
+                raise UsageError(
+                    "a Pydantic AI agent in a task needs the adapter; run `pip install --upgrade "
+                    "'standfast[pydantic-ai]'`, or run the agent in an @app.step"
+                ) from adapter
+        return start(agent, *args, **options)
+
+    package.Agent.iter = iter
+
+
+@functools.cache
+def _adapter() -> ModuleType | ImportError:
+    try:
+        return importlib.import_module("standfast.pydantic_ai._coverage")
+    except ImportError as error:
+        return error

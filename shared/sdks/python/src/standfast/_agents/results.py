@@ -1,0 +1,50 @@
+"""Stores a tool's result so that it keeps its type, while other readers see its JSON form."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from typing import Any
+
+from .._codec import Channel, decode, encode
+from .._codec.markers import mark, unmark
+from .._functions.identity import digest
+from ..errors import CodecError
+from ..types import Json
+from .objects import Reader, Writer, exactly_packed
+
+
+def pack_result(value: Any) -> Any:
+    """Raises `CodecError` if the value cannot be restored."""
+    with contextlib.suppress(CodecError):
+        return exactly_packed(value)
+    exact, shown = Writer().write(value), encode(value, "result", lossy=True)
+    shown = str(value) if shown is None else shown
+    return mark(shown, {"exact": [_digest(shown), exact]})
+
+
+def unpack_result(stored: Any) -> Any:
+    shown, marker = unmark(stored)
+    if "exact" not in marker:
+        return decode(stored, Any, "result", Channel.CALL)
+    original, exact = marker["exact"]
+    is_corrected = original != _digest(shown)
+    return shown if is_corrected else Reader().read(exact)
+
+
+def _digest(shown: Any) -> str:
+    # A store may write a number in another notation.
+    numbers = json.loads(json.dumps(shown), parse_int=float)
+    return digest(json.dumps(numbers, sort_keys=True).encode())
+
+
+def with_details(stored: Any, details: Json) -> Any:
+    """Adds the framework's own state to a stored result. Other readers ignore it."""
+    body, marker = unmark(stored)
+    return mark(body, {**marker, "details": details}) if details else stored
+
+
+def split_details(stored: Any) -> tuple[Any, Json]:
+    body, marker = unmark(stored)
+    details = marker.pop("details", {})
+    return mark(body, marker) if details else stored, details

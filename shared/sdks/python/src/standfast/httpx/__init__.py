@@ -1,0 +1,10 @@
+"""Makes the requests of a model client metered and durable.
+
+    client = OpenAI(http_client=model_client())
+
+Needs `pip install 'standfast[httpx]'`.
+"""
+
+from ._transports import AsyncModelTransport, ModelTransport, async_model_client, model_client
+
+__all__ = ["AsyncModelTransport", "ModelTransport", "async_model_client", "model_client"]

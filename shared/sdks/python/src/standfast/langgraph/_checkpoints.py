@@ -1,0 +1,230 @@
+"""A task's own view of a checkpointer.
+
+A replay must not see the checkpoints that its first run wrote. So the task reads a thread once,
+in a step, and works on a copy. Another step saves the new checkpoints when a run ends.
+"""
+
+from __future__ import annotations
+
+import builtins
+import weakref
+from collections import defaultdict
+from collections.abc import AsyncIterator, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from langgraph.checkpoint.base import (
+    WRITES_IDX_MAP,
+    BaseCheckpointSaver,
+    CheckpointTuple,
+    copy_checkpoint,
+    get_checkpoint_metadata,
+)
+
+from .._codec.exceptions import _SENSITIVE
+from .._functions.execution import Execution
+from ..types import Json
+from ._journal import framework_step
+from ._scopes import drive, in_thread, on_task
+from ._values import pack, unpack
+
+Line = tuple[str, str]
+"""A thread and a namespace."""
+
+_views: weakref.WeakKeyDictionary[Execution, dict[int, TaskSaver]] = weakref.WeakKeyDictionary()
+
+
+@dataclass
+class _Stored:
+    #: The serialized checkpoint and its metadata.
+    content: Any
+    parent: str | None
+    new_versions: Any = None
+
+
+class TaskSaver(BaseCheckpointSaver[Any]):
+    """Without a `real` checkpointer, it only lets one run resume after its interrupts."""
+
+    def __init__(self, real: Any = None) -> None:
+        super().__init__(serde=real.serde if real else None)
+        self._real = real
+        self._lines: defaultdict[Line, dict[str, _Stored]] = defaultdict(dict)
+        self._writes: defaultdict[str, dict[Any, Any]] = defaultdict(dict)
+        self._queries: set[tuple[Line, str | None]] = set()
+        #: The threads that were left unfinished, whose subgraphs may have checkpoints.
+        self._unfinished: set[str] = set()
+        self._unsaved: defaultdict[str, dict[str, Line]] = defaultdict(dict)
+        self._unsaved_ids: defaultdict[str, Json] = defaultdict(dict)
+
+    @staticmethod
+    def of(execution: Execution, real: Any) -> TaskSaver:
+        views = _views.setdefault(execution, {})
+        return views.get(id(real)) or views.setdefault(id(real), TaskSaver(real))
+
+    def get_next_version(self, current: Any, channel: None) -> Any:
+        return self._real.get_next_version(current, channel) if self._real else (current or 0) + 1
+
+    def get_tuple(self, config: Any) -> CheckpointTuple | None:
+        return drive(self.aget_tuple(config, is_sync=True))
+
+    async def aget_tuple(self, config: Any, is_sync: bool = False) -> CheckpointTuple | None:
+        line, id = _line(config), config["configurable"].get("checkpoint_id")
+        if id not in self._lines[line]:
+            await self._load(line, id, is_sync)
+        id = id or max(self._lines[line], default=None)
+        return self._tuple(line, id) if id in self._lines[line] else None
+
+    def list(self, config: Any, **terms: Any) -> Iterator[CheckpointTuple]:
+        return iter(drive(self._history(config, True, **terms)))
+
+    async def alist(self, config: Any, **terms: Any) -> AsyncIterator[CheckpointTuple]:
+        for found in await self._history(config, False, **terms):
+            yield found
+
+    def put(self, config: Any, checkpoint: Any, metadata: Any, new_versions: Any) -> Any:
+        line, id = _line(config), checkpoint["id"]
+        content = self._dump(
+            [copy_checkpoint(checkpoint), get_checkpoint_metadata(config, metadata)]
+        )
+        parent = config["configurable"].get("checkpoint_id")
+        self._lines[line][id] = _Stored(content, parent, new_versions)
+        self._unsaved[line[0]][id] = line
+        return _config(line, id)
+
+    async def aput(self, config: Any, checkpoint: Any, metadata: Any, new_versions: Any) -> Any:
+        return self.put(config, checkpoint, metadata, new_versions)
+
+    def put_writes(self, config: Any, writes: Any, task_id: str, task_path: str = "") -> None:
+        line, id = _line(config), config["configurable"]["checkpoint_id"]
+        self._unsaved[line[0]][id] = line
+        for index, (channel, item) in enumerate(writes):
+            key = task_id, WRITES_IDX_MAP.get(channel, index)
+            if key[1] < 0 or key not in self._writes[id]:
+                self._writes[id][key] = task_id, task_path, channel, self._dump(item)
+
+    async def aput_writes(
+        self, config: Any, writes: Any, task_id: str, task_path: str = ""
+    ) -> None:
+        self.put_writes(config, writes, task_id, task_path)
+
+    def delete_thread(self, thread_id: str) -> None:
+        drive(self.adelete_thread(thread_id, is_sync=True))
+
+    async def adelete_thread(self, thread_id: str, is_sync: bool = False) -> None:
+        await _step("delete", lambda: self._ask("delete_thread", is_sync, thread_id), is_sync)
+        for line in [it for it in self._lines if it[0] == str(thread_id)]:
+            del self._lines[line]
+
+    def unsaved_ids(self, config: Any) -> Json:
+        """Returns the thread's new checkpoint IDs by run, which `save` records for replays."""
+        return self._unsaved_ids[_line(config)[0]]
+
+    async def save(self, config: Any, is_sync: bool) -> None:
+        changed = self._unsaved.pop(_line(config)[0], {})
+        changed = {id: line for id, line in sorted(changed.items()) if id in self._lines[line]}
+        ids = self._unsaved_ids.pop(_line(config)[0], {})
+
+        async def write() -> Json:
+            for id, line in changed.items():
+                await self._save(line, id, is_sync, changed)
+            return ids
+
+        if self._real:
+            await _step("save", write, is_sync)
+            for id, line in changed.items():
+                self._lines[line][id].new_versions = None
+
+    async def _save(self, line: Line, id: str, is_sync: bool, batch: Any) -> None:
+        stored, lineage = self._lines[line][id], self._lines[line]
+        if (versions := stored.new_versions) is not None:
+            checkpoint, metadata = self._read(stored.content)
+            parent = stored.parent or ""
+            # Versions are random, so the saved parent may not have this run's.
+            if parent not in batch or lineage[parent].new_versions is None:
+                versions = checkpoint["channel_versions"]
+            config = _config(line, parent)
+            await self._ask("put", is_sync, config, checkpoint, metadata, versions)
+        by_task = defaultdict(builtins.list)
+        for task, path, channel, item in self._writes[id].values():
+            by_task[task, path, channel in WRITES_IDX_MAP].append((channel, self._read(item)))
+        for (task, path, _), writes in by_task.items():
+            config = _config(line, id)
+            await self._ask("put_writes", is_sync, config, writes, task, path)
+
+    async def _load(self, line: Line, id: str | None, is_sync: bool) -> None:
+        """Reads one checkpoint, the latest (`None`) or all of them (`""`)."""
+        is_new_subgraph = ":" in line[1] and line[0] not in self._unfinished
+        if not self._real or is_new_subgraph or (line, id) in self._queries:
+            return
+
+        async def read() -> Any:
+            found = await self._ask("list" if id == "" else "get_tuple", is_sync, _config(line, id))
+            own = self._lines[line]
+            found = [it for it in (found if id == "" else [found]) if it]
+            return pack([_recorded(it) for it in found if it.checkpoint["id"] not in own])
+
+        for checkpoint, metadata, parent, writes in unpack(await _step("load", read, is_sync)):
+            parent = parent and parent["configurable"]["checkpoint_id"]
+            self._lines[line][checkpoint["id"]] = _Stored(
+                self._dump([checkpoint, metadata]), parent
+            )
+            for task in dict.fromkeys(write[0] for write in writes or ()):
+                own = [write[1:] for write in writes if write[0] == task]
+                self.put_writes(_config(line, checkpoint["id"]), own, task)
+                self._unfinished.update([line[0]] if id != "" else [])
+            self._unsaved[line[0]].pop(checkpoint["id"], None)
+        self._queries.add((line, id))
+
+    async def _history(
+        self, config: Any, is_sync: bool, filter: Any = None, before: Any = None, limit: Any = None
+    ) -> Sequence[CheckpointTuple]:
+        await self._load(line := _line(config), "", is_sync)
+        only = config["configurable"].get("checkpoint_id")
+        end = before and before["configurable"].get("checkpoint_id")
+        ids = [id for id in self._lines[line] if only in (None, id) and (not end or id < end)]
+        found = [self._tuple(line, id) for id in sorted(ids, reverse=True)]
+        terms = (filter or {}).items()
+        return [it for it in found if all(it.metadata.get(k) == v for k, v in terms)][:limit]
+
+    async def _ask(self, method: str, is_sync: bool, *args: Any) -> Any:
+        function = getattr(self._real, method if is_sync else f"a{method}")
+        if is_sync:
+            return await in_thread(
+                lambda: [*function(*args)] if method == "list" else function(*args)
+            )
+        return [it async for it in function(*args)] if method == "list" else await function(*args)
+
+    def _tuple(self, line: Line, id: str) -> CheckpointTuple:
+        stored = self._lines[line][id]
+        checkpoint, metadata = self._read(stored.content)
+        parent = _config(line, stored.parent) if stored.parent else None
+        writes = [(it[0], it[2], self._read(it[3])) for it in [*self._writes[id].values()]]
+        return CheckpointTuple(
+            _config(line, id), copy_checkpoint(checkpoint), metadata, parent, writes
+        )
+
+    def _dump(self, value: Any) -> Any:
+        return self.serde.dumps_typed(value) if self._real else value
+
+    def _read(self, stored: Any) -> Any:
+        return self.serde.loads_typed(stored) if self._real else stored
+
+
+async def _step(name: str, work: Any, is_sync: bool) -> Any:
+    return await on_task(lambda: framework_step(f"thread.{name}", work), is_sync)
+
+
+def _recorded(found: CheckpointTuple) -> list[Any]:
+    """The metadata repeats the run's configuration, which may have credentials."""
+    metadata = {k: v for k, v in found.metadata.items() if not _SENSITIVE.search(k)}
+    return [found.checkpoint, metadata, found.parent_config, found.pending_writes]
+
+
+def _line(config: Any) -> Line:
+    fields = config["configurable"]
+    return str(fields.get("thread_id", "")), fields.get("checkpoint_ns", "")
+
+
+def _config(line: Line, id: str | None) -> Any:
+    fields = {"thread_id": line[0], "checkpoint_ns": line[1]}
+    return {"configurable": fields | ({"checkpoint_id": id} if id else {})}

@@ -1,0 +1,36 @@
+"""Repeats the IDs of saved checkpoints, from which LangGraph derives those of interrupts.
+
+A run that was not saved gets new IDs, so that a rewind or fork never overwrites a checkpoint.
+"""
+
+from __future__ import annotations
+
+import functools
+import importlib
+import uuid
+from typing import Any
+
+from ._internals import CHECKPOINT_MODULE
+from ._runs import GraphRun
+from ._scopes import active
+
+
+@functools.cache
+def cover_checkpoint_ids() -> None:
+    module: Any = importlib.import_module(CHECKPOINT_MODULE)
+    generate = module.uuid6
+
+    def next_id(*args: Any, **kwargs: Any) -> Any:
+        if not isinstance(run := active.get(), GraphRun):
+            return generate(*args, **kwargs)
+        used, saved = run.unsaved_ids.setdefault(run.owner, []), run.saved_ids
+        if saved:
+            id = uuid.UUID(saved.popleft())
+            if not saved:  # Changed code may need more, and they must precede the next run's.
+                saved.append(str(uuid.UUID(int=id.int + 1)))
+        else:
+            id = generate(*args, **kwargs)
+        used.append(str(id))
+        return id
+
+    module.uuid6 = next_id

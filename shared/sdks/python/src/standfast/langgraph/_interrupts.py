@@ -1,0 +1,119 @@
+"""Turns a graph's interrupts into input requests and approvals."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import itertools
+import json
+import re
+from collections.abc import Iterator
+from typing import Any
+
+from langgraph.types import Command, GraphOutput, Interrupt, StateSnapshot
+
+from .._agents.failures import REFUSALS, Declined
+from .._agents.runs import FRAMEWORK, _handler_name
+from .._functions.calls import Call
+from ..types import Json
+from ._journal import Journal, inline
+from ._values import shown
+
+TEXT_BYTES_MAX = 1 << 10
+EVIDENCE_MAX = 20
+"""The server's limits."""
+
+
+def interrupts_of(output: Any) -> Any:
+    if isinstance(output, GraphOutput):
+        return output.interrupts
+    return output.get("__interrupt__", ()) if isinstance(output, dict) else ()
+
+
+def in_node_order(output: Any, nodes: Any) -> Any:
+    """LangGraph lists interrupts as they happen, and a replay must not pair them differently.
+
+    This is the order in which it starts nodes: each `Send` by number, and then the rest by name.
+    """
+    nodes = sorted(nodes, key=lambda node: (isinstance(node.path[1], str), node.path[1]))
+    ranks = {it.id: rank for rank, node in enumerate(nodes) for it in node.interrupts}
+    ordered = sorted(
+        interrupts_of(output), key=lambda it: (ranks.get(it.id, 0), _text(shown(it.value)), it.id)
+    )
+    if isinstance(output, GraphOutput):
+        return dataclasses.replace(output, interrupts=tuple(ordered))
+    return {**output, "__interrupt__": ordered}
+
+
+async def resumption(state: StateSnapshot) -> Command[Any] | None:
+    """Returns the input with which a paused graph continues."""
+    if not state.interrupts:  # `interrupt_before` or `interrupt_after`
+        question = f"Continue with {', '.join(state.next)}?"
+        await _approve(FRAMEWORK, question, shown(state.values), may_edit=False)
+        return None
+    answers = await asyncio.gather(*map(_answer, state.interrupts))
+    return Command(resume={it.id: said for it, said in zip(state.interrupts, answers, strict=True)})
+
+
+async def _answer(interrupt: Interrupt[Any]) -> Any:
+    schema = interrupt.response_schema
+    match asked := shown(interrupt.value):
+        case {"action_requests": [*actions], "review_configs": [*configs]}:
+            allowed = [it["allowed_decisions"] for it in configs]
+            return {"decisions": await asyncio.gather(*map(_review, actions, allowed))}
+        case {"type": "tool_approval", "name": _, "args": _}:
+            return await _review(asked, re.findall(r'"const": "(\w+)"', json.dumps(schema)))
+    return await _ask(asked if isinstance(asked, str) and asked.strip() else _text(asked), schema)
+
+
+async def _review(action: Json, allowed: list[str]) -> Json:
+    """Returns the decision on one tool call of `HumanInTheLoopMiddleware`."""
+    name, args, question = action["name"], action["args"], action.get("description") or ""
+    if not {"approve", "edit"} & {*allowed}:
+        message = await _ask(f"{question}\n\n{_text(args)}", {"type": "string"})
+        return {"type": "respond" if "respond" in allowed else "reject", "message": message}
+    try:
+        approved = await _approve(_handler_name(name), question, args, may_edit="edit" in allowed)
+    except REFUSALS as error:
+        if "reject" not in allowed:
+            raise
+        note = getattr(error, "note", None)
+        return {"type": "reject", **({"message": note} if note else {})}
+    if approved == args and "approve" in allowed:
+        return {"type": "approve"}
+    return {"type": "edit", "edited_action": {"name": name, "args": approved}}
+
+
+async def _approve(uses: str, question: str, args: Any, *, may_edit: bool) -> Any:
+    async def body(approved: Any) -> Any:
+        if approved != args and not may_edit:
+            raise Declined("this request cannot be edited; retry it, and approve or reject it")
+        return approved if may_edit else None
+
+    # An approval's text is a template, and this one has the model's words in it.
+    says = next(_pieces(question.replace("${{", "$ {{")), uses)
+    slot = await Journal.current().slot(f"{uses}.review", request=_text(args))
+    call = inline(uses, ["review", args], args, {"approval": {"says": says}})
+    approved = await slot.step(call, body)
+    return approved if may_edit else args
+
+
+def _text(value: Any) -> str:
+    return json.dumps(value, ensure_ascii=False, sort_keys=True)
+
+
+def _pieces(text: str) -> Iterator[str]:
+    while text := text.lstrip():
+        piece = text.encode(errors="replace")[:TEXT_BYTES_MAX].decode(errors="ignore")
+        text = text[len(piece) :]
+        yield piece
+
+
+async def _ask(question: str, schema: Any, **args: Any) -> Any:
+    """A long question continues in the evidence, and is complete in the schema's description."""
+    says, *rest = itertools.islice(_pieces(question), 1 + EVIDENCE_MAX)
+    schema = {**(schema or {}), **({"description": question} if rest else {})}
+    fields = {"says": says, **({"evidence": rest} if rest else {})}
+    step = {"uses": "input", "with": fields, "args": {"schema": schema, **args}}
+    slot = await Journal.current().slot("input", request=question)
+    return await slot.make(Call("input", "input", question, step, lambda answer: answer))

@@ -1,0 +1,194 @@
+"""Finds the recorded step of a call, whatever the timing of the framework's threads.
+
+A call's hint names the step that it belongs to, its place there, and a digest of its request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from collections import Counter, defaultdict, deque
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from .._agents.contexts import with_changes
+from .._agents.failures import restored
+from .._agents.runs import FRAMEWORK, Body, _BodyHandler, _estimated
+from .._functions.calls import Call
+from .._functions.captures import Captures
+from .._functions.context import execution_for, make, scopes
+from .._functions.execution import Execution
+from .._functions.identity import token
+from .._functions.replay import Record
+from .._functions.tasks import OwnFuture
+from .._functions.waits import Wait
+from .._transport.loops import settle
+from .._worker.state import Returned
+from ..errors import CallError, LimitReached, Permanent
+from ..types import Json
+from ._restarts import extras_of, recall
+from ._runs import recordings
+from ._scopes import active, later, stop
+
+CLAIM_SECONDS = 0.5
+"""How long a changed request waits for a parallel call to claim the record that it would take."""
+
+_journals: weakref.WeakKeyDictionary[Execution, Journal] = weakref.WeakKeyDictionary()
+
+
+@dataclass
+class Slot:
+    """The ID and the hint of a call."""
+
+    id: str
+    owner: str
+    captures: Captures
+
+    async def make(self, call: Call) -> Any:
+        call.id, call.label, call.captures = self.id, f"@{self.owner}", self.captures
+        return await make(call)
+
+    async def step(self, call: Call, body: Body) -> Any:
+        waits, call.depth = execution_for(call.name).waits, len(list(recordings()))
+
+        async def attempt(args: Any) -> Any:
+            waits.forget(call)
+            try:
+                return await body(args)
+            except Exception as error:
+                is_held = isinstance(error, (LimitReached, Permanent)) or "effect" in call.step
+                if call.depth and not (is_held or call.is_cancelled):
+                    waits.add(call, Wait.RETRY)
+                raise
+
+        call.closure = _BodyHandler(attempt, call.name)
+        try:
+            return await self.make(call)
+        finally:
+            waits.forget(call)
+
+
+class Journal:
+    """The adapter's calls that earlier attempts have recorded."""
+
+    def __init__(self, execution: Execution) -> None:
+        self.entries = {entry["step"]: entry for entry in execution.entries}
+        #: The checkpoint IDs of each run that has been saved.
+        self.checkpoint_ids: dict[str, list[str]] = {}
+        for id, entry in self.entries.items():
+            if "thread.save-" in id and isinstance(output := entry.get("output"), dict):
+                self.checkpoint_ids |= output
+        self._children: defaultdict[str, list[Record]] = defaultdict(list)
+        self._unclaimed: defaultdict[str, deque[tuple[str, str]]] = defaultdict(deque)
+        self._owners: dict[str, str] = {}
+        self._occurrences: Counter[str] = Counter()
+        for record in sorted(execution.replay.records.values(), key=_order):
+            if record.hint and record.hint.label.startswith("@"):
+                (request,), (place,) = record.hint.captures
+                owner = self._owners[record.id] = record.hint.label[1:]
+                for name in {owner, owner.partition("/")[0]}:
+                    self._children[name].append(record)
+                self._unclaimed[place].append((request, record.id))
+
+    @staticmethod
+    def current() -> Journal:
+        execution = execution_for("invoke")
+        return _journals.get(execution) or _journals.setdefault(execution, Journal(execution))
+
+    async def slot(self, name: str, place: str = "", request: str = "") -> Slot:
+        """Calls with one name and place take their records by `request`, or else in order."""
+        execution, scope, path = execution_for(name), active.get(), (*scopes.get(), name)
+        owner, outer = (scope.owner, scope.place) if scope else ("", "")
+        place = token(owner, outer, place, *path)
+        request, records = token(place, request), self._unclaimed.get(place, deque())
+        found = next((it for it in records if it[0] == request), None)
+        if records and not found and scope:
+            pause = OwnFuture(loop=execution.loop)
+            later(execution, CLAIM_SECONDS, lambda: settle(pause, None))
+            await pause
+        if found := found or next(iter(records), None):
+            records.remove(found)
+            execution.ids.next(*path)
+        id = found[1] if found else execution.unused_id(path)
+        self._owners[id] = owner
+        return Slot(id, owner, Captures((request,), (place,)))
+
+    def is_inside(self, outer: str, id: str) -> bool:
+        owner = self._owners.get(id, "").partition("/")[0]
+        return bool(owner) and (owner == outer or self.is_inside(outer, owner))
+
+    def occurrence(self, slot: Slot) -> str:
+        """Names the owner of calls that precede the record of `slot`, whose ID may yet change."""
+        (place,) = slot.captures.others
+        self._occurrences[place] += 1
+        return f"{slot.owner}/{token(place, str(self._occurrences[place]))}"
+
+    async def skip(self, owner: str, context: Any, code: Any, spared: set[str]) -> None:
+        """Replays the calls of a finished node or tool without its code."""
+        records = list(self._below(owner, spared))
+        outcomes = await asyncio.gather(*(self._skip(it, context, code) for it in records))
+        results = {extras_of(it.value).get("of"): it for it in outcomes if it}
+        for record, outcome in zip(records, outcomes, strict=True):
+            past = recall(record.stem, record.fingerprint or "", has_own_step=True)
+            past.id = record.id
+            if ended := results.get(record.id, outcome):
+                past.end(ended.value)
+
+    def _below(self, owner: str, spared: set[str]) -> Iterator[Record]:
+        for record in self._children.pop(owner, ()):
+            if record.id not in spared:
+                yield record
+                yield from self._below(record.id, spared)
+
+    async def _skip(self, record: Record, context: Any, code: Any) -> Returned | None:
+        assert record.hint
+        execution, call = execution_for("invoke"), inline(record.stem, None)
+        call.id, call.fingerprint = record.id, record.fingerprint or call.fingerprint
+        call.captures = record.hint.captures
+        execution.ids.next(record.stem)
+        if self.entries.get(record.id, {}).get("status") in (None, "cancelled"):
+            call.is_cancelled, call.entry = True, OwnFuture(loop=execution.loop)
+            execution.submit(call)
+            return None
+
+        def replay(_: Any) -> Any:
+            return make(call)
+
+        try:
+            stored = await with_changes(
+                execution,
+                record.id,
+                context,
+                replay,
+                replay,
+                is_blocking=False,
+                code=code,
+                is_skipped=True,
+            )
+        except CallError:
+            return None  # The code has handled it.
+        return Returned(stored)
+
+
+def _order(record: Record) -> tuple[int, int, str]:
+    return record.hint.seen if record.hint else 0, len(record.id), record.id
+
+
+def inline(uses: str, identity: Any, args: Any = None, fields: Json | None = None) -> Call:
+    step = {"uses": uses, **({} if args is None else {"args": args}), **_estimated(fields or {})}
+    return Call(uses, f"inline:{uses}", identity, step, lambda output: output, "inline")
+
+
+def value(slot: Slot, stored: Any) -> Call:
+    return Call("value", "value:graph", slot.id, {"args": stored}, lambda output: output, "value")
+
+
+async def framework_step(name: str, work: Callable[[], Awaitable[Any]]) -> Any:
+    slot = await Journal.current().slot(name)
+    return await slot.step(inline(FRAMEWORK, slot.id), lambda _: work())
+
+
+def original_error(failure: CallError) -> Exception:
+    """Returns the application's or the provider's exception. Any other failure stops the task."""
+    return restored(failure) or stop(failure)

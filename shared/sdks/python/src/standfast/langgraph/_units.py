@@ -1,0 +1,338 @@
+"""Runs a node, tool or router so that it never runs again once it has finished.
+
+It starts as a step. If it calls a model, tool or graph, that step ends, and the code continues
+beside the task. Each call is then a step, and `NAME.result` records the outcome. A replay that
+finds the outcome skips the code. Otherwise it runs the code with the calls' stored results.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import functools
+import logging
+from collections.abc import Callable, Mapping
+from contextvars import Context
+from dataclasses import dataclass, field
+from typing import Any
+
+from langgraph.config import get_config
+from langgraph.errors import GraphInterrupt, ParentCommand
+from langgraph.types import interrupt
+
+from .._agents.bindings import binding_of
+from .._agents.contexts import with_changes
+from .._agents.failures import Declined, renamed, stored_failure
+from .._agents.runs import _handler_name
+from .._codec import dumps
+from .._codec.markers import mark, unmark
+from .._functions.approvals import may_need_approval
+from .._functions.context import execution_for, scopes
+from .._functions.identity import canonical
+from .._functions.steps import guards, step_fields
+from .._functions.waits import Wait
+from .._worker.state import Returned, current
+from ..errors import (
+    AttemptEnded,
+    CodecError,
+    IncompleteReceipt,
+    StandfastError,
+    StepFailed,
+    UsageError,
+)
+from ..types import Json
+from ._events import repeat
+from ._journal import Journal, Slot, inline, original_error, value
+from ._restarts import PastCall, pass_over, recall
+from ._runs import Recording, recordings, run_context
+from ._scopes import on_task, refuse, repeated, stop
+from ._subgraphs import replay_subgraph
+from ._values import Packer, apply_edits, shown, unpack
+
+VALUE_BYTES_MAX = 32 << 10
+"""A larger outcome is recorded as the output of a step, which has a higher limit."""
+
+_AS_ONE_STEP = 'give it a step option such as `{"retry": 1}`, which keeps it a single step'
+
+log = logging.getLogger("standfast")
+
+
+@dataclass
+class Unit:
+    name: str
+    #: Receives `args`, or the approver's version of them.
+    code: Callable[[Any], Any]
+    is_blocking: bool
+    place: str = ""
+    options: Mapping[str, Any] = field(default_factory=dict)
+    #: The step's input, and the defaults of the arguments that it omits.
+    args: Any = None
+    defaults: Json | None = None
+    #: The part of the graph's state that the code can read and change.
+    state: Any = None
+    #: The application's function or tool, whose changes to the task's variables are recorded.
+    source: Any = None
+    #: The function whose reads an approval or effect covers. See `binding_of`.
+    reader: Any = None
+    #: The name that a lease must allow, if it is not `name`.
+    uses: str = ""
+    #: False if the outcome is only recorded, which saves a request.
+    is_step: bool = True
+    #: Exceptions with which the code says that it had no effect.
+    declines: tuple[type[Exception], ...] = ()
+    #: False as long as the code has not used up the answers to its interrupts.
+    has_run: bool = False
+
+    async def run(self, is_sync: bool) -> Any:
+        if self.options == {"durable": False}:
+            self.has_run, code = True, functools.partial(self.code, self.args)
+            return await on_task(lambda: repeated(code, self.is_blocking, self.place), is_sync)
+        call = _UnitCall(self)
+        stored = await on_task(call.outcome, is_sync)
+        if call.returned and stored == call.stored:
+            self.has_run = True
+            return call.returned.unwrap()
+        if call.reused:
+            self.has_run = True
+            for _ in range(call.reused.interruptions):
+                interrupt(None)  # Uses up its answers, which later code would get otherwise.
+        output, extras = _split(stored)
+        try:
+            result = unpack(output, self.state)
+            apply_edits(extras.get("edits", []), self.state)
+        except (LookupError, TypeError, ValueError) as error:
+            refuse(f"the stored result of {self.name} no longer fits ({error!r}); rewind the task")
+        await repeat(extras.get("events", []), call.entries, is_sync)
+        while extras.get("raises") == "interrupt":  # Earlier interrupts return their answers.
+            interrupt(result["interrupt"], response_schema=result["schema"])
+        if extras.get("raises") == "command":
+            namespace = get_config()["configurable"]["checkpoint_ns"]
+            raise ParentCommand(dataclasses.replace(result, graph=namespace))
+        return result
+
+
+class _UnitCall:
+    """The task's side of a unit."""
+
+    def __init__(self, unit: Unit) -> None:
+        self._unit, self._context = unit, run_context()
+        self._fields = step_fields(unit.options)
+        self._has_effect = self._fields.get("effect", {}).get("class", "none") != "none"
+        #: How the code has ended in this process, and the stored form of that.
+        self.returned: Returned | None = None
+        self.stored: Any = None
+        #: The call of an earlier start of the node, if it takes the place of this one.
+        self.reused: PastCall | None = None
+        self.entries: Mapping[str, Json] = {}
+        self._scope: Recording | None = None
+        self._ending: asyncio.Future[Returned]
+        self._packer: Packer
+        self._is_in_step = self._is_over = False
+        self._has_lost_costs: Callable[[], bool] = lambda: False
+
+    async def outcome(self) -> Any:
+        self._execution, journal = execution_for(self._unit.name), Journal.current()
+        self.entries = journal.entries
+        try:
+            return await (self._once(journal) if guards(self._fields) else self._perform(journal))
+        except StepFailed as failure:
+            error = original_error(failure)
+            for recording in recordings():
+                recording.has_failed_call = True
+        finally:
+            self._is_over = True
+            self._execution.waits.forget(self)
+            if self._scope and not self._is_in_step:
+                self._scope.close()
+        raise error
+
+    async def _once(self, journal: Journal) -> Any:
+        unit, name = self._unit, _handler_name(self._unit.name)
+        fingerprint = inline(unit.uses or name, unit.args).fingerprint
+        past = recall(self._execution.ids.stem(*scopes.get(), name), fingerprint)
+        if past.is_finished:
+            self.reused = past
+            pass_over(functools.partial(journal.is_inside, past.id))
+        else:
+            past.end(await self._perform(journal, past))
+        return past.stored
+
+    async def _perform(self, journal: Journal, past: PastCall | None = None) -> Any:
+        unit = self._unit
+        name, args = _handler_name(unit.name), unit.args
+        slot = await journal.slot(name, unit.place, canonical("", args).decode())
+        if past:
+            past.id = slot.id
+        if not unit.is_step:
+            return await self._finish(journal, slot, journal.occurrence(slot), args)
+        stored = await self._step(slot, unit.uses or name)
+        if "continues" not in (extras := _split(stored)[1]):
+            return stored
+        result = await journal.slot(f"{name}.result", slot.id)
+        return await self._finish(journal, result, slot.id, extras["continues"].get("args", args))
+
+    async def _step(self, slot: Slot, uses: str) -> Any:
+        unit = self._unit
+        call = inline(uses, slot.id if unit.args is None else unit.args, unit.args, self._fields)
+        call.is_interruptible = unit.options.get("interruptible", False)
+        if may_need_approval(call.step):
+            call.binding = binding_of(self._execution, unit.reader, unit.defaults)
+        body, make = functools.partial(self._attempt, slot.id), functools.partial(slot.step, call)
+        execution, context = self._execution, self._context
+        return await with_changes(
+            execution, slot.id, context, body, make, is_blocking=True, code=unit.source
+        )
+
+    def _start(self, owner: str, args: Any) -> Recording:
+        if self._scope:
+            self._scope.close()
+        else:
+            self._packer = Packer(self._unit.state)
+        scope = self._scope = Recording(self._execution, owner, self._unit.source)
+        scope.is_atomic = bool(self._unit.options.keys() - {"approval"})
+        self._ending = scope.start(lambda: self._unit.code(args), self._unit.is_blocking)
+        return scope
+
+    async def _attempt(self, id: str, args: Any) -> Any:
+        """The body of the step."""
+        scope, ending = self._start(id, args), self._ending
+        ending.add_done_callback(lambda _: scope.has_yielded.set())
+        self._is_in_step = True
+        try:
+            await scope.has_yielded.wait()
+        except asyncio.CancelledError:
+            scope.close()
+            if self._has_effect or not self._unit.is_blocking:  # A thread may yet send.
+                await ending
+            raise
+        finally:
+            self._is_in_step = False
+            if self._is_over:
+                scope.close()
+        if ending.done():
+            return self._store(scope, ending.result())
+        attempt: Any = current.get()
+        spent = attempt.costs.total()
+        self._has_lost_costs = lambda: attempt.costs.total() != spent
+        return mark(None, {"run": {"continues": {} if args == self._unit.args else {"args": args}}})
+
+    async def _finish(self, journal: Journal, slot: Slot, owner: str, args: Any) -> Any:
+        """Lets the code make its calls, and records how it ends."""
+        if slot.id in journal.entries:
+            return await self._skip(journal, slot, owner)
+        if self._unit.is_step and not self._scope:
+            self._warn_of_repeat(owner)
+        self._execution.waits.add(self, Wait.UNFINISHED)
+        scope = self._scope or self._start(owner, args)
+        scope.open()
+        returned = await self._ending
+        self._check(scope, error := returned.error)
+        # `standfast retry` must reach the failed call, and a resumed subgraph its checkpoint.
+        must_repeat = (
+            scope.has_subgraph if isinstance(error, GraphInterrupt) else scope.has_failed_call
+        )
+        if error and must_repeat and not isinstance(error, ParentCommand):
+            raise error
+        try:
+            ended = Returned(self._store(scope, returned, owner if guards(self._fields) else ""))
+        except Exception as failure:
+            ended = Returned(error=failure)
+        return await self._record(slot, ended)
+
+    def _warn_of_repeat(self, step: str) -> None:
+        message = (
+            "task %s: %s was unfinished, so its code runs again with the stored results of its "
+            "calls; if that code has a side effect, move it to a node or tool of its own"
+        )
+        task = self._execution.attempt.claim["task"]
+        Context().run(log.warning, message, task, step)  # A replay's own lines are dropped.
+
+    async def _skip(self, journal: Journal, slot: Slot, owner: str) -> Any:
+        events = _split(journal.entries[slot.id].get("output"))[1].get("events", ())
+        graphs = [event["graph"] for event in events if "graph" in event]
+        outcome, *_ = await asyncio.gather(
+            slot.make(value(slot, None)),
+            journal.skip(
+                owner, self._context, self._unit.source, {graph["step"] for graph in graphs}
+            ),
+            *(replay_subgraph(graph, self._unit.is_blocking) for graph in graphs),
+        )
+        return outcome
+
+    async def _record(self, slot: Slot, ended: Returned) -> Any:
+        call = value(slot, ended.value)
+        is_open = slot.id in self._execution.replay.ids
+        if not (ended.error or is_open or len(dumps(ended.value)) > VALUE_BYTES_MAX):
+            return await slot.make(call)
+
+        async def body(_: Any) -> Any:
+            return ended.unwrap()
+
+        # Every lease allows the function's own name.
+        call.step, call.kind = inline(self._execution.definition.name, None).step, "inline"
+        return await slot.step(call, body)
+
+    def _check(self, scope: Recording, error: BaseException | None) -> None:
+        name = self._unit.name
+        scope.paused()
+        if scope.fatal:
+            stop(scope.fatal)
+        if scope.has_changed_context:
+            refuse(
+                f"{name} changes the run's context or a variable of the task outside a step, so a "
+                f"restart would lose the change; return it as a state update, or {_AS_ONE_STEP}"
+            )
+        if self._has_lost_costs() or isinstance(error, AttemptEnded):
+            refuse(f"{name} used its attempt after calling a model, tool or graph; {_AS_ONE_STEP}")
+
+    def _store(self, scope: Recording, returned: Returned, first_step: str = "") -> Any:
+        result, error = returned.value, scope.fatal or returned.error
+        extras: Json = {"events": scope.events, "of": first_step}
+        if isinstance(error, GraphInterrupt):
+            self._check_interrupt(scope)
+            asked = error.args[0][0]
+            result = {"interrupt": asked.value, "schema": asked.response_schema}
+            extras["raises"] = "interrupt"
+        elif isinstance(error, ParentCommand):
+            result, extras["raises"] = dataclasses.replace(error.args[0], graph=None), "command"
+        elif error:
+            raise self._failure(error)
+        try:
+            body, marker = unmark(self._packer.pack(result))
+            extras["edits"] = self._packer.edits()
+        except CodecError as problem:
+            text = f"the result of {self._unit.name} cannot be stored: {problem}"
+            if self._has_effect:
+                raise IncompleteReceipt(text, shown(result)) from problem
+            raise UsageError(f"{text}; pass live objects in the run's context") from problem
+        extras = {key: item for key, item in extras.items() if item}
+        self.returned, self.stored = (
+            returned,
+            mark(body, marker | ({"run": extras} if extras else {})),
+        )
+        return self.stored
+
+    def _check_interrupt(self, scope: Recording) -> None:
+        if self._has_effect or scope.has_subgraph:
+            raise UsageError(
+                f"{self._unit.name} must stay a single step because of its options, so it cannot "
+                "wait for `interrupt()`; use the `approval` option, or ask in an earlier node"
+            )
+
+    def _failure(self, error: BaseException) -> BaseException:
+        """As in plain LangGraph, the graph gets the exception at once, unless options say more."""
+        if isinstance(error, StandfastError) or not isinstance(error, Exception):
+            return error
+        is_retried = self._has_effect or "retry" in self._unit.options
+        failure = stored_failure(error, permanent=not is_retried)
+        if isinstance(error, self._unit.declines):
+            details, failure = vars(failure), renamed(Declined, type(error).__name__)(str(error))
+            vars(failure).update(details)
+        failure.__cause__ = error
+        return failure
+
+
+def _split(stored: Any) -> tuple[Any, Json]:
+    body, marker = unmark(stored)
+    extras = marker.pop("run", None)
+    return (mark(body, marker), extras) if extras else (stored, {})

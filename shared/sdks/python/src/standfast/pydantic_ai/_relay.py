@@ -1,0 +1,116 @@
+"""Makes steps of the tools that Pydantic AI would leave in the task's own code.
+
+It only records the toolsets of its own classes that have an `id` and were passed to `Agent`. The
+calls of all others are relayed through one such toolset.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass, replace
+from typing import Any
+
+from pydantic_ai import AbstractToolset, FunctionToolset, RunContext, ToolsetTool, WrapperToolset
+
+from .._agents.runs import ToolCall, _handler_name
+from .._functions.context import execution_for
+from .._functions.identity import canonical, digest
+from ..errors import UsageError
+
+RELAY_ID = "standfast.relay"
+
+_DURABLE_CALL = "only a task can make durable calls"
+
+
+@dataclass
+class _Route:
+    relay: AbstractToolset[Any]
+    run_id: str | None
+    #: Whether the tool has called other tools of its run, which must be steps of their own.
+    has_nested_calls: bool = False
+
+
+_route: ContextVar[_Route | None] = ContextVar("standfast.relay", default=None)
+
+
+class NeedsTask(UsageError):
+    """A custom toolset makes durable calls of its own, so it has to run in the task's code."""
+
+    def __init__(self, name: str, arguments: dict[str, Any]) -> None:
+        super().__init__(f"tool {name} makes durable calls, so put its options on their steps")
+        self.arguments = arguments
+
+
+@dataclass(kw_only=True)
+class _RelayedTool(ToolsetTool[Any]):
+    source: AbstractToolset[Any]
+    original: ToolsetTool[Any]
+    route: _Route
+
+
+class Relay(FunctionToolset[Any]):
+    async def call_tool(
+        self, name: str, tool_args: dict[str, Any], ctx: RunContext[Any], tool: ToolsetTool[Any]
+    ) -> Any:
+        assert isinstance(tool, _RelayedTool)
+        try:
+            return await tool.source.call_tool(name, tool_args, ctx, tool.original)
+        except UsageError as error:
+            if _DURABLE_CALL not in str(error) or isinstance(tool.toolset, FunctionToolset):
+                raise
+            raise NeedsTask(name, tool_args) from error
+        finally:
+            if tool.route.has_nested_calls:
+                raise NeedsTask(name, tool_args)
+
+
+class RelayingToolset(WrapperToolset[Any]):
+    async def call_tool(
+        self, name: str, tool_args: dict[str, Any], ctx: RunContext[Any], tool: ToolsetTool[Any]
+    ) -> Any:
+        route = _route.get()
+        if route:
+            relayed = _RelayedTool(
+                toolset=tool.toolset,
+                tool_def=tool.tool_def,
+                max_retries=tool.max_retries,
+                args_validator=tool.args_validator,
+                source=self.wrapped,
+                original=tool,
+                route=route,
+            )
+            try:
+                return await route.relay.call_tool(name, tool_args, ctx, relayed)
+            except NeedsTask as needed:
+                tool_args = needed.arguments
+        return await self.wrapped.call_tool(name, tool_args, ctx, tool)
+
+
+def refuse_nested_call(ctx: RunContext[Any], name: str) -> None:
+    """Moves a relayed tool to the task's code if it calls another tool of its run."""
+    if (route := _route.get()) and route.run_id == ctx.run_id:
+        route.has_nested_calls = True
+        raise NeedsTask(name, {})
+
+
+@contextlib.contextmanager
+def relaying(relay: AbstractToolset[Any] | None, ctx: RunContext[Any]) -> Iterator[None]:
+    token = _route.set(_Route(relay, ctx.run_id) if relay else None)
+    try:
+        yield
+    finally:
+        _route.reset(token)
+
+
+def relayed_call(call: ToolCall) -> ToolCall | None:
+    """Returns `None` if an earlier release recorded the call's arguments instead of its result.
+
+    The two kinds of record have different fingerprints.
+    """
+    record = execution_for(call.name).replay.records.get(call.id)
+    admitted = digest(canonical(f"inline:{_handler_name(call.name)}", call.sent))
+    if record and record.fingerprint == admitted:
+        return None
+    return replace(call, sent={RELAY_ID: call.sent})

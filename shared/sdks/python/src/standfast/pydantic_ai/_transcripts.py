@@ -1,0 +1,61 @@
+"""Adds steering messages to a run in a conversation's turn."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextvars import ContextVar
+from typing import Any
+
+from pydantic_ai import ModelMessage, ModelRequest, RunContext, UserPromptPart
+from pydantic_ai.messages import (
+    MULTI_MODAL_CONTENT_TYPES,
+    CachePoint,
+    StructuredContent,
+    TextContent,
+)
+
+from .._agents.transcripts import ToPrompt, Transcript, top_level_turn
+
+_CONTENT = (str, TextContent, StructuredContent, CachePoint, *MULTI_MODAL_CONTENT_TYPES)
+
+given_history: ContextVar[Sequence[ModelMessage] | None] = ContextVar(
+    "standfast.history", default=None
+)
+"""The history of the run that is starting. In the copy that hooks get, `[]` looks like none."""
+
+
+class AgentTranscript(Transcript):
+    history_type = list[ModelMessage]
+    how_to_save = "history += result.new_messages()"
+    #: The latest context, whose `messages` the run appends to.
+    _context: RunContext[Any]
+
+    @classmethod
+    def begin(
+        cls, ctx: RunContext[Any], agent: str, to_prompt: ToPrompt | None
+    ) -> AgentTranscript | None:
+        turn, given = top_level_turn(), given_history.get()
+        if not turn or (given is None and not ctx.messages):
+            return None
+        transcript = cls(turn, agent, ctx.messages if given is None else given, to_prompt)
+        transcript._context = ctx
+        return transcript
+
+    async def steer(self, ctx: RunContext[Any]) -> None:
+        self._context = ctx
+        for message in await self.take():
+            ctx.enqueue(ModelRequest([message.item]))
+
+    def item(self, prompt: Any) -> UserPromptPart | None:
+        if isinstance(prompt, str):
+            return UserPromptPart(prompt)
+        parts = list(prompt) if isinstance(prompt, (list, tuple)) else [prompt]
+        return UserPromptPart(parts) if all(isinstance(it, _CONTENT) for it in parts) else None
+
+    def has(self, history: Sequence[Any], item: Any) -> bool:
+        return any(item in getattr(message, "parts", ()) for message in history)
+
+    def additions(self) -> list[Any]:
+        ctx = self._context
+        own = [message for message in ctx.messages if message.run_id == ctx.run_id]
+        return own if own or ctx.prompt is None else [ModelRequest([UserPromptPart(ctx.prompt)])]
