@@ -1,12 +1,21 @@
 import { defaultExclude, defineConfig } from "vitest/config";
+import { AI_SDK_7 } from "./tests/ai/versions.js";
 
 const long = process.env.STANDFAST_TEST_LONG === "1" ? [] : ["**/*.long.test.ts"];
 
 export default defineConfig({
   test: {
     exclude: [...defaultExclude, ...long],
-    testTimeout: 60_000,
+    testTimeout: 180_000,
     hookTimeout: 60_000,
     silent: "passed-only",
+    projects: [
+      { extends: true, test: { name: "sdk", exclude: ["**/*.v7.test.ts"] } },
+      {
+        extends: true,
+        resolve: { alias: AI_SDK_7 },
+        test: { name: "ai-7", include: ["tests/ai/**/*.test.ts"], env: { AI_SDK_VERSION: "7" } },
+      },
+    ],
   },
 });

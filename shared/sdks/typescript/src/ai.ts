@@ -1,16 +1,29 @@
 // Runs the model calls and tool calls of the Vercel AI SDK as steps.
 
-import type { LanguageModel, ToolSet } from "ai";
+import type { generateText, LanguageModel, ToolSet } from "ai";
+import { IS_V7, installGuard } from "./ai/guard.js";
 import { durableModel, MODEL_STEP, type ModelOptions } from "./ai/model.js";
 import type { Model } from "./ai/provider-types.js";
+import { convertToolApproval } from "./ai/tool-approval.js";
 import { type DurableTools, type ToolSetOptions, wrapTools } from "./ai/tools.js";
 import { checkOptions } from "./plan.js";
 
 export { delegate } from "./ai/delegate.js";
 export { durableModel, type ModelOptions } from "./ai/model.js";
-export type { Price } from "./ai/prices.js";
+export { unrecorded } from "./ai/state/liveness.js";
 export type { DurableTools, ToolOptions, ToolSetOptions } from "./ai/tools.js";
 export { App } from "./app.js";
+export type { Price } from "./models/prices.js";
+
+installGuard();
+
+type Settings<Tools extends ToolSet> = Parameters<typeof generateText<Tools>>[0];
+
+/** The `toolApproval` setting, if the installed AI SDK has it. */
+type ApprovalSetting<Tools extends ToolSet> = Pick<
+  Settings<Tools>,
+  Extract<keyof Settings<ToolSet>, "toolApproval"> & keyof Settings<Tools>
+>;
 
 export interface DurableOptions<Tools extends ToolSet> extends ToolSetOptions<Tools> {
   /** The options of the model's steps, and its price. */
@@ -24,15 +37,18 @@ export interface DurableOptions<Tools extends ToolSet> extends ToolSetOptions<To
  * @example new ToolLoopAgent({ ...durable({ model, tools }), instructions })
  */
 export function durable<Tools extends ToolSet = Record<never, never>>(
-  agent: { model: LanguageModel; tools?: Tools },
+  agent: { model: LanguageModel; tools?: Tools } & NoInfer<ApprovalSetting<Tools>>,
   options: DurableOptions<NoInfer<Tools>> = {},
-): { model: Model; tools: DurableTools<Tools> } {
-  checkOptions(agent, ["model", "tools"]);
-  checkOptions(options, ["model", "tools", "toolDefaults"]);
+): NoInfer<{ model: Model; tools: DurableTools<Tools> }> {
+  checkOptions(agent, ["model", "tools", ...(IS_V7 ? ["toolApproval"] : [])]);
+  checkOptions(options, ["model", "tools", "toolDefaults", "classes"]);
   const { model, ...rest } = options;
+  const { toolApproval } = agent as { toolApproval?: unknown };
+  const tools = wrapTools(agent.tools ?? ({} as Tools), rest, model?.name ?? MODEL_STEP);
   return {
     model: durableModel(agent.model, model),
-    tools: wrapTools(agent.tools ?? ({} as Tools), rest, model?.name ?? MODEL_STEP),
+    tools,
+    ...(toolApproval !== undefined && { toolApproval: convertToolApproval(toolApproval, tools) }),
   };
 }
 
@@ -41,6 +57,6 @@ export function durableTools<Tools extends ToolSet>(
   tools: Tools,
   options: ToolSetOptions<NoInfer<Tools>> = {},
 ): DurableTools<Tools> {
-  checkOptions(options, ["tools", "toolDefaults"]);
+  checkOptions(options, ["tools", "toolDefaults", "classes"]);
   return wrapTools(tools, options, MODEL_STEP);
 }

@@ -2,6 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import { type ConfirmChannel, type ConsumeMessage, connect } from "amqplib";
+import { type SendSignalOptions, signalFields } from "./client/messages.js";
 import { outputOf, type ResultOptions, type Waiter, waitFor } from "./client/waiting.js";
 import { decode, encode } from "./codec.js";
 import { ApiError, ConfigurationError, Unreachable } from "./errors.js";
@@ -51,7 +52,7 @@ export interface AmqpPublisherOptions {
 export interface Messages {
   submit: Plan | FunctionPlan;
   stop: Schemas["StopRequest"] & { task: string };
-  signal: { name: string; key?: string; payload?: unknown; task?: string };
+  signal: { name: string } & Omit<SendSignalOptions, "id">;
   "source.announce": Schemas["SourceVersion"];
 }
 
@@ -143,12 +144,10 @@ export class AmqpPublisher {
     return this.request("stop", { ...request, task }, { id: undefined });
   }
 
-  /** Sends a signal to one task, or to all tasks that wait for it. `id` deduplicates it. */
-  signal(
-    name: string,
-    { id, ...more }: Omit<Messages["signal"], "name"> & { id?: string } = {},
-  ): Promise<Schemas["SignalResponse"]> {
-    return this.request("signal", { ...more, name }, { id });
+  /** Sends a signal to one task, or by key, like `client.signal`. */
+  async signal(name: string, options: SendSignalOptions = {}): Promise<Schemas["MessageResponse"]> {
+    const { id, ...message } = signalFields(name, options);
+    return this.request("signal", message, { id });
   }
 
   /** Announces the current version of a data source, like `client.announceSource`. */
@@ -162,7 +161,11 @@ export class AmqpPublisher {
     message: Messages[K],
     id?: string,
   ): Promise<void> {
-    await this.send(kind, message, { id, wantsReply: false });
+    if (kind === "signal") {
+      const { name, ...options } = message as Messages["signal"];
+      const { id: chosen, ...fields } = signalFields(name, { ...options, ...(id && { id }) });
+      await this.send(kind, fields, { id: chosen, wantsReply: false });
+    } else await this.send(kind, message, { id, wantsReply: false });
   }
 
   /** Closes the connection, so that the process can exit. Pending calls are rejected. */

@@ -3,7 +3,16 @@
 import { randomUUID } from "node:crypto";
 import { checkDefaults } from "./approvals/defaults.js";
 import { Client, type ClientOptions } from "./client/client.js";
+import type { Key } from "./client/messages.js";
 import { copy } from "./codec.js";
+import { Conversation } from "./conversations/conversation.js";
+import {
+  type AnyConversationOptions,
+  type ConversationBody,
+  type ConversationOptions,
+  defineConversation,
+  type StateOption,
+} from "./conversations/definition.js";
 import { stepHandler, taskBody } from "./functions/bodies.js";
 import { callChild, startDetached } from "./functions/children.js";
 import { activeTask, callingTask } from "./functions/context.js";
@@ -196,7 +205,53 @@ export class App {
       if (parent) return this.client.task(startDetached(parent, task, input, overrides));
       return this.client.startFunction<unknown>(task, input, overrides);
     };
-    return callable(invokeTask.bind(undefined, task), { ...task, start });
+    const startOrSignal = (key: Key, signal: string, payload?: unknown, options?: object) =>
+      this.client.startOrSignal<unknown>(task, key, signal, payload, options);
+    return callable(invokeTask.bind(undefined, task), { ...task, start, startOrSignal });
+  }
+
+  /** Defines a conversation whose messages have a schema. */
+  conversation<
+    In extends Schema,
+    Output extends Returns<Out>,
+    State extends object = unknown[],
+    Out extends OutputOption = undefined,
+  >(
+    name: string,
+    body: ConversationBody<State, SchemaOutput<In>, Output>,
+    options: ConversationOptions<State, Result<NoInfer<Stored<Output, Out>>>> &
+      StateOption<NoInfer<State>> & { message: In; output?: Out },
+  ): Conversation<State, SchemaInput<In>, Result<Stored<Output, Out>>>;
+  /**
+   * Defines a conversation: a task that runs once for each message of a key, one turn at a time. It
+   * changes its state in place, which is saved when it returns or is stopped.
+   */
+  conversation<
+    Message,
+    Output extends Returns<Out>,
+    State extends object = unknown[],
+    Out extends OutputOption = undefined,
+  >(
+    name: string,
+    body: ConversationBody<State, Message, Output>,
+    options: ConversationOptions<State, Result<NoInfer<Stored<Output, Out>>>> &
+      StateOption<NoInfer<State>> & { message?: undefined; output?: Out },
+  ): Conversation<State, Message, Result<Stored<Output, Out>>>;
+  /** Defines a conversation whose state starts as an empty array. */
+  conversation<Item, Message, Output>(
+    name: string,
+    body: ConversationBody<Item[], Message, Output>,
+  ): Conversation<Item[], Message, Result<Output>>;
+  conversation(
+    name: string,
+    body: ConversationBody<never, never, unknown>,
+    options: AnyConversationOptions = {},
+  ): unknown {
+    const definition = defineConversation(name, body, options, this.registry);
+    this.reserve("task", name);
+    this.sources.add(body, this.conversation);
+    this.registry.tasks.set(name, definition);
+    return new Conversation(this.client.connection, name, definition);
   }
 
   /**

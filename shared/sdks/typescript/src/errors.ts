@@ -69,7 +69,7 @@ export class AlreadyRunning extends ApiError {
   }
 }
 
-/** A task was not accepted, because a queue stayed full for the client's `patienceMs`. */
+/** A task or message was refused, because a queue or mailbox stayed full for the client's `patienceMs`. */
 export class QueueFull extends ApiError {
   override name = "QueueFull";
 }
@@ -104,7 +104,7 @@ export class TaskError extends Error {
   readonly data: ErrorData;
 
   constructor({ task, state, status, error }: Schemas["TaskResult"]) {
-    super(`task ${task} ${status}${error ? `: ${messageOf(error)}` : ""}`);
+    super(`${task ? `task ${task} ` : ""}${status}${error ? `: ${messageOf(error)}` : ""}`);
     this.task = task;
     this.state = state;
     this.reason = error?.reason ?? undefined;
@@ -158,8 +158,8 @@ export class ResultTimeout extends Error {
     /** The task's ID, or `undefined` if the submission has not been confirmed yet. */
     readonly task: string | undefined,
     timeoutMs: number,
+    awaited = task ? `the result of task ${task}` : "the server to accept the task",
   ) {
-    const awaited = task ? `the result of task ${task}` : "the server to accept the task";
     super(`timed out after ${timeoutMs} ms waiting for ${awaited}`);
   }
 }

@@ -94,14 +94,48 @@ export type Target =
 
 export type ScheduleDefinition = ScheduleOptions & Target;
 
-/** Starts a task for each matching message of a RabbitMQ exchange. */
-export type TriggerDefinition = Target & {
-  exchange: string;
-  routing_key: string;
-  /** A CEL expression. Other messages are ignored. */
-  if?: string;
-  /** A template for the deduplication key. The default is the message ID. */
-  key?: string;
-  /** The task's input, which may contain templates. The default is the message body. */
-  input?: object;
-};
+/** The origin of a trigger's events: an existing exchange or queue, or a URL of its own. */
+export type TriggerSource =
+  | { exchange: string; routing_key: string; queue?: never; webhook?: never }
+  | { queue: string; exchange?: never; routing_key?: never; webhook?: never }
+  | { webhook: TriggerWebhook; exchange?: never; routing_key?: never; queue?: never };
+
+export interface TriggerWebhook {
+  verify: "standard" | "stripe" | "github" | "bearer";
+  /** Omit it to keep the current one. To rotate it, pass both secrets. */
+  secret?: string | string[];
+}
+
+/** The signal that a trigger sends. `name`, `key` and `payload` may contain templates. */
+export interface TriggerSignal {
+  /** Omit it if the trigger's function is a conversation. */
+  name?: string;
+  key: string;
+  /** The default is the event's body. */
+  payload?: unknown;
+  /** How long it waits for its receiver. The default is seven days. */
+  keep?: string;
+  /** The principal whose tasks it is for. */
+  to?: string;
+}
+
+type TriggerAction =
+  (Target & { signal?: TriggerSignal }) | { signal: TriggerSignal; function?: never; plan?: never };
+
+/** For each matching event, starts a task, signals one, or does whichever applies. */
+export type TriggerDefinition = TriggerSource &
+  TriggerAction & {
+    /** Takes the event out of an envelope. Any other string is a template for its body. */
+    unwrap?: "celery" | "nestjs" | "cloudevents" | (string & {});
+    /** A CEL expression. Other events are ignored. */
+    if?: string;
+    /** A template for the event's deduplication ID. The default is the message ID. */
+    id?: string;
+    /** A template for the task's key. The default is the event's ID. */
+    key?: string;
+    /** The task's input, which may contain templates. The default is the event's body. */
+    input?: object;
+    /** Templates for the task's labels and goal. */
+    labels?: Record<string, string>;
+    goal?: string;
+  };

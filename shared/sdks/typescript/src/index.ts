@@ -10,9 +10,15 @@ export type {
   StartingTask,
   TaskHandle,
 } from "./client/handle.js";
+export type { Key, SendSignalOptions } from "./client/messages.js";
 export type { StreamEvent, StreamOptions } from "./client/stream.js";
 export type { ResultOptions } from "./client/waiting.js";
 export type { Decoded, Exact } from "./codec.js";
+export type { Conversation, SendOptions } from "./conversations/conversation.js";
+export type { ConversationOptions, TurnContext, TurnOptions } from "./conversations/definition.js";
+export type { ConversationEvent, ConversationStreamOptions } from "./conversations/mailbox.js";
+export { conversationKey, newMessages } from "./conversations/running-turn.js";
+export type { StartingTurn, Turn } from "./conversations/turn.js";
 export * from "./errors.js";
 export type {
   ConcurrencyLimit,
@@ -24,6 +30,8 @@ export type {
   Singleton,
   SingletonMode,
   TriggerDefinition,
+  TriggerSignal,
+  TriggerWebhook,
 } from "./flow.js";
 export { propose } from "./functions/acceptance.js";
 export type { CacheLimits } from "./functions/cache.js";
@@ -34,6 +42,7 @@ export type {
   Cancellable,
   ChildOptions,
   InlineOptions,
+  StartOrSignalOptions,
   StepDefinitionOptions,
   StepFunction,
   StepOptions,

@@ -99,6 +99,8 @@ export interface PlanOptions extends RootFlow {
   completeWhen?: string;
   /** The artifacts without which the task cannot complete, as `STEP/NAME`. */
   artifacts?: string | string[];
+  /** Adds the result to the `task.completed` event, which every subscriber can read. */
+  publishResult?: boolean;
 }
 
 /** Options for calling a handler. Values are written as in a plan; durations look like `30s`. */
@@ -117,8 +119,8 @@ export type CallArguments<T, Options> =
     : [input: InputOf<T>, options?: Options];
 
 /** A worker announces these, so that they apply to every use of a step. */
-export const ANNOUNCED = ["approval", "effect", "undo", "workspace", ...STEP_FLOW];
-export const STEP_OPTIONS = ["queue", "retry", "timeout", "cost", ...ANNOUNCED];
+export const ANNOUNCED = ["queue", "approval", "effect", "undo", "workspace", ...STEP_FLOW];
+export const STEP_OPTIONS = ["retry", "timeout", "cost", ...ANNOUNCED];
 export const PLAN_OPTIONS = [
   "goal",
   "labels",
@@ -131,6 +133,7 @@ export const PLAN_OPTIONS = [
   "viewers",
   "completeWhen",
   "artifacts",
+  "publishResult",
   ...ROOT_FLOW,
 ];
 const OPTIONS = ["key", "waitForHandlers", ...STEP_OPTIONS, ...PLAN_OPTIONS];
@@ -176,6 +179,7 @@ export function expandStep(step: Step): Step {
 
 /** Returns the name of an option's plan field. */
 export function fieldOf(option: string): string {
+  if (option === "publishResult") return "publish_result";
   return option === "completeWhen" ? "complete_when" : option;
 }
 

@@ -245,6 +245,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/claims/{task}/{step}/headroom": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Reserves as much of a cost as is free. It is not charged if the worker is lost. */
+        post: operations["claims_headroom"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/claims/{task}/{step}/heartbeat": {
         parameters: {
             query?: never;
@@ -348,6 +365,127 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/conversations": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the caller's conversations. An admin sees all. */
+        get: operations["conversations_list"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/conversations/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Reads a conversation. */
+        get: operations["conversations_get"];
+        put?: never;
+        post?: never;
+        /** Permanently deletes a closed conversation with its messages and turns. */
+        delete: operations["conversations_purge"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/conversations/{name}/close": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Stops the running turn, and discards the waiting messages and the state. */
+        post: operations["conversations_close"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/conversations/{name}/messages": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists messages, or waits for one to reach a turn. */
+        get: operations["conversations_messages"];
+        put?: never;
+        /** Sends a message. The first one opens the conversation. */
+        post: operations["conversations_send"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/conversations/{name}/state": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Reads the state after the last finished turn. No worker is needed. */
+        get: operations["conversations_state"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/conversations/{name}/stop": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Stops one turn. Later messages still run. Idempotent. */
+        post: operations["conversations_stop"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/conversations/{name}/stream": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Streams a conversation, which need not exist yet. Each event's data is a `ConversationEvent`. */
+        get: operations["conversations_stream"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/functions": {
         parameters: {
             query?: never;
@@ -359,6 +497,23 @@ export interface paths {
         get: operations["workers_open_functions"];
         put?: never;
         post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/hooks/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Receives a trigger's webhook. Its signature replaces a token. */
+        post: operations["triggers_hook"];
         delete?: never;
         options?: never;
         head?: never;
@@ -723,9 +878,14 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        get?: never;
+        /** Lists the caller's signals that are waiting or have expired. An admin sees all. */
+        get: operations["signals_list"];
         put?: never;
-        /** Sends a signal to all tasks that wait for it and that the caller may see. */
+        /**
+         * Sends a signal by key.
+         * @description With `keep` or `start`, it is stored until one task receives it. Otherwise it goes to all tasks
+         *     that wait for it and that the caller may see.
+         */
         post: operations["signals_to_all"];
         delete?: never;
         options?: never;
@@ -1928,7 +2088,10 @@ export interface components {
         };
         /** @description Selects past runs, at most 1,000. */
         BackfillRequest: {
-            /** @description The start of the range, inclusive, as an RFC 3339 time. */
+            /**
+             * @description The start of the range, inclusive. A date or time without an offset is in the schedule's
+             *     zone.
+             */
             from: string;
             /** @description Its end, exclusive. Defaults to now. */
             to?: string | null;
@@ -2014,7 +2177,7 @@ export interface components {
          * @description How a call is executed.
          * @enum {string}
          */
-        CallKind: "step" | "inline" | "value" | "continue";
+        CallKind: "step" | "inline" | "value" | "continue" | "state" | "messages" | "save";
         /**
          * @description How a call settled.
          * @enum {string}
@@ -2256,6 +2419,14 @@ export interface components {
             /** @description The snapshot's ID, or null for an empty directory. */
             snapshot?: string | null;
         };
+        /** @description Closes a conversation. */
+        CloseConversationRequest: {
+            /**
+             * Format: int64
+             * @description The number of its last message, which makes a retry safe. Defaults to the latest.
+             */
+            through?: number | null;
+        };
         /** @description Completes an attempt with its outcome and cost. */
         Complete: {
             /**
@@ -2287,6 +2458,96 @@ export interface components {
         ControlAnswer: {
             /** @description Whether the attempt may have been cancelled. If true, send a heartbeat to confirm. */
             stop: boolean;
+        };
+        /** @description One server-sent event of a conversation's stream. */
+        ConversationEvent: {
+            /**
+             * Format: int32
+             * @description For `chunk` and `retry`: the attempt number.
+             */
+            attempt?: number | null;
+            /** @description For `chunk`: the value. */
+            data?: unknown;
+            /** @description The position to resume after. */
+            id: string;
+            message?: components["schemas"]["MessageView"] | null;
+            /** @description For `end`: `completed`, `failed` or `cancelled`. */
+            state?: string | null;
+            /** @description For `chunk` and `retry`: the step's ID. */
+            step?: string | null;
+            /**
+             * Format: int64
+             * @description The number of the message that it is about.
+             */
+            turn: number;
+            /**
+             * @description `message`, `rewind` (this turn and all later ones run again), `closed`, or an event of the
+             *     turn's own stream: `chunk`, `retry`, `gap` or `end`.
+             */
+            type: string;
+        };
+        /** @description A message for a conversation. */
+        ConversationMessage: {
+            /** @description The deduplication ID. */
+            id?: string | null;
+            /** @description The value that the function receives. */
+            message: unknown;
+            /** @description The options of its turn, as when a function is started by name. */
+            options?: Record<string, never> | null;
+        };
+        /** @description Up to 50 conversations. */
+        ConversationPage: {
+            /** @description The conversations, most recently active first. */
+            conversations: components["schemas"]["ConversationView"][];
+            /** @description The cursor of the next page. */
+            next_cursor?: string | null;
+        };
+        /** @description The state after the last finished turn. */
+        ConversationState: {
+            /** @description True if no turn has saved a state. */
+            initial: boolean;
+            /** @description The state as the SDK has encoded it. Null if it is the initial one. */
+            state: unknown;
+        };
+        /** @description A conversation. */
+        ConversationView: {
+            /** @description The time of the last message or the end of the last turn. */
+            active_at: string;
+            /** @description What a message does during a turn: `queue`, `steer`, `interrupt` or `reject`. */
+            busy: string;
+            /**
+             * Format: int64
+             * @description The last message before it was last closed, or 0.
+             */
+            closed_through: number;
+            /** @description When it closes if it stays idle. */
+            expires_at?: string | null;
+            /**
+             * Format: int64
+             * @description The number of the oldest stored message.
+             */
+            first_message: number;
+            /** @description Its key. */
+            key: string;
+            /**
+             * Format: int64
+             * @description The number of the latest message.
+             */
+            last_message: number;
+            /** @description The budget that all turns share. */
+            limits: components["schemas"]["LimitView"][];
+            /** @description The function's name. */
+            name: string;
+            /** @description The principal that it belongs to. */
+            owner: string;
+            /** @description `idle`, `busy`, `closing` or `closed`. */
+            status: string;
+            turn?: components["schemas"]["TurnView"] | null;
+            /**
+             * Format: int64
+             * @description The number of messages that are waiting.
+             */
+            waiting: number;
         };
         /** @description A replacement for a step's output. */
         CorrectedOutput: {
@@ -2715,6 +2976,8 @@ export interface components {
              *     its `code`. An approval shows and covers them. At most 16 KiB.
              */
             binds?: unknown;
+            /** @description If `base` is a `state` call: the parts of the conversation's state that the arguments omit. */
+            copies?: unknown[];
             /** @description A digest of the target and arguments. */
             fingerprint: string;
             /** @description Up to 128 bytes that help the SDK to recognise the call on replay. It is never compared. */
@@ -2803,6 +3066,19 @@ export interface components {
             owner: string;
             /** @description The task's current state. */
             state: components["schemas"]["TaskState"];
+        };
+        /** @description What an attempt can spend in total on each limited meter, in millionths. */
+        HeadroomResponse: {
+            /** @description The attempt's reservation. */
+            reserved_micros: {
+                [key: string]: number;
+            };
+            /** @description Whether the attempt should end, because it was cancelled or timed out. */
+            stop: boolean;
+            /** @description The most that it could reserve if no other attempt were running. */
+            unspent_micros: {
+                [key: string]: number;
+            };
         };
         /** @description Renews a claim, and reports the attempt's progress and cost. */
         Heartbeat: {
@@ -3268,6 +3544,91 @@ export interface components {
             /** @description The log text, split on character boundaries. Invalid UTF-8 is replaced. */
             text: string;
         };
+        /** @description Up to 50 messages. */
+        MessagePage: {
+            /** @description Signals, newest first, or the messages of a conversation in order. */
+            messages: components["schemas"]["MessageView"][];
+            /** @description The cursor of the next page of signals. */
+            next_cursor?: string | null;
+        };
+        /**
+         * @description A signal that is addressed by key. With `keep` or `start`, it is stored until one task receives
+         *     it. Otherwise it goes to all tasks that are waiting for it.
+         */
+        MessageRequest: {
+            /** @description The deduplication ID. */
+            id?: string | null;
+            /** @description How long it waits for its receiver, such as `1h`. With `start`, the default is seven days. */
+            keep?: unknown;
+            /** @description The business key, such as an order number. */
+            key?: string | null;
+            /** @description The signal's name. Omit it if `start` is a conversation. */
+            name?: string | null;
+            /** @description The value that the wait returns. */
+            payload?: unknown;
+            /**
+             * @description What to start if no open task has the key: a function's name, `{"function": NAME}` with
+             *     options, or a plan.
+             */
+            start?: unknown;
+            /** @description The principal whose tasks may receive it. Defaults to the sender. */
+            to?: string | null;
+        };
+        /** @description The result of sending a signal or message. */
+        MessageResponse: {
+            /** @description Whether a message with this ID was already stored. */
+            duplicate?: boolean;
+            /** @description Why it has not reached a task that waits for it. */
+            note?: string | null;
+            /**
+             * Format: int64
+             * @description Its position in its mailbox. Absent without `keep` and `start`.
+             */
+            number?: number | null;
+            /** @description Whether it has started its task. */
+            started?: boolean;
+            /** @description The status of the stored message, such as `waiting` or `delivered`. */
+            status?: string | null;
+            /** @description The tasks that have received it, or for which it waits. */
+            tasks: string[];
+        };
+        /** @description A stored message. */
+        MessageView: {
+            /** @description How an SDK has encoded the payload. Absent for plain JSON. */
+            encoding?: string | null;
+            /** @description When a signal expires. */
+            expires_at?: string | null;
+            /** @description The deduplication ID. */
+            id: string;
+            /** @description The business key. */
+            key: string;
+            /** @description The signal's name. Absent in a conversation. */
+            name?: string | null;
+            /** @description Why a signal was not delivered, or why a turn was stopped. */
+            note?: string | null;
+            /**
+             * Format: int64
+             * @description Its position in its mailbox, starting at 1. A turn has the number of its message.
+             */
+            number: number;
+            /** @description Its content. */
+            payload: unknown;
+            /** @description When it was stored. */
+            sent_at: string;
+            /** @description The sender. */
+            sent_by: string;
+            /** @description Whether it has started that task. */
+            started: boolean;
+            /**
+             * @description `waiting`, `delivered`, `steered` into an earlier turn, `expired`, or `discarded` when its
+             *     conversation was closed.
+             */
+            status: string;
+            /** @description The task that has received it, or for which it waits. */
+            task?: string | null;
+            /** @description The trigger that sent it. */
+            trigger?: string | null;
+        };
         /** @description Why a build cannot replay a function. */
         Mismatch: {
             /** @description The build. */
@@ -3369,6 +3730,8 @@ export interface components {
             /** @description The function's name. */
             function: string;
             mismatch?: components["schemas"]["Mismatch"] | null;
+            /** @description The task that waits for this one. A child task stays behind with its parent. */
+            parent?: string | null;
             /** @description True if it stays on that build. */
             pinned?: boolean;
             /** @description Its queue. */
@@ -3925,6 +4288,11 @@ export interface components {
              * @description The number of child tasks.
              */
             total: number;
+            /**
+             * Format: int32
+             * @description The number of later turns of the task's conversation. Their messages are handled again.
+             */
+            turns?: number;
         };
         /** @description A request to replace a webhook's signing secret. */
         RotateWebhookRequest: {
@@ -3979,6 +4347,8 @@ export interface components {
             paused: boolean;
             /** @description The function's name or the plan's kind. */
             starts: string;
+            /** @description Parts of the definition that may not mean what they seem to. */
+            warnings?: string[];
         };
         /** @description What became of a run. */
         ScheduledRun: {
@@ -4552,6 +4922,19 @@ export interface components {
             /** @description The reason to record in the task's history. At most 1 KiB. */
             reason?: string | null;
         };
+        /** @description Names the turn to stop, so that a late request cannot stop the next one. */
+        StopTurnRequest: {
+            /**
+             * Format: int64
+             * @description The number of a message that the turn has or will have.
+             */
+            turn: number;
+        };
+        /** @description The result of stopping a turn. */
+        StopTurnResponse: {
+            /** @description False if it had already ended. */
+            stopped: boolean;
+        };
         /** @description A recorded cancellation request. It cannot be withdrawn. */
         StopView: {
             /** @description When the cancellation was requested. */
@@ -4688,6 +5071,10 @@ export interface components {
          *     `missing`, `changed` and `wake`.
          */
         SyncRequest: {
+            /** @description With `changed`: by ID, the new arguments of those calls and of new calls that follow them. */
+            arguments?: {
+                [key: string]: unknown;
+            };
             /**
              * Format: int32
              * @description The function's attempt number.
@@ -4736,6 +5123,11 @@ export interface components {
             start?: string[];
             /** @description Ends the attempt until a call settles, unless the function has something to do. */
             suspend?: boolean;
+            /**
+             * @description The waits whose signals the code has returned without. Kept signals go back to their
+             *     mailboxes.
+             */
+            unread?: string[];
             /** @description Ends the suspension that ended this attempt, because the code has continued. HTTP only. */
             wake?: boolean;
             /** @description The worker's ID. */
@@ -4846,6 +5238,7 @@ export interface components {
             changed_at: string;
             /** @description The last named checkpoint passed. */
             checkpoint?: string | null;
+            conversation?: components["schemas"]["TurnOrigin"] | null;
             /**
              * Format: int64
              * @description The total reported cost of all attempts, in micro-dollars.
@@ -4865,6 +5258,8 @@ export interface components {
             holds?: components["schemas"]["HoldView"][];
             /** @description The task's ID. */
             id: string;
+            /** @description The business key under which it receives signals. */
+            key?: string | null;
             /** @description The task's kind. */
             kind: string;
             /** @description The labels from the plan. */
@@ -4930,16 +5325,26 @@ export interface components {
         TriggerEvent: {
             /** @description The message body. */
             body: unknown;
+            /** @description The `correlation_id` property. */
+            correlation_id?: string | null;
+            /** @description The message headers. */
+            headers?: {
+                [key: string]: unknown;
+            };
             /** @description The message ID. Required unless the trigger has a `key`. */
             id?: string | null;
             /** @description The routing key. Defaults to the trigger's. */
             routing_key?: string | null;
+            /** @description The `type` property. */
+            type?: string | null;
         };
         /** @description What a trigger did with a message. */
         TriggerEventResponse: {
             /** @description Whether the task is new. */
             created: boolean;
-            /** @description The task. Absent if the trigger's `if` was false. */
+            /** @description The status of its signal, such as `waiting` or `delivered`. */
+            signal?: string | null;
+            /** @description The task. Absent if the trigger's `if` was false, or its signal has no receiver yet. */
             task?: string | null;
         };
         /** @description All triggers. */
@@ -4948,24 +5353,38 @@ export interface components {
             triggers: components["schemas"]["TriggerView"][];
         };
         /**
-         * @description Defines a trigger. Set one of `function` and `plan`. Expressions can read `event.body`,
-         *     `event.id`, `event.routing_key` and `event.headers`.
+         * @description Defines a trigger. Set one of `exchange`, `queue` and `webhook`, and a `function` or `plan`, a
+         *     `signal`, or both. Expressions can read `event`.
          */
         TriggerRequest: {
             /** @description An existing RabbitMQ exchange. */
-            exchange: string;
+            exchange?: string;
             /** @description The function to start. */
             function?: string | null;
+            /** @description The template of the task's goal. */
+            goal?: string | null;
+            /** @description The template of the event's ID. Defaults to the message ID. */
+            id?: string | null;
             /** @description A CEL expression. Messages for which it is false are ignored. */
             if?: string | null;
             /** @description Templates for the fields of the task's input. Defaults to the message body. */
             input?: unknown;
             /** @description The template of the deduplication key. Defaults to the message ID. */
             key?: string | null;
+            /** @description Templates for the task's labels. */
+            labels?: unknown;
             /** @description The plan to start, or `{"function": NAME}` with options. */
             plan?: unknown;
+            /** @description An existing RabbitMQ queue. */
+            queue?: string | null;
             /** @description The binding key, such as `order.*`. */
-            routing_key: string;
+            routing_key?: string;
+            /** @description The signal to send: `name`, `key`, `payload`, `keep` and `to`. */
+            signal?: unknown;
+            /** @description `celery`, `nestjs`, `cloudevents` or the template of the event's body. */
+            unwrap?: string | null;
+            /** @description `verify` (`standard`, `stripe`, `github` or `bearer`) and `secret`, which is never returned. */
+            webhook?: unknown;
         };
         /** @description A trigger. */
         TriggerView: {
@@ -4973,10 +5392,41 @@ export interface components {
             created_by: string;
             /** @description Its definition. */
             definition: components["schemas"]["TriggerRequest"];
+            /** @description Why it rejects every event. */
+            error?: string | null;
+            /** @description The principal whose keys it uses. */
+            key_owner?: string;
             /** @description Its name. */
             name: string;
-            /** @description The function's name or the plan's kind. */
+            /** @description The function's name or the plan's kind. Empty if it only sends signals. */
             starts: string;
+            /** @description The path of its webhook. */
+            url?: string | null;
+        };
+        /** @description The conversation of which a task is a turn. */
+        TurnOrigin: {
+            /** @description The conversation's key. */
+            key: string;
+            /** @description The function's name. */
+            name: string;
+            /** @description The principal that the conversation belongs to. */
+            owner: string;
+            /**
+             * Format: int64
+             * @description The number of the turn's message.
+             */
+            turn: number;
+        };
+        /** @description A turn of a conversation. */
+        TurnView: {
+            /**
+             * Format: int64
+             * @description The number of its message.
+             */
+            number: number;
+            state?: components["schemas"]["TaskState"] | null;
+            /** @description Its task's ID. */
+            task: string;
         };
         /**
          * @description A process that the task needs but that is not running.
@@ -5636,6 +6086,44 @@ export interface operations {
             };
         };
     };
+    claims_headroom: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The task ID */
+                task: string;
+                /** @description The step ID */
+                step: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ReserveRequest"];
+            };
+        };
+        responses: {
+            /** @description The new reservation */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["HeadroomResponse"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     claims_heartbeat: {
         parameters: {
             query?: never;
@@ -5930,6 +6418,362 @@ export interface operations {
             };
         };
     };
+    conversations_list: {
+        parameters: {
+            query?: {
+                /** @description The `next_cursor` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The conversations */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ConversationPage"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    conversations_get: {
+        parameters: {
+            query: {
+                /** @description The conversation's key. */
+                key: string;
+                /** @description The principal that it belongs to. Defaults to the caller. */
+                owner?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The function's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The conversation */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ConversationView"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    conversations_purge: {
+        parameters: {
+            query: {
+                /** @description The conversation's key. */
+                key: string;
+                /** @description The principal that it belongs to. Defaults to the caller. */
+                owner?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The function's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description It does not exist */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeleteResponse"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    conversations_close: {
+        parameters: {
+            query: {
+                /** @description The conversation's key. */
+                key: string;
+                /** @description The principal that it belongs to. Defaults to the caller. */
+                owner?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The function's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["CloseConversationRequest"];
+            };
+        };
+        responses: {
+            /** @description The conversation */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ConversationView"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    conversations_messages: {
+        parameters: {
+            query: {
+                /** @description The conversation's key. */
+                key: string;
+                /** @description The principal that it belongs to. Defaults to the caller. */
+                owner?: string;
+                /** @description The number of the first message. By default, the page ends with the latest one. */
+                from?: number;
+                /** @description The number of messages, from 1 to 50. Defaults to 50. */
+                count?: number;
+                /**
+                 * @description How long to wait while the page's first message is `waiting`, at most
+                 *     30000.
+                 */
+                wait_ms?: number;
+            };
+            header?: never;
+            path: {
+                /** @description The function's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The messages */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MessagePage"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    conversations_send: {
+        parameters: {
+            query: {
+                /** @description The conversation's key. */
+                key: string;
+                /** @description The principal that it belongs to. Defaults to the caller. */
+                owner?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The function's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ConversationMessage"];
+            };
+        };
+        responses: {
+            /** @description The message is stored */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MessageResponse"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    conversations_state: {
+        parameters: {
+            query: {
+                /** @description The conversation's key. */
+                key: string;
+                /** @description The principal that it belongs to. Defaults to the caller. */
+                owner?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The function's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The state */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ConversationState"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    conversations_stop: {
+        parameters: {
+            query: {
+                /** @description The conversation's key. */
+                key: string;
+                /** @description The principal that it belongs to. Defaults to the caller. */
+                owner?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The function's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["StopTurnRequest"];
+            };
+        };
+        responses: {
+            /** @description The stop is stored */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["StopTurnResponse"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    conversations_stream: {
+        parameters: {
+            query: {
+                /** @description The conversation's key. */
+                key: string;
+                /** @description The principal that it belongs to. Defaults to the caller. */
+                owner?: string;
+                /** @description The number of the first message. Defaults to the first since it was last closed. */
+                from?: number;
+                /** @description The ID of the last event that was received. */
+                after?: string;
+            };
+            header?: {
+                /** @description The event ID to resume after */
+                "Last-Event-ID"?: string | null;
+            };
+            path: {
+                /** @description The function's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The events */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "text/event-stream": string;
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     workers_open_functions: {
         parameters: {
             query?: {
@@ -5951,6 +6795,42 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["FunctionPage"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    triggers_hook: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The trigger's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": unknown;
+            };
+        };
+        responses: {
+            /** @description The event is handled */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TriggerEventResponse"];
                 };
             };
             /** @description An error */
@@ -6796,6 +7676,40 @@ export interface operations {
             };
         };
     };
+    signals_list: {
+        parameters: {
+            query?: {
+                /** @description `waiting` (the default) or `expired`. */
+                status?: string;
+                /** @description The `next_cursor` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The signals */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MessagePage"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     signals_to_all: {
         parameters: {
             query?: never;
@@ -6805,17 +7719,17 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["SignalRequest"];
+                "application/json": components["schemas"]["MessageRequest"];
             };
         };
         responses: {
-            /** @description The tasks that received it */
+            /** @description The signal was accepted */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["SignalResponse"];
+                    "application/json": components["schemas"]["MessageResponse"];
                 };
             };
             /** @description An error */

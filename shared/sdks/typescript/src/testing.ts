@@ -9,7 +9,9 @@ export {
   after,
   type Scenario,
   type TaskRun,
+  type TurnRun,
+  type TurnScenario,
 } from "./testing/scenario.js";
 export { type LocalServer, localServer, type ServerOptions } from "./testing/server.js";
-export { crashAtEveryBoundary, runTask } from "./testing/tasks.js";
+export { crashAtEveryBoundary, runTask, runTurn } from "./testing/tasks.js";
 export type { TestOptions, TestRun } from "./worker/memory-backend.js";

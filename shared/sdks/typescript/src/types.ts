@@ -3,4 +3,7 @@
 import type { components } from "./schema.js";
 
 /** Request and response types by name, such as `Schemas["TaskView"]`. */
-export type Schemas = components["schemas"];
+export type Schemas = components["schemas"] & {
+  /** The part of `MessageResponse` that every signal has. */
+  SignalResponse: Pick<components["schemas"]["MessageResponse"], "tasks">;
+};

@@ -225,3 +225,17 @@ function brokerThatRefuses(): Server {
     socket.on("error", () => {}).on("data", () => socket.write(answers.shift() ?? ""));
   });
 }
+
+test("a signal waits for its receiver, or starts it", async () => {
+  const broker = publisher();
+  const early = { key: 17, payload: 5, id: 1, keep: 60_000 };
+  await broker.publish("signal", { name: "paid", key: 17, payload: 5, keep: 60_000 }, "1");
+  const steps = [{ id: "paid", uses: "signal", with: { name: "paid", key: "17" } }];
+  expect(await broker.callPlan({ kind: "test", steps })).toBe(5);
+  expect(await broker.signal("paid", early)).toMatchObject({ number: 1, duplicate: true });
+  const first = await broker.signal("other", { key: 18, start: waits });
+  const second = await broker.signal("paid", { key: 18, start: waits });
+  expect([first.started, second.started, second.tasks]).toEqual([true, undefined, first.tasks]);
+  const foreign = await broker.signal("paid", { key: 19, keep: "1h", to: "service:shop" });
+  expect(foreign.status).toBe("waiting");
+});

@@ -108,6 +108,24 @@ test.each(["xab", "axb", "bc", "ba"])("the calls %s do not get the results of ab
   expect(site.refunds).toEqual([]);
 });
 
+test.each([
+  ["v1", "refund-1", "List all risks"],
+  ["failing", "draft-1", "Sort by urgency"],
+])("an edited call on %s does not get the result of another", async (build, waitsFor, first) => {
+  const drafting =
+    (...prompts: string[]): Code =>
+    async ({ draft, refund }) => {
+      for (const prompt of prompts) await draft(`${prompt}: the order is late`);
+      await refund(5);
+    };
+  const site = new Deployment();
+  const stop = await site.deploy(build, drafting("Summarize", "List risks"));
+  const task = await site.start(waitsFor);
+  await stop();
+  await site.deploy("v2", drafting(first, "Summarize briefly"));
+  expect((await rig.held(task.id, "main")).hold.message).toContain("inserted or reordered");
+});
+
 test("an open call finishes with its recorded prompt", async () => {
   const drafting =
     (prompt: string): Code =>

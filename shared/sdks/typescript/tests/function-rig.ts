@@ -1,7 +1,7 @@
 // A real server for tests of durable functions.
 
 import { expect, onTestFinished } from "vitest";
-import { App, type Schemas, type TaskHandle, type WorkerOptions } from "../src/index.js";
+import { App, type Schemas, type TaskHandle, type Turn, type WorkerOptions } from "../src/index.js";
 import { Rig, until } from "./rig.js";
 
 export class FunctionRig extends Rig {
@@ -26,6 +26,19 @@ export class FunctionRig extends Rig {
     const output = await handle.result({ timeoutMs: 40_000 });
     expect(await this.client.verify(await handle.id)).toMatchObject({ ok: true });
     return output;
+  }
+
+  /** Waits for a turn's result and verifies its history. */
+  async reply<T>(turn: Pick<Turn<T>, "result" | "task">): Promise<T> {
+    await turn.result({ timeoutMs: 40_000 });
+    return this.result(await turn.task());
+  }
+
+  /** Waits until a turn is suspended with this call open, and returns its task. */
+  async waiting<T>(turn: Pick<Turn<T>, "task">, call = "signal.go-1"): Promise<TaskHandle<T>> {
+    const task = await turn.task({ timeoutMs: 40_000 });
+    await this.suspended(task.id, call);
+    return task;
   }
 
   /** Waits until the function is suspended with this call open. */

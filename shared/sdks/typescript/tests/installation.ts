@@ -43,7 +43,14 @@ export class Installation {
     await rm(this.folder, { recursive: true });
     const connection = await connect(AMQP);
     const channel = await connection.createChannel();
-    for (const queue of ["intake", "rejected", "dead.steps", "steps.default"]) {
+    for (const queue of [
+      "intake",
+      "mailbox",
+      "overflow",
+      "rejected",
+      "dead.steps",
+      "steps.default",
+    ]) {
       await channel.deleteQueue(`${this.prefix}.${queue}`);
     }
     for (const more of ["", ".dead", ".control", ".events"]) {

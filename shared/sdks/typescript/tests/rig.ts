@@ -55,6 +55,16 @@ export function until<T>(condition: () => T | Promise<T>) {
   return vi.waitUntil(condition, { timeout: 40_000, interval: 20 });
 }
 
+/** Collects the items of a list or stream, up to the first for which `isLast` holds. */
+export async function collect<T>(items: AsyncIterable<T>, isLast = (_: T) => false): Promise<T[]> {
+  const all: T[] = [];
+  for await (const item of items) {
+    all.push(item);
+    if (isLast(item)) break;
+  }
+  return all;
+}
+
 /** Returns a promise and the function that resolves it. */
 export function gate(): { opened: Promise<void>; open: () => void } {
   let open = () => {};

@@ -4,6 +4,7 @@ import { deepStrictEqual } from "node:assert";
 import { runInNewContext } from "node:vm";
 import { expect, onTestFinished, test, vi } from "vitest";
 import { decode, encode } from "../src/codec.js";
+import { checkOutput } from "../src/functions/outputs.js";
 import { errorData } from "../src/values/error-data.js";
 import { encodePlain, packExact, packInput } from "../src/values/pack.js";
 import { unpack } from "../src/values/unpack.js";
@@ -77,6 +78,15 @@ test.each<[unknown, string]>([
   [NaN, "expected a finite number"],
 ])("case %# cannot be kept, and is rejected with its path", (value, reason) => {
   expect(() => packExact({ items: [value] }, "output")).toThrow(`output.items[0]: ${reason}`);
+});
+
+test("data that looks like a tool's stored result is refused", () => {
+  const value = [{ $value: 1, $typescript: {} }];
+  const reason = "[0]: the field `$typescript` is reserved";
+  expect(() => packInput(value, "input")).toThrow(reason);
+  for (const output of [undefined, "json", "exact"] as const) {
+    expect(() => checkOutput({ name: "step", output }, value)).toThrow(reason);
+  }
 });
 
 test("an instance in an input becomes data, with one warning that names it", () => {

@@ -1,5 +1,6 @@
 // Tools that run a child task, or a step that was defined with `app.step`.
 
+import { activeAttempt, misuse } from "../functions/context.js";
 import type { Result, StepFunction, TaskFunction } from "../functions/definitions.js";
 
 /** A task or step, as a tool calls it. */
@@ -20,11 +21,15 @@ const delegates = new WeakMap<object, Delegate>();
 export function delegate<Input, Output>(
   target: TaskFunction<Input, Output> | StepFunction<Input, Output>,
 ): (input: Input) => Promise<Result<Output>> {
-  if (typeof target !== "function" || !("options" in target)) {
+  refuseInStep();
+  if (!isDefinition(target)) {
     throw new TypeError("delegate: expected the result of app.task() or app.step()");
   }
   const run = target as unknown as Delegate;
-  const execute = (input: Input) => run(input) as Promise<Result<Output>>;
+  const execute = (input: Input) => {
+    refuseInStep();
+    return run(input) as Promise<Result<Output>>;
+  };
   delegates.set(execute, run);
   return execute;
 }
@@ -35,4 +40,18 @@ export function delegateOf(execute: object): Delegate | undefined {
 
 export function isTask(target: Delegate): boolean {
   return "start" in target;
+}
+
+/** Whether a value is the result of `app.task` or `app.step`. */
+export function isDefinition(value: unknown): boolean {
+  return typeof value === "function" && "options" in value;
+}
+
+function refuseInStep(): void {
+  const attempt = activeAttempt();
+  if (!attempt) return;
+  throw misuse(
+    `delegate() was used inside step ${attempt.step}, but steps cannot make durable calls; write ` +
+      "`execute: delegate(task)`, or give the tool the option `durable: false`",
+  );
 }

@@ -1,14 +1,33 @@
 // Converts the errors of models and tools to the errors that control a step's retries.
 
-import { AttemptEnded, LimitReached, NotSent, Permanent, RateLimited } from "../errors.js";
+import { RetryError } from "ai";
+import { encode } from "../codec.js";
+import {
+  AttemptEnded,
+  CallFailed,
+  LimitReached,
+  NotSent,
+  Permanent,
+  RateLimited,
+} from "../errors.js";
+import { outputOf } from "../functions/call.js";
+import type { JournalEntry } from "../functions/protocol.js";
+import { ModelError, retryAfterMs } from "../models/failures.js";
+import { jsonOf } from "./results.js";
+import { Classes } from "./state/classes.js";
+import {
+  asFailure,
+  attach,
+  describeThrown,
+  isError,
+  rebuild,
+  storedFailure,
+} from "./stored-errors.js";
+
+const CLASSES = new Classes();
 
 /** The errors of the AI SDK that say that a response was damaged, rather than a request wrong. */
 const DAMAGED = /^AI_(EmptyResponseBody|InvalidResponseData|JSONParse|TypeValidation)Error$/;
-
-/** A model call failed, and may succeed when its step is retried. */
-class ModelError extends Error {
-  override name = "ModelError";
-}
 
 const CONTROL_ERRORS = [Permanent, RateLimited, AttemptEnded, LimitReached, NotSent, ModelError];
 
@@ -22,9 +41,14 @@ interface ProviderError {
   cause?: ProviderError;
 }
 
-/** The result is never an error that the AI SDK would retry as well. */
+/** Returns the error that fails a model's own step. */
 export function modelFailure(error: unknown): unknown {
   if (isControlError(error)) return error;
+  return attach(classify(error), { thrown: describeThrown(error, CLASSES) });
+}
+
+/** The result is never an error that the AI SDK would retry as well. */
+function classify(error: unknown): Error {
   const { name, statusCode, isRetryable, responseHeaders, cause } = (error ?? {}) as ProviderError;
   const message = messageOf(error) + (statusCode ? ` (status ${statusCode})` : "");
   if (isRetryable === undefined) {
@@ -37,13 +61,28 @@ export function modelFailure(error: unknown): unknown {
   return new ModelError(message, { cause: error });
 }
 
-/**
- * `RateLimited` and `LimitReached` tell the worker that the step's effect was not sent. A model
- * call in the middle of that step cannot know this.
- */
-export function withUncertainEffect(error: unknown): unknown {
-  const impliesNotSent = error instanceof RateLimited || error instanceof LimitReached;
-  return impliesNotSent ? new ModelError(error.message, { cause: error }) : error;
+/** Throws the provider's own error for a failed model step. */
+export function readReply(entry: JournalEntry): unknown {
+  try {
+    return outputOf(entry);
+  } catch (failure) {
+    const stored = failure instanceof CallFailed && storedFailure(failure);
+    const error = stored && rebuild(stored.thrown, CLASSES);
+    if (!isError(error) || !(failure instanceof CallFailed)) throw failure;
+    if (!(error as ProviderError).isRetryable) throw asFailure(error, failure);
+    // The step has used up its retries, and the AI SDK must not add its own.
+    const message = `Failed after the last attempt. Last error: ${error.message}`;
+    const reason = "maxRetriesExceeded";
+    throw asFailure(new RetryError({ message, reason, errors: [error] }), failure);
+  }
+}
+
+/** Returns the error to throw in a step of the application, whose code may catch it by class. */
+export function failureInStep(error: unknown): unknown {
+  if (isControlError(error)) return error;
+  const failure = classify(error);
+  const isRefusal = failure instanceof Permanent && isError(error) && Object.isExtensible(error);
+  return isRefusal ? asFailure(error, failure) : failure;
 }
 
 /** Whether the provider may bill a failed call: it has accepted it, or the caller stopped waiting. */
@@ -74,12 +113,5 @@ export function permanent(error: unknown): Permanent {
 
 function messageOf(error: unknown): string {
   const message = typeof error === "string" ? error : (error as ProviderError | undefined)?.message;
-  return typeof message === "string" ? message : (JSON.stringify(error) ?? "unknown error");
-}
-
-function retryAfterMs(headers: Record<string, string> = {}): number | undefined {
-  const { "retry-after-ms": exact, "retry-after": after } = headers;
-  const delays = [Number(exact), Number(after) * 1000, Date.parse(after ?? "") - Date.now()];
-  const ms = delays.find(Number.isFinite);
-  return ms === undefined ? undefined : Math.max(0, ms);
+  return typeof message === "string" ? message : encode(jsonOf(error ?? "unknown error"), "error");
 }

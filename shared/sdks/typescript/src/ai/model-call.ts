@@ -1,56 +1,71 @@
 // One request to a model, made by an attempt.
 
+import type { MeteredCall } from "../models/budget.js";
 import type { Attempt } from "../worker/attempt.js";
-import { type Budget, FREE, OUTPUT_TOKENS } from "./budget.js";
-import { mayBeBilled, modelFailure } from "./failures.js";
-import type { Generated, Model, Part, Request } from "./provider-types.js";
-import { StreamRecorder } from "./stream-recorder.js";
+import { mayBeBilled } from "./failures.js";
+import type { Generated, Model, Request, Streamed } from "./provider-types.js";
+import { safeHeaders } from "./stored-errors.js";
+import { type StoredPart, StreamRecorder } from "./stream-recorder.js";
+import { type End, usageOf } from "./usage.js";
 
-/** The recorded result of a model call. */
-export type Reply = Generated | { parts: Part[] };
+export type StreamedReply = Omit<Streamed, "stream"> & { parts: StoredPart[] };
+/** The result of a model call. */
+export type Reply = Generated | StreamedReply;
 
-export type Send = (model: Model, budget: Budget, attempt: Attempt) => Promise<Reply>;
+export type Send = (
+  model: Model,
+  request: Request,
+  call: MeteredCall,
+  attempt: Attempt,
+) => Promise<Reply>;
 
-export const generate: Send = async (model, budget, attempt) => {
-  const request = withSignal(budget.admit(attempt), attempt);
-  let generated: Generated;
+export const generate: Send = async (model, request, call) => {
+  let reply: Generated;
   try {
-    generated = await model.doGenerate(request);
+    reply = await model.doGenerate(request);
   } catch (error) {
-    if (request.abortSignal?.aborted || mayBeBilled(error)) budget.charge(attempt, undefined);
-    else attempt.addCost(FREE); // a refused request must not cost its estimate
-    throw modelFailure(error);
+    if (request.abortSignal?.aborted || mayBeBilled(error)) call.charge(undefined);
+    throw error;
   }
-  // The request's body repeats the conversation, and the response's headers may hold cookies.
-  const { request: _, response: { headers: __, body: ___, ...response } = {}, ...rest } = generated;
-  budget.charge(attempt, rest.usage, Buffer.byteLength(JSON.stringify(rest.content)));
-  const reply = { ...rest, response };
-  warnIfCut(reply, request, attempt);
+  const { content } = reply;
+  call.charge(usageOf(reply, content, request), Buffer.byteLength(JSON.stringify(content)));
   return reply;
 };
 
-export const stream: Send = async (model, budget, attempt) => {
-  const request = withSignal(budget.admit(attempt), attempt);
+export const stream: Send = async (model, request, call, attempt) => {
   const recorder = new StreamRecorder(attempt);
+  const { parts } = recorder;
   let isBilled = false;
   try {
-    const response = await model.doStream(request);
+    const { stream, ...metadata } = await model.doStream(request);
     isBilled = true;
-    await recorder.read(response.stream);
+    await recorder.read(stream);
+    return { ...metadata, parts };
   } catch (error) {
     isBilled ||= mayBeBilled(error);
-    throw modelFailure(error);
+    throw error;
   } finally {
     if (isBilled || request.abortSignal?.aborted) {
-      budget.charge(attempt, recorder.usage, recorder.outputBytes);
-    } else attempt.addCost(FREE);
+      call.charge(usageOf(endOf({ parts }), parts, request), recorder.outputBytes);
+    }
   }
-  warnIfCut({ parts: recorder.parts }, request, attempt);
-  return { parts: recorder.parts };
 };
 
+/** Leaves out the raw bodies, which repeat the conversation and the reply. */
+export function storable({ request, response: whole, ...rest }: Reply): object {
+  const { headers, body: _, ...response }: Generated["response"] = whole ?? {};
+  // AI SDK 7 reports the URL, whose user or query may be a key.
+  const { url = "" } = (request ?? {}) as { url?: string };
+  const address = URL.canParse(url) ? new URL(url) : undefined;
+  return {
+    ...rest,
+    request: address && { url: address.origin + address.pathname },
+    response: { ...response, headers: headers && safeHeaders(headers) },
+  };
+}
+
 /** Returns the part of a reply that has its usage and finish reason. */
-export function endOf(reply: Reply): Pick<Generated, "usage" | "finishReason"> | undefined {
+export function endOf(reply: Reply): End | undefined {
   return "parts" in reply ? reply.parts.findLast((part) => part.type === "finish") : reply;
 }
 
@@ -60,13 +75,4 @@ export function withSignal<T extends { abortSignal?: AbortSignal | undefined }>(
 ): T {
   const { abortSignal: own } = options;
   return { ...options, abortSignal: own ? AbortSignal.any([own, signal]) : signal };
-}
-
-function warnIfCut(reply: Reply, { maxOutputTokens }: Request, attempt: Attempt): void {
-  if (maxOutputTokens !== OUTPUT_TOKENS || endOf(reply)?.finishReason.unified !== "length") return;
-  const message =
-    `the reply was cut at ${OUTPUT_TOKENS} tokens, the default under a budget; ` +
-    "set maxOutputTokens to allow more";
-  attempt.log(message);
-  console.warn(`standfast: ${attempt.task}/${attempt.step}: ${message}`);
 }

@@ -1,22 +1,37 @@
 // Runs each call of a language model as a step.
 
+import { setImmediate } from "node:timers/promises";
 import { gateway, type LanguageModel, wrapLanguageModel } from "ai";
 import { Snapshot } from "../codec.js";
+import { CallCancelled } from "../errors.js";
 import { stepHandler } from "../functions/bodies.js";
 import { activeAttempt, activeTask, type TaskScope } from "../functions/context.js";
 import { type StepOptions, stepFields } from "../functions/definitions.js";
 import type { Execution } from "../functions/execution.js";
 import { BUILT_IN } from "../functions/operations.js";
+import { Budget } from "../models/budget.js";
+import { withUncertainEffect } from "../models/failures.js";
+import { type Price, type Pricing, pricingOf } from "../models/prices.js";
 import { checkOptions, expandCost } from "../plan.js";
 import { type Attempt, checkName } from "../worker/attempt.js";
-import { Costs } from "../worker/costs.js";
-import { Budget } from "./budget.js";
-import { withUncertainEffect } from "./failures.js";
-import { endOf, generate, type Reply, type Send, stream } from "./model-call.js";
+import { failureInStep, modelFailure, readReply } from "./failures.js";
+import { noteModelCall } from "./guard.js";
+import {
+  endOf,
+  generate,
+  type Reply,
+  type Send,
+  type StreamedReply,
+  storable,
+  stream,
+  withSignal,
+} from "./model-call.js";
 import { pack, unpack } from "./packing.js";
-import { type Price, type Pricing, pricingOf } from "./prices.js";
 import { Prompt, type TokenCounts } from "./prompt.js";
-import type { Generated, Model, Part, Request } from "./provider-types.js";
+import type { Generated, Model, Part, Request, Streamed } from "./provider-types.js";
+import { Steering, type ToUserMessage } from "./steering.js";
+import { originalParts } from "./stream-recorder.js";
+import { sizeOf } from "./usage.js";
 
 export const MODEL_STEP = "model";
 const STEP_OPTIONS = ["retry", "timeout", "cost", "throwOnFailure"] as const;
@@ -29,10 +44,13 @@ export interface ModelOptions extends Pick<StepOptions, (typeof STEP_OPTIONS)[nu
    * another listed model, such as `openai/gpt-4o`.
    */
   price?: Price | string;
+  /**
+   * In a conversation with `busy: "steer"`, the model receives the messages that arrive during a
+   * turn. A function converts each of them, and `false` leaves them to your code.
+   */
+  steer?: boolean | ToUserMessage;
 }
 
-/** The model calls that are running in each attempt. An attempt reserves their total. */
-const running = new WeakMap<Attempt, Set<Budget>>();
 /** The models that `durableModel` returned, and the models that they wrap. */
 const wrapped = new WeakMap<Model, Model>();
 
@@ -51,8 +69,8 @@ export function durableModel(model: LanguageModel, options: ModelOptions = {}): 
       wrapGenerate: ({ params, doGenerate }) =>
         (steps.call(generate, params) as Promise<Generated> | undefined) ?? doGenerate(),
       wrapStream: async ({ params, doStream }) => {
-        const reply = steps.call(stream, params) as Promise<{ parts: Part[] }> | undefined;
-        return reply ? { stream: await replay(reply) } : doStream();
+        const reply = steps.call(stream, params) as Promise<StreamedReply> | undefined;
+        return reply?.then(replay, (error) => broken(error, params.abortSignal)) ?? doStream();
       },
     },
   });
@@ -66,17 +84,22 @@ class ModelSteps {
   private readonly fields: Record<string, unknown>;
   private readonly estimate: Record<string, number> | undefined;
   private readonly pricing: Pricing;
+  private readonly steer: boolean | ToUserMessage;
   private readonly counts = new WeakMap<Execution, TokenCounts>();
 
   constructor(
     private readonly model: Model,
     options: ModelOptions,
   ) {
-    checkOptions(options, ["name", "price", ...STEP_OPTIONS]);
-    const { name = MODEL_STEP, price, cost, ...rest } = options;
+    checkOptions(options, ["name", "price", "steer", ...STEP_OPTIONS]);
+    const { name = MODEL_STEP, price, cost, steer = true, ...rest } = options;
+    if (typeof steer !== "boolean" && typeof steer !== "function") {
+      throw new TypeError("steer: expected true, false or a function that converts a message");
+    }
     checkName("step", name);
     if (BUILT_IN.has(name)) throw new TypeError(`name: "${name}" is built in; choose another name`);
     this.name = name;
+    this.steer = steer;
     this.label = `${model.provider}/${model.modelId}`;
     this.fields = stepFields(rest);
     this.estimate = expandCost(cost)?.estimate;
@@ -90,30 +113,42 @@ class ModelSteps {
     return attempt && this.inStep(attempt, send, request);
   }
 
-  private async asStep(task: TaskScope, send: Send, request: Request): Promise<Reply> {
+  private async asStep(task: TaskScope, send: Send, given: Request): Promise<Reply> {
     const { execution, prefix } = task;
-    const { name, model } = this;
+    const { name, model, steer } = this;
+    noteModelCall(execution, given);
+    const steering = steer && Steering.of(execution);
+    const convert = typeof steer === "function" ? steer : undefined;
+    const request = steering ? await steering.apply(given, model, convert) : given;
+    // The AI SDK takes a stop for a tool's error and continues, which must not fail the cleanup.
+    if (execution.conversation && execution.cleanup?.hasBegun) throw execution.cleanup.error;
     const counts = this.counts.get(execution) ?? new Map();
     this.counts.set(execution, counts);
     const prompt = new Prompt(request);
-    const budget = new Budget(this.label, this.pricing, request, prompt.tokens(counts));
+    const budget = this.budget(request, prompt.tokens(counts));
     const conversation = prompt.identity;
     const args = { model: this.label, conversation, new_messages: prompt.newMessages };
     // With an estimate, the server delays the call until it fits, without using up its attempts.
     const cost = { estimate: { ...budget.estimate, ...this.estimate } };
-    const output = await execution.call(prefix, {
+    const body = (_: unknown, attempt: Attempt) =>
+      this.spend(send, request, budget, { attempt, isOwnStep: true }).then(
+        (reply) => pack(storable(reply)),
+        (error) => Promise.reject(modelFailure(error)),
+      );
+    const call = execution.call(prefix, {
       name,
       target: `model:${send === stream ? "stream" : "generate"}`,
       kind: "inline",
       args: new Snapshot({ conversation }, "prompt"),
       step: { uses: name, ...this.fields, cost, args: new Snapshot(args, "prompt") },
-      body: stepHandler(
-        { name, output: "json" },
-        async (_, attempt) => pack(await send(model, budget, attempt)),
-        execution.definition.registry,
-      ),
+      body: stepHandler({ name, output: "json" }, body, execution.definition.registry),
       isInterruptible: true,
       signal: request.abortSignal,
+      read: readReply,
+    });
+    const output = await call.catch((error) => {
+      if (error instanceof CallCancelled) request.abortSignal?.throwIfAborted();
+      throw error;
     });
     const reply = unpack(output) as Reply;
     // The next request can refer to reasoning tokens that its messages do not contain.
@@ -123,35 +158,62 @@ class ModelSteps {
   }
 
   private async inStep(attempt: Attempt, send: Send, request: Request): Promise<Reply> {
-    const tokens = new Prompt(request).tokens(undefined);
-    const budget = new Budget(this.label, this.pricing, request, tokens);
-    const calls = running.get(attempt) ?? new Set();
-    running.set(attempt, calls.add(budget));
+    const budget = this.budget(request, new Prompt(request).tokens(undefined));
     try {
-      const total = new Costs();
-      for (const { estimate } of calls) total.add(estimate);
-      if (attempt.limited.length > 0) await attempt.reserve(total.total());
-      return await send(this.model, budget, attempt);
+      return await this.spend(send, request, budget, { attempt, isOwnStep: false });
     } catch (error) {
-      throw attempt.effectKey === undefined ? error : withUncertainEffect(error);
-    } finally {
-      calls.delete(budget);
+      request.abortSignal?.throwIfAborted();
+      const failure = failureInStep(error);
+      throw attempt.effectKey === undefined ? failure : withUncertainEffect(failure);
     }
+  }
+
+  private budget(request: Request, inputTokens: number): Budget {
+    return new Budget(this.pricing, sizeOf(request, this.model.provider, inputTokens));
+  }
+
+  private spend(
+    send: Send,
+    request: Request,
+    budget: Budget,
+    { attempt, isOwnStep }: { attempt: Attempt; isOwnStep: boolean },
+  ): Promise<Reply> {
+    return budget.spend(attempt, { isOwnStep, signal: request.abortSignal }, async (call) => {
+      const { outputLimit: maxOutputTokens } = call;
+      const limited = maxOutputTokens === undefined ? request : { ...request, maxOutputTokens };
+      const reply = await send(this.model, withSignal(limited, attempt), call, attempt);
+      if (endOf(reply)?.finishReason.unified === "length") await call.refuseIfCut();
+      return reply;
+    });
   }
 }
 
-/**
- * Streams a recorded reply. A failure breaks the stream: `streamText` would only log a rejected
- * request, and the task would complete with the text of the previous turn.
- */
-async function replay(reply: Promise<{ parts: Part[] }>): Promise<ReadableStream<Part>> {
-  await Promise.allSettled([reply]);
-  return new ReadableStream({
-    async start(controller) {
-      for (const part of (await reply).parts) controller.enqueue(part);
+function replay({ parts, ...metadata }: StreamedReply): Streamed {
+  const stream = new ReadableStream<Part>({
+    start(controller) {
+      for (const part of originalParts(parts)) controller.enqueue(part);
       controller.close();
     },
   });
+  return { ...metadata, stream };
+}
+
+/**
+ * Reports a failure as an `error` part, and then breaks the stream. Otherwise `streamText` would
+ * only log it, and the task would complete with the text of the previous turn.
+ */
+function broken(error: unknown, signal: AbortSignal | undefined): Streamed {
+  const execution = activeTask()?.execution;
+  const stream = new ReadableStream<Part>({
+    async start(controller) {
+      if (signal?.aborted) throw error;
+      controller.enqueue({ type: "error", error });
+      // Breaking a stream drops the parts that are still on their way.
+      await (execution ? execution.hold(setImmediate) : setImmediate());
+      throw error;
+    },
+  });
+  return { stream };
 }
 
 function resolve(model: LanguageModel): Model {

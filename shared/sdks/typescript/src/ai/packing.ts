@@ -5,6 +5,7 @@ import { types } from "node:util";
 const UNPACKERS = new Map<string, (value: never) => unknown>([
   ["$date", (ms: number | null) => new Date(ms ?? NaN)],
   ["$bytes", (base64: string) => new Uint8Array(Buffer.from(base64, "base64"))],
+  ["$number", (text: string) => Number(text)],
   ["$url", (href: string) => new URL(href)],
   ["$string", (json: string) => JSON.parse(json)],
   ["$object", (object: object) => mapFields(object, unpack)],
@@ -13,6 +14,7 @@ const UNPACKERS = new Map<string, (value: never) => unknown>([
 export function pack(value: unknown): unknown {
   // The server does not store lone surrogates.
   if (typeof value === "string" && !value.isWellFormed()) return { $string: JSON.stringify(value) };
+  if (typeof value === "number" && !Number.isFinite(value)) return { $number: String(value) };
   if (typeof value !== "object" || value === null) return value;
   if (Array.isArray(value)) return value.map(pack);
   if (types.isDate(value)) return { $date: Number.isNaN(+value) ? null : +value };

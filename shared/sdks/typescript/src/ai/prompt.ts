@@ -3,12 +3,10 @@
 import { createHash } from "node:crypto";
 import { types } from "node:util";
 import { fingerprint } from "../functions/identity.js";
+import { FILE_TOKENS, TEMPLATE_TOKENS } from "../models/budget.js";
 import type { Request } from "./provider-types.js";
+import { jsonOf } from "./results.js";
 
-/** The allowance for an image or document, whose size says little about its tokens. */
-const FILE_TOKENS = 20_000;
-/** Covers the chat template, and the instructions that providers add for tools. */
-const TEMPLATE_TOKENS = 600;
 /** The number of conversations per task whose last token count is remembered. */
 const CONVERSATIONS_MAX = 64;
 const FILE_TYPES = new Set(["file", "media", "image-data", "image-url", "file-data", "file-url"]);
@@ -87,8 +85,9 @@ function plain(value: unknown, onFile: () => void, isData = false): unknown {
     onFile();
     return plain({ type, mediaType, filename }, onFile, true);
   }
+  if (!isData && type === "json") return plain(jsonOf(value), onFile, true);
   // A tool's own JSON reaches the model as text, even if it looks like a file.
-  const hasData = isData || type === "tool-call" || type === "json" || type === "error-json";
+  const hasData = isData || type === "tool-call" || type === "error-json";
   const fields = Object.entries(value).filter(([, field]) => field !== undefined);
   return Object.fromEntries(
     fields.map(([key, field]) => [key.toWellFormed(), plain(field, onFile, hasData)]),

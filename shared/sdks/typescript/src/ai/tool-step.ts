@@ -1,33 +1,42 @@
 // Runs each call of one tool as a step.
 
-import { isDeepStrictEqual } from "node:util";
-import { asSchema, type Tool } from "ai";
+import { randomUUID } from "node:crypto";
+import { isDeepStrictEqual, types } from "node:util";
+import { asSchema } from "ai";
 import { bind } from "../approvals/binding.js";
 import { copy, decode, Snapshot } from "../codec.js";
-import { CallError, Expired, Permanent, Rejected, Skipped, StepFailed } from "../errors.js";
+import { CallCancelled, Permanent } from "../errors.js";
 import { stepHandler } from "../functions/bodies.js";
 import { type CallSpec, outputOf } from "../functions/call.js";
-import { activeAttempt, activeTask, asStep, type TaskScope } from "../functions/context.js";
+import {
+  activeAttempt,
+  activeTask,
+  asStep,
+  isMisuse,
+  misuse,
+  type TaskScope,
+} from "../functions/context.js";
 import { type StepOptions, stepFields, taskFields } from "../functions/definitions.js";
-import type { JournalEntry } from "../functions/protocol.js";
-import { runPlain } from "../functions/steps.js";
+import { LOCAL_TASK } from "../functions/direct-calls.js";
 import type { Handler } from "../handler.js";
+import { FREE } from "../models/budget.js";
 import { expand, expandCost } from "../plan.js";
-import type { Attempt } from "../worker/attempt.js";
-import { FREE } from "./budget.js";
-import { type Delegate, delegateOf, isTask } from "./delegate.js";
-import { isControlError, permanent } from "./failures.js";
-import { withSignal } from "./model-call.js";
+import { Attempt } from "../worker/attempt.js";
+import { MemoryBackend } from "../worker/memory-backend.js";
+import { type Delegate, delegateOf, isDefinition, isTask } from "./delegate.js";
+import { checkModel, HANDLING, noteApproval, noteHandled, noteToolCall, stop } from "./guard.js";
+import type { ApprovalCheck, CallContext, ExecutableTool } from "./provider-types.js";
+import { jsonOf } from "./results.js";
+import type { Class } from "./state/classes.js";
+import { type Decision, takeDecision } from "./tool-approval.js";
+import { isAsyncIterable, ToolCall, type ToolDefinition } from "./tool-call.js";
+import { forModel } from "./tool-errors.js";
 
-/** The second argument of `execute` and `needsApproval`. Its other fields depend on the version. */
-interface CallContext {
-  abortSignal?: AbortSignal | undefined;
+/** The approval of one call: its plan field, and a function that may waive it. */
+interface Gate {
+  approval: unknown;
+  check?: CallSpec["needsApproval"];
 }
-
-export type ExecutableTool = Pick<Tool, "inputSchema"> & {
-  execute(input: unknown, context: CallContext): unknown;
-  needsApproval?: boolean | ((input: unknown, context: object) => boolean | PromiseLike<boolean>);
-};
 
 /** The `execute` functions of wrapped tools. */
 const wrappers = new WeakSet<object>();
@@ -38,20 +47,35 @@ export class ToolStep {
   private readonly options: StepOptions;
   /** The plan field, if any call may need approval. */
   private readonly approval: unknown;
-  private readonly predicate: Exclude<ExecutableTool["needsApproval"], boolean>;
+  /** Whether the options decide on approval, whatever the AI SDK's settings say. */
+  private readonly isFixed: boolean;
+  private readonly hasApprovalOption: boolean;
+  private readonly predicate: ApprovalCheck | undefined;
+  private readonly definition: ToolDefinition;
 
   constructor(
-    private readonly name: string,
+    /** The name by which the model calls the tool. */
+    private readonly key: string,
     private readonly tool: ExecutableTool,
-    { approval, ...options }: StepOptions,
+    { name, approval, ...options }: StepOptions & { name: string },
+    classes: readonly Class[],
   ) {
     if (wrappers.has(tool.execute)) throw new TypeError("it is already durable; wrap it only once");
+    if (isDefinition(tool.execute)) {
+      throw new TypeError(
+        `to run a task or step, write \`execute: delegate(${tool.execute.name})\``,
+      );
+    }
+    const isRetried = options.retry !== undefined;
+    this.definition = { name, tool, classes, isRetried, isLocal: activeTask() !== undefined };
     const target = delegateOf(tool.execute);
     const { needsApproval } = tool;
     this.target = target;
     // A task's own approval is requested in the child task.
     const defined = target && !isTask(target) ? target.options.approval : undefined;
     const isFixed = typeof approval === "boolean" || Boolean(defined);
+    this.isFixed = isFixed;
+    this.hasApprovalOption = approval !== undefined;
     this.approval = expand(
       "approval",
       approval ?? (defined || Boolean(needsApproval) || undefined),
@@ -74,56 +98,137 @@ export class ToolStep {
 
   /** Returns the tool to pass to the AI SDK. */
   wrapped(): ExecutableTool {
+    const { tool, key } = this;
     const execute = (input: unknown, context: CallContext) => {
       const task = activeTask();
-      if (task) return this.call(task, input, context);
-      if (this.target) return this.target(input);
-      const body = asStep((_, attempt) => this.execute(input, context, attempt));
-      return runPlain(this.name, body);
+      if (!task) return this.runWithoutTask(input, context);
+      const values = this.call(task, input, context);
+      const isGenerator = types.isGeneratorFunction(tool.execute);
+      return isGenerator ? each(values) : values.then((all) => all.at(-1));
+    };
+    const onInputAvailable = async (context: CallContext) => {
+      // An error in `execute` would only reach the model.
+      this.refuseInStep();
+      await tool.onInputAvailable?.(context);
+      const task = activeTask();
+      if (task) noteToolCall(task.execution, context.toolCallId, key);
     };
     wrappers.add(execute);
-    return { ...this.tool, execute, needsApproval: this.asksCaller.bind(this) };
+    const needsApproval = this.asksCaller.bind(this);
+    return { ...tool, execute, onInputAvailable, needsApproval, ...{ [HANDLING]: "step" } };
+  }
+
+  private refuseInStep(): void {
+    const attempt = activeAttempt();
+    if (!attempt || attempt.task.startsWith(LOCAL_TASK)) return;
+    throw misuse(
+      `the tool ${this.key} was called inside step ${attempt.step}, but steps cannot make ` +
+        "durable calls; give the tool that runs this agent the option `durable: false`, or " +
+        "define a task and use `execute: delegate(task)`",
+    );
   }
 
   /** Inside a task the server asks for the approval, so the AI SDK must not end its loop. */
-  private asksCaller(input: unknown, context: object): boolean | PromiseLike<boolean> {
-    const attempt = activeAttempt();
-    // An error in `execute` would only reach the model.
-    if (attempt) {
-      throw new Permanent(
-        `the tool ${this.name} was called inside step ${attempt.step}, but steps cannot make ` +
-          "durable calls; for a sub-agent, define a task and use `execute: delegate(task)`",
-      );
-    }
-    if (activeTask() || !this.approval) return false;
+  private asksCaller(input: unknown, context: CallContext): boolean | PromiseLike<boolean> {
+    const task = activeTask();
+    if (task) noteHandled(task.execution, context.toolCallId);
+    if (!this.approval) return false;
+    // AI SDK 6 denies a call that the history approves, unless the tool still asks for approval.
+    if (task) return isResumed(context);
     return this.predicate?.call(this.tool, input, context) ?? !this.predicate;
   }
 
-  private async call(task: TaskScope, input: unknown, context: CallContext): Promise<unknown> {
-    const { execution, prefix } = task;
-    const { target, predicate, options, approval } = this;
-    const forModel = (spec: CallSpec): CallSpec => ({
-      ...spec,
-      read: (entry) => readForModel(entry, spec.read ?? outputOf),
-      signal: context.abortSignal,
-    });
-    const guarded = (spec: CallSpec): CallSpec => ({
-      ...forModel(spec),
-      step: { ...spec.step, approval },
-      needsApproval: predicate?.bind(this.tool, input, context),
-    });
-    if (!target) {
-      const spec = this.inline(input, options, (args, attempt) => this.run(args, context, attempt));
-      const bound = { closure: this.tool.execute, instance: this.tool, args: [input, context] };
-      const call = guarded(spec);
-      const code = bind(call.step, spec.body, bound, execution.definition);
-      return execution.call(prefix, { ...call, ...code });
+  /** Provides an attempt, so that the tool can use `currentAttempt()`. */
+  private runWithoutTask(input: unknown, context: CallContext): unknown {
+    this.refuseInStep();
+    if (this.target) return this.target(input);
+    const ids = { task: LOCAL_TASK + randomUUID(), step: this.definition.name };
+    const attempt = new Attempt(new MemoryBackend({}, ids));
+    const inStep = (run: () => unknown) => asStep(run)(undefined, attempt);
+    const result = inStep(() => this.tool.execute(input, context));
+    if (!isAsyncIterable(result)) return result;
+    const values = result[Symbol.asyncIterator]();
+    const next = () => inStep(() => values.next());
+    return { [Symbol.asyncIterator]: () => ({ next, return: values.return?.bind(values) }) };
+  }
+
+  /** Returns the tool's preliminary results, followed by its result. */
+  private async call(task: TaskScope, input: unknown, context: CallContext): Promise<unknown[]> {
+    const { execution } = task;
+    const { toolCallId, abortSignal } = context;
+    noteHandled(execution, toolCallId);
+    const unwrapped = checkModel(execution);
+    if (unwrapped) return stop(execution, unwrapped);
+    const decision = takeDecision(execution, { toolName: this.key, toolCallId });
+    const gate = this.gate(decision, this.predicate?.bind(this.tool, input, context));
+    if (gate.approval) noteApproval(execution, this.key);
+    try {
+      if (this.target) return [await this.callTarget(task, input, context, gate)];
+      return await this.callInline(task, input, context, gate);
+    } catch (error) {
+      if (isMisuse(error)) return stop(execution, error);
+      if (error instanceof CallCancelled) abortSignal?.throwIfAborted();
+      throw error;
     }
-    if (!isTask(target)) return execution.amending(guarded, () => target(input, options));
+  }
+
+  private gate(decision: Decision | undefined, check: Gate["check"]): Gate {
+    if (!decision || this.isFixed) return { approval: this.approval, check };
+    const { needsApproval, reason, isComputed } = decision;
+    const own = this.hasApprovalOption && (this.approval as object);
+    const approval = reason ? { says: reason, ...own } : own || expand("approval", true);
+    if (isComputed) return { approval, check: () => needsApproval };
+    return { approval: needsApproval || own ? approval : undefined };
+  }
+
+  private async callInline(
+    { execution, prefix }: TaskScope,
+    input: unknown,
+    context: CallContext,
+    gate: Gate,
+  ): Promise<unknown[]> {
+    const call = new ToolCall(this.definition, context, execution);
+    const spec = this.inline(input, this.options, (args, attempt) => call.run(args, attempt));
+    const state = call.state.access.bound();
+    const bound = {
+      closure: this.tool.execute,
+      instance: this.tool,
+      args: [input, context],
+      state,
+    };
+    const gated = withGate(spec, gate);
+    const result = await execution.call(prefix, {
+      ...gated,
+      ...bind(gated.step, spec.body, bound, execution.definition),
+      signal: context.abortSignal,
+      footprint: call.state,
+      onAttemptEnded: () => call.attemptEnded(),
+      read: (entry) => call.read(entry),
+    });
+    return [...call.preliminary, result];
+  }
+
+  private async callTarget(
+    { execution, prefix }: TaskScope,
+    input: unknown,
+    context: CallContext,
+    gate: Gate,
+  ): Promise<unknown> {
+    const target = this.target as Delegate;
+    const asTool = (spec: CallSpec) => delegated(spec, context);
+    const gated = (spec: CallSpec) => withGate(asTool(spec), gate);
+    const run = async (amend: typeof asTool, args: unknown) => {
+      const { actions } = execution;
+      const result = execution.amending(amend, async () => target(args, this.options));
+      if (execution.actions > actions) return result;
+      // No call was made, so an error is about the delegation itself.
+      return result.catch((error) => Promise.reject(misuse(`the tool ${this.key}: ${error}`)));
+    };
+    if (!isTask(target)) return run(gated, input);
+    if (!gate.approval) return run(asTool, input);
     // The step that starts a task cannot have an approval, so another step approves its input.
-    const gate = () => this.inline(input, { cost: { estimate: FREE } }, (args) => args);
-    const approved = approval ? await execution.call(prefix, guarded(gate())) : input;
-    return execution.amending(forModel, () => target(approved, options));
+    const approval = this.inline(input, { cost: { estimate: FREE } }, (args) => args);
+    return run(asTool, await execution.call(prefix, gated(approval)));
   }
 
   /** Unlike `runStep`, this stores the arguments, so that approvals and `repeats` can see them. */
@@ -132,11 +237,13 @@ export class ToolStep {
     options: StepOptions,
     run: Handler<unknown>,
   ): CallSpec & { body: Handler } {
-    const { name } = this;
-    const args = new Snapshot(input, `${name}.input`);
+    const { name } = this.definition;
+    const args = new Snapshot(jsonOf(input), `${name}.input`);
     const execute: Handler<unknown> = async (stored, attempt) => {
       const isModified = !isDeepStrictEqual(stored, decode(args.json));
-      return run(isModified ? await this.parse(stored) : input, attempt);
+      const output = await run(isModified ? await this.parse(stored) : input, attempt);
+      // Only an encoded result may have the reserved field `$typescript`.
+      return new Snapshot(output, "output");
     };
     const body = stepHandler(
       { name, output: "json" },
@@ -145,26 +252,6 @@ export class ToolStep {
     );
     const step = { uses: name, ...stepFields(options), args };
     return { name, target: `tool:${name}`, kind: "inline", args, step, body };
-  }
-
-  /** As in the AI SDK, an exception goes to the model at once, unless the tool has `retry`. */
-  private async run(input: unknown, context: CallContext, attempt: Attempt): Promise<unknown> {
-    const options = withSignal(context, attempt);
-    try {
-      return await this.execute(input, options, attempt);
-    } catch (error) {
-      const isRetried = this.options.retry !== undefined || options.abortSignal?.aborted;
-      throw isRetried || isControlError(error) ? error : permanent(error);
-    }
-  }
-
-  /** The output of a generator is its last value. */
-  private async execute(input: unknown, context: CallContext, attempt: Attempt): Promise<unknown> {
-    const result = this.tool.execute(input, context);
-    if (!isAsyncIterable(result)) return result;
-    let last: unknown;
-    for await (last of result) attempt.signal.throwIfAborted();
-    return last;
   }
 
   /** Validates arguments that an approver or operator changed. */
@@ -184,27 +271,35 @@ export class ToolStep {
   }
 }
 
-/** The AI SDK sends an error's message to the model, to which a step ID means nothing. */
-function readForModel(entry: JournalEntry, read: (entry: JournalEntry) => unknown): unknown {
-  try {
-    return read(entry);
-  } catch (error) {
-    if (error instanceof CallError) error.message = messageForModel(error, entry);
-    throw error;
-  }
+function withGate(spec: CallSpec, { approval, check }: Gate): CallSpec {
+  return { ...spec, step: { ...spec.step, approval }, needsApproval: check };
 }
 
-function messageForModel(error: CallError, { status, message, note }: JournalEntry): string {
-  if (error instanceof Rejected) {
-    return `An approver rejected this call, so it did not run.${note ? ` Note: ${note}` : ""}`;
-  }
-  if (error instanceof Expired) return "This call was not approved in time, so it did not run.";
-  if (error instanceof Skipped) return "An operator skipped this call.";
-  if (error instanceof StepFailed && message) return message;
-  // A child task's ID differs in a fork, and would change the conversation.
-  return message?.replace(/^task \S+, 1 of 1, /, "The task ") ?? `This call was ${status}.`;
+function delegated(spec: CallSpec, { abortSignal: signal }: CallContext): CallSpec {
+  const read: CallSpec["read"] = (entry) => {
+    try {
+      return (spec.read ?? outputOf)(entry);
+    } catch (error) {
+      throw forModel(error, entry);
+    }
+  };
+  return { ...spec, read, signal };
 }
 
-function isAsyncIterable(value: unknown): value is AsyncIterable<unknown> {
-  return typeof (value as AsyncIterable<unknown> | null)?.[Symbol.asyncIterator] === "function";
+/** Whether the history ends with the answer to an approval request for this call. */
+function isResumed({ toolCallId, messages = [] }: CallContext): boolean {
+  const last = messages.at(-1);
+  if (last?.role !== "tool") return false;
+  const answered = last.content.flatMap((it) => ("approvalId" in it ? it.approvalId : []));
+  const { content = "" } = messages.findLast((it) => it.role === "assistant") ?? {};
+  return (typeof content === "string" ? [] : content).some(
+    (it) =>
+      it.type === "tool-approval-request" &&
+      it.toolCallId === toolCallId &&
+      answered.includes(it.approvalId),
+  );
+}
+
+async function* each(values: Promise<unknown[]>): AsyncIterable<unknown> {
+  yield* await values;
 }

@@ -1,68 +1,103 @@
 // Wraps a set of tools, and checks their options.
 
-import type { InferToolInput, InferToolOutput, Tool, ToolSet } from "ai";
+import type { InferToolOutput, Tool, ToolSet } from "ai";
+import { activeTask, misuse } from "../functions/context.js";
 import type { Result, StepOptions } from "../functions/definitions.js";
 import { BUILT_IN } from "../functions/operations.js";
 import { checkOptions } from "../plan.js";
 import { checkName } from "../worker/attempt.js";
 import { delegateOf } from "./delegate.js";
-import { type ExecutableTool, ToolStep } from "./tool-step.js";
+import { HANDLING, noteTool } from "./guard.js";
+import type { ExecutableTool } from "./provider-types.js";
+import type { Class } from "./state/classes.js";
+import { ToolStep } from "./tool-step.js";
 
 /** The options of a tool's steps. For `queue`, `concurrency` or `rate`, `delegate` to a step. */
 export interface ToolOptions<Output = never>
   extends Omit<StepOptions<Output>, "queue" | "concurrency" | "rate"> {
   /** The name of the steps, also in `lease.tools`. The default is the tool's name. */
   name?: string;
+  /**
+   * With `false`, the tool is not a step but part of the task's code: every replay runs it, and it
+   * can call steps and wrapped agents.
+   */
+  durable?: boolean;
 }
 
 export interface ToolSetOptions<Tools extends ToolSet> {
   /** Options by tool name. */
   tools?: { [Name in keyof Tools]?: ToolOptions<Result<OutputOf<Tools[Name]>>> };
   /** A tool's own options replace these. Tools that `delegate` only take `approval`. */
-  toolDefaults?: Omit<ToolOptions, "name" | "undo">;
+  toolDefaults?: Omit<ToolOptions, "name" | "undo" | "durable">;
+  /** Classes of results, errors and context data that the code of a tool does not lead to. */
+  classes?: readonly Class[];
 }
 
-/** Tools whose outputs have passed through JSON. */
-export type DurableTools<Tools extends ToolSet> = {
-  [Name in keyof Tools]: DurableTool<Tools[Name]>;
-};
+/** Wrapped tools have the same types as the originals. */
+export type DurableTools<Tools extends ToolSet> = Tools;
 
-type DurableTool<T> = [OutputOf<T>] extends [Result<OutputOf<T>>]
-  ? T
-  : Tool<InputOf<T>, Result<OutputOf<T>>>;
-
-type InputOf<T> = T extends Tool ? InferToolInput<T> : unknown;
 type OutputOf<T> = T extends Tool ? InferToolOutput<T> : unknown;
 
 export function wrapTools<Tools extends ToolSet>(
   tools: Tools,
-  { tools: declared = {}, toolDefaults = {} }: ToolSetOptions<Tools>,
+  { tools: declared = {}, toolDefaults = {}, classes = [] }: ToolSetOptions<Tools>,
   modelStep: string,
 ): DurableTools<Tools> {
   if (typeof tools !== "object" || tools === null || Array.isArray(tools) || isPromise(tools)) {
     throw new TypeError("tools: expected an object of tools by name");
+  }
+  if (!Array.isArray(classes) || classes.some((it) => typeof it !== "function")) {
+    throw new TypeError("classes: expected an array of classes");
   }
   const options = new Map<string, ToolOptions | undefined>(Object.entries(declared));
   const executable = Object.keys(tools).filter((key) => typeof tools[key]?.execute === "function");
   checkOptions(declared, executable);
   const owners = new Map([[modelStep, "the model"]]);
   const entries = Object.entries(tools).map(([key, given]) => {
+    noteTool(key);
     if (!executable.includes(key)) return [key, given];
     const tool = given as ExecutableTool;
     const { approval } = toolDefaults;
     const defaults = delegateOf(tool.execute) ? approval && { approval } : toolDefaults;
     try {
-      const { name = stepName(key, modelStep), ...rest } = { ...defaults, ...options.get(key) };
+      const { durable = true, ...own } = options.get(key) ?? {};
+      if (durable === false) return [key, withCaller(key, tool, asTaskCode(tool, own))];
+      const { name = stepName(key, modelStep), ...rest } = { ...defaults, ...own };
       checkName("step", name);
       const owner = BUILT_IN.has(name) ? "a built-in step" : owners.get(name);
       if (owner) throw new TypeError(`the step name "${name}" belongs to ${owner}; set \`name\``);
       owners.set(name, `the tool ${key}`);
-      return [key, new ToolStep(name, tool, rest).wrapped()];
+      const step = new ToolStep(key, tool, { name, ...rest }, classes);
+      return [key, withCaller(key, tool, step.wrapped())];
     } catch (error) {
       throw new TypeError(`tools.${key}: ${(error as Error).message}`);
     }
   });
   return Object.fromEntries(entries);
+}
+
+function asTaskCode(tool: ExecutableTool, options: object): object {
+  const [option = tool.needsApproval && "needsApproval"] = Object.keys(options);
+  if (option) throw new TypeError(`\`${option}\` needs a step, so remove \`durable: false\``);
+  return { ...tool, [HANDLING]: "task code" };
+}
+
+/** Copies the hidden property that lets a tool call other tools. */
+function withCaller(key: string, original: ExecutableTool, wrapped: object): object {
+  const caller = original.experimental_toolCaller;
+  if (!caller) return wrapped;
+  const bind = (tools: object) => {
+    const task = activeTask();
+    if (!task) return caller.bind?.(tools);
+    const error = misuse(
+      `the tool ${key} calls other tools from generated code, which a task cannot replay; remove ` +
+        "`experimental_toolCallers`, or run the agent with unwrapped tools in runStep()",
+    );
+    task.execution.fail(error);
+    throw error;
+  };
+  const value = caller.type === "local" ? { ...caller, bind } : caller;
+  return Object.defineProperty(wrapped, "experimental_toolCaller", { value });
 }
 
 /** A name that a step cannot have gets the prefix `tool.`. */

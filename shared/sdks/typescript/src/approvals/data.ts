@@ -31,6 +31,8 @@ export interface Data {
 export interface DataOptions {
   /** Whether the value outlives the task. Its strings may be credentials, and its instances clients. */
   isShared?: boolean;
+  /** Recognises further objects that are not data. */
+  isLive?: ((value: object) => boolean) | undefined;
 }
 
 /** Abandons the conversion of an instance that is not plain data, or of a value that is too large. */
@@ -41,14 +43,16 @@ export class Converter {
   private secrets: string[] | undefined;
   private data: Data = uncovered();
   private isShared = false;
+  private isLive: DataOptions["isLive"];
   private budget = 0;
   private readonly parents: object[] = [];
   /** The number of class instances among `parents`. */
   private instances = 0;
 
-  convert(name: string, value: unknown, { isShared = false }: DataOptions = {}): Data {
+  convert(name: string, value: unknown, { isShared = false, isLive }: DataOptions = {}): Data {
     this.data = uncovered();
     this.isShared = isShared;
+    this.isLive = isLive;
     this.budget = VALUES_MAX;
     try {
       return { ...this.data, shown: this.field(name, value) };
@@ -71,6 +75,7 @@ export class Converter {
     if (typeof value !== "object") return String(value);
     if (this.parents.includes(value)) return "(circular)";
     if (isOpaque(value) || this.parents.length >= DEPTH_MAX) return this.opaque();
+    if (this.isLive?.(value)) return this.opaque();
     this.parents.push(value);
     try {
       return this.object(value, hides);

@@ -28,6 +28,8 @@ interface Found {
   isShared: boolean;
   /** Whether replay may fail to restore it once the code has changed it. */
   isLasting: boolean;
+  /** Set if it is a part of a tool's state. */
+  state?: State | undefined;
   /** The object of which it is a property. */
   holder?: Found | undefined;
 }
@@ -37,12 +39,22 @@ export interface Read extends Data {
   isChanged: boolean;
 }
 
+/** A tool's context and captured objects. Replay restores them, even if the tool changes them. */
+export interface State {
+  context: unknown;
+  /** Their paths start at the context. */
+  contextUses: Use[];
+  has(value: unknown): boolean;
+  isLive(value: object): boolean;
+}
+
 export interface Subject {
   closure: Closure;
   /** The value of `this`. */
   instance?: unknown;
   /** The function of the task that makes the call. */
   task?: Closure | undefined;
+  state?: State;
 }
 
 /** Of a task's function: its file, and the scopes around it by the names of their variables. */
@@ -62,8 +74,16 @@ export class Reads {
   /** The files of the task and the closure. */
   private readonly scripts = new Set<string | undefined>();
   private readonly outerScopes: Set<string> | undefined;
+  private readonly state: State | undefined;
+  /** The values of the variables around the task's function, which a context may contain. */
+  private readonly outerValues: Set<unknown>;
 
-  constructor({ closure, instance, task }: Subject) {
+  constructor({ closure, instance, task, state }: Subject) {
+    this.state = state;
+    const scopes = (state && task && this.inspect(task)?.scopes) || [];
+    this.outerValues = new Set(
+      scopes.flatMap((it) => (it.description === "Global" ? [] : Object.values(it.object))),
+    );
     const outer = task && surroundingsOf(task);
     const own = this.inspect(closure);
     this.outerScopes = outer?.scopes;
@@ -78,7 +98,28 @@ export class Reads {
       for (const found of [this.values, this.sources, this.converted]) found.clear();
       this.followed = [];
       this.enter(root, root.name);
+      if (state) this.followContext(state);
     }
+  }
+
+  private followContext(state: State): void {
+    const root = {
+      name: "context",
+      value: state.context,
+      isShared: false,
+      isLasting: false,
+      state,
+    };
+    for (const use of state.contextUses) {
+      if (use.changes) this.changed.add(nameOf(root, use.changes));
+      if (use.isRead) this.follow(root, use, undefined);
+    }
+  }
+
+  /** Marks a part of a tool's state that other tasks use too. */
+  private located(found: Found): Found {
+    const isOuter = found.state && isObject(found.value) && this.outerValues.has(found.value);
+    return isOuter ? { ...found, isShared: true, isLasting: true } : found;
   }
 
   private inspect(value: object): Internals | undefined {
@@ -148,8 +189,10 @@ export class Reads {
     const isModule = scope === own.at(-1) && scope.description === "Closure";
     const isOuter = isModule || this.outerScopes?.has(signatureOf(scope));
     const isShared = user.isShared || isOuter || !LOCAL_SCOPE.test(scope.description);
-    const isLasting = isShared || isForeign || user.isLasting;
-    return { name, value: scope.object[name], isShared, isLasting };
+    const value = scope.object[name];
+    const state = !isShared && this.state?.has(value) ? this.state : undefined;
+    const isLasting = !state && (isShared || isForeign || user.isLasting || Boolean(user.state));
+    return { name, value, isShared, isLasting, state };
   }
 
   private indexOf({ index }: Use, scopes: Scope[]): unknown {
@@ -160,11 +203,12 @@ export class Reads {
   /** Narrows a variable to the property that the code uses. */
   private follow(root: Found, { path, isCollecting }: Use, item: unknown): undefined {
     const label = nameOf(root, path);
-    let found = root;
+    let found = this.located(root);
     for (const [index, key] of path.slice(1).entries()) {
       const { name, value } = found;
       const isLast = index === path.length - 2;
       if (isObject(value) && types.isProxy(value)) return this.exclude(label);
+      if (isObject(value) && found.state?.isLive(value)) return this.exclude(label);
       if (isCollecting && isLast && isObject(value) && isContainer(value)) return;
       const isState = found.isLasting && this.changed.has(name) && !(isCollecting && isLast);
       if (isState || isSecret(lastKey(name), value)) return this.exclude(label);
@@ -177,7 +221,7 @@ export class Reads {
       const isBuiltIn = typeof code === "function" && !Object.hasOwn(value, key) && isNative(code);
       if (isBuiltIn) return this.read(found, label);
       if (property.get) return this.enter({ ...next, value: property.get }, label);
-      found = next;
+      found = this.located(next);
     }
     // Each call of a loop would otherwise read the whole list.
     const { name, value } = found;
@@ -217,7 +261,8 @@ export class Reads {
     if (value === undefined || (this.converted.has(name) && this.converted.get(name) === value))
       return;
     this.converted.set(name, value);
-    const data = this.converter.convert(lastKey(name), value, { isShared });
+    const isLive = found.state?.isLive;
+    const data = this.converter.convert(lastKey(name), value, { isShared, isLive });
     if (data.shown === NOT_COVERED) return this.exclude(label);
     this.add(name, { ...data, isChanged });
     for (const type of data.classes) {
@@ -253,7 +298,7 @@ export function contentOf({ shown, hidden }: Data): string {
   return JSON.stringify([shown, hidden]);
 }
 
-function surroundingsOf(task: Closure) {
+export function surroundingsOf(task: Closure) {
   let found = surroundings.get(task);
   if (!found) {
     const { script, scopes = [] } = internalsOf(task) ?? {};
@@ -265,7 +310,7 @@ function surroundingsOf(task: Closure) {
 }
 
 /** The inspector returns copies of scopes, so they have no identity. */
-function signatureOf({ object }: Scope): string {
+export function signatureOf({ object }: Scope): string {
   return Object.keys(object).join();
 }
 

@@ -15,9 +15,9 @@ const SYMBOL =
 const TEMPLATE = /[`}](?:[^`\\$]|\\[\s\S]|\$(?!\{))*(?:`|\$\{)/y;
 const REGEX = /\/(?:[^/\\[\n]|\\.|\[(?:[^\]\\\n]|\\.)*\])+\/\w*/y;
 /** After such a token, a slash divides. */
-const OPERAND =
+export const OPERAND =
   /^(?!(?:return|typeof|case|else|in|of|void|await)$).*(?:[\p{ID_Continue}$)\]"'`]|\+\+|--)$/su;
-const UPDATE = /^(?:\+\+|--|(?:\*\*|<<|>>>?|&&|\|\||\?\?|[-+*/%&|^])=)$/;
+export const UPDATE = /^(?:\+\+|--|(?:\*\*|<<|>>>?|&&|\|\||\?\?|[-+*/%&|^])=)$/;
 const BEFORE_STATEMENT = [";", "{", "}", ")", "else"];
 const DECLARING = ["=>", "function", "catch", "const", "let", "var", "class"];
 const COLLECTING = ["push", "unshift", "add", "set"];
@@ -194,13 +194,13 @@ export function textOf(tokens: string[]): string {
   );
 }
 
-function namesOf(tokens: string[]): string[] {
+export function namesOf(tokens: string[]): string[] {
   const { target } = elementOf(tokens);
   return target.length > 1 ? elementsOf(target).flatMap((it) => namesOf(it.target)) : target;
 }
 
 /** Splits a list at its commas. */
-function split(tokens: string[]): string[][] {
+export function split(tokens: string[]): string[][] {
   const parts: string[][] = [];
   for (let start = 0, at = 0; start < tokens.length; at = groupEnd(tokens, at)) {
     if (at < tokens.length && tokens[at] !== ",") continue;
@@ -211,7 +211,7 @@ function split(tokens: string[]): string[][] {
 }
 
 /** Returns the index after a token, or after the bracket that closes it. */
-function groupEnd(tokens: string[], start: number): number {
+export function groupEnd(tokens: string[], start: number): number {
   let [at, depth] = [start, 0];
   do {
     const token = tokens[at++] ?? "";
@@ -220,6 +220,6 @@ function groupEnd(tokens: string[], start: number): number {
   return at;
 }
 
-function isDot(token: string | undefined): boolean {
+export function isDot(token: string | undefined): boolean {
   return token === "." || token === "?.";
 }

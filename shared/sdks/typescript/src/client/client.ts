@@ -2,12 +2,15 @@
 
 import { randomUUID } from "node:crypto";
 import { Snapshot } from "../codec.js";
-import { ApiError } from "../errors.js";
+import { Conversation, type RemoteConversation } from "../conversations/conversation.js";
+import type { Connection } from "../conversations/mailbox.js";
+import { ApiError, Permanent } from "../errors.js";
 import type { ScheduleDefinition, TriggerDefinition } from "../flow.js";
 import {
   functionPlan,
   hasTaskOptions,
   type Result,
+  type StartOrSignalOptions,
   type TaskDefinition,
   type TaskStartOptions,
 } from "../functions/definitions.js";
@@ -30,7 +33,8 @@ import { type Call, Http, LONG_POLL_MS } from "../transport/http.js";
 import { PATIENCE_MS } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
 import { encodePlain } from "../values/pack.js";
-import { type Held, type SignalOptions, StartingTask, TaskHandle } from "./handle.js";
+import { type Held, StartingTask, TaskHandle } from "./handle.js";
+import { type Key, keyOf, refuseInTask, type SendSignalOptions, signalFields } from "./messages.js";
 import { sum } from "./reports.js";
 import { Results } from "./results.js";
 import { readStream, type StreamEvent, type StreamOptions } from "./stream.js";
@@ -52,6 +56,7 @@ export interface LogOptions {
 
 type FunctionResult<T> = T extends TaskDefinition<never, infer Output> ? Result<Output> : T;
 
+type KeptSignal = SendSignalOptions & { key: Key } & ({ keep: unknown } | { start: unknown });
 type Filter = Record<string, string | number>;
 type Approvals = Schemas["StandingApprovalList"];
 
@@ -61,12 +66,19 @@ export class Client {
   private readonly patienceMs: number;
   private readonly submissions: Submissions;
   private readonly results: Results;
+  private readonly sending: Connection["sending"] = new Map();
 
   constructor(options: ClientOptions = {}) {
     this.http = new Http(options);
     this.patienceMs = options.patienceMs ?? PATIENCE_MS;
     this.submissions = new Submissions(this.http, this.patienceMs);
     this.results = new Results(this.http, this.patienceMs);
+  }
+
+  /** @internal */
+  get connection(): Connection {
+    const { http, patienceMs, results, sending } = this;
+    return { client: this, http, patienceMs, results, sending };
   }
 
   /** Connects to the `standfast dev` server of a data directory. Throws if it is not running. */
@@ -110,6 +122,48 @@ export class Client {
     return this.starting(() =>
       this.submissions.submit(functionPlan(task, input, options), options.key),
     );
+  }
+
+  /** Signals the open task that has `key`, after starting the function if there is none. */
+  startOrSignal<T = unknown>(
+    task: string | (T & TaskDefinition),
+    key: Key,
+    name: string,
+    payload?: unknown,
+    options: StartOrSignalOptions<[T] extends [TaskDefinition<infer Input>] ? Input : object> = {},
+  ): StartingTask<FunctionResult<T>> {
+    return this.starting(async () => {
+      refuseInTask("startOrSignal");
+      const { input, id, keep, to, ...rest } = options;
+      const plan = functionPlan(task, input, rest);
+      const start = { ...plan, idempotency_key: String(rest.key ?? "").trim() || undefined };
+      const sent = await this.signal(name, {
+        key: keyOf("key", key),
+        payload,
+        start,
+        id,
+        keep,
+        to,
+      });
+      const [receiver] = sent.tasks;
+      if (!receiver) throw new Permanent("a signal without a task was already sent with this `id`");
+      return { id: receiver, created: Boolean(sent.started && !sent.duplicate) };
+    });
+  }
+
+  /**
+   * Returns a conversation that another process defines. Its initial state is `null`. `T` is
+   * `typeof chat`, or the type of a turn's result.
+   */
+  conversation<T = unknown>(name: string): RemoteConversation<T> {
+    if (typeof name !== "string" || name === "")
+      throw new TypeError("expected a conversation's name");
+    return new Conversation(this.connection, name) as RemoteConversation<T>;
+  }
+
+  /** Yields the caller's conversations, most recently active first. */
+  conversations(): AsyncGenerator<Schemas["ConversationView"]> {
+    return this.items("conversations", ["conversations"]);
   }
 
   /** Starts a task from a plan. Concurrent calls share requests. */
@@ -380,7 +434,7 @@ export class Client {
   }
 
   /**
-   * Creates or replaces a trigger, which starts a task for each matching message of an exchange. All
+   * Creates or replaces a trigger, which starts or signals a task for each matching event. All
    * trigger methods require the admin role.
    */
   applyTrigger(name: string, definition: TriggerDefinition): Promise<Schemas["TriggerView"]> {
@@ -475,21 +529,30 @@ export class Client {
     return this.send({ method: "POST", path: ["sources"], body: { name, version } });
   }
 
+  /** Stores a signal until one task with its key receives it. */
+  signal(name: string, options: KeptSignal): Promise<Schemas["MessageResponse"]>;
   /** Sends a signal to one task, or to all tasks that wait for it. */
+  signal(
+    name: string,
+    options?: SendSignalOptions,
+  ): Promise<Schemas["SignalResponse"] | Schemas["SignalTaskResponse"]>;
   async signal(
     name: string,
-    { task, ...more }: SignalOptions & { task?: string; payload?: unknown } = {},
+    { task, ...more }: SendSignalOptions = {},
   ): Promise<Schemas["SignalResponse"] | Schemas["SignalTaskResponse"]> {
     const path = task ? ["tasks", task, "signals"] : ["signals"];
     const payload =
       more.payload === undefined
         ? undefined
         : encodePlain(more.payload, "payload", name, SIGNAL_ADVICE);
-    return this.send({
-      method: "POST",
-      path,
-      body: { name, ...more, payload, id: more.id ?? `ts-${randomUUID()}` },
-    });
+    const body = signalFields(name, { ...more, payload });
+    return this.send({ method: "POST", path, body, traceparent: activeTraceparent() });
+  }
+
+  /** Yields the caller's kept signals that are waiting (the default) or have expired, newest first. */
+  signals(filter: { status?: "waiting" | "expired" } = {}): AsyncGenerator<Schemas["MessageView"]> {
+    checkOptions(filter, ["status"]);
+    return this.items("messages", ["signals"], filter);
   }
 
   /** Previews a `stop`, and returns the `digest` that confirms it. */
@@ -604,7 +667,7 @@ export class Client {
   }
 
   /** Reports invalid arguments through the handle, like all other errors. */
-  private starting<T>(submit: () => Promise<Schemas["Submitted"]>): StartingTask<T> {
+  private starting<T>(submit: () => Promise<{ id: string; created: boolean }>): StartingTask<T> {
     const started = async () => submit();
     return new StartingTask(started(), this, this.results);
   }
@@ -644,12 +707,12 @@ export class Client {
   }
 
   /** Yields the items of a paged list, which each page has in the field `name`. */
-  private async *items<T>(name: string, path: string[]): AsyncGenerator<T> {
-    let query: Filter | undefined = {};
+  private async *items<T>(name: string, path: string[], filter: Filter = {}): AsyncGenerator<T> {
+    let query: Filter | undefined = filter;
     while (query) {
       const page: Record<string, unknown> = await this.read(path, query);
       yield* page[name] as T[];
-      query = page.next_cursor ? { cursor: page.next_cursor as string } : undefined;
+      query = page.next_cursor ? { ...filter, cursor: page.next_cursor as string } : undefined;
     }
   }
 

@@ -1,4 +1,4 @@
-// Reads a task's stream of server-sent events, and resumes it after an interruption.
+// Reads a stream of server-sent events, and resumes it after an interruption.
 
 import { decode } from "../codec.js";
 import { Unreachable } from "../errors.js";
@@ -41,10 +41,27 @@ export async function* readStream<T>(
   options: StreamOptions,
 ): AsyncGenerator<StreamEvent<T>> {
   checkOptions(options, ["after", "signal"]);
-  let { after, signal } = options;
+  const { after, signal } = options;
   if (after !== undefined && !(Number.isSafeInteger(after) && after >= 0)) {
     throw new TypeError("after: expected the integer `id` of an event");
   }
+  const call: Call = { method: "GET", path: ["tasks", task, "stream"], query: { after } };
+  yield* readEvents<StreamEvent<T>>(
+    http,
+    patienceMs,
+    { call, last: "end", name: `task ${task}` },
+    signal,
+  );
+}
+
+/** Ends after an event of the type `last`. */
+export async function* readEvents<Event extends { id: string | number; type: string }>(
+  http: Http,
+  patienceMs: number,
+  { call, last, name }: { call: Call; last: string; name: string },
+  signal: AbortSignal | undefined,
+): AsyncGenerator<Event> {
+  const query = { ...call.query };
   let retries = 0;
   let deadline: number | undefined;
   const onOpen = () => {
@@ -53,15 +70,14 @@ export async function* readStream<T>(
   };
   for (;;) {
     try {
-      const call = { method: "GET" as const, path: ["tasks", task, "stream"], query: { after } };
-      for await (const data of connect(http, call, onOpen, signal)) {
-        const event = decode(data) as StreamEvent<T>;
-        const isLast = event.type === "end";
-        after = event.id;
+      for await (const data of connect(http, { ...call, query }, onOpen, signal)) {
+        const event = decode(data) as Event;
+        const isLast = event.type === last;
+        query.after = event.id;
         yield event;
         if (isLast) return;
       }
-      throw new Unreachable(`the stream of task ${task} was interrupted`);
+      throw new Unreachable(`the stream of ${name} was interrupted`);
     } catch (error) {
       signal?.throwIfAborted();
       const delay = backoffMs(retries++, error);

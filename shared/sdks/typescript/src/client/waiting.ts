@@ -15,21 +15,23 @@ export interface ResultOptions {
 }
 
 /** One caller's wait for a result. */
-export interface Waiter {
+export interface Waiter<Value = Schemas["TaskResult"]> {
   /** The task's ID, once it is known. */
   task: string | undefined;
+  /** Replaces the task in the message of a timeout. */
+  awaited?: string;
   isDone: boolean;
   /** Called when the wait ends for any reason. */
   cleanUp: (() => void) | undefined;
-  resolve(result: Schemas["TaskResult"]): void;
+  resolve(result: Value): void;
   reject(error: unknown): void;
 }
 
 /** Waits until the waiter passed to `begin` is settled, times out or is aborted. */
-export function waitFor(
+export function waitFor<Value = Schemas["TaskResult"]>(
   options: ResultOptions,
-  begin: (waiter: Waiter) => void,
-): Promise<Schemas["TaskResult"]> {
+  begin: (waiter: Waiter<Value>) => void,
+): Promise<Value> {
   return new Promise((resolve, reject) => {
     checkOptions(options, ["timeoutMs", "signal"]);
     const { timeoutMs = Infinity, signal } = options;
@@ -46,7 +48,7 @@ export function waitFor(
         waiter.cleanUp?.();
         settle(value);
       };
-    const waiter: Waiter = {
+    const waiter: Waiter<Value> = {
       task: undefined,
       isDone: false,
       cleanUp: undefined,
@@ -54,9 +56,10 @@ export function waitFor(
       reject: ending(reject),
     };
     const abort = () => waiter.reject(signal?.reason);
+    const expire = () => waiter.reject(new ResultTimeout(waiter.task, timeoutMs, waiter.awaited));
     const expireIn = (ms: number) => {
       if (ms > TIMER_MS_MAX) timer = setTimeout(expireIn, TIMER_MS_MAX, ms - TIMER_MS_MAX);
-      else timer = setTimeout(() => waiter.reject(new ResultTimeout(waiter.task, timeoutMs)), ms);
+      else timer = setTimeout(expire, ms);
     };
     signal?.addEventListener("abort", abort);
     if (timeoutMs !== Infinity) expireIn(timeoutMs);

@@ -3,6 +3,7 @@
 import { AsyncResource } from "node:async_hooks";
 import type { Binding } from "../approvals/binding.js";
 import { decode, type Snapshot } from "../codec.js";
+import { shareState } from "../conversations/patches.js";
 import { CallCancelled, Expired, Rejected, Skipped, StepFailed } from "../errors.js";
 import type { Handler } from "../handler.js";
 import type { Step } from "../plan.js";
@@ -10,7 +11,7 @@ import { fingerprint } from "./identity.js";
 import type { CallKind, CallMessage, JournalEntry } from "./protocol.js";
 import type { Trace } from "./recorded.js";
 import type { Result } from "./result.js";
-import { difference, SHARED_BYTES_MIN } from "./sharing.js";
+import { difference, SHARED_BYTES_MIN, sizeOf } from "./sharing.js";
 
 const ERRORS = {
   failed: StepFailed,
@@ -19,6 +20,12 @@ const ERRORS = {
   skipped: Skipped,
   cancelled: CallCancelled,
 };
+
+/** The objects in its function's memory that an inline call uses. */
+export interface Footprint {
+  readonly mayWrite: boolean;
+  readonly objects: ReadonlySet<object>;
+}
 
 export interface CallSpec {
   /** The name in the call's ID. */
@@ -29,7 +36,7 @@ export interface CallSpec {
   step: Partial<Step>;
   kind?: CallKind;
   /** Further fields of its message. */
-  fields?: Pick<CallMessage, "next_action" | "unread">;
+  fields?: Pick<CallMessage, "next_action" | "unread" | "kind">;
   /** Whether the call runs the handler `target` with `args`. */
   isHandler?: true;
   /** The closure of an inline call. */
@@ -38,6 +45,10 @@ export interface CallSpec {
   closure?: (...args: never) => unknown;
   /** Set if an approval may have to cover what the closure captures. */
   binding?: Binding | undefined;
+  /** A call that may change an object never runs beside another call that uses it. */
+  footprint?: Footprint;
+  /** Called when an attempt in this process has ended, even if its code is still running. */
+  onAttemptEnded?: () => void;
   /** Whether the handler is defined elsewhere, so that only the server knows all its options. */
   isForeign?: boolean;
   /** Whether only the root function of a task may make this call. */
@@ -62,6 +73,12 @@ export interface Base {
   target: string;
   args: unknown;
   bytes: number;
+}
+
+/** The `state` call of a turn, and the stored state that it has returned. */
+export interface StateBase {
+  id: string;
+  state: unknown;
 }
 
 /** Receives the outcome of a call. */
@@ -92,6 +109,7 @@ export class Call {
     public trace: Trace,
     private readonly seen: number,
     private readonly bases: readonly Base[],
+    private readonly stored?: StateBase,
   ) {
     const { target, isHandler, body } = spec;
     const args = spec.args ? decode(spec.args.json) : null;
@@ -133,7 +151,7 @@ export class Call {
     const message: CallMessage = { step: { id, ...spec.step }, seen, fingerprint, ...spec.fields };
     // The server has what the check decided, and would take this for a newly deployed approval.
     if (spec.needsApproval && this.isRecorded) delete message.step.approval;
-    if (spec.kind) message.kind = spec.kind;
+    if (spec.kind) message.kind ??= spec.kind;
     if (spec.isHandler) message.step.args = spec.args;
     if (spec.binding) message.binds = spec.binding.current();
     if (spec.isInterruptible) message.interruptible = true;
@@ -148,7 +166,23 @@ export class Call {
       message.base = base.id;
       message.shared = shared;
     }
-    return message;
+    if (!this.stored) return message;
+    const { value: args, copies } = shareState(this.stored.state, this.shareable);
+    if (sizeOf(this.shareable) - sizeOf(args) <= best) return message;
+    return {
+      ...message,
+      step: { ...message.step, args },
+      base: this.stored.id,
+      shared: {},
+      copies,
+    };
+  }
+
+  conflictsWith({ spec: { footprint: other } }: Call): boolean {
+    const own = this.spec.footprint;
+    if (!own || !other || !(own.mayWrite || other.mayWrite)) return false;
+    for (const object of own.objects) if (other.objects.has(object)) return true;
+    return false;
   }
 
   /** Stops listening to the call's `signal`. */

@@ -1,7 +1,7 @@
 // The calls of one execution, from the code that makes them to their entries.
 
 import type { Activity } from "./activity.js";
-import { type Base, Call, type CallSpec, type Receiver } from "./call.js";
+import { type Base, Call, type CallSpec, type Receiver, type StateBase } from "./call.js";
 import { digestCaptures, shortDigest } from "./captures.js";
 import { ChangedCalls } from "./changes.js";
 import type { CallIds } from "./identity.js";
@@ -18,6 +18,7 @@ export interface CallsHost {
   readonly runtime: number;
   /** The number of entries delivered so far. */
   readonly position: number;
+  readonly conversation: { readonly base: StateBase | undefined } | undefined;
   /** A call has its ID, and is not settled or cancelled. Returns false to hold it back. */
   onNumbered(call: Call): boolean;
 }
@@ -85,7 +86,8 @@ export class Calls {
   add(name: string, spec: CallSpec, receiver: Receiver): Call {
     const { position } = this.host;
     const stem = this.ids.stem(name);
-    const call = new Call(name, stem, spec, receiver, this.trace(), position, this.bases);
+    const stored = this.sharesArguments ? this.host.conversation?.base : undefined;
+    const call = new Call(name, stem, spec, receiver, this.trace(), position, this.bases, stored);
     const next = this.ids.peek(stem);
     if (spec.closure && this.host.runtime > 1) this.traceClosure(call, next);
     if (call.mayNeedApproval) this.approvals.add(call);

@@ -69,6 +69,11 @@ export async function continueAsNew(
   options: Omit<ChildOptions, "singleton"> = {},
 ): Promise<never> {
   const { execution, prefix } = requireTask("continueAsNew");
+  if (execution.conversation) {
+    throw new Permanent(
+      "continueAsNew() is not available in a conversation; each turn is a new task",
+    );
+  }
   // The server supplies the options that are omitted, so those of the definition must not be sent.
   const successor = { name: execution.definition.name, options: {} };
   const call = spec(execution, successor, input, options, "continuation");

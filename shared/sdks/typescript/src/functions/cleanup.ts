@@ -16,6 +16,8 @@ export class Cleanup {
   hasBegun = false;
   /** How the code ended. Other branches may still be cleaning up. */
   ending: Ending | undefined;
+  /** Runs once all branches have unwound. */
+  lastAction: (() => Promise<void>) | undefined;
 
   /** The number of calls that stand for a timer that was cut short, and are not reported. */
   private excused = 0;

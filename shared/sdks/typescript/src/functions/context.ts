@@ -2,7 +2,7 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import { shared } from "../copies.js";
-import { Permanent } from "../errors.js";
+import { CallFailed, Permanent } from "../errors.js";
 import type { Handler } from "../handler.js";
 import type { Attempt } from "../worker/attempt.js";
 import type { Execution } from "./execution.js";
@@ -20,6 +20,9 @@ const contexts = shared(
 
 /** The functions that the workers of this process are running or have cached. */
 export const executions = shared("executions", () => new Set<Execution>());
+
+/** The last `misuse` in each attempt, which its code may have caught. */
+export const misuses = shared("misuses", () => new WeakMap<Attempt, Permanent>());
 
 export function runInTask<T>(scope: TaskScope, run: () => T): T {
   return contexts.run(scope, run);
@@ -53,11 +56,24 @@ export function activeTask(): TaskScope | undefined {
   return context && "execution" in context ? context : undefined;
 }
 
+/** Returns an error that is advice for the developer, which an agent must not pass to its model. */
+export function misuse(message: string): Permanent {
+  const error = Object.assign(new Permanent(message), { $misuse: true });
+  const attempt = activeAttempt();
+  if (attempt) misuses.set(attempt, error);
+  return error;
+}
+
+/** Also recognises the failure of a step or child task that has thrown such an error. */
+export function isMisuse(error: unknown): boolean {
+  return Object(error instanceof CallFailed ? error.data : error).$misuse === true;
+}
+
 /** Like `activeTask`, but throws in a step, where the call would silently lose its guarantees. */
 export function callingTask(callee: string): TaskScope | undefined {
   const context = contexts.getStore();
   if (!context || "execution" in context) return context;
-  throw new Permanent(
+  throw misuse(
     `${callee}() was called inside step ${context.attempt.step}, but steps cannot make durable ` +
       "calls; call it from the task, or move shared code into a plain function",
   );

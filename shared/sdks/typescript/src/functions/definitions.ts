@@ -2,7 +2,9 @@
 
 import { defaultsOf, noteAnnounced } from "../approvals/defaults.js";
 import type { StartingTask } from "../client/handle.js";
+import type { KeptSignalOptions, Key } from "../client/messages.js";
 import { type Decoded, type Exact, Snapshot } from "../codec.js";
+import type { ConversationSettings } from "../conversations/definition.js";
 import { EncodingError, Permanent } from "../errors.js";
 import { type RootFlow, type ScheduleOptions, STEP_FLOW, type StepFlow } from "../flow.js";
 import type { Handler, HandlerDefinition } from "../handler.js";
@@ -20,7 +22,7 @@ import {
   type StartOptions,
   type StepFieldOptions,
 } from "../plan.js";
-import { parametersOf } from "../values/json-schema.js";
+import { messageParameters, parametersOf } from "../values/json-schema.js";
 import { packInput } from "../values/pack.js";
 import {
   checkSchema,
@@ -64,6 +66,10 @@ export type ChildOptions = Omit<TaskOptions, Exclude<keyof RootFlow, "singleton"
 
 /** Each option replaces the one in the task's definition, except that leases are merged. */
 export type TaskStartOptions = TaskOptions & Pick<StartOptions, "key" | "waitForHandlers">;
+
+/** The options of the signal, and those of the task if it has to be started. */
+export type StartOrSignalOptions<Input = object> = KeptSignalOptions &
+  Omit<TaskStartOptions, "singleton"> & { input?: Input };
 
 /** The options of a step. Without `queue`, it runs in the process of its task when possible. */
 export interface StepOptions<Output = never> extends StepFieldOptions {
@@ -142,6 +148,8 @@ export interface TaskDefinition<Input = never, Output = unknown> {
   readonly options: TaskOptions;
   readonly schedule?: ScheduleOptions | undefined;
   readonly isPinned?: boolean;
+  /** Set if it runs the turns of a conversation. */
+  readonly conversation?: ConversationSettings;
   readonly contract?: Contract;
   readonly body: TaskBody<Input, Output>;
   /** The steps and tasks of its app, by name. */
@@ -181,9 +189,27 @@ export interface TaskFunction<Input, Output> extends TaskDefinition<Input, Outpu
   (...args: Arguments<Input, ChildOptions & Cancellable>): Promise<Result<Output>>;
   /** Starts the task. Inside another task the start is recorded, and the new task is detached. */
   start(...args: Arguments<Input, TaskStartOptions>): StartingTask<Result<Output>>;
+  /**
+   * Signals the open task that has `key`, after starting one with `input` if there is none. The task
+   * receives the payload from `waitForSignal(name)`.
+   */
+  startOrSignal(
+    key: Key,
+    name: string,
+    ...rest: undefined extends Input
+      ? [payload?: unknown, options?: StartOrSignalOptions<Input>]
+      : [payload: unknown, options: StartOrSignalOptions<Input> & { input: Input }]
+  ): StartingTask<Result<Output>>;
 }
 
-const TASK_OPTIONS = ["queue", "retry", "timeout", "approval", ...STEP_FLOW, ...PLAN_OPTIONS];
+export const TASK_OPTIONS = [
+  "queue",
+  "retry",
+  "timeout",
+  "approval",
+  ...STEP_FLOW,
+  ...PLAN_OPTIONS,
+];
 const CALL_OPTIONS = [...STEP_OPTIONS, "throwOnFailure", "interruptible"];
 const SCHEDULE_OPTIONS = ["cron", "every", "timezone", "overlap", "catch_up", "jitter", "input"];
 
@@ -220,7 +246,11 @@ export function taskFields(options: TaskOptions): Record<string, unknown> {
 }
 
 /** Returns the options of a task that its worker announces. */
-export function taskDefaults({ options, contract }: TaskDefinition): object {
+export function taskDefaults({ options, contract, conversation }: TaskDefinition): object {
+  if (conversation) {
+    const { fields, message } = conversation;
+    return { ...taskFields(options), ...fields, parameters: message && messageParameters(message) };
+  }
   const parameters = contract?.input && parametersOf(contract.input);
   return { ...taskFields(options), parameters, ...defaultArguments(contract) };
 }

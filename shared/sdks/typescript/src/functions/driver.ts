@@ -225,8 +225,8 @@ export class Driver implements Runner {
     if (this.isBehind || this.completions.size > 0) return this.sync({});
     if (calls.unmatched.size > 0) return this.matchOpenCalls();
     stalledReplays.delete(this);
-    const changed = cleanup ? [] : calls.changes.unreported.splice(0, BATCH_MAX);
-    if (changed.length > 0) return this.sync({ changed });
+    const report = cleanup ? undefined : calls.changes.nextReport();
+    if (report) return this.sync(report);
     const cancelling = this.cancel();
     if (cancelling) return cancelling;
     if (host.isDraining && calls.unsent.size + calls.inline.size > 0) {
@@ -277,7 +277,10 @@ export class Driver implements Runner {
     }
     const patienceMs = activity.isBusy || this.isContended ? REPLAY_MS_MAX : BUSY_MS_MAX;
     if (cleanup.isFinished ? this.mayResume : waitedMs < patienceMs) return false;
-    execution.ending = cleanup.outcome();
+    const { lastAction } = cleanup;
+    cleanup.lastAction = undefined;
+    if (lastAction) execution.turn(() => void lastAction().catch((error) => execution.fail(error)));
+    else execution.ending = cleanup.outcome();
     return true;
   }
 
@@ -445,7 +448,7 @@ export class Driver implements Runner {
     const local = calls.filter((call) => this.handlerOf(call) && !cancelled.has(call));
     // A closure's variables may have changed while it waited for its approval, so it is sent again.
     const room = BATCH_MAX - timers.outbox.length - calls.length;
-    const start = [...waiting.slice(0, room), ...local].slice(0, LOCAL_MAX - running.size);
+    const start = this.startable([...waiting.slice(0, room), ...local]);
     const sent = [...start.filter((it) => it.spec.binding && inline.has(it)), ...calls];
     if (calls.length + start.length === 0) return undefined;
     for (const call of calls) {
@@ -456,6 +459,17 @@ export class Driver implements Runner {
     const messages = [...timers.outbox.splice(0), ...sent.map((it) => it.message(runtime))];
     this.progress.at = performance.now();
     return this.sync({ calls: messages, start: start.map(({ id }) => id) });
+  }
+
+  /** Selects the calls that can run beside each other and the running ones. */
+  private startable(candidates: Call[]): Call[] {
+    const { running, execution } = this;
+    const active = [...running].flatMap((id) => execution.pending.get(id) ?? []);
+    return take(candidates, LOCAL_MAX - running.size, (call) => {
+      const isFree = !active.some((other) => call.conflictsWith(other));
+      if (isFree) active.push(call);
+      return isFree;
+    });
   }
 
   /** Open calls go first, so that a mismatch is found before anything new runs. */
@@ -498,7 +512,25 @@ export class Driver implements Runner {
       this.openAtClose = size;
       return this.sync({ close: true });
     }
-    return unsent.size + inline.size > 0 ? this.suspend() : this.leave(ending);
+    if (unsent.size + inline.size > 0) return this.suspend();
+    execution.conversation?.checkSaved();
+    return execution.returnsSignals ? this.returnSignals(ending) : this.leave(ending);
+  }
+
+  /** Ends the remaining waits, so that they take no more signals, and returns the unread ones. */
+  private async returnSignals(ending: Ending): Promise<void> {
+    const { execution } = this;
+    const isWaiting = execution.calls.all.some(({ spec }) => spec.step.uses === "signal");
+    if (isWaiting) await this.sync({ close: true });
+    while (this.isBehind && !this.exit) await this.sync({});
+    const { unread } = execution;
+    while (unread.length > 0 && !this.exit) {
+      await this.sync({ unread: unread.splice(0, BATCH_MAX) }).catch((error) => {
+        // An older server has no mailboxes.
+        if (!String(error).includes("unknown field `unread`")) throw error;
+      });
+    }
+    this.exit ??= ending;
   }
 
   private hasForgottenCall(): boolean {
@@ -595,9 +627,12 @@ export class Driver implements Runner {
     call.hasStarted = true;
     this.running.add(id);
     this.refusedSuspensions = 0;
+    const checkState = spec.body && this.execution.conversation?.watch(id);
     const run = () => this.host.runCall(claim, this.handlerOf(call));
     const runAsStep = () => runOutsideTask(() => runOutsideScope(run));
     void (call.context?.runInAsyncScope(runAsStep) ?? run()).then(({ position, output } = {}) => {
+      checkState?.();
+      spec.onAttemptEnded?.();
       this.running.delete(id);
       this.offered.delete(call);
       if (typeof position !== "number") spec.binding?.attemptEnded();

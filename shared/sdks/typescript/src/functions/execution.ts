@@ -4,6 +4,7 @@
 // its microtasks have run. Replay repeats the same events in the same order.
 
 import { setImmediate, setTimeout } from "node:timers";
+import type { RunningTurn } from "../conversations/running-turn.js";
 import { AttemptEnded, CallCancelled, Permanent } from "../errors.js";
 import { describe } from "../worker/diagnostics.js";
 import { runInScope, type Scope } from "../worker/process-guard.js";
@@ -53,6 +54,8 @@ export class Execution implements Scope {
   timers: Timers;
   /** Set in a cleanup step. */
   cleanup: Cleanup | undefined;
+  /** Set once the function of a conversation has read its state. */
+  conversation: RunningTurn | undefined;
   /** The number of entries received, and the number delivered. */
   received = 0;
   position = 0;
@@ -66,14 +69,21 @@ export class Execution implements Scope {
   ending: Ending | undefined;
   /** The number of calls, cancellations and timers of the code. */
   actions = 0;
+  /** The number of its calls that ask a model, through any adapter. */
+  modelCalls = 0;
+  /** How often the code has continued. */
+  resumptions = 0;
   /** The unfinished work of `hold`. */
   holds = 0;
   /** The call whose entry started this turn, if nothing of this function awaits it. */
   floatingCall: { id: string; ends: PromiseNode[] } | undefined;
+  /** Each throws if the code has returned without finishing something. */
+  readonly returnChecks: (() => void)[] = [];
 
   private readonly signals = new Signals({
     fetch: (name, spec, receiver) => this.add(name, spec, receiver),
     cancel: (call) => this.cancel(call),
+    hasEnded: () => this.ending !== undefined,
     lookAhead: (call) => {
       const isKnown = call.isRecorded || (call.id !== "" && !this.calls.unsent.has(call));
       return this.signalEntries.get(call.id) ?? (isKnown && this.isCurrent ? undefined : "unknown");
@@ -177,6 +187,16 @@ export class Execution implements Scope {
     return this.signals.blockers;
   }
 
+  /** Whether unread signals go back to their mailboxes, rather than to a successor. */
+  get returnsSignals(): boolean {
+    return this.runtime > 1 && !this.signals.isSealed;
+  }
+
+  /** The waits whose signals the code has not received, including those of undelivered entries. */
+  get unread(): string[] {
+    return [...this.signals.unread, ...this.signalEntries.keys()];
+  }
+
   get isInTurn(): boolean {
     return this.activity.isInTurn;
   }
@@ -265,7 +285,9 @@ export class Execution implements Scope {
     };
     const main = async () => {
       try {
-        this.end({ output: await this.definition.body(input as never, context) });
+        const output = await this.definition.body(input as never, context);
+        for (const check of this.returnChecks) check();
+        this.end({ output });
       } catch (error) {
         this.end({ error });
       }
@@ -357,6 +379,7 @@ export class Execution implements Scope {
     const spec = this.amend?.(given) ?? given;
     const result = this.newResult(spec.read);
     const name = prefix + spec.name;
+    if (spec.target.startsWith("model:")) this.modelCalls++;
     if (this.runtime > 1) observeCallers();
     if (this.runtime > 1 && spec.step.uses === "signal") this.signals.wait(name, spec, result);
     else {
@@ -426,6 +449,12 @@ export class Execution implements Scope {
     const isFloating = this.runtime > 1 && node?.isFloating;
     const isDropped = entry.status === "cancelled" && !call.isCancelled;
     if (isDropped && this.isForgotten(call)) this.fail(notAwaited([call.id]));
+    if (isDropped && this.ending && call.isWait) {
+      // The return itself has cancelled this wait, which must not run its `catch` blocks.
+      this.calls.remove(call);
+      this.dropped.push(call.receiver);
+      return;
+    }
     this.floatingCall = isFloating ? { id: call.id, ends: node.ends } : undefined;
     this.turn(() => this.calls.settle(call, entry), call.id);
   }
@@ -514,6 +543,7 @@ export class Execution implements Scope {
   }
 
   onResumed(): void {
+    this.resumptions++;
     if (this.state === "running") this.runner?.onActivity();
   }
 
@@ -526,7 +556,7 @@ export class Execution implements Scope {
     runOutsideTask(() => setTimeout(release, RESUME_MS).unref());
   }
 
-  private warn(message: string): void {
+  warn(message: string): void {
     console.warn(`standfast: ${this.task}: ${message}`);
     this.log(message);
   }

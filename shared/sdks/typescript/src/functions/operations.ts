@@ -194,7 +194,7 @@ function waitFields({ timeout, by }: WaitOptions): object {
   return { by, expires: timeout === undefined ? undefined : durationOf(timeout) };
 }
 
-function durationOf(duration: Duration): string {
+export function durationOf(duration: Duration): string {
   if (typeof duration === "string" && !duration.includes("{")) return duration;
   if (Number.isFinite(duration)) return `${Math.max(1, Math.ceil(duration as number))}ms`;
   throw new Permanent('invalid duration: expected milliseconds or a string such as "30s"');

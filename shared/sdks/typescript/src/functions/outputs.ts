@@ -1,7 +1,7 @@
 // Stores and reads the results of steps and tasks.
 
 import { Snapshot } from "../codec.js";
-import { encodePlain, packExact } from "../values/pack.js";
+import { encodePlain, packExact, rejectAnnotated } from "../values/pack.js";
 import { validate } from "../values/schema.js";
 import { unpack } from "../values/unpack.js";
 import { outputOf } from "./call.js";
@@ -20,7 +20,7 @@ export function resultOf(entry: JournalEntry): unknown {
 /** Returns a result in the form in which it is stored, or a promise of that. */
 export function checkOutput({ name, output }: Contract, value: unknown): unknown {
   if (output === "exact") return packExact(value, "output");
-  if (output === "json") return new Snapshot(value, "output");
+  if (output === "json") return new Snapshot(value, "output", rejectAnnotated);
   if (output === undefined) {
     encodePlain(value, "output", name, OUTPUT_ADVICE);
     return value;

@@ -15,8 +15,37 @@ export const CLOSE_MAX = 50;
 export const CONTINUED_AS = "$continued_as";
 
 export type CallKind = "step" | "inline" | "value" | "continue";
+/** The values with which a turn reads and changes its conversation. */
+export type TurnKind = "state" | "messages" | "save";
 /** By JSON Pointer, the length of the prefix to take from the base, or `null` for all of it. */
 export type Shared = Record<string, number | null>;
+
+/** The output of a `state` call. */
+export interface TurnOpening {
+  key: string;
+  turn: number;
+  steers: boolean;
+  /** Absent if it is the initial one. */
+  state?: unknown;
+}
+
+/** A value, without the parts that its copies restore from a conversation's state. */
+export interface Patch {
+  value: unknown;
+  copies?: Copy[];
+}
+
+export interface Copy {
+  /** The JSON Pointers of the target, and of the source if it differs. */
+  to: string;
+  from?: string;
+  /** An array or string gets `count` items or bytes from `start`, inserted `at` an index. */
+  at?: number;
+  start?: number;
+  count?: number;
+  /** An object gets all fields that it lacks, except these. */
+  without?: string[];
+}
 
 /** What an approval of a closure covers besides its arguments. */
 export interface Binds {
@@ -29,7 +58,7 @@ export interface CallMessage {
   step: Partial<Step> & { id: string };
   seen: number;
   fingerprint: string;
-  kind?: CallKind;
+  kind?: CallKind | TurnKind;
   interruptible?: true;
   /** Returned with the call's entry. It identifies the branch that made the call. */
   hint?: string;
@@ -40,6 +69,8 @@ export interface CallMessage {
   unread?: string[];
   base?: string;
   shared?: Shared;
+  /** Replaces `shared` if `base` is a `state` call. */
+  copies?: Copy[];
 }
 
 export interface SyncRequest {
@@ -53,12 +84,16 @@ export interface SyncRequest {
   start?: string[];
   cancel?: string[];
   close?: true;
+  /** The waits whose signals the code has returned without. */
+  unread?: string[];
   suspend?: true;
   missing?: string;
   /** With `missing`: the error that the code threw instead. */
   error?: string;
   /** The entries with `may_differ` that the code has received for other arguments. */
   changed?: string[];
+  /** By ID, their new arguments, and those of new calls that follow them. */
+  arguments?: Record<string, unknown>;
   describe?: true;
 }
 

@@ -79,7 +79,7 @@ function mapFields(
   return Object.fromEntries(fields);
 }
 
-function commonPrefix(old: string, value: string): string {
+export function commonPrefix(old: string, value: string): string {
   if (value.startsWith(old)) return old;
   let length = 0;
   while (length < value.length && old[length] === value[length]) length++;

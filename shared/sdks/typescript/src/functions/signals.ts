@@ -17,6 +17,7 @@ export interface SignalHost {
   /** Makes a call for a wait. Returns `undefined` if the code can make no more calls. */
   fetch(name: string, spec: CallSpec, receiver: Receiver): Call | undefined;
   cancel(call: Call): void;
+  hasEnded(): boolean;
   /** Returns the undelivered entry of a call, or "unknown" if the server may have one to report. */
   lookAhead(call: Call): JournalEntry | "unknown" | undefined;
   fail(error: Error): void;
@@ -82,6 +83,8 @@ export class Signals {
   private readonly fetching = new Set<Wait>();
   private readonly loans = new WeakMap<PromiseNode, Loan<Signal>>();
   private readonly warned = new Set<string>();
+  /** The signals that went to a branch after the function had returned. */
+  private readonly late: Signal[] = [];
   private waits = 0;
   private arrivals = 0;
 
@@ -95,7 +98,7 @@ export class Signals {
     ]);
     const byAge = (one: Signal, other: Signal) =>
       (one.entry.signal_at_ms ?? 0) - (other.entry.signal_at_ms ?? 0) || one.number - other.number;
-    return [...new Set(signals)].sort(byAge).map(({ entry }) => entry.step);
+    return [...new Set([...signals, ...this.late])].sort(byAge).map(({ entry }) => entry.step);
   }
 
   wait(name: string, spec: CallSpec, result: Result): void {
@@ -280,6 +283,7 @@ export class Signals {
   private deliver({ signal, wait, effect, helper }: Offer): void {
     const channel = this.channel(wait.key);
     channel.unread.splice(channel.unread.indexOf(signal), 1);
+    if (this.host.hasEnded()) this.late.push(signal);
     if (effect) channel.spent = { signal, changes: new Changes(effect) };
     else if (helper) this.lend(signal, wait, helper);
     else signal.loan?.passTo(wait.result.node);

@@ -11,7 +11,7 @@
 //
 // A library may set a timer in one run and not in another, so no such record has to be matched.
 
-import { AsyncResource } from "node:async_hooks";
+import { AsyncResource, executionAsyncId } from "node:async_hooks";
 import { afterMicrotasks } from "./activity.js";
 import { framesBelow } from "./frames.js";
 import { digest, fingerprint } from "./identity.js";
@@ -132,6 +132,7 @@ export class Timers {
   private hasHeld = false;
   /** The timer that this class is clearing itself. */
   private stopping: Timeout | undefined;
+  private latest: { timeout: Timeout; setIn: number } | undefined;
 
   constructor(
     private readonly host: TimerHost,
@@ -216,7 +217,17 @@ export class Timers {
     }
     const isLibrary = file.includes("node_modules") && !file.includes("timeout-signal");
     this.intercept(timeout, () => this.add({ timeout, run, ms, ticks, isLibrary, promise }));
+    this.latest = promise ? undefined : { timeout, setIn: executionAsyncId() };
     return undefined;
+  }
+
+  /** Clears the timer that the running code has set since its last `await`. Returns its duration. */
+  takeLatest(): number | undefined {
+    if (this.latest?.setIn !== executionAsyncId()) return undefined;
+    const { timeout } = this.latest;
+    const ms = timeout._idleTimeout;
+    timeout.close();
+    return ms > 0 ? ms : undefined;
   }
 
   /** Notes a recorded call, with its entry if it has settled. */

@@ -8,7 +8,7 @@ import { stepDefaults } from "../functions/definitions.js";
 import type { Handler } from "../handler.js";
 import { unpack } from "../values/unpack.js";
 import { Attempt, type Effect } from "../worker/attempt.js";
-import type { Cost } from "../worker/costs.js";
+import type { Cost, Headroom } from "../worker/costs.js";
 import { MemoryBackend, type TestOptions } from "../worker/memory-backend.js";
 import { type Failure, failed, type Outcome, returned, thrown } from "../worker/outcome.js";
 import { blocked, NotSimulated, notDefined } from "./errors.js";
@@ -45,6 +45,11 @@ class StepBackend extends MemoryBackend {
     for (const [meter, amount] of Object.entries(total)) {
       this.reserved[meter] = Math.max(amount, this.reserved[meter] ?? 0);
     }
+  }
+
+  override async headroom(total: Cost): Promise<Headroom> {
+    const { reservation } = this.step;
+    return (reservation && this.lease?.headroom(reservation, total)) ?? super.headroom(total);
   }
 
   override async source(name: string, version: string): Promise<void> {

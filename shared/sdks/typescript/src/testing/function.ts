@@ -22,7 +22,8 @@ import { ReplayMismatch } from "./errors.js";
 import type { StepFields } from "./options.js";
 import type { Simulation } from "./simulation.js";
 import { Attempted, type Settlement, type Step } from "./steps.js";
-import { Value, WAITS } from "./waits.js";
+import { applyPatch } from "./turns.js";
+import { VALUES, WAITS } from "./waits.js";
 
 /** The server's limit for a task. */
 const STEPS_MAX = 10_000;
@@ -239,13 +240,15 @@ export class FunctionStep extends Attempted {
     if (close) this.close();
   }
 
-  private add({ step, base, shared = {}, ...call }: CallMessage): void {
+  private add({ step, base, shared = {}, copies, ...call }: CallMessage): void {
     const { task, group } = this;
     const { fingerprint, hint, kind } = call;
-    const args = base ? restore(this.known.get(base)?.args, step.args, shared) : step.args;
+    let { args } = step;
+    if (copies) args = applyPatch(this.world.turn?.opening.state, { value: args, copies });
+    else if (base) args = restore(this.known.get(base)?.args, args, shared);
     const fields = { ...call, ...step, args } as StepFields;
     const settled = (settlement: Settlement) => this.callSettled(step.id, settlement);
-    const Wait = kind === "value" ? Value : WAITS.get(fields.uses);
+    const Wait = VALUES.get(kind) ?? WAITS.get(fields.uses);
     const wake = kind === "inline" ? () => this.wake() : undefined;
     const added = Wait
       ? new Wait(task, fields, group, settled)

@@ -7,6 +7,7 @@ import { STEP_FIELDS } from "../plan.js";
 import { packInput } from "../values/pack.js";
 import { unpack } from "../values/unpack.js";
 import { Attempt } from "../worker/attempt.js";
+import { withHandlerContext } from "../worker/handler-context.js";
 import { MemoryBackend, type TestOptions, type TestRun } from "../worker/memory-backend.js";
 import { LocalWorkspace } from "./workspace.js";
 
@@ -16,7 +17,7 @@ export async function runHandler<Input, Output>(
   input?: Input,
   options: TestOptions = {},
 ): Promise<TestRun<Decoded<Awaited<Output>>>> {
-  const run = handler.run ?? handler;
+  const run = withHandlerContext(handler.run ?? handler);
   const temporary = new LocalWorkspace();
   const backend = new MemoryBackend({
     ...options,

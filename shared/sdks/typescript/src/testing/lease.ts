@@ -1,6 +1,6 @@
 // A task's budget and permissions in a test run.
 
-import type { Cost } from "../worker/costs.js";
+import { type Cost, fromMicros, type Headroom } from "../worker/costs.js";
 import type { Limit, Terms } from "./options.js";
 
 /** Amounts are in millionths, as on the server, so that sums are exact. */
@@ -124,6 +124,25 @@ export class Lease {
       least.set(name, Math.min(most, left - reserved, least.get(name) ?? Infinity));
     }
     return new Map(this.shared.map((meter) => [meter, least.get(meter.name) ?? 0]));
+  }
+
+  /** Raises an attempt's reservation to `most`, or as far as the limits allow. */
+  headroom(reservation: Reservation, most: Cost): Headroom {
+    const reserved: Cost = {};
+    const unspent: Cost = {};
+    const own = (meter: Meter) => reservation.get(meter) ?? 0;
+    for (const name of this.limited) {
+      const meters = this.meters.filter((meter) => meter.name === name);
+      const available = meters.map((meter) => own(meter) + meter.left - meter.reserved);
+      const granted = Math.min(micros(most[name] ?? 0), ...available);
+      for (const meter of meters.filter((it) => own(it) < granted)) {
+        meter.reserved += granted - own(meter);
+        reservation.set(meter, granted);
+      }
+      reserved[name] = Math.min(...meters.map(own));
+      unspent[name] = Math.min(...meters.map(({ left }) => left));
+    }
+    return { reserved: fromMicros(reserved), unspent: fromMicros(unspent) };
   }
 
   charge(cost: Cost): void {

@@ -44,6 +44,8 @@ export interface TaskPlan extends Options {
   lease?: Terms;
   artifacts?: string[];
   complete_when?: string;
+  on_failure?: string;
+  conversation?: { budget?: Record<string, Limit> };
   deadline?: Exclude<When, string>;
   start?: When;
   debounce?: string | { period: string };

@@ -1,11 +1,13 @@
 // Checks code against a recorded journal.
 
 import { copy, decode } from "../codec.js";
+import type { Conversation } from "../conversations/conversation.js";
 import type { Result, TaskDefinition } from "../functions/definitions.js";
 import { Driver, type FunctionHost } from "../functions/driver.js";
 import type { Journal } from "../functions/protocol.js";
 import { unpack } from "../values/unpack.js";
 import { ReplayMismatch } from "./errors.js";
+import { definitionOf, type Subject } from "./tasks.js";
 
 /** Where the code stands at the end of the journal. `calls` are the IDs that it waits for. */
 export type Replayed<Output> =
@@ -15,10 +17,19 @@ export type Replayed<Output> =
  * Replays a journal from `Client.journal`, or its JSON text, without running any step. Rejects with
  * `ReplayMismatch` or the task's own error.
  */
-export async function replay<Output>(
+export function replay<State, Message, Output>(
+  conversation: Conversation<State, Message, Output>,
+  recorded: Journal | string,
+): Promise<Replayed<Output>>;
+export function replay<Output>(
   task: TaskDefinition<never, Output>,
   recorded: Journal | string,
-): Promise<Replayed<Result<Output>>> {
+): Promise<Replayed<Result<Output>>>;
+export async function replay(
+  subject: Subject,
+  recorded: Journal | string,
+): Promise<Replayed<unknown>> {
+  const task = definitionOf(subject);
   const journal = copy<Journal>(
     typeof recorded === "string" ? decode(recorded) : recorded,
     "journal",

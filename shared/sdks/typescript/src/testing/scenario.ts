@@ -1,6 +1,7 @@
 // The inputs and the record of a task that runs without a server.
 
 import { inspect } from "node:util";
+import type { Key } from "../client/messages.js";
 import type { Duration } from "../functions/operations.js";
 import type { Journal } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
@@ -104,4 +105,21 @@ export interface TaskRun<Output> {
   elapsedMs: number;
   /** The journal of the task itself, or of its last continuation. */
   journal: Journal;
+}
+
+/** The world around a turn of a conversation. `cancel` stops the turn. */
+export interface TurnScenario<State = unknown, Message = unknown> extends Scenario {
+  /** The state before the turn, which is not modified. The default is the initial state. */
+  state?: State;
+  /** The conversation's key. The default is `test`. */
+  key?: Key;
+  /** The messages that may steer the turn. Without `after`, they are waiting when it starts. */
+  messages?: Timed<Message>[];
+}
+
+export interface TurnRun<State, Message, Output> extends TaskRun<Output> {
+  /** The state that the next turn would get. */
+  state: State;
+  /** The `messages` that the turn did not take. */
+  waiting: Message[];
 }

@@ -66,6 +66,7 @@ export class Simulation {
     this.lease = previous?.lease ?? new Lease(plan.lease ?? {}, parent?.lease, () => {});
     this.lease.onLimit = (...limit) => this.act(...limit);
     if (previous && plan.lease) this.lease.narrow(plan.lease);
+    if (plan.conversation?.budget) this.lease.narrow({ limits: plan.conversation.budget });
     this.workspace = previous?.workspace ?? new LocalWorkspace();
     this.undos = previous?.undos ?? [];
     const { now } = world.clock;
@@ -79,6 +80,11 @@ export class Simulation {
     this.level = parent ? parent.level + 1 : 0;
     const fields = { ...plan, id: "main", uses: plan.function, args: input };
     this.function = new FunctionStep(this, fields, (it) => this.functionSettled(it));
+  }
+
+  /** Whether an error ends the task, rather than blocking it. */
+  get failsOnError(): boolean {
+    return this.parent !== undefined || this.plan.on_failure === "fail";
   }
 
   get waits(): string[] {
@@ -191,7 +197,7 @@ export class Simulation {
       const reason = unmetCondition(this.plan, this.input, entries, this.artifacts);
       if (reason) throw blocked(reason);
     }
-    if (status !== "succeeded" && this.parent) this.fail("main", settlement);
+    if (status !== "succeeded" && this.failsOnError) this.fail("main", settlement);
     else {
       this.status = status === "succeeded" ? "completed" : "blocked";
       this.output = output ?? null;

@@ -138,6 +138,11 @@ export abstract class Attempted extends Step {
     return Math.min(this.timeoutMs("attempt"), this.msLeft);
   }
 
+  /** The budget that the running attempt holds. */
+  get reservation(): Reservation | undefined {
+    return this.isRunning ? this.held?.reservation : undefined;
+  }
+
   protected timeoutMs(name: keyof NonNullable<StepFields["timeout"]>): number {
     return durationMs({ ...TIMEOUT, ...this.fields.timeout }[name]);
   }
@@ -209,7 +214,7 @@ export abstract class Attempted extends Step {
     const isThrown = failure.class === "permanent" || this.fields.on_failure === "continue";
     if (group === "undo") throw blocked(`${id} failed: ${message}`, cause);
     if (isThrown || this.isAbandoned || group === "cleanup") this.settle(settlement);
-    else if (task.parent) {
+    else if (task.failsOnError) {
       this.settle(settlement);
       task.fail(id, settlement);
     } else throw blocked(`${id} exhausted its retries: ${error?.stack ?? message}`, cause);

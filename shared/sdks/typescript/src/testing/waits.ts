@@ -1,6 +1,7 @@
 // The calls that need no worker: values, timers, signals, input requests and child tasks.
 
 import { fingerprint } from "../functions/identity.js";
+import type { TurnKind } from "../functions/protocol.js";
 import { unpack } from "../values/unpack.js";
 import { durationMs } from "./duration.js";
 import type { TaskPlan } from "./options.js";
@@ -10,7 +11,7 @@ import { Step } from "./steps.js";
 const NOW = fingerprint("value:now", null);
 const RANDOM = [fingerprint("value:random", null), fingerprint("value:uuid", null)];
 
-export class Value extends Step {
+class Value extends Step {
   begin(): void {
     const { values, clock } = this.world;
     const { args, checkpoint, fingerprint = "" } = this.fields;
@@ -18,6 +19,16 @@ export class Value extends Step {
     if (checkpoint) this.task.checkpoint(checkpoint, this.fields.next_action);
     if (RANDOM.includes(fingerprint) && !values.has(key)) values.set(key, args);
     this.succeed(fingerprint === NOW ? new Date(clock.now) : (values.get(key) ?? args));
+  }
+}
+
+class TurnValue extends Step {
+  begin(): void {
+    const { turn, clock, startedAt } = this.world;
+    if (!turn) throw new TypeError("a conversation cannot be run like a task; use runTurn()");
+    // A stopped turn takes no more messages.
+    const elapsedMs = this.group === "main" ? clock.now - startedAt : -Infinity;
+    this.succeed(turn.answer(this.fields.kind as TurnKind, this.fields.args, elapsedMs));
   }
 }
 
@@ -78,6 +89,14 @@ class ChildCall extends Step {
     this.settle({ status: "failed", class: "permanent", message, error });
   }
 }
+
+/** The recorded values, by the kind of their call. */
+export const VALUES = new Map<string | undefined, typeof Sleep>([
+  ["value", Value],
+  ["state", TurnValue],
+  ["messages", TurnValue],
+  ["save", TurnValue],
+]);
 
 export const WAITS = new Map<string, typeof Sleep>([
   ["timer", Sleep],

@@ -8,6 +8,7 @@ import { Flow } from "./flow.js";
 import { After, type Approval, type Scenario, type TaskRun, undelayed } from "./scenario.js";
 import type { Simulation } from "./simulation.js";
 import type { Step } from "./steps.js";
+import type { SimulatedTurn } from "./turns.js";
 
 type Table = "approvals" | "signals" | "inputs";
 
@@ -26,6 +27,8 @@ export class World {
   };
   readonly clock: Clock;
   readonly flow: Flow;
+  /** Set if the task is a turn of a conversation. */
+  turn: SimulatedTurn | undefined;
   /** The tasks that have not ended. */
   readonly tasks = new Set<Simulation>();
   /** The names of the steps and tasks that were called, by call ID. */

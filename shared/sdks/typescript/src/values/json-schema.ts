@@ -136,6 +136,15 @@ export function parametersOf(schema: Schema): object | undefined {
   };
 }
 
+/** Returns the schema by which the server refuses a conversation's messages of the wrong shape. */
+export function messageParameters(schema: Schema): object {
+  const { type } = jsonSchemaOf(schema) ?? {};
+  // With `$types`, an object has one more field, and an array becomes an object.
+  const fields = type === "object" && { ...parametersOf(schema), additionalProperties: true };
+  const message = { type: type === "array" ? [type, "object"] : type, ...fields };
+  return { properties: { message }, required: ["message"] };
+}
+
 function jsonType(value: unknown): string {
   if (value === null) return "null";
   return Array.isArray(value) ? "array" : typeof value;

@@ -2,7 +2,14 @@
 // if that is not enough: `{ "at": "2030-01-01T00:00:00.000Z", "$types": { "/at": "Date" } }`.
 
 import { encode, type Observer, type Path, pathOf, Snapshot } from "../codec.js";
-import { isPacked, isRecord, isRestorable, pointerTo, type TypeTags } from "./unpack.js";
+import {
+  isAnnotated,
+  isPacked,
+  isRecord,
+  isRestorable,
+  pointerTo,
+  type TypeTags,
+} from "./unpack.js";
 
 /** The conversions that have been reported, by value name and type. */
 const reported = new Set<string>();
@@ -26,6 +33,7 @@ export function packInput(value: unknown, name: string): Snapshot {
 /** Encodes a value without its types, and warns of those that its recipient will miss. */
 export function encodePlain(value: unknown, name: string, owner: string, advice: string): Snapshot {
   return new Snapshot(value, name, (item, path) => {
+    rejectAnnotated(item);
     const type = typeOf(item);
     if (type && type !== "undefined" && type !== "-0") {
       rejectGetters(item, advice);
@@ -42,6 +50,7 @@ function pack(
   const tags: TypeTags = {};
   const observe: Observer = (item, path) => {
     if (isPacked(item)) throw new Error("the field `$types` is reserved; rename it");
+    rejectAnnotated(item);
     const type = typeOf(item);
     if (!type) return;
     const pointer = path.reduce<string>(pointerTo, "");
@@ -60,6 +69,11 @@ function pack(
     json.startsWith('{"') && !json.includes('"$value":') && !json.includes('"$types":');
   const fields = isObject ? json.slice(1, -1) : `"$value":${json}`;
   return Snapshot.ofJson(`{${fields},"$types":${encode(tags, name)}}`);
+}
+
+/** `unpack` would take such an object for a tool's stored result, and keep only its `$value`. */
+export function rejectAnnotated(value: unknown): void {
+  if (isAnnotated(value)) throw new Error("the field `$typescript` is reserved; rename it");
 }
 
 /** Returns the name of a value's type, unless JSON preserves it. */

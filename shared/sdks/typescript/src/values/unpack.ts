@@ -43,6 +43,11 @@ export function isPacked(value: unknown): value is Fields & { $types: TypeTags }
   return tags.length > 0 && tags.every(([pointer, tag]) => /^(\/|$)/.test(pointer) && isTag(tag));
 }
 
+/** Whether a value is a tool's result together with what its replay needs. */
+export function isAnnotated(value: unknown): value is { $value: unknown; $typescript: Fields } {
+  return isRecord(value) && isRecord(value.$typescript) && "$value" in value;
+}
+
 /**
  * Returns decoded JSON with its recorded types. A packed value may be nested, as in the input of an
  * undo step. Throws a `TypeError` with a path that starts at `name`.
@@ -70,10 +75,13 @@ export function isRecord(value: unknown): value is Fields {
 
 function containsPacked(json: unknown): boolean {
   if (Array.isArray(json)) return json.some(containsPacked);
-  return isRecord(json) && (isPacked(json) || Object.values(json).some(containsPacked));
+  if (!isRecord(json)) return false;
+  return isPacked(json) || isAnnotated(json) || Object.values(json).some(containsPacked);
 }
 
 function restore(json: unknown, tags: TypeTags, pointer: string, path: string): unknown {
+  // A tool's result is never packed, so a `$types` field in it is the tool's own data.
+  if (isAnnotated(json)) return json.$value;
   if (isPacked(json)) {
     const { $types, ...fields } = json;
     return restore("$value" in fields ? fields.$value : fields, $types, "", path);

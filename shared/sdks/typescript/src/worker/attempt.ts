@@ -5,7 +5,7 @@ import { Permanent } from "../errors.js";
 import { expandStep, type Step } from "../plan.js";
 import type { Schemas } from "../types.js";
 import { CHUNK_BYTES_MAX } from "./chunk-writer.js";
-import { type Cost, Costs } from "./costs.js";
+import { type Cost, Costs, type Headroom, less } from "./costs.js";
 import { diagnostic } from "./diagnostics.js";
 import { EffectCall } from "./effect-call.js";
 
@@ -67,6 +67,8 @@ export interface AttemptBackend {
   upload(name: string, data: string | Uint8Array): Promise<Schemas["ArtifactView"]>;
   download(artifact: Schemas["InputArtifact"]): Promise<Uint8Array>;
   reserve(cost: Cost): Promise<void>;
+  /** All amounts are totals of the attempt. */
+  headroom(total: Cost): Promise<Headroom | undefined>;
   effect(effect: Effect<unknown>): Promise<unknown>;
 }
 
@@ -204,6 +206,26 @@ export class Attempt {
    */
   reserve(cost: Cost): Promise<void> {
     return optional(() => this.backend.reserve(cost));
+  }
+
+  /**
+   * Reserves as much of a cost as is free. Unlike `reserve`, it never holds the task, and is not
+   * charged if the worker is lost. Returns the amounts beyond the costs recorded so far, or
+   * `undefined` if the server is too old.
+   */
+  async headroom(cost: Cost): Promise<Headroom | undefined> {
+    const { costs } = this.backend.additions;
+    const spent = costs.total();
+    const room = await this.backend.headroom(costs.total(cost));
+    return room && { reserved: less(room.reserved, spent), unspent: less(room.unspent, spent) };
+  }
+
+  /** @internal Charges a cost if the attempt ends before the returned function is called. */
+  assumeCost(estimate: Cost): () => void {
+    const { unfinished } = this.backend.additions.costs;
+    const cost = { ...estimate };
+    unfinished.add(cost);
+    return () => void unfinished.delete(cost);
   }
 
   /** Records a named checkpoint if the attempt succeeds. */

@@ -3,6 +3,13 @@
 /** Amounts by meter: `usd` in dollars, and any other that a lease may limit, such as `tokens`. */
 export type Cost = Record<string, number>;
 
+/** What an attempt can spend on each limited meter. */
+export interface Headroom {
+  reserved: Cost;
+  /** The most that it could reserve if no other attempt were running. */
+  unspent: Cost;
+}
+
 const MILLION = 1_000_000;
 const NAME = /^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$/;
 /** Meters that the API maintains itself. It rejects reports of them. */
@@ -10,10 +17,25 @@ const COUNTED = ["seconds", "attempts", "failures", "repeats", "idle_steps"];
 /** The largest amount that the API accepts, in millionths. */
 const MAX = 1_000_000_000 * MILLION;
 
+/** Subtracts a cost from each meter of a budget. */
+export function less(budget: Cost, cost: Cost): Cost {
+  const left = ([meter, amount]: [string, number]) => [
+    meter,
+    Math.round((amount - (cost[meter] ?? 0)) * MILLION) / MILLION,
+  ];
+  return Object.fromEntries(Object.entries(budget).map(left));
+}
+
+export function fromMicros(micros: Record<string, number>): Cost {
+  return Object.fromEntries(Object.entries(micros).map(([meter, it]) => [meter, it / MILLION]));
+}
+
 /** The costs of one attempt so far. */
 export class Costs {
   /** In millionths. Integers add up exactly; fractions are rounded only in the sum. */
   private micros = new Map<string, number>();
+  /** The estimates of paid calls that are running. They count if the attempt ends first. */
+  readonly unfinished = new Set<Cost>();
 
   /** Adds amounts, or millionths of a dollar. If one is invalid, adds none and throws. */
   add(more: Cost | number): void {
@@ -33,7 +55,9 @@ export class Costs {
   /** Like `total`, with the meters that were reported as zero. Others cost their estimate. */
   reported(): Cost {
     const zeros = [...this.micros.keys()].map((name) => [name, 0]);
-    return { ...Object.fromEntries(zeros), ...this.total() };
+    const estimates = new Costs();
+    for (const cost of this.unfinished) estimates.add(cost);
+    return { ...Object.fromEntries(zeros), ...this.total(estimates.total()) };
   }
 
   private with(more: Cost, unit = MILLION): Map<string, number> {

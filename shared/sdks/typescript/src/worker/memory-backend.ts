@@ -7,7 +7,7 @@ import { LimitReached, Permanent } from "../errors.js";
 import type { Step } from "../plan.js";
 import type { Schemas } from "../types.js";
 import { Additions, type AttemptBackend, type Effect } from "./attempt.js";
-import type { Cost } from "./costs.js";
+import type { Cost, Headroom } from "./costs.js";
 
 /** The situation in which the handler runs. */
 export interface TestOptions {
@@ -131,6 +131,11 @@ export class MemoryBackend implements AttemptBackend {
       if (amount > limit)
         throw new LimitReached(`${amount} ${meter} exceeds the limit of ${limit}`);
     }
+  }
+
+  async headroom(_total: Cost): Promise<Headroom> {
+    const { limits = {} } = this.options;
+    return { reserved: limits, unspent: limits };
   }
 
   async effect(effect: Effect<unknown>): Promise<unknown> {

@@ -28,6 +28,16 @@ export function markNotSent(error: unknown): unknown {
   return error;
 }
 
+const responses = shared("responses", () => new WeakMap<object, () => unknown>());
+
+/**
+ * Makes an HTTP client's error for a response fail an attempt the way that `failure()` would. The
+ * error is recognized by its `headers`, and keeps its own type and message.
+ */
+export function classifyResponse({ headers }: Response, failure: () => unknown): void {
+  responses.set(headers, failure);
+}
+
 export interface Failure {
   status: "failed";
   class: Schemas["FailureClass"];
@@ -65,9 +75,10 @@ export function thrown(value: unknown): Failure {
     const isImplied =
       IMPLIED_TYPES.includes(type) || CONTROL_ERRORS.some((control) => value instanceof control);
     const text = isImplied || message === "" ? message || type : `${type}: ${message}`;
-    const delay = value instanceof RateLimited ? Math.ceil(Number(value.retryAfterMs)) : NaN;
+    const policy = responses.get((value as Response | undefined)?.headers ?? {})?.() ?? value;
+    const delay = policy instanceof RateLimited ? Math.ceil(Number(policy.retryAfterMs)) : NaN;
     const retry = delay >= 0 && { retry_after_ms: Math.min(delay, RETRY_AFTER_MS_MAX) };
-    return { ...failed(classOf(value, type), text), ...retry, error, notSent: asNotSent(value) };
+    return { ...failed(classOf(policy, type), text), ...retry, error, notSent: asNotSent(value) };
   } catch {
     return failed("retryable", "the handler threw a value that cannot be inspected");
   }

@@ -25,7 +25,7 @@ import { Additions, Attempt, type AttemptBackend, type Effect } from "./attempt.
 import { AttemptLog } from "./attempt-log.js";
 import { AttemptWorkspace } from "./attempt-workspace.js";
 import { ChunkWriter } from "./chunk-writer.js";
-import type { Cost } from "./costs.js";
+import { type Cost, fromMicros, type Headroom } from "./costs.js";
 import { DeclaredEffect, HANDLER_EFFECT } from "./declared-effect.js";
 import { EffectExchange } from "./effect-exchange.js";
 import { type CallListener, HandlerCall } from "./handler-call.js";
@@ -314,19 +314,33 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     await this.askLease("reserve", { cost: this.additions.costs.total(more) });
   }
 
-  private async askLease(route: string, fields: object): Promise<void> {
+  async headroom(cost: Cost): Promise<Headroom | undefined> {
+    try {
+      const room = await this.askLease<Schemas["HeadroomResponse"]>("headroom", { cost });
+      return {
+        reserved: fromMicros(room.reserved_micros),
+        unspent: fromMicros(room.unspent_micros),
+      };
+    } catch (error) {
+      if (error instanceof ApiError && error.type === "not_found") return undefined;
+      throw error;
+    }
+  }
+
+  private async askLease<T extends { stop?: boolean }>(route: string, fields: object): Promise<T> {
     const body = { ...this.holder, ...fields };
     const call = { method: "POST" as const, path: this.path(route), body };
     const signal = AbortSignal.any([this.signal, this.endSignal()]);
-    let isCancelled: boolean | undefined;
+    let response: T;
     try {
-      isCancelled = (await this.host.http.send<{ stop?: boolean }>(call, Infinity, signal)).stop;
+      response = await this.host.http.send<T>(call, Infinity, signal);
     } catch (error) {
       if (!(error instanceof ApiError)) throw error;
       if (error.type === "limit_reached") throw new LimitReached(error.message);
       throw error.type === "fenced" ? new AttemptEnded(error.message) : error;
     }
-    if (isCancelled) throw new AttemptEnded("the attempt was cancelled");
+    if (response.stop) throw new AttemptEnded("the attempt was cancelled");
+    return response;
   }
 
   async upload(name: string, data: string | Uint8Array): Promise<Schemas["ArtifactView"]> {

@@ -9,6 +9,7 @@ import { Http } from "../transport/http.js";
 import { TIMER_MS_MAX } from "../transport/retry.js";
 import { chosenBuild, Sources } from "./build.js";
 import { captureConsole } from "./console.js";
+import { withHandlerContext } from "./handler-context.js";
 import { Intake } from "./intake.js";
 import { Pool } from "./pool.js";
 import { guardProcess } from "./process-guard.js";
@@ -97,7 +98,7 @@ export class Worker {
         `standfast: handler ${name} has ${run.length} parameters, but receives (input, attempt)`,
       );
     }
-    this.pool.handlers.set(name, run);
+    this.pool.handlers.set(name, withHandlerContext(run));
     this.sources.add(run, this.handler);
     const defaults = typeof first === "string" ? {} : stepDefaults(first);
     if (Object.keys(defaults).length > 0) this.pool.stepDefaults.set(name, defaults);

@@ -4,11 +4,11 @@ import { generateText, Output, streamText, tool } from "ai";
 import { expect, test } from "vitest";
 import { z } from "zod";
 import { pack, unpack } from "../../src/ai/packing.js";
-import { pricingOf } from "../../src/ai/prices.js";
 import { Prompt } from "../../src/ai/prompt.js";
 import { durable, durableModel } from "../../src/ai.js";
 import { copy } from "../../src/codec.js";
 import { runStep, waitForSignal } from "../../src/index.js";
+import { pricingOf } from "../../src/models/prices.js";
 import { ReplayMismatch, replay, runTask } from "../../src/testing.js";
 import { gate, until } from "../rig.js";
 import { AgentRig, AT_ONCE, ask, IS_LONG, MODES } from "./agent-rig.js";
@@ -45,7 +45,9 @@ test.each([
   ["local.chat", "fast", "openai/gpt-4o", 0.0025],
   ["openai.chat", "gpt-4o", { input: 0, output: 0 }, 0],
 ])("the price of %s %s with the option %j", (provider, modelId, price, usd) => {
-  expect(pricingOf({ provider, modelId } as never, price)({ input: 1000, output: 0 })).toBe(usd);
+  expect(pricingOf({ provider, modelId } as never, price).usd({ input: 1000, output: 0 })).toBe(
+    usd,
+  );
 });
 
 test("an unknown price is an error under a dollar limit, before any request", async () => {

@@ -52,7 +52,7 @@ test("an exception goes to the model at once, unless the tool has `retry`", asyn
   expect(execute).toHaveBeenCalledTimes(3);
 });
 
-test("a tool gets its parsed input, and its output passes through JSON", async () => {
+test("a tool gets its parsed input, and its output keeps its types", async () => {
   const at = "2030-01-02T00:00:00.000Z";
   const { model } = await scripted(calling(["exec", { at, note: `\${{ 1 + 1 }}` }]));
   const exec = tool({
@@ -68,7 +68,8 @@ test("a tool gets its parsed input, and its output passes through JSON", async (
     if (result?.toolName === "refund") expectTypeOf(result.output).toEqualTypeOf<string>();
     if (result?.toolName !== "exec") return null;
     expectTypeOf(result.input.at).toEqualTypeOf<Date>();
-    expectTypeOf(result.output.at).toEqualTypeOf<string>();
+    expectTypeOf(result.output.at).toEqualTypeOf<Date>();
+    expect(result.output.at).toBeInstanceOf(Date);
     return result.output;
   });
   expect(output).toEqual({ at, note: `\${{ 1 + 1 }}`, year: 2030 });
@@ -248,6 +249,23 @@ test("aborting an agent withdraws its open approval", async () => {
   expect(sent()).toEqual([]);
 });
 
+test("a tool does not start with a signal that is already aborted", async () => {
+  const { model } = await scripted(calling(["refund", { cents: 5 }]));
+  const { tools, sent } = refunds();
+  const stop = new AbortController();
+  const app = rig.app().middleware((call, next) => {
+    if (call.step === "refund-1") stop.abort();
+    return next();
+  });
+  const agent = durable({ model, tools }, { toolDefaults: { effect: "irreversible" } });
+  const body = async () => {
+    const { content } = await generateText({ ...agent, prompt: "Hi", abortSignal: stop.signal });
+    return Object(content.at(-1)).error.name;
+  };
+  expect((await rig.run(body, {}, app)).output).toBe("AbortError");
+  expect(sent()).toEqual([]);
+});
+
 test("an irreversible tool that throws waits for an operator", async () => {
   const { model, requests } = await scripted(calling(["pay", { cents: 5 }]));
   const pay = tool({ inputSchema, execute: () => Promise.reject<string>(new Error("reset")) });
@@ -300,7 +318,8 @@ test("an agent inside a tool cannot bypass its own tools' guarantees", async () 
     model: outer.model,
     tools: { billing: tool({ inputSchema, execute }) },
   });
-  expect((await rig.run(() => ask(agent))).output).toContain("delegate(task)");
+  await expect((await rig.start(() => ask(agent))).result()).rejects.toThrow("delegate(task)");
+  expect(outer.requests).toHaveLength(1);
   expect(sent()).toEqual([]);
 });
 
@@ -325,6 +344,9 @@ test("invalid options are rejected when the agent is defined", async () => {
     [() => durableModel(undefined as never), "model: expected"],
     [() => durableModel(model, { price: { input: 1 } as never }), "price.output: expected"],
     [() => durableModel(model, { price: "nobody/nothing" }), "does not list"],
+    [() => durableTools({ undo: tool({ inputSchema, execute: undo as never }) }), "delegate(undo)"],
+    [() => durableTools(refunds(true).tools, { tools: { refund: { durable: false } } }), "a step"],
+    [() => durableTools(tools, { classes: ["Cart" as never] }), "classes: expected"],
     [() => delegate((() => 1) as never), "app.task() or app.step()"],
   ];
   for (const [define, message] of cases) expect(define).toThrow(message);

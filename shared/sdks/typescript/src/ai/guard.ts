@@ -1,0 +1,210 @@
+// Stops a task whose agent would run without the guarantees that its author expects.
+//
+// A wrapper cannot see the settings beside it, so this also listens to the AI SDK's telemetry
+// events. It sends nothing anywhere.
+
+import * as ai from "ai";
+import { sourceOf } from "../approvals/source.js";
+import { shared } from "../copies.js";
+import { type Closure, scopesOf } from "../functions/captures.js";
+import { activeTask, misuse } from "../functions/context.js";
+import type { Execution } from "../functions/execution.js";
+import { delegateOf, isDefinition } from "./delegate.js";
+import type { Request } from "./provider-types.js";
+
+/** Marks a tool that `durable` has seen. As a property, it survives `{ ...tool }`. */
+export const HANDLING = Symbol.for("standfast.tool");
+
+const EXPORTS = new Map<string, unknown>(Object.entries(ai));
+export const IS_V7 = EXPORTS.has("registerTelemetry");
+
+const TEXT_OPERATION = /^ai\.(generate|stream)(Text|Object)$/;
+
+interface Tool {
+  execute?: Closure;
+  needsApproval?: unknown;
+  [HANDLING]?: "step" | "task code";
+}
+
+interface StartEvent {
+  operationId?: string;
+  tools?: Record<string, Tool | undefined>;
+  timeout?: { firstChunkMs?: number };
+}
+
+interface StepEvent {
+  model?: { provider: string; modelId: string };
+  content?: { type: string; isAutomatic?: boolean; toolCall?: { toolCallId: string } }[];
+}
+
+class Watch {
+  /** The tools whose calls the AI SDK has neither run nor asked us about, by call ID. */
+  readonly unhandled = new Map<string, string>();
+  /** The number of the AI SDK's unfinished steps. */
+  openSteps = 0;
+  /** The number of the task's model calls that belong to no unfinished step. */
+  earlierCalls = 0;
+  hasEvents = false;
+  hasTimeout = false;
+
+  constructor(readonly execution: Execution) {
+    execution.returnChecks.push(() => {
+      for (const tool of this.unhandled.values()) throw misuse(unconverted(tool));
+    });
+  }
+}
+
+const watches = shared("agent watches", () => new WeakMap<Execution, Watch>());
+/** The names of all tools that `durable` has seen in this process. */
+const toolNames = shared("tool names", () => new Set<string>());
+
+export function installGuard(): void {
+  const register = EXPORTS.get(IS_V7 ? "registerTelemetry" : "registerTelemetryIntegration");
+  const stepEnd = IS_V7 ? "onStepEnd" : "onStepFinish";
+  shared(`agent guard ${stepEnd}`, () =>
+    (register as (integration: object) => void)({
+      onStart: listener(checkSettings),
+      onStepStart: listener(startStep),
+      [stepEnd]: listener(checkStep),
+    }),
+  );
+}
+
+/** Fails the task. The AI SDK would pass a thrown error to the model, or ignore it. */
+export function stop(execution: Execution, error: unknown): Promise<never> {
+  execution.fail(error);
+  return new Promise(() => {});
+}
+
+export function isStep(tool: Tool | undefined): boolean {
+  return tool?.[HANDLING] === "step";
+}
+
+export function noteTool(name: string): void {
+  toolNames.add(name);
+}
+
+export function noteToolCall(execution: Execution, id: string, tool: string): void {
+  watchOf(execution).unhandled.set(id, tool);
+}
+
+export function noteHandled(execution: Execution, id: string): void {
+  watchOf(execution).unhandled.delete(id);
+}
+
+export function noteModelCall(execution: Execution, { prompt, tools = [] }: Request): void {
+  const watch = watchOf(execution);
+  const last = prompt.findLast((message) => message.role === "tool");
+  for (const part of last?.content ?? []) {
+    if (part.type === "tool-result") watch.unhandled.delete(part.toolCallId);
+  }
+  if (watch.hasEvents || execution.modelCalls > 0 || execution.isReplaying) return;
+  // Without events, it is unknown whether such a tool has `execute`.
+  const unknown = tools.find(({ type, name }) => type === "function" && !toolNames.has(name));
+  if (unknown) execution.warn(unwrappedTool(unknown.name));
+}
+
+/** Returns an error if the current step of the AI SDK has not called a wrapped model. */
+export function checkModel(execution: Execution): Error | undefined {
+  const { openSteps, earlierCalls, hasEvents } = watchOf(execution);
+  if (execution.modelCalls > earlierCalls || execution.wasPassed) return undefined;
+  if (!hasEvents && !execution.isReplaying) execution.warn(unwrappedModel("a model"));
+  return openSteps > 0 ? misuse(unwrappedModel("a model")) : undefined;
+}
+
+export function noteApproval(execution: Execution, tool: string): void {
+  if (!watchOf(execution).hasTimeout || execution.isReplaying) return;
+  execution.warn(
+    `the AI SDK's \`timeout\` keeps running while ${tool} waits for approval, and withdraws the ` +
+      "call; use the `timeout` options of durable() instead",
+  );
+}
+
+function watchOf(execution: Execution): Watch {
+  const watch = watches.get(execution) ?? new Watch(execution);
+  watches.set(execution, watch);
+  return watch;
+}
+
+/** `check` returns the reason to stop. A task that has already passed this point continues. */
+function listener<Event>(check: (watch: Watch, event: Event) => string | undefined) {
+  return (event: Event) => {
+    const execution = activeTask()?.execution;
+    const reason = execution && check(watchOf(execution), event);
+    if (!reason || execution.wasPassed || execution.cleanup) return undefined;
+    return stop(execution, misuse(reason));
+  };
+}
+
+function checkSettings(watch: Watch, event: StartEvent): string | undefined {
+  const { operationId = "ai.generateText", tools = {}, timeout } = event;
+  watch.hasEvents = true;
+  watch.hasTimeout = timeout !== undefined;
+  if (!TEXT_OPERATION.test(operationId)) {
+    return (
+      `${operationId}() was called in a task's own code, which every replay repeats; ` +
+      "call it in a tool or in runStep()"
+    );
+  }
+  if (timeout?.firstChunkMs !== undefined) {
+    return (
+      "timeout.firstChunkMs is not supported, because a task receives each reply whole; " +
+      "use durable(…, { model: { timeout } })"
+    );
+  }
+  const name = Object.keys(tools).find((it) => !isCovered(tools[it] ?? {}));
+  return name === undefined ? undefined : unwrappedTool(name);
+}
+
+function startStep(watch: Watch): undefined {
+  if (watch.openSteps++ === 0) watch.earlierCalls = watch.execution.modelCalls;
+}
+
+function checkStep(watch: Watch, { model, content = [] }: StepEvent): string | undefined {
+  watch.openSteps = Math.max(0, watch.openSteps - 1);
+  if (watch.execution.modelCalls === watch.earlierCalls) {
+    return unwrappedModel(`${model?.provider}/${model?.modelId}`);
+  }
+  watch.earlierCalls++;
+  for (const { type, isAutomatic, toolCall } of content) {
+    const tool = toolCall && watch.unhandled.get(toolCall.toolCallId);
+    if (!tool || type !== "tool-approval-request") continue;
+    if (!isAutomatic) return unconverted(tool);
+    watch.unhandled.delete(toolCall.toolCallId);
+  }
+  return undefined;
+}
+
+/** A tool that makes durable calls itself is meant to be part of the task's code. */
+function isCovered({ execute, needsApproval, [HANDLING]: handling }: Tool): boolean {
+  if (handling || typeof execute !== "function") return true;
+  if (needsApproval) return false;
+  if (delegateOf(execute)) return true;
+  const scopes = scopesOf(execute)?.filter((it) => it.description !== "Global") ?? [];
+  return sourceOf(execute).uses.some(({ path }) => {
+    const [name] = path;
+    const value = scopes.find(({ object }) => Object.hasOwn(object, name))?.object[name];
+    return isDefinition(value) || /^(runStep|waitForSignal)$/.test(path.at(-1) as string);
+  });
+}
+
+function unwrappedTool(name: string): string {
+  return (
+    `the tool ${name} is not durable, so every replay would run it again, without approval; ` +
+    "pass it to durable({ model, tools }) or durableTools()"
+  );
+}
+
+function unwrappedModel(name: string): string {
+  return (
+    `${name} replied without being durable, so no budget applies and every replay would ask it ` +
+    "again; pass the model, with its middleware, to durable({ model, tools }) or durableModel()"
+  );
+}
+
+function unconverted(tool: string): string {
+  return (
+    `\`toolApproval\` holds a call of ${tool}, but no approver would be asked; move the setting ` +
+    "into durable({ model, tools, toolApproval })"
+  );
+}

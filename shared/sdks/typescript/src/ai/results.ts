@@ -1,0 +1,147 @@
+// Stores a tool's result as readable JSON, and beside it the values that JSON cannot express.
+
+import { copy } from "../codec.js";
+import { fingerprint } from "../functions/identity.js";
+import { isAnnotated, isRecord } from "../values/unpack.js";
+import type { Changes } from "./state/changes.js";
+import type { Classes } from "./state/classes.js";
+import {
+  GraphReader,
+  GraphWriter,
+  type Item,
+  isJsonPrimitive,
+  type Node,
+  Unrecordable,
+} from "./state/graph.js";
+import { applyEdit } from "./state/kinds.js";
+import { isOpaque } from "./state/liveness.js";
+
+/** The server stores 64 levels, and a result is nested in the next model call. */
+const DEPTH_MAX = 48;
+
+type Path = (string | number)[];
+
+/** The field `$typescript` of a stored result. */
+export interface Annotations {
+  /** The values whose JSON form is at each path. */
+  exact?: [Path, Item, Node[]][] | undefined;
+  changes?: Changes | undefined;
+  /** The values that a generator has yielded before its last one, in their stored form. */
+  preliminary?: unknown[] | undefined;
+}
+
+/** Returns the stored form of a value. `onLoss` is told of each part that only keeps its JSON. */
+export function storeResult(
+  result: unknown,
+  classes: Classes,
+  onLoss: (reason: string) => void,
+): unknown {
+  const exact: Annotations["exact"] = [];
+  const json = mapLeaves(result, (value, path) => {
+    // `toJSON` may be there to hide a credential.
+    const allowsSecrets = !hasToJson(value);
+    const writer = new GraphWriter({ classes, isLive: isOpaque, allowsSecrets });
+    try {
+      exact.push([path, writer.item(value), writer.nodes]);
+      return leafJson(value);
+    } catch (error) {
+      if (!(error instanceof Unrecordable)) throw error;
+      onLoss(error.message);
+      return asModelSees(value);
+    }
+  });
+  return exact.length > 0 || isAnnotated(json) ? { $value: json, $typescript: { exact } } : json;
+}
+
+export function annotate(stored: unknown, more: Annotations): unknown {
+  if (Object.values(more).every((it) => it === undefined)) return stored;
+  const $value = isAnnotated(stored) ? stored.$value : stored;
+  return { $value, $typescript: { ...annotationsOf(stored), ...more } };
+}
+
+export function annotationsOf(stored: unknown): Annotations {
+  return isAnnotated(stored) ? stored.$typescript : {};
+}
+
+export function readResult(stored: unknown, classes: Classes): unknown {
+  if (!isAnnotated(stored)) return stored;
+  const root = { result: structuredClone(stored.$value) };
+  for (const [path, item, nodes] of annotationsOf(stored).exact ?? []) {
+    const keys = ["result", ...path];
+    const key = keys.pop() as string;
+    const holder = keys.reduce(ownField, root);
+    try {
+      const value = new GraphReader(nodes, classes).item(item);
+      const json = ownField(holder, key) ?? null;
+      // An operator's correction of the JSON takes precedence.
+      const isCurrent = fingerprint("", leafJson(value) ?? null) === fingerprint("", json);
+      if (isCurrent) applyEdit(holder as object, { drop: [], set: [[key, value]] });
+    } catch (error) {
+      // The class is gone from the code, so its JSON remains.
+      if (!(error instanceof Unrecordable)) throw error;
+    }
+  }
+  return root.result;
+}
+
+/** Returns any value as JSON that the server accepts. */
+export function jsonOf(value: unknown): unknown {
+  return mapLeaves(value, leafJson);
+}
+
+/** Copies arrays and object literals, and converts all other values that are not JSON. */
+function mapLeaves(root: unknown, convert: (value: unknown, path: Path) => unknown): unknown {
+  const ancestors = new Set<unknown>();
+  const path: Path = [];
+  const child = (value: unknown, key: string | number) => {
+    path.push(key);
+    const json = visit(value);
+    path.pop();
+    return json;
+  };
+  const visit = (value: unknown): unknown => {
+    if (isJsonPrimitive(value)) return value;
+    const isContainer = (Array.isArray(value) || isRecord(value)) && !hasToJson(value);
+    if (!isContainer || ancestors.has(value) || path.length > DEPTH_MAX) {
+      return convert(value, [...path]);
+    }
+    ancestors.add(value);
+    const field = ([key, it]: [string, unknown]) => [
+      key.toWellFormed(),
+      child(it, key.toWellFormed()),
+    ];
+    const json = Array.isArray(value)
+      ? Array.from(value, child)
+      : Object.fromEntries(Object.entries(value).map(field));
+    ancestors.delete(value);
+    return json;
+  };
+  return visit(root) ?? null;
+}
+
+function leafJson(value: unknown): unknown {
+  try {
+    return value === undefined ? value : copy(value, "output");
+  } catch {
+    return asModelSees(value);
+  }
+}
+
+function asModelSees(value: unknown): unknown {
+  const storable = (_: string, it: unknown) =>
+    typeof it === "string" || typeof it === "bigint" ? String(it).toWellFormed() : it;
+  try {
+    const text = JSON.stringify(value, storable);
+    return text === undefined ? text : copy(JSON.parse(text), "output");
+  } catch {
+    return null; // It is circular, so only `toModelOutput` can pass it to a model.
+  }
+}
+
+function hasToJson(value: unknown): boolean {
+  return typeof (value as { toJSON?: unknown } | undefined)?.toJSON === "function";
+}
+
+function ownField(holder: unknown, key: string | number): unknown {
+  return Object.getOwnPropertyDescriptor(Object(holder), key)?.value;
+}

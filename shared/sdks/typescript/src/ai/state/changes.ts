@@ -1,0 +1,221 @@
+// Records what a tool changes in its context and in the task's objects that it captures.
+//
+// The tool runs on the real objects. When its attempt ends, the changes are stored and reverted.
+// They are applied again when its result reaches the task. So the first run and every replay see
+// the same state, and an attempt that is retried or lost leaves nothing behind.
+
+import { shared } from "../../copies.js";
+import type { Footprint } from "../../functions/call.js";
+import { misuse } from "../../functions/context.js";
+import type { Execution } from "../../functions/execution.js";
+import { Access, CONTEXT, type Subject } from "./access.js";
+import type { Classes } from "./classes.js";
+import { GraphReader, GraphWriter, type Node, type StoredEdit, Unrecordable } from "./graph.js";
+import { describePath, Inventory, type Path, pathReader } from "./inventory.js";
+import {
+  applyEdit,
+  difference,
+  type Edit,
+  type Entries,
+  entriesOf,
+  isEmpty,
+  isObject,
+} from "./kinds.js";
+import { isUnrecorded } from "./liveness.js";
+
+export interface Changes {
+  /** `refused` says why the change of an object could not be recorded. */
+  edits?: (StoredEdit & { at: Path; refused?: string })[];
+  nodes?: Node[];
+  /** The captured variables that the tool has reassigned. No replay can do that. */
+  reassigned?: string[];
+}
+
+/** The task whose tools have used an object, or `null` if there are several. */
+const owners = shared("state owners", () => new WeakMap<object, string | null>());
+const warned = new WeakSet<object>();
+/** The edits that revert what an execution has applied, oldest first. */
+const reversals = new WeakMap<Execution, [object, Edit][]>();
+
+/** The state that one call of a tool can reach. */
+export class ToolState implements Footprint {
+  readonly access: Access;
+  private reachable: Set<object> | undefined;
+  /** The reverted objects, with the edits that a later change by other code would conflict with. */
+  private reverted: { object: object; at: Path; undo: Edit }[] = [];
+
+  constructor(
+    private readonly tool: string,
+    subject: Subject,
+    private readonly classes: Classes,
+    private readonly execution: Execution,
+  ) {
+    this.access = new Access(subject, (it) => classes.listed.some((type) => it instanceof type));
+  }
+
+  get mayWrite(): boolean {
+    return this.access.mayWrite;
+  }
+
+  get objects(): Set<object> {
+    const { access } = this;
+    // An object that only groups functions, such as a stream's writer, causes no conflict.
+    const holdsData = ([object, entries]: [object, Entries]) =>
+      object === access.variables.get(CONTEXT) ||
+      entries.size === 0 ||
+      [...entries.values()].some((it) => !isObject(it) || !access.isLive(it));
+    this.reachable ??= new Set([...this.inventory().contents].filter(holdsData).map(([it]) => it));
+    return this.reachable;
+  }
+
+  /** Returns a function that reverts and returns the changes that were made since this call. */
+  begin(): () => Changes | undefined {
+    const { access, execution } = this;
+    const before = this.mayWrite ? this.inventory() : undefined;
+    for (const object of before?.contents.keys() ?? []) {
+      owners.set(object, this.isShared(object) ? null : execution.task);
+    }
+    const variables = [...access.reassigned].map(([name, read]) => ({ name, read, old: read() }));
+    return () => {
+      const reassigned = variables.flatMap(({ name, read, old }) => {
+        const value = read();
+        return Object.is(value, old) || (isObject(value) && access.isLive(value)) ? [] : name;
+      });
+      const changes = before && this.collect(before);
+      return reassigned.length > 0 ? { ...changes, reassigned } : changes;
+    };
+  }
+
+  /** Makes recorded changes. Throws if that would not give the state that the tool left. */
+  apply({ edits = [], nodes = [], reassigned = [] }: Changes): void {
+    this.checkVariables(reassigned);
+    const read = pathReader(this.access.variables);
+    const resolve = (path: Path) => {
+      const value = read(path).at(-1);
+      if (value !== undefined) return value;
+      throw new Unrecordable(`needs ${describePath(path)}, which this code no longer has`);
+    };
+    const reader = new GraphReader(nodes, this.classes, resolve);
+    // Paths refer to the old state, so nothing changes until all are resolved.
+    const resolved = edits.flatMap(({ at, refused, ...edit }): [object, Edit][] => {
+      const values = read(at);
+      if (values.some(isUnrecorded)) return [];
+      try {
+        if (refused) throw new Unrecordable(refused);
+        const target = resolve(at) as object;
+        return values.some((it) => this.isShared(it)) && !this.isAssignedContext(target, at)
+          ? []
+          : [[target, reader.edit(edit)]];
+      } catch (error) {
+        throw error instanceof Unrecordable ? this.refusal(at, error.message) : error;
+      }
+    });
+    this.checkUndisturbed();
+    for (const [target, edit] of resolved) this.applyUntilDiscarded(target, edit);
+  }
+
+  private inventory(): Inventory {
+    const { access } = this;
+    const own = [...access.variables].filter(
+      ([name, it]) => name === CONTEXT || !this.isShared(it),
+    );
+    return new Inventory(new Map(own), (it) => access.isLive(it));
+  }
+
+  private isShared(object: unknown): boolean {
+    const owner = owners.get(object as object);
+    return owner !== undefined && owner !== this.execution.task;
+  }
+
+  /** Such an object holds the run's own state, rather than a cache. */
+  private isAssignedContext(object: object, [variable]: Path): boolean {
+    return variable === CONTEXT && this.access.assigned.has(object);
+  }
+
+  private collect(known: Inventory): Changes | undefined {
+    const isLive = (it: object) => this.access.isLive(it);
+    const writer = new GraphWriter({ classes: this.classes, known, isLive, allowsSecrets: false });
+    const edits: Changes["edits"] = [];
+    this.reverted = [];
+    for (const [object, before] of known.contents) {
+      const after = entriesOf(object);
+      const edit = difference(before, after);
+      if (isEmpty(edit)) continue;
+      const at = known.pathOf(object) as Path;
+      if (!this.isShared(object)) {
+        edits.push({ at, ...orRefused(() => writer.edit(object, edit, object)) });
+        this.reverted.push({ object, at, undo: difference(after, before) });
+      } else if (this.isAssignedContext(object, at)) {
+        edits.push({ at, refused: "is shared with another task" });
+      } else this.warnOfSharing(object, at);
+    }
+    for (const { object, undo } of this.reverted) applyEdit(object, undo);
+    if (edits.length === 0) return undefined;
+    return writer.nodes.length > 0 ? { edits, nodes: writer.nodes } : { edits };
+  }
+
+  /** An object can outlive the execution, and the next replay must find it unchanged. */
+  private applyUntilDiscarded(target: object, edit: Edit): void {
+    const { execution } = this;
+    const undos = reversals.get(execution) ?? [];
+    if (!reversals.has(execution)) revertOnDiscard(execution, undos);
+    const before = entriesOf(target);
+    applyEdit(target, edit);
+    undos.push([target, difference(entriesOf(target), before)]);
+  }
+
+  private checkVariables(reassigned: string[]): void {
+    const name = reassigned.find((it) => this.access.reassigned.has(it));
+    if (name === undefined) return;
+    throw misuse(
+      `the tool ${this.tool} assigned to the variable \`${name}\`, which replay cannot restore; ` +
+        `keep the value in a field of an object, such as \`state.${name}\``,
+    );
+  }
+
+  private checkUndisturbed(): void {
+    for (const { object, at, undo } of this.reverted.splice(0)) {
+      const entries = entriesOf(object);
+      const old = new Map(undo.set);
+      const keys = [...undo.drop, ...old.keys()];
+      if (keys.every((key) => Object.is(entries.get(key), old.get(key)))) continue;
+      throw this.refusal(at, "was changed by the task's own code at the same time");
+    }
+  }
+
+  private refusal(at: Path, reason: string): Error {
+    return misuse(
+      `the tool ${this.tool} changed ${describePath(at)}, which cannot be restored after a ` +
+        `restart: it ${reason}. Keep plain data in an object that the task creates for the ` +
+        "agent, or wrap the object in unrecorded() if its changes may be lost",
+    );
+  }
+
+  private warnOfSharing(object: object, at: Path): void {
+    if (warned.has(object)) return;
+    warned.add(object);
+    this.execution.warn(
+      `the tool ${this.tool} changed ${describePath(at)}, which other tasks share, so a restart ` +
+        "loses the change; create the object inside the task, or wrap it in unrecorded()",
+    );
+  }
+}
+
+function revertOnDiscard(execution: Execution, undos: [object, Edit][]): void {
+  reversals.set(execution, undos);
+  execution.onDiscard(() => {
+    if (execution.ending && "output" in execution.ending) return;
+    for (const [object, undo] of undos.reverse()) {
+      if (owners.get(object) !== null) applyEdit(object, undo);
+    }
+  });
+}
+
+function orRefused(write: () => StoredEdit): StoredEdit | { refused: string } {
+  try {
+    return write();
+  } catch (error) {
+    if (error instanceof Unrecordable) return { refused: error.message };
+    throw error;
+  }
+}

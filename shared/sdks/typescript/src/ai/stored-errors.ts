@@ -1,0 +1,146 @@
+// Stores what a model or tool has thrown with its step's failure, and throws it again in the task.
+
+import { types } from "node:util";
+import { deflateRawSync, inflateRawSync } from "node:zlib";
+import { classesOf } from "../approvals/data.js";
+import { decode } from "../codec.js";
+import type { CallFailed } from "../errors.js";
+import { errorData } from "../values/error-data.js";
+import { isRecord, unpack } from "../values/unpack.js";
+import { jsonOf } from "./results.js";
+import type { Changes } from "./state/changes.js";
+import type { Classes } from "./state/classes.js";
+import { applyEdit } from "./state/kinds.js";
+import { propertyOf } from "./state/liveness.js";
+
+/** A failure's data holds 15 KiB, including the error's own fields. */
+const DATA_BYTES_MAX = 15_000;
+const CAUSES_MAX = 3;
+/** The part of a message that is kept if the whole does not fit. */
+const SHORT_MESSAGE_CHARS = 2000;
+const SAFE_HEADER = /^(content-type|retry-after(-ms)?|(x-)?request-id)$|ratelimit/;
+
+type Thrown = StoredError | { value: unknown };
+
+interface StoredError {
+  /** The class and its ancestors, as far as they can be found. */
+  classes: string[];
+  name: string;
+  message: string;
+  /** The registered symbols by which the AI SDK's `isInstance` recognises an error. */
+  markers: string[];
+  /** JSON, without credentials. */
+  fields?: string | undefined;
+  headers?: object | undefined;
+  cause?: Thrown | undefined;
+}
+
+export interface StoredFailure {
+  thrown: Thrown;
+  changes?: Changes | undefined;
+}
+
+export function describeThrown(error: unknown, classes: Classes, depth = 0): Thrown {
+  if (!isError(error)) {
+    // The model receives a thrown value whole, but not its cause.
+    return { value: jsonOf(depth === 0 || typeof error !== "object" ? error : null) };
+  }
+  const { name, message, cause } = error;
+  const {
+    $typescript: _,
+    responseHeaders,
+    ...fields
+  } = error as unknown as Record<string, unknown>;
+  const symbols = Object.getOwnPropertySymbols(error).map((it) => Symbol.keyFor(it) ?? "");
+  const hasCause = cause !== undefined && depth < CAUSES_MAX;
+  const markers = symbols.filter((it) => it.startsWith("vercel.ai."));
+  // A provider may have its own copy of the AI SDK's classes.
+  const isKnown = markers.length > 0 || error instanceof DOMException;
+  const nameOf = (it: object) => (isKnown ? it.constructor.name : classes.nameOf(it));
+  return {
+    classes: classesOf(error).flatMap((it) => nameOf(it) ?? []),
+    name: String(name),
+    message: String(message),
+    markers,
+    fields: errorData(fields)?.json,
+    headers: isRecord(responseHeaders) ? safeHeaders(responseHeaders) : undefined,
+    cause: hasCause ? describeThrown(cause, classes, depth + 1) : undefined,
+  };
+}
+
+/**
+ * Adds a record to the error that fails a step. It is compressed, as a failure has little room,
+ * and as the model must receive the message exactly, whereas other data is redacted.
+ */
+export function attach<T extends object>(carrier: T, { thrown, changes }: StoredFailure): T {
+  Reflect.deleteProperty(carrier, "$typescript");
+  const room = DATA_BYTES_MAX - Buffer.byteLength(errorData(carrier)?.json ?? "");
+  const refused = "is too large to store with an exception; return the error instead";
+  const edits = changes?.edits?.slice(0, 1).map(({ at }) => ({ at, refused }));
+  let text = "";
+  for (const record of [
+    { thrown, changes },
+    { thrown: shortened(thrown), changes },
+    { thrown: shortened(thrown), changes: { edits } },
+  ]) {
+    text = deflateRawSync(JSON.stringify(record, withoutBigints)).toString("base64");
+    if (text.length <= room) break;
+  }
+  return Object.assign(carrier, { $typescript: text });
+}
+
+/** Returns `undefined` if no code threw, as after a timeout, or if an older release stored it. */
+export function storedFailure({ data }: CallFailed): StoredFailure | undefined {
+  const text = data.$typescript;
+  if (typeof text !== "string" || !/^[\w+/=]+$/.test(text)) return undefined;
+  return JSON.parse(inflateRawSync(Buffer.from(text, "base64")).toString());
+}
+
+export function rebuild(thrown: Thrown, classes: Classes): unknown {
+  if ("value" in thrown) return thrown.value;
+  const { name, message, markers, fields = "{}", headers, cause } = thrown;
+  if (thrown.classes.includes("DOMException")) return new DOMException(message, name);
+  const error = new Error(message, cause && { cause: rebuild(cause, classes) });
+  const found = thrown.classes.find((it) => classes.prototypeOf(it)) ?? "Error";
+  Object.setPrototypeOf(error, classes.prototypeOf(found) as object);
+  const set: [unknown, unknown][] = Object.entries(unpack<object>(decode(fields), "error"));
+  if (headers) set.push(["responseHeaders", headers]);
+  if (propertyOf(error, "name")?.value !== name) set.push(["name", name]);
+  for (const marker of markers) set.push([Symbol.for(marker), true]);
+  applyEdit(error, { drop: [], set });
+  return error;
+}
+
+/** Adds the class and fields of our error to another, so that it is not retried if uncaught. */
+export function asFailure(error: unknown, failure: Error & Partial<CallFailed>): unknown {
+  if (!isError(error)) return error;
+  const brands = classesOf(failure).flatMap(Object.getOwnPropertySymbols);
+  for (const key of [...brands, ...Object.getOwnPropertyNames(failure)]) {
+    const value: unknown = Reflect.get(failure, key);
+    if (key in error) continue;
+    Object.defineProperty(error, key, { value, writable: true, configurable: true });
+  }
+  return Object.assign(error, { stack: failure.remoteStack ?? error.stack });
+}
+
+/** Selects the response headers that applications read. Others may hold cookies. */
+export function safeHeaders<T>(headers: Record<string, T>): Record<string, T> {
+  return Object.fromEntries(Object.entries(headers).filter(([name]) => SAFE_HEADER.test(name)));
+}
+
+export function isError(value: unknown): value is Error {
+  return value instanceof Error || types.isNativeError(value);
+}
+
+function shortened(thrown: Thrown): Thrown {
+  const cut = (text: string) => text.slice(0, SHORT_MESSAGE_CHARS);
+  if ("value" in thrown) return { value: cut(JSON.stringify(thrown.value, withoutBigints)) };
+  const fields = Object.entries(JSON.parse(thrown.fields ?? "{}"));
+  const small = fields.filter(([, value]) => JSON.stringify(value).length < 200);
+  const rest = { message: cut(thrown.message), fields: JSON.stringify(Object.fromEntries(small)) };
+  return { ...thrown, ...rest, cause: undefined };
+}
+
+function withoutBigints(_: string, value: unknown): unknown {
+  return typeof value === "bigint" ? String(value) : value;
+}

@@ -1,0 +1,172 @@
+// One call of a tool's own code: runs its attempts, and turns their record back into its outcome.
+
+import { encode } from "../codec.js";
+import { CallFailed } from "../errors.js";
+import { outputOf } from "../functions/call.js";
+import type { Closure } from "../functions/captures.js";
+import { misuse, misuses } from "../functions/context.js";
+import type { Execution } from "../functions/execution.js";
+import type { JournalEntry } from "../functions/protocol.js";
+import type { Attempt } from "../worker/attempt.js";
+import { markNotSent } from "../worker/outcome.js";
+import { isControlError, permanent } from "./failures.js";
+import { withSignal } from "./model-call.js";
+import type { CallContext, ExecutableTool } from "./provider-types.js";
+import { annotate, annotationsOf, readResult, storeResult } from "./results.js";
+import { isMock } from "./state/access.js";
+import { ToolState } from "./state/changes.js";
+import { type Class, Classes } from "./state/classes.js";
+import {
+  asFailure,
+  attach,
+  describeThrown,
+  isError,
+  rebuild,
+  storedFailure,
+} from "./stored-errors.js";
+import { forModel } from "./tool-errors.js";
+
+/** A generator often yields all of its output so far, so storing every value would be quadratic. */
+const PRELIMINARY_BYTES_MAX = 64 * 1024;
+
+export interface ToolDefinition {
+  name: string;
+  tool: ExecutableTool;
+  classes: readonly Class[];
+  isRetried: boolean;
+  /** Whether it was wrapped inside a task, whose variables it may then have captured. */
+  isLocal: boolean;
+}
+
+const warnings = new Set<string>();
+
+export class ToolCall {
+  readonly state: ToolState;
+  /** The earlier values of a generator, once the result has been read. */
+  preliminary: unknown[] = [];
+  private readonly classes: Classes;
+  private isRunning = false;
+
+  constructor(
+    private readonly definition: ToolDefinition,
+    private readonly options: CallContext,
+    private readonly execution: Execution,
+  ) {
+    const { name, tool, classes, isLocal } = definition;
+    const { execute } = tool;
+    const context = options.context ?? options.experimental_context;
+    const body = execution.definition.contract?.body as Closure | undefined;
+    const task = isLocal && !isMock(execute) ? body : undefined;
+    this.classes = new Classes(classes, [execute, tool.toModelOutput, body, context]);
+    this.state = new ToolState(name, { execute, context, task }, this.classes, execution);
+  }
+
+  /** Runs an attempt, and returns the output to store. */
+  async run(input: unknown, attempt: Attempt): Promise<unknown> {
+    const options = withSignal(this.options, attempt);
+    const { aborted, reason } = this.options.abortSignal ?? {};
+    // The signal has fired while the step was starting, so the tool's listeners would never run.
+    if (aborted) {
+      throw markNotSent(
+        attach(permanent(reason), { thrown: describeThrown(reason, this.classes) }),
+      );
+    }
+    const end = this.state.begin();
+    let stored: unknown;
+    this.isRunning = true;
+    try {
+      stored = await this.execute(input, options, attempt);
+      if (misuses.has(attempt)) throw misuses.get(attempt);
+    } catch (error) {
+      const thrown = describeThrown(error, this.classes);
+      const changes = end();
+      if (misuses.has(attempt)) throw misuses.get(attempt);
+      if (isError(error)) this.checkClass(error);
+      throw attach(this.carrierOf(error, attempt), { thrown, changes });
+    } finally {
+      this.isRunning = false;
+    }
+    return annotate(stored, { changes: end() });
+  }
+
+  /** Code that outlives its attempt could change the state unrecorded. A replay has new objects. */
+  attemptEnded(): void {
+    if (!this.isRunning || !this.state.mayWrite) return;
+    const message =
+      `the tool ${this.definition.name} is still running after its attempt has ended, and may ` +
+      "change the task's data; pass its `abortSignal` to long operations";
+    this.execution.fail(new Error(message));
+  }
+
+  read(entry: JournalEntry): unknown {
+    let stored: unknown;
+    try {
+      stored = outputOf(entry);
+    } catch (error) {
+      const failure = error instanceof CallFailed && storedFailure(error);
+      if (!failure) throw forModel(error, entry);
+      if (failure.changes) this.state.apply(failure.changes);
+      throw asFailure(rebuild(failure.thrown, this.classes), error);
+    }
+    const { changes, preliminary = [] } = annotationsOf(stored);
+    if (changes) this.state.apply(changes);
+    this.preliminary = preliminary.map((it) => readResult(it, this.classes));
+    return readResult(stored, this.classes);
+  }
+
+  private async execute(input: unknown, options: CallContext, attempt: Attempt): Promise<unknown> {
+    const result = this.definition.tool.execute(input, options);
+    if (!isAsyncIterable(result)) return this.store(await result);
+    const values: unknown[] = [];
+    let last: unknown;
+    let count = 0;
+    let bytes = 0;
+    for await (last of result) {
+      attempt.signal.throwIfAborted();
+      count++;
+      if (bytes > PRELIMINARY_BYTES_MAX) continue;
+      values.push(this.store(last));
+      bytes += encode(values.at(-1), "output").length;
+    }
+    if (values.length < count) this.warn("yielded over 64 KiB, so the task misses some values");
+    values.pop();
+    return annotate(this.store(last), { preliminary: values.length > 0 ? values : undefined });
+  }
+
+  private store(result: unknown): unknown {
+    if (typeof result === "function") {
+      throw misuse(
+        `the tool ${this.definition.name} returned a function; to run a task or step, use ` +
+          "`execute: delegate(task)`",
+      );
+    }
+    const onLoss = (reason: string) =>
+      this.warn(`returned a value that becomes JSON: it ${reason}`);
+    return storeResult(result, this.classes, onLoss);
+  }
+
+  /** As in the AI SDK, an exception goes to the model at once, unless the tool has `retry`. */
+  private carrierOf(error: unknown, { signal }: Attempt): Error {
+    const isRetried = this.definition.isRetried || signal.aborted;
+    if (!isRetried && !isControlError(error)) return permanent(error);
+    if (isError(error) && Object.isExtensible(error)) return error;
+    return new Error(permanent(error).message, { cause: error });
+  }
+
+  private checkClass(error: Error): void {
+    const isOurs = isControlError(error) || error instanceof DOMException;
+    if (isOurs || this.classes.nameOf(Object.getPrototypeOf(error))) return;
+    const { name } = error.constructor;
+    this.warn(`threw a ${name}, for which \`instanceof\` needs the option \`classes: [${name}]\``);
+  }
+
+  private warn(text: string): void {
+    const message = `the tool ${this.definition.name} ${text}`;
+    if (!warnings.has(message)) this.execution.warn(message);
+    warnings.add(message);
+  }
+}
+
+export function isAsyncIterable(value: unknown): value is AsyncIterable<unknown> {
+  return typeof (value as AsyncIterable<unknown> | null)?.[Symbol.asyncIterator] === "function";
+}

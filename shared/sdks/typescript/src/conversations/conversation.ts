@@ -1,0 +1,168 @@
+// The object that `app.conversation` and `client.conversation` return.
+
+import { type Key, keyOf, messageId, refuseInTask } from "../client/messages.js";
+import { decode, Snapshot } from "../codec.js";
+import { taskFields } from "../functions/definitions.js";
+import { checkOptions, mergeOptions } from "../plan.js";
+import type { Schemas } from "../types.js";
+import { encodePlain, packInput } from "../values/pack.js";
+import { validate } from "../values/schema.js";
+import { unpack } from "../values/unpack.js";
+import { type ConversationDefinition, checkTurnOptions, type TurnOptions } from "./definition.js";
+import {
+  type Connection,
+  type ConversationEvent,
+  type ConversationStreamOptions,
+  Mailbox,
+} from "./mailbox.js";
+import { initialState } from "./state.js";
+import { type Sent, StartingTurn } from "./turn.js";
+
+const PLAIN_ADVICE =
+  "Messages sent by name are plain JSON. Convert the value here, and restore it with the `message` schema.";
+
+export interface SendOptions {
+  /** The deduplication ID. In a step, the default is the same in every attempt. */
+  id?: Key | undefined;
+}
+
+/** A conversation that is defined elsewhere. `T` is `typeof chat`, or the type of a turn's result. */
+export type RemoteConversation<T> = [T] extends [
+  Conversation<infer State, infer Message, infer Output>,
+]
+  ? Conversation<State | null, Message, Output>
+  : Conversation<unknown, unknown, T>;
+
+interface Overrides {
+  owner?: string;
+  options: TurnOptions;
+}
+
+/** Handles the messages of each key one turn at a time, and keeps a state between turns. */
+export class Conversation<State = unknown, Message = unknown, Output = unknown> {
+  // Truly private, so that logging a conversation does not reveal the client's token.
+  readonly #connection: Connection;
+  readonly #overrides: Overrides;
+
+  constructor(
+    connection: Connection,
+    readonly name: string,
+    /** The task that runs its turns, if this process defines it. */
+    readonly definition?: ConversationDefinition,
+    overrides: Overrides = { options: {} },
+  ) {
+    this.#connection = connection;
+    this.#overrides = overrides;
+  }
+
+  /**
+   * Stores a message, even if no worker is online. Repeating an `id` returns the first turn.
+   *
+   * @example await chat.send("acme/42", "Hello", { id: "m1" }).result({ timeoutMs: 60_000 })
+   */
+  send(key: Key, message: Message, options: SendOptions = {}): StartingTurn<Output> {
+    return new StartingTurn(this.#send(key, message, options));
+  }
+
+  /** Returns the state after the last finished turn. No worker is needed. */
+  async state(key: Key): Promise<State> {
+    const { initial, state } = await this.#mailbox("state", key).state();
+    if (!initial || !this.definition) return unpack(state, "state");
+    return initialState(this.name, this.definition.conversation.initial) as State;
+  }
+
+  /** Returns the status, the latest turn and the spending, or `undefined` for an unknown key. */
+  async info(key: Key): Promise<Schemas["ConversationView"] | undefined> {
+    return this.#mailbox("info", key).info();
+  }
+
+  /**
+   * Stops a turn, by default the running one. Returns false if it has already ended. Pass the number
+   * of the turn that the user saw, so that a late click cannot stop the next one.
+   */
+  async stop(key: Key, turn?: number): Promise<boolean> {
+    return this.#mailbox("stop", key).stop(turn);
+  }
+
+  /**
+   * Stops the running turn, and discards the waiting messages and the state. Returns false if the
+   * key has no open conversation. A later message opens a new one.
+   */
+  async close(key: Key): Promise<boolean> {
+    return this.#mailbox("close", key).close();
+  }
+
+  /**
+   * Yields the messages and chunks of all turns, past and future, until the conversation is closed.
+   * The stream reconnects automatically.
+   */
+  async *stream<Chunk = unknown>(
+    key: Key,
+    options: ConversationStreamOptions = {},
+  ): AsyncGenerator<ConversationEvent<Message, Chunk>> {
+    checkOptions(options, ["after", "fromTurn", "signal"]);
+    yield* this.#mailbox("stream", key).stream<Message, Chunk>(options);
+  }
+
+  /** Returns a copy that uses the keys of one of your groups. An admin can name any principal. */
+  of(owner: string): Conversation<State, Message, Output> {
+    if (typeof owner !== "string" || owner === "") {
+      throw new TypeError("owner: expected a principal such as group:support");
+    }
+    return this.#with({ ...this.#overrides, owner });
+  }
+
+  /** Returns a copy whose messages start turns with other options, such as `labels`. */
+  options(options: TurnOptions): Conversation<State, Message, Output> {
+    checkTurnOptions(options);
+    return this.#with({
+      ...this.#overrides,
+      options: mergeOptions(this.#overrides.options, options),
+    });
+  }
+
+  /** @internal The plan fields of its turns. */
+  get fields(): object {
+    const { definition } = this;
+    const { onFailure, ...options } = this.#overrides.options;
+    return {
+      ...(definition && { wait_for_handlers: true, ...definition.conversation.fields }),
+      ...taskFields(mergeOptions(definition?.options ?? {}, options)),
+      ...(onFailure && { on_failure: onFailure }),
+    };
+  }
+
+  #with(overrides: Overrides): Conversation<State, Message, Output> {
+    return new Conversation(this.#connection, this.name, this.definition, overrides);
+  }
+
+  #mailbox(method: string, key: Key): Mailbox {
+    refuseInTask(`${this.name}.${method}`);
+    return new Mailbox(this.#connection, this.name, keyOf("key", key), this.#overrides.owner);
+  }
+
+  async #send(key: Key, given: Message, options: SendOptions): Promise<Sent> {
+    const { name, definition } = this;
+    const mailbox = this.#mailbox("send", key);
+    if (given === undefined) throw new TypeError(`expected ${name}.send(key, message)`);
+    checkOptions(options, ["id"]);
+    const path = `${name}.message`;
+    // No types are added for a function that may be in another language.
+    const pack = (value: unknown) =>
+      definition ? packInput(value, path) : encodePlain(value, "message", name, PLAIN_ADVICE);
+    const message = pack(given);
+    const id = messageId(options.id, [name, mailbox.key, this.#overrides.owner, message]);
+    const body = new Snapshot({ message, id, options: this.fields }, "request");
+    // Once stored, an invalid message would block its turn and all later ones.
+    const schema = definition?.conversation.message;
+    const check = ({ json } = message) =>
+      schema && validate(schema, unpack(decode(json), path), path);
+    const encode = async (value: unknown) => {
+      const packed = pack(value);
+      await check(packed);
+      return packed;
+    };
+    const { number, duplicate = false } = await mailbox.send(body, check);
+    return { mailbox, number: number as number, id, duplicate, encode };
+  }
+}

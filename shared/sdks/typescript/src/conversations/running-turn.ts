@@ -1,0 +1,154 @@
+// Runs a conversation's function as one turn: it reads the state, and saves the changes.
+
+import { setImmediate } from "node:timers/promises";
+import { decode, Snapshot } from "../codec.js";
+import { Permanent } from "../errors.js";
+import { type CallSpec, outputOf, type StateBase } from "../functions/call.js";
+import { requireTask } from "../functions/context.js";
+import type { TaskBody } from "../functions/definitions.js";
+import type { Execution } from "../functions/execution.js";
+import { scope } from "../functions/operations.js";
+import type { JournalEntry, TurnKind, TurnOpening } from "../functions/protocol.js";
+import { parseTaskInput } from "../functions/task-input.js";
+import { unpack } from "../values/unpack.js";
+import { patch } from "./patches.js";
+import { encodeState, initialState } from "./state.js";
+
+/**
+ * Takes the messages that have arrived during this turn, without waiting for any. They get no turns
+ * of their own. The array is empty unless the conversation has `busy: "steer"`.
+ */
+export async function newMessages<Message = unknown>(): Promise<Message[]> {
+  const { execution, prefix } = requireTask("newMessages");
+  const { name, contract = { name } } = execution.definition;
+  if (!execution.conversation?.steers) return [];
+  const taken = await execution.call(prefix, turnCall("messages"));
+  const messages: Message[] = [];
+  for (const { number, message } of taken as { number: number; message: unknown }[]) {
+    const input = { message: unpack(message, `${name}.message`) };
+    const parsed = await scope(`message.${number}`, () => parseTaskInput(contract, input));
+    messages.push((parsed as { message: Message }).message);
+  }
+  return messages;
+}
+
+/** Returns the key of the conversation whose turn is running. Pass it to the steps that need it. */
+export function conversationKey(): string {
+  return requireTurn("conversationKey").key;
+}
+
+export function requireTurn(callee: string): RunningTurn {
+  const { conversation } = requireTask(callee).execution;
+  if (conversation) return conversation;
+  throw new Permanent(`${callee}() is only available in the function of app.conversation()`);
+}
+
+/** Surrounds a task's body with the calls that read and save the state. */
+export function asTurn(
+  name: string,
+  initial: () => unknown,
+  body: TaskBody<unknown, unknown>,
+): TaskBody<unknown, unknown> {
+  return async (input, context) => {
+    const { execution } = requireTask(name);
+    const { cleanup } = execution;
+    const opening = await execution.call("", { ...turnCall("state"), read: (entry) => entry });
+    const turn = new RunningTurn(execution, opening as JournalEntry, initial);
+    execution.conversation = turn;
+    // A stopped turn keeps its changes, which may describe side effects.
+    if (cleanup) cleanup.lastAction = () => turn.save();
+    let output: unknown;
+    try {
+      output = await body(input, context);
+    } catch (error) {
+      if (cleanup?.hasBegun !== false) throw error;
+      // This error had blocked the turn. Ending now would skip the cleanup, and so the save.
+      await new Promise((resolve) => context.signal.addEventListener("abort", resolve));
+      throw cleanup.error;
+    }
+    // Callbacks that are already due, such as `onFinish` of a stream, may still change the state.
+    await execution.hold(() => setImmediate());
+    if (!cleanup?.hasBegun) await turn.save();
+    return output;
+  };
+}
+
+export class RunningTurn {
+  readonly key: string;
+  readonly number: number;
+  readonly steers: boolean;
+  readonly state: unknown;
+  /** The stored state, unless this turn starts with the initial one. */
+  readonly base: StateBase | undefined;
+  /** The message that has started the turn, once it is validated. */
+  message: unknown;
+  /** Lets an adapter add to the state. */
+  beforeSave: ((isStopped: boolean) => void) | undefined;
+
+  private readonly name: string;
+  private saved: string | undefined;
+  /** Whether a branch of the code was still waiting when the state was saved. */
+  private mayChangeLater = false;
+
+  constructor(
+    private readonly execution: Execution,
+    opening: JournalEntry,
+    initial: () => unknown,
+  ) {
+    const { key, turn, steers, state } = outputOf(opening) as TurnOpening;
+    this.name = execution.definition.name;
+    this.key = key;
+    this.number = turn;
+    this.steers = steers;
+    this.base = state ? { id: opening.step, state } : undefined;
+    this.state = state ? unpack(structuredClone(state), "state") : initialState(this.name, initial);
+  }
+
+  /** Records the changes to the state. Only the first call has an effect. */
+  async save(): Promise<void> {
+    if (this.saved !== undefined) return;
+    const { execution } = this;
+    this.beforeSave?.(execution.cleanup?.hasBegun ?? false);
+    this.saved = encodeState(this.name, this.state);
+    this.mayChangeLater = execution.hasPendingCalls;
+    const changes = patch(this.base?.state, decode(this.saved));
+    await execution.call("", turnCall("save", new Snapshot(changes, "state")));
+  }
+
+  /** Throws if a branch that the code did not await has changed the saved state. */
+  checkSaved(): void {
+    if (!this.mayChangeLater || this.snapshot() === this.saved) return;
+    throw new Permanent(
+      `the state of ${this.name} was changed after it had returned, which would not be saved; ` +
+        "add `await`, and replace forEach(async …) with Promise.all(items.map(…))",
+    );
+  }
+
+  /** Returns a check for the end of an inline call. It fails the turn if that has changed the state. */
+  watch(call: string): () => void {
+    const { execution } = this;
+    const { resumptions } = execution;
+    const before = this.snapshot();
+    return () => {
+      // If the turn's own code has run meanwhile, the change may be its own.
+      if (execution.resumptions !== resumptions || this.snapshot() === before) return;
+      const message =
+        `the state of ${this.name} was changed inside step ${call}, which a replay would skip; ` +
+        "return a value from the step, and change the state in the conversation's own code";
+      execution.fail(new Permanent(message));
+    };
+  }
+
+  private snapshot(): string | undefined {
+    try {
+      return encodeState(this.name, this.state);
+    } catch {
+      return undefined; // The state only has to be valid when it is saved.
+    }
+  }
+}
+
+function turnCall(kind: TurnKind, args: Snapshot | null = null): CallSpec {
+  const step = { args };
+  return { name: `turn.${kind}`, target: `turn:${kind}`, kind: "value", fields: { kind }, step };
+}

@@ -1,0 +1,86 @@
+// Meters the requests of the OpenAI and Anthropic clients, and runs them as steps.
+
+import { Permanent } from "./errors.js";
+import { isAuthentication, isFree } from "./fetch/endpoints.js";
+import { sendInStep } from "./fetch/in-step.js";
+import { type ModelStepOptions, ModelSteps, STEP_OPTIONS } from "./fetch/model-steps.js";
+import { ModelRequest, Outgoing, type Prices } from "./fetch/request.js";
+import { failedResponse } from "./fetch/responses.js";
+import { activeAttempt, activeTask, type TaskScope } from "./functions/context.js";
+import { LOCAL_TASK } from "./functions/direct-calls.js";
+import { isLimited, isMetered } from "./models/budget.js";
+import { pricingOf } from "./models/prices.js";
+import { checkOptions } from "./plan.js";
+import type { Attempt } from "./worker/attempt.js";
+import { followHandlers, handlerAttempt } from "./worker/handler-context.js";
+
+export { App } from "./app.js";
+export type { Price } from "./models/prices.js";
+
+export interface FetchOptions extends ModelStepOptions {
+  /**
+   * Replaces the price in `@pydantic/genai-prices`: dollars per million tokens, the name of another
+   * listed model, such as `openai/gpt-4o`, or a function that returns either for a model's name.
+   */
+  price?: Prices;
+  /** Sends the requests. The default is the global `fetch`. */
+  fetch?: typeof fetch;
+}
+
+// On import, because a handler may create its client after it has started.
+followHandlers();
+
+/**
+ * Returns a `fetch` for a model client. Inside a task, each request is a step. Inside a step, its
+ * cost and deltas belong to that step. Elsewhere the request is unchanged.
+ *
+ * @example new OpenAI({ fetch: durableFetch() })
+ */
+export function durableFetch(options: FetchOptions = {}): typeof fetch {
+  checkOptions(options, ["price", "fetch", ...STEP_OPTIONS]);
+  const { price, fetch: send = globalThis.fetch, ...stepOptions } = options;
+  // An invalid price throws here, rather than at the first request.
+  if (typeof price !== "function") pricingOf({ provider: "", modelId: "" }, price);
+  const steps = new ModelSteps(stepOptions);
+
+  async function inTask(task: TaskScope, outgoing: Outgoing): Promise<Response> {
+    // The client's timeout must not run while the step waits for budget or an operator.
+    const timeoutMs = outgoing.isFromClient ? task.execution.timers.takeLatest() : undefined;
+    const request =
+      (await ModelRequest.read(outgoing, price)) ?? (await ModelRequest.readResource(outgoing));
+    if (request) return steps.call(task, request, timeoutMs);
+    const error = new Permanent(
+      `${outgoing.label} cannot be recorded, so every replay of the task would send it again; ` +
+        "move it into a step",
+    );
+    task.execution.fail(error);
+    return failedResponse(outgoing, error);
+  }
+
+  async function inStep(attempt: Attempt, outgoing: Outgoing): Promise<Response> {
+    const request = await ModelRequest.read(outgoing, price);
+    if (request) return sendInStep(attempt, request);
+    if (!isLimited(attempt) || isFree(outgoing.method, outgoing.url)) return outgoing.send();
+    const error = new Permanent(
+      `the task has a budget, but the cost of ${outgoing.label} is unknown; send it with a ` +
+        "client without durableFetch(), and record its cost with attempt.addCost()",
+    );
+    return failedResponse(outgoing, error);
+  }
+
+  return async (input, init) => {
+    const [task, attempt] = [activeTask(), attemptToCharge()];
+    if (!task && !attempt) return send(input, init);
+    const outgoing = new Outgoing(send, input, init);
+    // The clients fetch a `data:` URL to detect features.
+    if (outgoing.url.protocol === "data:" || isAuthentication(outgoing.url)) return outgoing.send();
+    return task ? inTask(task, outgoing) : inStep(attempt as Attempt, outgoing);
+  };
+}
+
+function attemptToCharge(): Attempt | undefined {
+  // A step that a handler calls as a plain function spends the handler's budget.
+  const attempts = [activeAttempt(), handlerAttempt()];
+  const attempt = attempts.find((it) => it && !it.task.startsWith(LOCAL_TASK));
+  return attempt && !isMetered(attempt) ? attempt : undefined;
+}

@@ -1,0 +1,127 @@
+// Conversations without a server: definitions, patches and the test kit.
+
+import { readFileSync } from "node:fs";
+import { expect, expectTypeOf, test } from "vitest";
+import { reassignedParameter } from "../src/conversations/assignments.js";
+import { patch } from "../src/conversations/patches.js";
+import { App, conversationKey, newMessages, Permanent, sleep } from "../src/index.js";
+import { applyPatch } from "../src/testing/turns.js";
+import {
+  after,
+  crashAtEveryBoundary,
+  replay,
+  runTask,
+  runTurn,
+  TaskStuck,
+} from "../src/testing.js";
+
+const VECTORS: { name: string; base: unknown; value: unknown; patch: object }[] = JSON.parse(
+  readFileSync(new URL("../../vectors/patches.json", import.meta.url), "utf8"),
+);
+const LONG = "x".repeat(300);
+
+const app = new App();
+const think = app.step("think", ({ history }: { history: string[] }) => history.length, {
+  cost: { usd: 1 },
+});
+const chat = app.conversation(
+  "chat",
+  async (history, text: string, turn) => {
+    history.push(text);
+    if (text === "fail") throw new Permanent("no");
+    if (text === "costly") await think({ history });
+    await sleep("1m");
+    history.push(...(await turn.newMessages()));
+    return `${turn.key}: ${await think({ history })}`;
+  },
+  { state: (): string[] => [], busy: "steer", budget: { usd: 1 }, onFailure: "fail" },
+);
+
+test.each(VECTORS)("the patch for $name", ({ base, value, patch: expected }) => {
+  expect(patch(base, value)).toEqual(expected);
+  expect(JSON.stringify(applyPatch(base, patch(base, value)))).toBe(JSON.stringify(value));
+});
+
+test("a patch stays within the limit on copies", () => {
+  const state = (items: unknown[]) => ({ LONG, ...Array.from({ length: 40 }, () => items) });
+  const changes = patch(state([LONG]), state([LONG, 1]));
+  expect(changes.copies).toHaveLength(32);
+  expect(applyPatch(state([LONG]), changes)).toEqual(state([LONG, 1]));
+});
+
+test.each([
+  ["async (s, m) => { s = [...s, m]; }", "s"],
+  ["s => s = 1", "s"],
+  ["function (s) { if (s) { s = s.slice(1); } }", "s"],
+  ["(s) => { list.map((s) => s); run(() => { s = []; }); }", "s"],
+  ["(s) => { let a; [a, ...s] = s; }", "s"],
+  ["(s) => { ({ s } = trim(s)); }", "s"],
+  ["({ list, n: count }) => { list.push(count++); }", "count"],
+  [
+    "(s = [], m) => { m = s == 1; s.n = 1; ++s.n; s[0] = 's = 1'; other.s = s; map[s] = 1; }",
+    undefined,
+  ],
+  ["(s) => { [s[0], s[1]] = [s[1], s[0]]; [s.a] = list; }", undefined],
+  ["(s) => { const { s: a } = b, c = s; { let x = 1, s = 2; s++; } }", undefined],
+  [
+    "(s) => { for (let s = 0; s < 2; s++) s += 1; list.map((s = 1) => s++); list.map(s => s++); }",
+    undefined,
+  ],
+  ["(s) => { try {} catch (s) { s = 1; } class A { s = 1 } function f(s) { s = 1; } }", undefined],
+])("the reassigned parameter of %s", (source, expected) => {
+  expect(reassignedParameter(new Function(`return ${source}`)())).toBe(expected);
+});
+
+test("invalid definitions are refused", () => {
+  const count = ({ turns }: { turns: number }) => ++turns;
+  expect(() => app.conversation("a", count, { state: () => ({ turns: 0 }) })).toThrow(
+    "assigns to `turns`",
+  );
+  // @ts-expect-error: an object needs the option `state`
+  expect(() => app.conversation("a", count, {})).toThrow();
+  // @ts-expect-error: not a function
+  expect(() => app.conversation("a", () => {}, { state: [] })).toThrow(
+    "state: expected a function",
+  );
+  // @ts-expect-error: not a policy
+  expect(() => app.conversation("a", () => {}, { busy: "wait" })).toThrow("busy: expected");
+  // @ts-expect-error: only messages start turns
+  expect(() => app.conversation("a", () => {}, { cron: "* * * * *" })).toThrow(
+    'unknown option "cron"',
+  );
+});
+
+test("a turn runs with a given state and steering messages", async () => {
+  const { state, output } = await runTurn(chat, LONG);
+  expectTypeOf(state).toEqualTypeOf<string[]>();
+  const messages = ["b", after("30s", "c"), after("2m", "d")];
+  const run = await crashAtEveryBoundary(chat, "a", { state, key: 7, messages });
+  const history = [LONG, "a", "b", "c"];
+  expect([state, output]).toEqual([[LONG], "test: 1"]);
+  expect(run).toMatchObject({
+    output: "7: 4",
+    state: history,
+    waiting: ["d"],
+    calls: [{ input: { history } }],
+  });
+  expect(await replay(chat, run.journal)).toEqual({ status: "completed", output: "7: 4" });
+});
+
+test("a stopped turn keeps its changes, and a failed one does not", async () => {
+  const stopped = await crashAtEveryBoundary(chat, "b", { state: ["a"], cancel: "5s" });
+  expect(stopped).toMatchObject({ status: "cancelled", state: ["a", "b"] });
+  const failed = await runTurn(chat, "fail", { state: ["a"], check: false });
+  expect(failed).toMatchObject({ status: "failed", state: ["a"] });
+  await expect(runTurn(chat, "costly")).rejects.toThrow(TaskStuck);
+});
+
+test("only steering turns read messages", async () => {
+  const queued = app.conversation("queued", () => newMessages());
+  const { output, journal } = await runTurn(queued, "a");
+  expect([output, journal.entries.map(({ step }) => step)]).toEqual([
+    [],
+    ["turn.state-1", "turn.save-1"],
+  ]);
+  await expect(runTurn(queued, "a", { messages: ["b"] })).rejects.toThrow('busy: "steer"');
+  await expect(runTask(app.task("plain", conversationKey))).rejects.toThrow("app.conversation()");
+});
