@@ -35,7 +35,9 @@ async fn every_example_plan_is_valid() {
     let directory = tempfile::tempdir().unwrap();
     let world = TestInstallation::open(directory.path()).await;
     let announced: BTreeSet<String> = ANNOUNCED.map(str::to_owned).into();
-    let plans = files(&examples_directory(), "yaml");
+    let mut plans = files(&examples_directory(), "yaml");
+    // `events/test_example.py` applies the triggers.
+    plans.retain(|file| !file.parent().unwrap().ends_with("triggers"));
     assert!(plans.len() >= 4, "{plans:?}");
     for file in plans {
         let submitted = SubmissionInput {

@@ -550,3 +550,21 @@ fn blocked_tasks_continue_from_a_data_directory_in_format_15() {
         assert!(run(&["verify", &task]).contains("the hash chain is intact"));
     }
 }
+
+#[test]
+fn mailboxes_continue_from_a_data_directory_in_format_16() {
+    let run = runner("format-16/embedded");
+    let read = |arguments: &[&str]| serde_json::from_str::<Value>(&run(arguments)).unwrap();
+    assert_eq!(read(&["conversation", "state", "chat", "k"]), json!(["a".repeat(300), "second"]));
+    let shown = read(&["conversation", "show", "chat", "k", "--json"]);
+    assert_eq!(shown["messages"][3]["status"], "waiting");
+    let turns = [0, 1, 2].map(|number| shown["messages"][number]["task"].as_str().unwrap());
+    run(&["approve", turns[2], "--yes"]);
+    for turn in turns {
+        assert!(run(&["verify", turn]).contains("the hash chain is intact"));
+    }
+    assert!(run(&["trigger", "list"]).contains("/v1/hooks/paid"));
+    let order = sample("format-16/plans/order.yaml");
+    assert!(run(&["run", order.to_str().unwrap(), "--wait-for-people"]).contains("800"));
+    assert_eq!(read(&["signals", "--json"]), json!([]));
+}

@@ -1,5 +1,6 @@
 //! The SDKs against real servers.
 
+mod events;
 mod python;
 mod replay;
 mod rust;

@@ -1,14 +1,11 @@
 //! Builds and installs the Python SDK, then runs its test suites against a real server.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use standfast_tests::binary::binary_path;
 use standfast_tests::processes::{output_text, python_with_pika};
 use tempfile::TempDir;
-
-/// The number of tests that share the SDK's test modules, so that they run in parallel.
-const SHARDS: usize = 4;
 
 fn source() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../shared/sdks/python")
@@ -27,46 +24,58 @@ fn install() -> (TempDir, Command) {
     (installed, python)
 }
 
-fn run_shard(shard: usize) {
+/// Returns every `count`th test file of a directory, starting at `index`.
+fn shard(directory: &Path, index: usize, count: usize) -> Vec<String> {
+    let names = directory.read_dir().unwrap().map(|file| file.unwrap().file_name().into_string());
+    let mut files: Vec<String> =
+        names.flatten().filter(|name| name.starts_with("test_") && name.ends_with(".py")).collect();
+    files.sort();
+    files.into_iter().skip(index).step_by(count).collect()
+}
+
+fn run_sdk(index: usize, count: usize) {
     let tests = source().join("tests");
-    let names = tests.read_dir().unwrap().map(|file| file.unwrap().file_name().into_string());
-    let mut modules: Vec<String> = names
-        .filter_map(|name| Some(name.ok()?.strip_suffix(".py")?.to_owned()))
-        .filter(|name| name.starts_with("test_"))
-        .collect();
-    modules.sort();
     let (_installed, mut python) = install();
-    python.current_dir(tests).args(["-m", "unittest", "--buffer"]);
-    let output = python.args(modules.iter().skip(shard).step_by(SHARDS)).output().unwrap();
+    python.current_dir(&tests).args(["-m", "unittest", "--buffer"]);
+    let output = python.args(shard(&tests, index, count)).output().unwrap();
     let text = output_text(&output);
     let ran_all = !text.contains("skipped") && !text.contains("Ran 0 tests");
     assert!(output.status.success() && ran_all, "{text}");
 }
 
-#[test]
-fn the_installed_sdk_passes_shard_1() {
-    run_shard(0);
-}
-
-#[test]
-fn the_installed_sdk_passes_shard_2() {
-    run_shard(1);
-}
-
-#[test]
-fn the_installed_sdk_passes_shard_3() {
-    run_shard(2);
-}
-
-#[test]
-fn the_installed_sdk_passes_shard_4() {
-    run_shard(SHARDS - 1);
-}
-
-#[test]
-fn the_installed_agent_adapters_pass_their_tests() {
+/// Prints as it goes, so that a timeout shows which test was running.
+fn run_adapters(index: usize, count: usize) {
+    let tests = source().join("tests/agents");
     let (_installed, mut python) = install();
-    python.current_dir(source()).args(["-m", "pytest", "-q", "-p", "no:cacheprovider"]);
-    let output = python.arg("tests/agents").output().unwrap();
-    assert!(output.status.success(), "{}", output_text(&output));
+    python.current_dir(source()).args(["-m", "pytest", "-v", "-p", "no:cacheprovider"]);
+    python.args(["-o", "faulthandler_timeout=200"]).arg(&tests);
+    // The first shard also runs the files that only `--long` collects.
+    python.args((index > 0).then_some("--ignore-glob=*/long_*.py"));
+    for file in (0..count).filter(|it| *it != index).flat_map(|it| shard(&tests, it, count)) {
+        python.arg("--ignore").arg(tests.join(file));
+    }
+    assert!(python.status().unwrap().success());
 }
+
+/// Divides a suite among the named tests, so that its files run in parallel.
+macro_rules! shards {
+    ($suite:ident, $run:ident, [$($name:ident),+]) => {
+        mod $suite {
+            const NAMES: &[&str] = &[$(stringify!($name)),+];
+            $(
+                #[test]
+                fn $name() {
+                    let index = NAMES.iter().position(|name| *name == stringify!($name));
+                    super::$run(index.unwrap(), NAMES.len());
+                }
+            )+
+        }
+    };
+}
+
+shards!(installed_sdk, run_sdk, [shard_1, shard_2, shard_3, shard_4, shard_5, shard_6, shard_7]);
+shards!(
+    installed_agent_adapters,
+    run_adapters,
+    [shard_1, shard_2, shard_3, shard_4, shard_5, shard_6, shard_7]
+);

@@ -30,6 +30,8 @@ VECTORS = ("shared/attempt/vectors", "shared/sdks/vectors")
 WORKSPACE_FILES = ("Cargo.toml", "Cargo.lock", "clippy.toml")
 # Functions and modules, and the first argument of a macro such as `case!`, which names its test.
 RUST_NAME = re.compile(r"(?:\bfn |\bmod |\bcase!\(\s*)(?:r#)?(\w+)")
+# The arguments of `shards!` name a module and its tests.
+RUST_SHARDS = re.compile(r"\bshards!\(([^)]*)\)")
 PYTHON_NAME = re.compile(r"\bdef (test\w*)")
 
 
@@ -50,7 +52,7 @@ class Target:
     @cached_property
     def names(self) -> str:
         text = "".join(file.read_text("utf-8") for file in self.files)
-        return " ".join(RUST_NAME.findall(text))
+        return " ".join(RUST_NAME.findall(text) + RUST_SHARDS.findall(text))
 
     def may_match(self, pattern: str) -> bool:
         return all(part in self.names for part in pattern.split("::"))
@@ -132,6 +134,8 @@ def changed(files: list[str], packages: list[Any]) -> Iterator[str]:
         yield "module e2e sdks::python::"
     if touches("shared/sdks/", "tests/e2e/sdks/replay/", "tests/fixtures/journals/"):
         yield "module e2e sdks::replay::"
+    if touches("tests/e2e/events/", "examples/orders/"):
+        yield "module e2e sdks::events::"
     if touches(TYPESCRIPT_SDK, *VECTORS):
         yield f"node {TYPESCRIPT_SDK}"
     if touches(CONSOLE, f"{TYPESCRIPT_SDK}/src"):

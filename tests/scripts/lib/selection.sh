@@ -17,7 +17,7 @@ prepare_suite() { # SUITE
     local need needs=""
     case "$1" in
         conformance | integration) needs="stage_services" ;;
-        e2e | faults) needs="stage_services use_python build_typescript_sdk build_programs" ;;
+        e2e | faults) needs="stage_services use_python stage_typescript build_programs" ;;
     esac
     for need in $needs; do
         if ! contains "$PREPARED" "$need"; then "$need"; fi

@@ -30,6 +30,7 @@ stage_python() {
 
 stage_typescript() {
     build_typescript_sdk
+    npm_install tests/e2e/events
 }
 
 stage_format() {

@@ -1,0 +1,5 @@
+exchange: shop
+routing_key: order.placed
+function: fulfil
+key: ${{ event.body.order }}
+goal: Fulfil order ${{ event.body.order }}
