@@ -1,6 +1,7 @@
 //! Functions across builds, driven through the worker protocol.
 
 mod draining;
+mod races;
 mod related;
 mod trials;
 

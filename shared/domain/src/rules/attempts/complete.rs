@@ -8,7 +8,7 @@ use crate::plan::faults::added_steps_message;
 use crate::rules::attempts::running;
 use crate::rules::decision::{Decision, DecisionContext, digest};
 use crate::rules::effects::assessment;
-use crate::rules::functions::adoption::{self, Progress};
+use crate::rules::functions::adoption;
 use crate::rules::steps::added_steps::{AddedStepInfo, add_steps};
 use crate::rules::tasks::results;
 use crate::rules::{leases, sources, workspace};
@@ -67,12 +67,10 @@ pub(crate) fn decide(
         let failure = Failure { effect, ..Failure::new(FailureClass::Retryable, message) };
         return end_attempt::after_failure(view, &at.step, claim, &failure, cost, given);
     }
-    let definition = view.definition(&at.step)?;
-    if definition.plan.function {
-        let progress = Progress { goes_on: true, ..Progress::default() };
-        if let Err(mismatch) = adoption::decide(view, definition, claim, &progress, given)? {
-            return Ok(mismatch);
-        }
+    if view.definition(&at.step)?.plan.function
+        && let Some(ended) = adoption::check_result(view, at, claim, given)?
+    {
+        return Ok(ended);
     }
     match succeed(view, at, success, added, cost)? {
         Ok(decision) => Ok(decision),

@@ -55,6 +55,8 @@ pub struct NewCall {
 pub(super) struct Caller<'a> {
     pub sdk: &'a SdkSupport,
     pub handlers: Option<&'a HandlerSet>,
+    /// The number of journal entries that it has received.
+    pub received: u32,
 }
 
 impl Caller<'_> {
@@ -122,7 +124,7 @@ pub(super) fn add(
         } else if view.definition(id)?.called_by() != Some(&function.plan.id) {
             return Err(invalid(format!("the plan already has a step `{id}`; rename one of them")));
         } else if let Some(input) = changed_input(view, call)?
-            && !adoption::keeps_open_call(view, claim, id, &input)?
+            && !adoption::keeps_open_call(view, claim, id, &input, caller.received)?
         {
             return mismatch::changed(view, function, claim, id, &input, given);
         } else if call.call.kind != CallKind::Value && !view.step(id)?.is_settled() {
@@ -133,7 +135,8 @@ pub(super) fn add(
             updates.extend(policy::at_repeated_call(view, stored, &sent)?);
         }
     }
-    let adopted = match adoption::decide(view, function, claim, &progress(calls, &new), given)? {
+    let progress = progress(calls, &new, caller.received);
+    let adopted = match adoption::decide(view, function, claim, &progress, given)? {
         Ok(adopted) => adopted,
         Err(mismatch) => return Ok(mismatch),
     };
@@ -201,11 +204,12 @@ fn changed_input(view: &View, call: &NewCall) -> Result<Option<Value>, DecideErr
 }
 
 /// An SDK records its own timers as values, also before the code has made its open calls again.
-fn progress<'a>(calls: &'a [NewCall], new: &[&NewCall]) -> Progress<'a> {
+fn progress<'a>(calls: &'a [NewCall], new: &[&NewCall], received: u32) -> Progress<'a> {
     let ids = calls.iter().map(|call| &call.plan.id);
     Progress {
         repeated: ids.filter(|id| new.iter().all(|call| call.plan.id != **id)).collect(),
         cancelled: &[],
+        received,
         goes_on: new.iter().any(|it| it.call.kind != CallKind::Value),
     }
 }

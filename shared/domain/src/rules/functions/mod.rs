@@ -150,15 +150,22 @@ pub(super) fn decide(
     if let Some(offer) = offers::pass_on(view, function, at, connected, given)? {
         return Ok(offer);
     }
-    let caller = calls::Caller { sdk: &request.sdk, handlers };
+    let received = request.received;
+    let caller = calls::Caller { sdk: &request.sdk, handlers, received };
     match &request.action {
         FunctionAction::Call(new) => calls::add(view, function, claim, new, &caller, given),
         FunctionAction::Cancel(calls) => {
-            let progress = Progress { cancelled: calls, ..Progress::default() };
+            let progress = Progress { cancelled: calls, received, ..Progress::default() };
             let changes = adoption::decide(view, function, claim, &progress, given)?;
             Ok(changes.map_or_else(|mismatch| mismatch, Decision::from))
         }
-        FunctionAction::Close => cancel::waits(view, &at.step, given).map(Decision::from),
+        FunctionAction::Close => {
+            let progress = Progress { goes_on: true, received, ..Progress::default() };
+            match adoption::decide(view, function, claim, &progress, given)? {
+                Ok(_) => cancel::waits(view, &at.step, given).map(Decision::from),
+                Err(mismatch) => Ok(mismatch),
+            }
+        }
         FunctionAction::Suspend(received) => suspend(view, at, claim, *received, given),
         FunctionAction::Missing(call) => mismatch::missing(view, function, claim, call, given),
         FunctionAction::Raised(call, error) => {
@@ -212,7 +219,7 @@ fn suspend(
     if received != function.length || function.open.is_empty() {
         return Ok(Decision::unchanged());
     }
-    let progress = Progress { goes_on: true, ..Progress::default() };
+    let progress = Progress { goes_on: true, received, ..Progress::default() };
     let adopted = match adoption::decide(view, view.definition(&at.step)?, claim, &progress, given)?
     {
         Ok(adopted) => adopted,
