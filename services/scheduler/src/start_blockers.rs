@@ -1,5 +1,4 @@
-//! Says why no worker has started a step, for the failure that its queue time ends in: what
-//! workers have announced is known here, and not to the rules.
+//! Explains a queue timeout from the workers' announcements, which the rules cannot read.
 
 use standfast_domain::plan::Uses;
 use standfast_domain::rules::TimerKind;
@@ -11,7 +10,7 @@ use standfast_protocol::steps::WaitingFor;
 
 use crate::context::SchedulerContext;
 
-/// Gives the reason if the entry is a queue time's and something is known to be in the way.
+/// Returns why the step has not started, if the entry is a queue timeout and the cause is known.
 pub(crate) async fn start_blocker(
     shared: &SchedulerContext,
     entry: &TimerEntry,
@@ -22,7 +21,8 @@ pub(crate) async fn start_blocker(
     let Some(Some(Record::Definition(definition))) = read else { return Ok(None) };
     let Uses::Handler(handler) = &definition.plan.uses else { return Ok(None) };
     let queue = &definition.plan.queue;
-    let workers = shared.registry.workers().await?;
+    let Some(waited) = definition.plan.timeout.queue else { return Ok(None) };
+    let workers = shared.registry.recent_workers(waited.to_std()).await?;
     let reason = wait_reason(&workers, queue, handler);
     let reason = reason.and_then(|reason| WaitingFor::parse(reason.as_str()));
     Ok(reason.map(|reason| reason.message(queue.as_str(), handler.as_str())))

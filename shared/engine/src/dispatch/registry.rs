@@ -262,6 +262,11 @@ impl WorkerRegistry {
         Ok(alive)
     }
 
+    /// Returns the online workers as of at most `age` ago.
+    pub async fn recent_workers(&self, age: Duration) -> Result<Vec<WorkerInfo>, EngineError> {
+        if age < CACHE_TTL { self.load_workers().await } else { self.workers().await }
+    }
+
     #[boxed]
     async fn load_workers(&self) -> Result<Vec<WorkerInfo>, EngineError> {
         let now = self.engine.now().await?;
