@@ -10,6 +10,7 @@ pub mod amounts;
 pub mod arguments;
 pub mod canonical;
 pub mod commit;
+pub mod context_changes;
 pub mod digest;
 mod effect_class;
 pub mod error;

@@ -80,3 +80,15 @@ async fn an_accepted_result_is_corrected_only_by_its_reviewer() {
         assert!(may_correct(&task, "ana", step).await, "{step}");
     }
 }
+
+#[tokio::test]
+async fn a_correction_keeps_a_tools_changes_to_its_context() {
+    let stored = |value| json!({ "$python": { "changes": { "price": 80 } }, "$value": value });
+    for length in [1, 300_000] {
+        let task =
+            Scenario::start(json!([step("discount", &[]), step("pay", &["discount"])])).await;
+        task.run("discount", json!({ "output": stored(json!("a".repeat(length))) })).await;
+        task.rewind(correction("discount")).await;
+        assert_eq!(task.get("steps/discount").await["output"], stored(json!(true)));
+    }
+}

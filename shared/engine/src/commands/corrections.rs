@@ -1,8 +1,11 @@
-//! Authorizes the correction of a step's output.
+//! Authorizes and prepares the correction of a step's output.
 
+use serde_json::Value;
+use standfast_domain::context_changes;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::rules::{DecisionContext, require_corrector};
+use standfast_domain::state::record::{Key, Payload};
 use standfast_domain::state::view::View;
 
 use crate::queries::records::TaskRecords;
@@ -37,4 +40,25 @@ pub(super) async fn authorize_correction(
         }
     }
     Ok(())
+}
+
+/// Returns the output to store for a correction.
+pub(super) async fn corrected_output(
+    engine: &Engine,
+    task: &TaskId,
+    step: &StepId,
+    value: Value,
+) -> Result<Value, EngineError> {
+    let read = |view: &View| {
+        view.require([Key::Step(step.clone())])?;
+        let round = view.step(step)?.round;
+        view.require([Key::Output(step.clone(), round)])?;
+        Ok(view.output(step, round)?.cloned())
+    };
+    let recorded = match engine.query(task, read).await? {
+        Some(Payload::Inline(recorded)) => Some(recorded),
+        Some(Payload::Blob { name, .. }) => engine.blob_value(task, &name).await?,
+        None => None,
+    };
+    Ok(context_changes::carry_over(&recorded.unwrap_or_default(), value))
 }

@@ -11,7 +11,7 @@ use standfast_domain::rules::permissions::{Identity, Permission};
 use standfast_domain::rules::{Command, RewindRequest, RewindTarget};
 use standfast_domain::state::record::{Key, Payload};
 
-use crate::commands::corrections::authorize_correction;
+use crate::commands::corrections::{authorize_correction, corrected_output};
 use crate::commands::overrides::{output_size_fault, reject_faults, replace_fields};
 use crate::commands::task_control::{TaskChange, change_task};
 use crate::queries::access::{require_on_task, require_visible};
@@ -55,8 +55,9 @@ pub async fn rewind_task(
         RequestedTarget::Named(name) => step_or_checkpoint(engine, base, &name).await?,
         RequestedTarget::Input(fields) => corrected_input(engine, base, fields).await?,
         RequestedTarget::Output(step, value) => {
-            reject_faults("/output/value", Vec::from_iter(output_size_fault(&value)))?;
             authorize_correction(engine, caller, base, &step).await?;
+            let value = corrected_output(engine, &base.task, &step, value).await?;
+            reject_faults("/output/value", Vec::from_iter(output_size_fault(&value)))?;
             RewindTarget::Output(step, Payload::Inline(value))
         }
     };

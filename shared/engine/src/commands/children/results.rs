@@ -228,7 +228,11 @@ impl Engine {
         Ok(Ok(results))
     }
 
-    async fn blob_value(&self, task: &TaskId, name: &str) -> Result<Option<Value>, EngineError> {
+    pub(crate) async fn blob_value(
+        &self,
+        task: &TaskId,
+        name: &str,
+    ) -> Result<Option<Value>, EngineError> {
         let found = self.read(task, Key::blob(name).as_slice()).await?;
         Ok(match found.into_values().flatten().next() {
             Some(Record::Blob(value)) => Some(Arc::unwrap_or_clone(value)),
