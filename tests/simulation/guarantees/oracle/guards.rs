@@ -223,19 +223,20 @@ impl Oracle<'_> {
                 let on_stop = &self.definition(task, &task.parent_step)["on_stop"];
                 task.detached.is_none() && on_stop.is_null()
             });
-            // A task that a rewind left running still owns the payment that has its key.
+            // A task that the user chose to leave running relies on the payment that has its key,
+            // so that payment must not be refunded.
             let owner = payment.request.key.split('/').next().and_then(|id| self.journal.find(id));
             let is_of_kept_task = owner.is_some_and(|it| {
                 it != task.index && self.kept_at(&self.journal.tasks[it]).is_some()
             });
             if task.parent.is_some()
                 && follows_root
-                && !is_of_kept_task
                 && self.definition(task, &run.step)["undo"].is_object()
                 && self.confirmation(payment).is_some_and(|event| event.moment < stop.moment)
             {
                 let is_undone = task.all("undo_added").any(|undo| undo.step.starts_with(&run.step));
-                self.require(Check::UndoReachesChildren, is_undone, task, stop.moment, &run.step);
+                let holds = is_undone != is_of_kept_task;
+                self.require(Check::UndoReachesChildren, holds, task, stop.moment, &run.step);
             }
         }
     }
