@@ -11,13 +11,13 @@ from typing import Any
 
 from ._agents.metering import ModelCall, ReplyCut, UnknownPrice, has_budget, metering
 from ._agents.output_limits import OUTPUT_TOKENS_DEFAULT, belongs_to, longest_reply
-from ._agents.prices import ModelName, set_price
+from ._agents.prices import ModelName, set_fee, set_price
 from ._agents.terms import terms_of
 from ._agents.tokens import measure, most_tokens
 from ._codec import encode
 from .errors import UsageError
 
-__all__ = ["ModelCall", "ReplyCut", "UnknownPrice", "metered", "set_price"]
+__all__ = ["ModelCall", "ReplyCut", "UnknownPrice", "metered", "set_fee", "set_price"]
 
 
 @contextlib.asynccontextmanager

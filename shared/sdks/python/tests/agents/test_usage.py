@@ -12,7 +12,7 @@ from genai_prices import Usage
 
 from harness import PATIENCE_SECONDS
 from standfast import App, TaskError, run_step
-from standfast._agents import reservations, wire
+from standfast._agents import prices, reservations, wire
 from standfast._agents.metering import metering, upper_estimate
 from standfast._agents.output_limits import chat_limit_parameter, longest_reply
 from standfast._agents.prices import ModelName, find_price
@@ -20,7 +20,7 @@ from standfast._agents.terms import terms_of
 from standfast._agents.tokens import measure, most_tokens
 from standfast._running import RunningAttempt
 from standfast.testing import run_task
-from standfast.usage import metered, set_price
+from standfast.usage import metered, set_fee, set_price
 from world import World
 
 VECTORS = json.loads((Path(__file__).parents[3] / "vectors/models.json").read_text())
@@ -226,6 +226,53 @@ def test_the_sdks_agree_on_the_longest_replies() -> None:
     assert {name: longest_reply(ModelName(name)) for name in expected} == expected
 
 
+@pytest.fixture
+def fees(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(prices, "_fees", {})
+    for tool, usd in VECTORS["fees"].items():
+        set_fee(tool, usd)
+
+
+def _cost_of(model: str, tool: Any, **usage: Any) -> float:
+    async def ask() -> None:
+        async with metered(model, {"tools": [tool]}, max_output_tokens=2000) as call:
+            call.record(input_tokens=1000, output_tokens=1000, **usage)
+
+    @App().task(lease={"limits": {"usd": 5}})
+    async def agent() -> None:
+        await run_step("ask", ask)
+
+    return run_task(agent).cost["usd"]
+
+
+@pytest.mark.parametrize("tool", VECTORS["paid_tools"], ids=lambda tool: tool["type"])
+def test_a_dollar_limit_needs_the_fee_of_a_hosted_tool(tool: Any) -> None:
+    with pytest.raises(Exception, match="has no known fee"):
+        _cost_of("gpt-4o", tool)
+
+
+@pytest.mark.usefixtures("fees")
+def test_fees_are_reserved_and_estimated_unless_the_calls_are_reported() -> None:
+    tool = {"type": "image_generation", "max_uses": 2}
+    name = ModelName("gpt-4o", terms=terms_of({"tools": [tool]}))
+    assert upper_estimate([name], 1000, 1000)["usd"] == Decimal("0.4125")
+    assert _cost_of("gpt-4o", tool) == 0.4125
+    assert _cost_of("gpt-4o", tool, hosted=[]) == 0.0125
+
+
+def test_searches_are_charged_for_a_model_with_its_own_price() -> None:
+    set_price("searching", input=0, output=0)
+    assert _cost_of("searching", {"type": "web_search"}, web_searches=2) == 0.02
+
+
+def test_a_stream_reports_its_hosted_calls() -> None:
+    response: Any = {}
+    block = {"type": "server_tool_use", "name": "code_execution"}
+    wire.MESSAGES.collect(response, {"type": "content_block_start", "content_block": block})
+    assert wire.MESSAGES.hosted(response) == ["code_execution"]
+
+
+@pytest.mark.usefixtures("fees")
 @pytest.mark.parametrize("case", VECTORS["prices"], ids=lambda case: case["name"])
 def test_the_sdks_agree_on_a_price(case: Any) -> None:
     async def ask() -> None:

@@ -11,13 +11,14 @@ from contextvars import ContextVar
 from decimal import ROUND_CEILING, Decimal
 from typing import Any
 
+from .._codec.warnings import warn_once
 from .._functions.execution import Execution
 from .._worker.handoffs import owner
 from .._worker.state import AttemptState
 from ..ambient import current_attempt
 from ..errors import LimitReached, Permanent, UsageError
 from .output_limits import OUTPUT_TOKENS_DEFAULT, OUTPUT_TOKENS_UNKNOWN, longest_reply
-from .prices import ModelName, Usage, find_price
+from .prices import ModelName, Usage, find_fees, find_price
 from .reservations import Micros, Share
 
 METERS = frozenset({"usd", "tokens", "input_tokens", "output_tokens"})
@@ -34,7 +35,7 @@ _latest: ContextVar[ModelCall | None] = ContextVar("standfast.model_call", defau
 
 
 class UnknownPrice(Permanent):
-    """A model has no price, so a dollar limit could not be enforced."""
+    """A model or hosted tool has no price, so a dollar limit could not be enforced."""
 
 
 class ReplyCut(LimitReached):
@@ -75,7 +76,8 @@ def _possible_costs(model: ModelName, input_tokens: int, output_tokens: int) -> 
     if terms.audio or "audio" in model.name:
         spoken = output_tokens if terms.audio else 0
         cases.append({"input_audio_tokens": input_tokens, "output_audio_tokens": spoken})
-    return [price(Usage(**counts, **case)) for case in cases] if price else []
+    fees = find_fees(model).usd
+    return [price(Usage(**counts, **case)) + fees for case in cases] if price else []
 
 
 def is_metered() -> bool:
@@ -114,11 +116,13 @@ class ModelCall:
         service_tier: str | None = None,
         speed: str | None = None,
         model: str = "",
+        hosted: Sequence[str] | None = None,
         **units: int | None,
     ) -> None:
         """Records the usage that the provider reported. `input_tokens` includes cached tokens.
 
-        `units` are other counts of `genai_prices.Usage`, such as `web_searches`.
+        `units` are other counts of `genai_prices.Usage`, such as `web_searches`. `hosted` names
+        the tool of each call that the provider ran. Without it, their fees are estimated.
         """
         usage = Usage(
             input_tokens=input_tokens,
@@ -127,7 +131,7 @@ class ModelCall:
             cache_write_tokens=cache_write_tokens,
             **{name: count for name, count in units.items() if count},
         )
-        self._record(usage, model, {"service_tier": service_tier, "speed": speed})
+        self._record(usage, model, {"service_tier": service_tier, "speed": speed}, hosted)
 
     def mark_billed(self) -> None:
         """Reports that the model replied. Unless usage is recorded, the call costs its estimate."""
@@ -142,14 +146,21 @@ class ModelCall:
         self._has_output, self._is_refused, self._is_streaming = is_billed, not is_billed, True
 
     def _record(
-        self, usage: Any, served_by: str = "", context: Mapping[str, Any] | None = None
+        self,
+        usage: Any,
+        served_by: str = "",
+        context: Mapping[str, Any] | None = None,
+        hosted: Sequence[str] | None = None,
     ) -> None:
         """`served_by` selects one of several models. Providers append versions to the name."""
         if not (tokens := usage.input_tokens + usage.output_tokens):
             return
         named = [model for model in self._models if served_by.startswith(model.name)]
         models = [max(named, key=lambda model: len(model.name))] if named else self._models
-        costs = [price(usage) for model in models if (price := find_price(model, context))]
+        fees = find_fees(models[0], None if hosted is None else Counter(hosted).items())
+        if fees.missing and "usd" in limited_meters():
+            warn_once(_unknown_fee(fees.missing))  # The request has not declared the tool.
+        costs = [price(usage) + fees.usd for it in models if (price := find_price(it, context))]
         self._attempt.cost(
             usd=max(costs, default=None),
             tokens=tokens,
@@ -280,3 +291,12 @@ def _require_prices(models: Sequence[ModelName]) -> None:
                 f"`standfast.usage.set_price({model.name!r}, input=…, output=…)` in the worker, "
                 "with dollars per million tokens"
             )
+        if "usd" in limited_meters() and (tool := find_fees(model).missing):
+            raise UnknownPrice(_unknown_fee(tool))
+
+
+def _unknown_fee(tool: str) -> str:
+    return (
+        f"hosted tool `{tool}` has no known fee, and the task has a `usd` limit; call "
+        f"`standfast.usage.set_fee({tool!r}, …)` in the worker, with dollars per call"
+    )

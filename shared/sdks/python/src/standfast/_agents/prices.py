@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import functools
-from collections.abc import Callable, Mapping
+import re
+from collections.abc import Callable, Iterable, Mapping
 from decimal import Decimal, InvalidOperation
 from typing import Any, NamedTuple
 
@@ -23,6 +24,18 @@ except ImportError as error:
 Price = Callable[[object], Decimal]
 """Returns the dollars for an object with the attributes of `genai_prices.Usage`."""
 
+_PAID_TOOLS = {
+    "code_execution": r"code_(interpreter|execution)|shell_call_output",
+    "image_generation": r"image_generation",
+    "advisor": r"advisor",
+    "x_search": r"^x_\w*search",
+}
+"""The hosted tools without a listed fee, and the providers' names for them and their calls."""
+
+_SEARCH_PRICES = {"web_searches_kcount": Decimal(10), "storage_searches_kcount": Decimal("2.5")}
+"""The usual dollars per thousand searches, for a model whose price the application sets."""
+
+_fees: dict[str, Decimal] = {}
 _overrides: dict[str, ModelPrice] = {}
 output_overrides: dict[str, int] = {}
 
@@ -55,18 +68,48 @@ def set_price(
     given = {"input": input, "output": output, "cache_read": cache_read, "cache_write": cache_write}
     optional = [name for name in given if name.startswith("cache") and given[name] is None]
     prices = {f"{k}_mtok": _dollars(k, v) for k, v in given.items() if k not in optional}
-    _overrides[model] = ModelPrice(**prices)
+    _overrides[model] = ModelPrice(**prices, **_SEARCH_PRICES)
     if max_output_tokens:
         output_overrides[model] = max_output_tokens
     else:
         output_overrides.pop(model, None)
 
 
-def _dollars(field: str, amount: object) -> Decimal:
+def set_fee(tool: str, usd: Amount) -> None:
+    """Sets the dollars per call of a tool that the provider runs, for this process.
+
+    `tool` is `code_execution`, `image_generation`, `advisor` or `x_search`.
+    """
+    if tool not in _PAID_TOOLS:
+        raise ValueError(f"`tool` must be one of {', '.join(_PAID_TOOLS)}, not {tool!r}")
+    _fees[tool] = _dollars("usd", usd, "call, such as 0.03")
+
+
+class Fees(NamedTuple):
+    usd: Decimal
+    #: A paid tool whose fee is not set, and so not included.
+    missing: str | None
+
+
+def find_fees(model: ModelName, calls: Iterable[tuple[str, int]] | None = None) -> Fees:
+    """Without `calls`, returns the fees for the calls that the request is expected to make."""
+    usd, missing = Decimal(0), None
+    if "gemini-" in model.name:  # It bills these tools as tokens.
+        return Fees(usd, missing)
+    for name, count in model.terms.hosted if calls is None else calls:
+        tool = next((it for it, names in _PAID_TOOLS.items() if re.search(names, name)), None)
+        if tool in _fees:
+            usd += _fees[tool] * count
+        else:
+            missing = missing or tool
+    return Fees(usd, missing)
+
+
+def _dollars(field: str, amount: object, unit: str = "million tokens, such as 2.5") -> Decimal:
     with contextlib.suppress(InvalidOperation):
         if (number := Decimal(str(amount))).is_finite() and number >= 0:
             return number
-    raise ValueError(f"`{field}` must be dollars per million tokens, such as 2.5, not {amount!r}")
+    raise ValueError(f"`{field}` must be dollars per {unit}, not {amount!r}")
 
 
 def find_price(model: ModelName, context: Mapping[str, Any] | None = None) -> Price | None:

@@ -23,6 +23,8 @@ class Terms(NamedTuple):
     #: The expected calls of hosted tools.
     web_searches: int = 0
     storage_searches: int = 0
+    #: The same for every tool, by its type.
+    hosted: tuple[tuple[str, int], ...] = ()
 
 
 def terms_of(settings: Mapping[str, Any] | None) -> Terms:
@@ -36,10 +38,12 @@ def terms_of(settings: Mapping[str, Any] | None) -> Terms:
         keys = [*(key for key in given if key.endswith(f"_{name}")), name]
         return next((given[key] for key in keys if isinstance(given.get(key), kind)), None)
 
+    tools = (it for it in option("tools", (list, tuple)) or () if isinstance(it, Mapping))
+    most = option("max_tool_calls", int) or HOSTED_CALLS
+    hosted = tuple((_type_of(it), it.get("max_uses") or most) for it in tools)
+
     def calls(kind: str) -> int:
-        tools = (it for it in option("tools", (list, tuple)) or () if isinstance(it, Mapping))
-        most = option("max_tool_calls", int) or HOSTED_CALLS
-        return sum(it.get("max_uses") or most for it in tools if kind in str(it.get("type")))
+        return sum(count for name, count in hosted if kind in name)
 
     return Terms(
         service_tier=option("service_tier", str),
@@ -49,7 +53,16 @@ def terms_of(settings: Mapping[str, Any] | None) -> Terms:
         audio="audio" in (option("modalities", (list, tuple)) or ()),
         web_searches=calls("web_search") + (option("web_search_options", Mapping) is not None),
         storage_searches=calls("file_search"),
+        hosted=hosted,
     )
+
+
+def _type_of(tool: Mapping[str, Any]) -> str:
+    """OpenAI's shell runs at the provider only if its environment is a container."""
+    match tool:
+        case {"environment": {"type": str(kind)}} if kind.startswith("container"):
+            return "code_execution"
+    return str(tool.get("type"))
 
 
 def _has_long_cache(value: Any) -> bool:

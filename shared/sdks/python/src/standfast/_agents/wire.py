@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any, Protocol
 
-from .._codec.warnings import warn_once
 from ..types import Json
-from .metering import ModelCall, limited_meters
+from .metering import ModelCall
 from .output_limits import OUTPUT_TOKENS_DEFAULT, chat_limit_parameter
 from .prices import ModelName, reported_units
-
-_UNPRICED = ("code_interpreter_call", "image_generation_call")
 
 
 class Chunks(Protocol):
@@ -36,6 +33,10 @@ class Api:
     def units(self, response: Json) -> dict[str, Any]:
         return reported_units(response, self.provider, self._flavor)
 
+    def hosted(self, response: Json) -> list[str]:
+        """Returns a name for each call of a tool that the provider ran."""
+        return []
+
     def record(self, call: ModelCall, response: Json) -> None:
         """Records a response's usage, and whether it reached its output limit."""
         call.mark_billed()
@@ -44,6 +45,7 @@ class Api:
                 units["web_searches"] = min(call._models[0].terms.web_searches, 1)
             fields = response | response["usage"]
             context = {name: fields.get(name) for name in ("service_tier", "speed")}
+            context["hosted"] = self.hosted(response)
             model = response.get("model") or ""
             call.record(**{"output_tokens": 0, **units, **context, "model": model})
         if self.is_truncated(response):
@@ -87,6 +89,9 @@ class _Chat(Api):
 
 
 class _Responses(Api):
+    def hosted(self, response: Json) -> list[str]:
+        return [str(item.get("type")) for item in response.get("output") or ()]
+
     def units(self, response: Json) -> dict[str, Any]:
         # Opening a page and searching within it are free.
         calls = Counter(
@@ -94,8 +99,6 @@ class _Responses(Api):
             for item in response.get("output") or ()
             if not isinstance(action := item.get("action"), dict) or action.get("type") == "search"
         )
-        for name in calls.keys() & _UNPRICED if "usd" in limited_meters() else ():
-            warn_once(f"`{name}` has no known price, so only its tokens count against the budget")
         units = super().units(response)
         web, files = calls["web_search_call"], calls["file_search_call"]
         return units and units | {"web_searches": web, "storage_searches": files}
@@ -120,6 +123,10 @@ class _Responses(Api):
 
 
 class _Messages(Api):
+    def hosted(self, response: Json) -> list[str]:
+        blocks = response.get("content") or ()
+        return [str(it.get("name")) for it in blocks if it.get("type") == "server_tool_use"]
+
     def units(self, response: Json) -> dict[str, Any]:
         units = Counter(super().units(response))
         for usage in (response.get("usage") or {}).get("iterations") or ():
@@ -142,6 +149,8 @@ class _Messages(Api):
     def collect(self, response: Json, event: Json) -> bool:
         if event.get("type") == "message_start":
             response |= event["message"]
+        elif (block := event.get("content_block") or {}).get("type") == "server_tool_use":
+            response["content"] = [*(response.get("content") or ()), block]
         elif event.get("type") == "message_delta":
             counts = {k: v for k, v in (event.get("usage") or {}).items() if v is not None}
             response |= event["delta"] | {"usage": (response.get("usage") or {}) | counts}
