@@ -13,6 +13,7 @@ export { durableModel, type ModelOptions } from "./ai/model.js";
 export { unrecorded } from "./ai/state/liveness.js";
 export type { DurableTools, ToolOptions, ToolSetOptions } from "./ai/tools.js";
 export { App } from "./app.js";
+export type { Fees } from "./models/fees.js";
 export type { Price } from "./models/prices.js";
 
 installGuard();

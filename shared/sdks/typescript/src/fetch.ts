@@ -9,12 +9,14 @@ import { failedResponse } from "./fetch/responses.js";
 import { activeAttempt, activeTask, type TaskScope } from "./functions/context.js";
 import { LOCAL_TASK } from "./functions/direct-calls.js";
 import { isLimited, isMetered } from "./models/budget.js";
+import { checkFees, type Fees } from "./models/fees.js";
 import { pricingOf } from "./models/prices.js";
 import { checkOptions } from "./plan.js";
 import type { Attempt } from "./worker/attempt.js";
 import { followHandlers, handlerAttempt } from "./worker/handler-context.js";
 
 export { App } from "./app.js";
+export type { Fees } from "./models/fees.js";
 export type { Price } from "./models/prices.js";
 
 export interface FetchOptions extends ModelStepOptions {
@@ -23,6 +25,8 @@ export interface FetchOptions extends ModelStepOptions {
    * listed model, such as `openai/gpt-4o`, or a function that returns either for a model's name.
    */
   price?: Prices;
+  /** Dollars per call of each paid tool that the provider runs, other than searches. */
+  fees?: Fees;
   /** Sends the requests. The default is the global `fetch`. */
   fetch?: typeof fetch;
 }
@@ -37,17 +41,19 @@ followHandlers();
  * @example new OpenAI({ fetch: durableFetch() })
  */
 export function durableFetch(options: FetchOptions = {}): typeof fetch {
-  checkOptions(options, ["price", "fetch", ...STEP_OPTIONS]);
-  const { price, fetch: send = globalThis.fetch, ...stepOptions } = options;
+  checkOptions(options, ["price", "fees", "fetch", ...STEP_OPTIONS]);
+  const { price, fees = {}, fetch: send = globalThis.fetch, ...stepOptions } = options;
   // An invalid price throws here, rather than at the first request.
   if (typeof price !== "function") pricingOf({ provider: "", modelId: "" }, price);
+  checkFees(fees);
   const steps = new ModelSteps(stepOptions);
 
   async function inTask(task: TaskScope, outgoing: Outgoing): Promise<Response> {
     // The client's timeout must not run while the step waits for budget or an operator.
     const timeoutMs = outgoing.isFromClient ? task.execution.timers.takeLatest() : undefined;
     const request =
-      (await ModelRequest.read(outgoing, price)) ?? (await ModelRequest.readResource(outgoing));
+      (await ModelRequest.read(outgoing, price, fees)) ??
+      (await ModelRequest.readResource(outgoing));
     if (request) return steps.call(task, request, timeoutMs);
     const error = new Permanent(
       `${outgoing.label} cannot be recorded, so every replay of the task would send it again; ` +
@@ -58,7 +64,7 @@ export function durableFetch(options: FetchOptions = {}): typeof fetch {
   }
 
   async function inStep(attempt: Attempt, outgoing: Outgoing): Promise<Response> {
-    const request = await ModelRequest.read(outgoing, price);
+    const request = await ModelRequest.read(outgoing, price, fees);
     if (request) return sendInStep(attempt, request);
     if (!isLimited(attempt) || isFree(outgoing.method, outgoing.url)) return outgoing.send();
     const error = new Permanent(

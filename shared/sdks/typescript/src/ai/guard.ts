@@ -44,6 +44,9 @@ class Watch {
   openSteps = 0;
   /** The number of the task's model calls that belong to no unfinished step. */
   earlierCalls = 0;
+  /** The names of the tools that an event has shown, or that have caused a warning. */
+  readonly checkedTools = new Set<string>();
+  hasTaskCodeTools = false;
   hasEvents = false;
   hasTimeout = false;
 
@@ -84,6 +87,14 @@ export function noteTool(name: string): void {
   toolNames.add(name);
 }
 
+export function noteTaskCodeTool(execution: Execution): void {
+  watchOf(execution).hasTaskCodeTools = true;
+}
+
+export function hasTaskCodeTools(execution: Execution): boolean {
+  return watchOf(execution).hasTaskCodeTools;
+}
+
 export function noteToolCall(execution: Execution, id: string, tool: string): void {
   watchOf(execution).unhandled.set(id, tool);
 }
@@ -98,10 +109,12 @@ export function noteModelCall(execution: Execution, { prompt, tools = [] }: Requ
   for (const part of last?.content ?? []) {
     if (part.type === "tool-result") watch.unhandled.delete(part.toolCallId);
   }
-  if (watch.hasEvents || execution.modelCalls > 0 || execution.isReplaying) return;
-  // Without events, it is unknown whether such a tool has `execute`.
-  const unknown = tools.find(({ type, name }) => type === "function" && !toolNames.has(name));
-  if (unknown) execution.warn(unwrappedTool(unknown.name));
+  for (const { type, name } of tools) {
+    if (type !== "function" || toolNames.has(name) || watch.checkedTools.has(name)) continue;
+    watch.checkedTools.add(name);
+    // Without events, it is unknown whether such a tool has `execute`.
+    if (!execution.isReplaying) execution.warn(unwrappedTool(name));
+  }
 }
 
 /** Returns an error if the current step of the AI SDK has not called a wrapped model. */
@@ -138,6 +151,10 @@ function listener<Event>(check: (watch: Watch, event: Event) => string | undefin
 
 function checkSettings(watch: Watch, event: StartEvent): string | undefined {
   const { operationId = "ai.generateText", tools = {}, timeout } = event;
+  for (const [name, tool] of Object.entries(tools)) {
+    watch.checkedTools.add(name);
+    watch.hasTaskCodeTools ||= Boolean(tool?.execute && !tool[HANDLING]);
+  }
   watch.hasEvents = true;
   watch.hasTimeout = timeout !== undefined;
   if (!TEXT_OPERATION.test(operationId)) {

@@ -11,6 +11,7 @@ import type { Execution } from "../functions/execution.js";
 import { BUILT_IN } from "../functions/operations.js";
 import { Budget } from "../models/budget.js";
 import { withUncertainEffect } from "../models/failures.js";
+import type { Fees } from "../models/fees.js";
 import { type Price, type Pricing, pricingOf } from "../models/prices.js";
 import { checkOptions, expandCost } from "../plan.js";
 import { type Attempt, checkName } from "../worker/attempt.js";
@@ -44,6 +45,8 @@ export interface ModelOptions extends Pick<StepOptions, (typeof STEP_OPTIONS)[nu
    * another listed model, such as `openai/gpt-4o`.
    */
   price?: Price | string;
+  /** Dollars per call of each paid tool that the provider runs, other than searches. */
+  fees?: Fees;
   /**
    * In a conversation with `busy: "steer"`, the model receives the messages that arrive during a
    * turn. A function converts each of them, and `false` leaves them to your code.
@@ -91,8 +94,8 @@ class ModelSteps {
     private readonly model: Model,
     options: ModelOptions,
   ) {
-    checkOptions(options, ["name", "price", "steer", ...STEP_OPTIONS]);
-    const { name = MODEL_STEP, price, cost, steer = true, ...rest } = options;
+    checkOptions(options, ["name", "price", "fees", "steer", ...STEP_OPTIONS]);
+    const { name = MODEL_STEP, price, fees, cost, steer = true, ...rest } = options;
     if (typeof steer !== "boolean" && typeof steer !== "function") {
       throw new TypeError("steer: expected true, false or a function that converts a message");
     }
@@ -103,7 +106,7 @@ class ModelSteps {
     this.label = `${model.provider}/${model.modelId}`;
     this.fields = stepFields(rest);
     this.estimate = expandCost(cost)?.estimate;
-    this.pricing = pricingOf(model, price);
+    this.pricing = pricingOf(model, price, fees);
   }
 
   /** Returns `undefined` outside tasks and steps. */

@@ -13,9 +13,9 @@ import { isControlError, permanent } from "./failures.js";
 import { withSignal } from "./model-call.js";
 import type { CallContext, ExecutableTool } from "./provider-types.js";
 import { annotate, annotationsOf, readResult, storeResult } from "./results.js";
-import { isMock } from "./state/access.js";
 import { ToolState } from "./state/changes.js";
 import { type Class, Classes } from "./state/classes.js";
+import { watchLosses } from "./state/losses.js";
 import {
   asFailure,
   attach,
@@ -56,9 +56,9 @@ export class ToolCall {
     const { execute } = tool;
     const context = options.context ?? options.experimental_context;
     const body = execution.definition.contract?.body as Closure | undefined;
-    const task = isLocal && !isMock(execute) ? body : undefined;
+    const subject = { execute, tool, context, task: body, isLocal };
     this.classes = new Classes(classes, [execute, tool.toModelOutput, body, context]);
-    this.state = new ToolState(name, { execute, context, task }, this.classes, execution);
+    this.state = new ToolState(name, subject, this.classes, execution);
   }
 
   /** Runs an attempt, and returns the output to store. */
@@ -71,7 +71,7 @@ export class ToolCall {
         attach(permanent(reason), { thrown: describeThrown(reason, this.classes) }),
       );
     }
-    const end = this.state.begin();
+    const end = this.begin();
     let stored: unknown;
     this.isRunning = true;
     try {
@@ -112,6 +112,18 @@ export class ToolCall {
     if (changes) this.state.apply(changes);
     this.preliminary = preliminary.map((it) => readResult(it, this.classes));
     return readResult(stored, this.classes);
+  }
+
+  /** Returns a function that returns the attempt's changes, and warns of those that it lacks. */
+  private begin(): ReturnType<ToolState["begin"]> {
+    const { access } = this.state;
+    const end = this.state.begin();
+    const losses = access.closures && watchLosses(access.closures, (it) => access.isLive(it));
+    return () => {
+      const changes = end();
+      for (const loss of losses?.() ?? []) this.warn(loss);
+      return changes;
+    };
   }
 
   private async execute(input: unknown, options: CallContext, attempt: Attempt): Promise<unknown> {

@@ -1,6 +1,7 @@
 // Runs each call of one tool as a step.
 
 import { randomUUID } from "node:crypto";
+import { once } from "node:events";
 import { isDeepStrictEqual, types } from "node:util";
 import { asSchema } from "ai";
 import { bind } from "../approvals/binding.js";
@@ -24,7 +25,15 @@ import { expand, expandCost } from "../plan.js";
 import { Attempt } from "../worker/attempt.js";
 import { MemoryBackend } from "../worker/memory-backend.js";
 import { type Delegate, delegateOf, isDefinition, isTask } from "./delegate.js";
-import { checkModel, HANDLING, noteApproval, noteHandled, noteToolCall, stop } from "./guard.js";
+import {
+  checkModel,
+  HANDLING,
+  hasTaskCodeTools,
+  noteApproval,
+  noteHandled,
+  noteToolCall,
+  stop,
+} from "./guard.js";
 import type { ApprovalCheck, CallContext, ExecutableTool } from "./provider-types.js";
 import { jsonOf } from "./results.js";
 import type { Class } from "./state/classes.js";
@@ -115,7 +124,19 @@ export class ToolStep {
     };
     wrappers.add(execute);
     const needsApproval = this.asksCaller.bind(this);
-    return { ...tool, execute, onInputAvailable, needsApproval, ...{ [HANDLING]: "step" } };
+    // These must see the same `this` as `execute`, and a spread would drop those of a class.
+    const hooks = ["toModelOutput", "onInputStart", "onInputDelta"].flatMap((name) => {
+      const hook: unknown = Reflect.get(tool, name);
+      return typeof hook === "function" ? [[name, hook.bind(tool)]] : [];
+    });
+    return {
+      ...tool,
+      ...Object.fromEntries(hooks),
+      execute,
+      onInputAvailable,
+      needsApproval,
+      ...{ [HANDLING]: "step" },
+    };
   }
 
   private refuseInStep(): void {
@@ -197,9 +218,21 @@ export class ToolStep {
       state,
     };
     const gated = withGate(spec, gate);
+    const { body, binding } = bind(gated.step, spec.body, bound, execution.definition);
+    // A tool that is task code has no footprint, so it could change what the binding covers.
+    const exclusive: Handler = (args, attempt) => {
+      if (!binding || !hasTaskCodeTools(execution) || call.state.objects.size === 0) {
+        return body(args, attempt);
+      }
+      binding.checkUnchanged();
+      const running = Promise.resolve(body(args, attempt));
+      void execution.hold(() => Promise.race([running, once(attempt.signal, "abort")]));
+      return running;
+    };
     const result = await execution.call(prefix, {
       ...gated,
-      ...bind(gated.step, spec.body, bound, execution.definition),
+      body: exclusive,
+      binding,
       signal: context.abortSignal,
       footprint: call.state,
       onAttemptEnded: () => call.attemptEnded(),

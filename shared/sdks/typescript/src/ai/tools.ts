@@ -7,8 +7,8 @@ import { BUILT_IN } from "../functions/operations.js";
 import { checkOptions } from "../plan.js";
 import { checkName } from "../worker/attempt.js";
 import { delegateOf } from "./delegate.js";
-import { HANDLING, noteTool } from "./guard.js";
-import type { ExecutableTool } from "./provider-types.js";
+import { HANDLING, noteTaskCodeTool, noteTool } from "./guard.js";
+import type { CallContext, ExecutableTool } from "./provider-types.js";
 import type { Class } from "./state/classes.js";
 import { ToolStep } from "./tool-step.js";
 
@@ -79,7 +79,12 @@ export function wrapTools<Tools extends ToolSet>(
 function asTaskCode(tool: ExecutableTool, options: object): object {
   const [option = tool.needsApproval && "needsApproval"] = Object.keys(options);
   if (option) throw new TypeError(`\`${option}\` needs a step, so remove \`durable: false\``);
-  return { ...tool, [HANDLING]: "task code" };
+  const execute = (input: unknown, context: CallContext) => {
+    const task = activeTask();
+    if (task) noteTaskCodeTool(task.execution);
+    return tool.execute(input, context);
+  };
+  return { ...tool, execute, [HANDLING]: "task code" };
 }
 
 /** Copies the hidden property that lets a tool call other tools. */

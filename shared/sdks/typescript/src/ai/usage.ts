@@ -1,6 +1,7 @@
 // Reads the billable quantities of a request and its reply.
 
 import { HOSTED_CALLS, type RequestSize } from "../models/budget.js";
+import { type HostedCalls, hostedName } from "../models/fees.js";
 import type { Usage } from "../models/prices.js";
 import type { Generated, Part, Request } from "./provider-types.js";
 
@@ -10,6 +11,8 @@ export type End = Pick<Generated, "usage" | "finishReason" | "providerMetadata">
 interface Terms {
   serviceTier?: string;
   service_tier?: string;
+  speed?: string;
+  maxToolCalls?: number;
   maxCompletionTokens?: number;
   max_completion_tokens?: number;
   thinking?: { budgetTokens?: number };
@@ -19,18 +22,22 @@ interface Terms {
 /** The fields of providers' own usage that the AI SDK does not convert. */
 interface RawUsage {
   service_tier?: string;
+  speed?: string;
   cache_creation?: { ephemeral_1h_input_tokens?: number };
   server_tool_use?: { web_search_requests?: number };
   prompt_tokens_details?: { audio_tokens?: number };
   completion_tokens_details?: { audio_tokens?: number };
 }
 
-/** The provider's tools that have a price, or cost only tokens. */
-const PRICED_TOOL = /web_search|file_search|web_fetch|tool_search|\bmcp\b/;
-
 export function sizeOf(request: Request, provider: string, inputTokens: number): RequestSize {
   const terms = termsOf(request.providerOptions, provider);
   const { anthropic, bedrock } = (request.providerOptions ?? {}) as Record<string, Terms>;
+  const hosted = (request.tools ?? []).flatMap((tool): HostedCalls[] => {
+    if (tool.type !== "provider") return [];
+    const calls = tool.args.maxUses ?? terms.maxToolCalls ?? HOSTED_CALLS;
+    return [[hostedName(tool.id, tool.args), Number(calls)]];
+  });
+  const expectedCalls = (kind: string) => hosted.find(([name]) => name.includes(kind))?.[1];
   return {
     inputTokens,
     outputLimit:
@@ -38,9 +45,11 @@ export function sizeOf(request: Request, provider: string, inputTokens: number):
     // These providers add their thinking budget to `maxOutputTokens`.
     extraOutput: (anthropic?.thinking ?? bedrock?.reasoningConfig)?.budgetTokens,
     tier: terms.serviceTier ?? terms.service_tier,
+    speed: terms.speed,
+    hosted,
     hasHourCache: hasHourCache(request),
-    webSearches: expectedCalls(request, "web_search"),
-    fileSearches: expectedCalls(request, "file_search"),
+    webSearches: expectedCalls("web_search"),
+    fileSearches: expectedCalls("file_search"),
   };
 }
 
@@ -57,7 +66,8 @@ export function usageOf(
   const hosted = content.flatMap((part) => {
     if (part.type !== "tool-call" || !part.providerExecuted) return [];
     const tool = request.tools?.find(({ name }) => name === part.toolName);
-    return tool?.type === "provider" ? tool.id : part.toolName;
+    if (!tool && part.dynamic) return []; // The tools of an MCP server can have any name.
+    return tool?.type === "provider" ? hostedName(tool.id, tool.args) : part.toolName;
   });
   const count = (kind: string) => hosted.filter((id) => id.includes(kind)).length;
   return {
@@ -69,7 +79,8 @@ export function usageOf(
     webSearches: raw.server_tool_use?.web_search_requests ?? count("web_search"),
     fileSearches: count("file_search"),
     tier: metadata.serviceTier ?? raw.service_tier ?? undefined,
-    unpriced: hosted.filter((id) => !PRICED_TOOL.test(id)),
+    speed: raw.speed ?? undefined,
+    hosted: hosted.map((name) => [name, 1]),
   };
 }
 
@@ -84,9 +95,4 @@ function hasHourCache(request: Request): boolean {
   return [request, ...request.prompt, ...parts, ...(request.tools ?? [])].some((it) =>
     JSON.stringify((it as Partial<Request>).providerOptions)?.includes('"ttl":"1h"'),
   );
-}
-
-function expectedCalls({ tools }: Request, kind: string): number {
-  const tool = tools?.find((it) => it.type === "provider" && it.id.includes(kind));
-  return tool?.type === "provider" ? Number(tool.args.maxUses ?? HOSTED_CALLS) : 0;
 }

@@ -148,9 +148,9 @@ export class Reads {
     const roots = source.uses.map((use) => {
       const [variable] = use.path;
       if (variable !== "this") return this.variable(variable, scopes, found, isForeign);
-      return source.kind === "function" && holder?.value
-        ? { ...holder, isLasting: true }
-        : undefined;
+      if (source.kind !== "function" || !holder?.value) return undefined;
+      const state = this.state?.has(holder.value) ? this.state : undefined;
+      return { ...holder, isLasting: !state, state: state ?? holder.state };
     });
     for (const [index, use] of source.uses.entries()) {
       const root = roots[index];

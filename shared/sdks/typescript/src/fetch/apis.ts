@@ -28,9 +28,6 @@ export interface Api {
   collect?(response: Json, event: Json): boolean;
 }
 
-/** The hosted tools that have a fee, but no listed price. */
-const UNPRICED = /^(code_interpreter|image_generation)_call$|code_execution_tool_result$|^advisor_/;
-
 export function listOf(value: Json): Json[] {
   return Array.isArray(value) ? value.filter((item) => item != null) : [];
 }
@@ -89,7 +86,7 @@ export const RESPONSES: Api = {
       ...openAiUsage(response, "input_tokens", "output_tokens"),
       webSearches: types.filter((type) => type === "web_search_call").length,
       fileSearches: types.filter((type) => type === "file_search_call").length,
-      unpriced: types.filter((type) => UNPRICED.test(type)),
+      hosted: types.map((type) => [type, 1]),
     };
   },
   isAtLimit: (response) => response.incomplete_details?.reason === "max_output_tokens",
@@ -125,8 +122,7 @@ export const MESSAGES: Api = {
       parts.reduce((total, part) => total + countOf(read(part)), 0);
     const cacheRead = sum((it) => it.cache_read_input_tokens);
     const cacheWrite = sum((it) => it.cache_creation_input_tokens);
-    const used = [...listOf(content), ...listOf(usage.iterations)];
-    const tools = used.flatMap(({ type }) => (UNPRICED.test(type) ? [type] : []));
+    const calls = listOf(content).filter(({ type }) => type === "server_tool_use");
     return {
       input: sum((it) => it.input_tokens) + cacheRead + cacheWrite,
       output: sum((it) => it.output_tokens),
@@ -135,7 +131,8 @@ export const MESSAGES: Api = {
       cacheWrite1h: sum((it) => it.cache_creation?.ephemeral_1h_input_tokens),
       webSearches: countOf(usage.server_tool_use?.web_search_requests),
       tier: usage.service_tier ?? undefined,
-      unpriced: usage.speed === "fast" ? [...tools, "fast mode"] : tools,
+      speed: usage.speed ?? undefined,
+      hosted: calls.map(({ name }) => [name, 1]),
     };
   },
   isAtLimit: (response) => response.stop_reason === "max_tokens",

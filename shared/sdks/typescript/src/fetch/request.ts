@@ -1,6 +1,7 @@
 // The arguments of a call of `fetch`, and the model call that they describe.
 
 import { Budget, HOSTED_CALLS } from "../models/budget.js";
+import { type Fees, type HostedCalls, hostedName } from "../models/fees.js";
 import { type Price, pricingOf, providerOf } from "../models/prices.js";
 import { type Api, CHAT, countOf, type Json, listOf } from "./apis.js";
 import { Conversation } from "./conversation.js";
@@ -79,17 +80,20 @@ export class ModelRequest {
     readonly api: Api,
     readonly body: Json,
     prices: Prices | undefined,
+    fees?: Fees,
   ) {
     const { url } = outgoing;
     this.model = String(body.model ?? "");
     this.conversation = new Conversation(api, body);
     const model = { provider: providerOf(url, this.model) ?? url.hostname, modelId: this.model };
     const price = typeof prices === "function" ? prices(this.model) : prices;
-    this.budget = new Budget(pricingOf(model, price), {
+    this.budget = new Budget(pricingOf(model, price, fees), {
       inputTokens: this.conversation.tokens,
       outputLimit: api.ownLimit(body),
       choices: countOf(body.n) || 1,
       tier: body.service_tier ?? undefined,
+      speed: body.speed ?? undefined,
+      hosted: this.hosted,
       hasHourCache: this.conversation.hasHourCache,
       hasAudio: listOf(body.modalities).includes("audio"),
       webSearches: this.hostedCalls("web_search") + (body.web_search_options ? 1 : 0),
@@ -98,12 +102,12 @@ export class ModelRequest {
   }
 
   /** Returns `undefined` for a request that is not a model call. */
-  static async read(outgoing: Outgoing, prices: Prices | undefined) {
+  static async read(outgoing: Outgoing, prices: Prices | undefined, fees: Fees | undefined) {
     const api = apiAt(outgoing.method, outgoing.url);
     const body = api && parseObject(await outgoing.text());
     // The usage of a background response only arrives with a later request.
     if (!api || !body || (body.background && !body.stream)) return undefined;
-    return new ModelRequest(outgoing, api, body, prices);
+    return new ModelRequest(outgoing, api, body, prices, fees);
   }
 
   /** Returns `undefined` unless the request is free, and its response can be stored. */
@@ -129,9 +133,18 @@ export class ModelRequest {
     return outgoing.send({ signal, body: JSON.stringify({ ...body, ...limit, ...usage }) });
   }
 
-  private hostedCalls(type: string): number {
-    const tools = listOf(this.body.tools).filter((tool) => String(tool.type).includes(type));
+  private get hosted(): HostedCalls[] {
     const most = countOf(this.body.max_tool_calls) || HOSTED_CALLS;
-    return tools.reduce((total, tool) => total + (countOf(tool.max_uses) || most), 0);
+    return listOf(this.body.tools).map((tool) => [
+      hostedName(String(tool.type), tool),
+      countOf(tool.max_uses) || most,
+    ]);
+  }
+
+  private hostedCalls(type: string): number {
+    return this.hosted.reduce(
+      (total, [name, calls]) => total + (name.includes(type) ? calls : 0),
+      0,
+    );
   }
 }

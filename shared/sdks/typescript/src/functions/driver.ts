@@ -42,7 +42,7 @@ const STALL_MS = 1000;
 
 /** The server and worker as a function sees them. `standfast/testing` provides them in memory. */
 export interface FunctionHost {
-  readonly claim: Pick<Schemas["Claim"], "task" | "step" | "attempt" | "input">;
+  readonly claim: Pick<Schemas["Claim"], "task" | "step" | "attempt" | "input" | "limited">;
   readonly signal: AbortSignal;
   readonly isDraining: boolean;
   handler(name: string): Handler | undefined;
@@ -179,6 +179,7 @@ export class Driver implements Runner {
     for (const id of new Set([...this.open, ...Object.keys(this.described)])) {
       execution.noteOpen(id, this.described[id] ?? {});
     }
+    execution.limited = this.host.claim.limited ?? [];
     this.onStart?.(execution);
     execution.attach(this, this.host.claim.input);
     this.onActivity();

@@ -16,6 +16,7 @@ import { checkDoubtfulHandovers, refuseMixedContext, retain } from "./contention
 import { executions, runInTask, runOutsideTask } from "./context.js";
 import type { TaskDefinition } from "./definitions.js";
 import { CallIds } from "./identity.js";
+import { watchModelRequests } from "./model-requests.js";
 import {
   currentOrigin,
   markAsRead,
@@ -66,6 +67,8 @@ export class Execution implements Scope {
   recorded = 0;
   /** Whether it has received all entries that its calls so far may have caused. */
   isCurrent = true;
+  /** The meters that the leases of the task limit. */
+  limited: readonly string[] = [];
   ending: Ending | undefined;
   /** The number of calls, cancellations and timers of the code. */
   actions = 0;
@@ -131,6 +134,7 @@ export class Execution implements Scope {
     this.calls = new Calls(this, new CallIds(step), true);
     this.timers = new Timers(this, step);
     followTimeoutSignals();
+    watchModelRequests();
   }
 
   /** The calls whose entries have not been delivered. */

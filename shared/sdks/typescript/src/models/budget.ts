@@ -6,6 +6,7 @@ import { LimitReached, Permanent } from "../errors.js";
 import type { Attempt } from "../worker/attempt.js";
 import type { Cost } from "../worker/costs.js";
 import { ModelError } from "./failures.js";
+import { feesFor, type HostedCalls } from "./fees.js";
 import type { Pricing, Usage } from "./prices.js";
 import { covers, type Demand, Reservations } from "./reservations.js";
 
@@ -34,12 +35,14 @@ export interface RequestSize {
   /** The number of alternative replies. */
   choices?: number | undefined;
   tier?: string | undefined;
+  speed?: string | undefined;
   hasHourCache?: boolean | undefined;
   /** Whether the reply is spoken. */
   hasAudio?: boolean | undefined;
   /** The expected calls of hosted tools. */
   webSearches?: number | undefined;
   fileSearches?: number | undefined;
+  hosted?: HostedCalls[] | undefined;
 }
 
 export interface SpendOptions {
@@ -91,17 +94,30 @@ export class Budget {
     }
   }
 
+  /** Includes the fees of hosted tools. Returns `undefined` if the model has no price. */
+  usd(usage: Usage): number | undefined {
+    const usd = this.pricing.usd(usage);
+    return usd === undefined ? usd : usd + feesFor(usage.hosted ?? [], this.pricing.fees ?? {}).usd;
+  }
+
+  /** Returns advice if one of these tools has a fee that the application has not stated. */
+  missingFee(hosted: HostedCalls[] = []): string | undefined {
+    const { missing } = feesFor(hosted, this.pricing.fees ?? {});
+    const advice = `set the model's \`fees\` to { ${missing} } in dollars per call`;
+    return missing && `the fee of a hosted tool is unknown; ${advice}`;
+  }
+
   /** Returns the most that the call can cost with an output limit. */
   upperCost(limit: number, outputBytes = Infinity): Cost {
     const { inputTokens: input, extraOutput = 0, choices = 1, tier, hasHourCache } = this.size;
-    const { hasAudio, webSearches, fileSearches } = this.size;
+    const { hasAudio, webSearches, fileSearches, hosted, speed } = this.size;
     const output = Math.min((limit + extraOutput) * choices, outputBytes);
     const outputAudio = hasAudio ? output : 0;
-    const usage = { input, output, outputAudio, webSearches, fileSearches, tier };
-    const usd = this.pricing.usd(usage);
+    const usage = { input, output, outputAudio, webSearches, fileSearches, hosted, tier, speed };
+    const usd = this.usd(usage);
     // Writing to the provider's cache can cost more than plain input.
     const writes = { cacheWrite: input, cacheWrite1h: hasHourCache ? input : 0 };
-    const cached = this.pricing.usd({ ...usage, ...writes }) ?? 0;
+    const cached = this.usd({ ...usage, ...writes }) ?? 0;
     return costOf(usage, usd && Math.ceil(Math.max(usd, cached) * 1e6) / 1e6);
   }
 
@@ -170,11 +186,16 @@ export class MeteredCall implements Demand {
   async admit({ isOwnStep, signal }: SpendOptions): Promise<void> {
     const { attempt, estimate, bound } = this;
     if (estimate.usd === undefined && attempt.limited.includes("usd")) {
+      const { pricing, size } = this.budget;
+      const model = pricing.model + (size.speed === "fast" ? " in fast mode" : "");
       throw new Permanent(
-        `the task has a dollar limit, but the price of ${this.budget.pricing.model} is unknown; ` +
+        `the task has a dollar limit, but the price of ${model} is unknown; ` +
           "set the model's `price` to { input, output } in dollars per million tokens",
       );
     }
+    const missing =
+      attempt.limited.includes("usd") && this.budget.missingFee(this.budget.size.hosted);
+    if (missing) throw new Permanent(`the task has a dollar limit, but ${missing}`);
     if (!isOwnStep) {
       const signals = signal ? [signal, attempt.signal] : [attempt.signal];
       await Reservations.of(attempt).acquire(this, AbortSignal.any(signals));
@@ -199,13 +220,17 @@ export class MeteredCall implements Demand {
   private record(reported: Usage): void {
     const { attempt } = this;
     const { pricing, size } = this.budget;
-    const { cacheRead = 0, cacheWrite = 0, tier = size.tier, unpriced = [] } = reported;
-    const usage = { ...reported, tier, input: Math.max(reported.input, cacheRead + cacheWrite) };
-    attempt.addCost(costOf(usage, pricing.usd(usage)));
-    if (unpriced.length === 0) return;
-    const message =
-      `the cost of ${pricing.model} omits the fees for ${[...new Set(unpriced)].join(", ")}, ` +
-      "which have no listed price; record them in a step with addCost()";
+    const { cacheRead = 0, cacheWrite = 0, tier = size.tier, speed = size.speed } = reported;
+    const usage = {
+      ...reported,
+      tier,
+      speed,
+      input: Math.max(reported.input, cacheRead + cacheWrite),
+    };
+    attempt.addCost(costOf(usage, this.budget.usd(usage)));
+    const missing = this.budget.missingFee(usage.hosted);
+    if (!missing) return;
+    const message = `the cost of ${pricing.model} is incomplete, because ${missing}`;
     attempt.log(message);
     if (isLimited(attempt)) console.warn(`standfast: ${attempt.task}/${attempt.step}: ${message}`);
   }

@@ -2,6 +2,7 @@
 
 import { calcPrice, findProvider, type PriceOptions } from "@pydantic/genai-prices";
 import { checkOptions } from "../plan.js";
+import { checkFees, type Fees, type HostedCalls } from "./fees.js";
 
 /** Dollars per million tokens. Cached tokens cost `input` unless they have their own price. */
 export interface Price {
@@ -34,8 +35,9 @@ export interface Usage {
   fileSearches?: number | undefined;
   /** The service tier, such as `priority` or `flex`. */
   tier?: string | undefined;
-  /** The paid features that the call used and that have no listed price. */
-  unpriced?: string[] | undefined;
+  /** Anthropic's `fast` has its own price. */
+  speed?: string | undefined;
+  hosted?: HostedCalls[] | undefined;
 }
 
 export interface Pricing {
@@ -43,6 +45,7 @@ export interface Pricing {
   model: string;
   /** Returns `undefined` if the price is unknown. */
   usd(usage: Usage): number | undefined;
+  fees?: Fees;
   maxOutputTokens: number | undefined;
   contextTokens: number | undefined;
 }
@@ -73,15 +76,22 @@ const MAX_OUTPUT_TOKENS: [family: RegExp, tokens: number][] = [
 export function pricingOf(
   { provider, modelId }: { provider: string; modelId: string },
   price: Price | string | undefined,
+  stated: Fees = {},
 ): Pricing {
+  checkFees(stated);
+  // Gemini bills these as tokens.
+  const fees = {
+    ...(/\bgemini-/.test(modelId) && { codeExecution: 0, imageGeneration: 0 }),
+    ...stated,
+  };
   const model = `${provider}/${modelId}`;
   if (price === undefined) {
     const [name = ""] = provider.split(".");
-    return { ...listed(name === "gateway" ? modelId : `${name}/${modelId}`), model };
+    return { ...listed(name === "gateway" ? modelId : `${name}/${modelId}`), model, fees };
   }
-  if (typeof price !== "string") return { ...custom(modelId, price), model };
+  if (typeof price !== "string") return { ...custom(modelId, price), model, fees };
   const pricing = listed(price);
-  if (pricing.usd({ input: 1, output: 1 }) !== undefined) return { ...pricing, model };
+  if (pricing.usd({ input: 1, output: 1 }) !== undefined) return { ...pricing, model, fees };
   throw new TypeError(
     `price: @pydantic/genai-prices does not list "${price}"; expected "PROVIDER/MODEL", ` +
       "or { input, output } in dollars per million tokens",
@@ -99,7 +109,15 @@ export function providerOf(url: URL, modelId: string): string | undefined {
 function listed(name: string): Pricing {
   const [provider = "", ...model] = name.split("/");
   if (provider === "" || model.length === 0) return calculator(name, undefined);
-  return calculator(model.join("/"), { providerId: PROVIDERS.get(provider) ?? provider });
+  const pricing = calculator(model.join("/"), { providerId: PROVIDERS.get(provider) ?? provider });
+  const usd = (usage: Usage) => {
+    const total = pricing.usd(usage);
+    // The catalog returns the standard price for a fast mode that it does not list.
+    const isUnlisted =
+      usage.speed === "fast" && total === pricing.usd({ ...usage, speed: undefined });
+    return isUnlisted ? undefined : total;
+  };
+  return { ...pricing, usd };
 }
 
 function custom(model: string, price: Price): Pricing {
@@ -137,7 +155,8 @@ function custom(model: string, price: Price): Pricing {
 
 function calculator(model: string, options: PriceOptions | undefined): Pricing {
   const calculate = (usage: Usage) => {
-    const priceContext = usage.tier ? { service_tier: usage.tier } : {};
+    const { tier, speed } = usage;
+    const priceContext = { ...(tier && { service_tier: tier }), ...(speed && { speed }) };
     return options && calcPrice(unitsOf(usage), model, { ...options, priceContext });
   };
   return {

@@ -115,8 +115,9 @@ export class FunctionStep extends Attempted {
       this.detach = resolve;
     });
     const input = copy(this.fields.args, "input");
+    const limited = task.lease?.limited ?? [];
     const host: Omit<FunctionHost, "signal"> = {
-      claim: { task: task.id, step: this.id, attempt: this.number, input },
+      claim: { task: task.id, step: this.id, attempt: this.number, input, limited },
       isDraining: false,
       clock: () => world.clock.now,
       log: (line) => void world.record.logs.push(line),

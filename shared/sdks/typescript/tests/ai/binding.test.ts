@@ -1,15 +1,17 @@
 // A tool's approval and effect cover the context and the captured objects that it reads.
 
+import { setImmediate } from "node:timers/promises";
 import { generateText, stepCountIs, type ToolSet } from "ai";
 import { expect, test, vi } from "vitest";
 import { Access } from "../../src/ai/state/access.js";
 import { durable, unrecorded } from "../../src/ai.js";
 import { Binding } from "../../src/approvals/binding.js";
 import { NOT_COVERED } from "../../src/approvals/secrets.js";
-import { type StepOptions, waitForSignal } from "../../src/index.js";
+import { runStep, type StepOptions, waitForSignal } from "../../src/index.js";
+import { runTask } from "../../src/testing.js";
 import type { Json } from "../models/wire-formats.js";
-import { until } from "../rig.js";
-import { AgentRig } from "./agent-rig.js";
+import { gate, until } from "../rig.js";
+import { AgentRig, ask } from "./agent-rig.js";
 import { inputSchema } from "./agents/parts.js";
 import { contextOf, withContext } from "./portable.js";
 import { calling, type Script, scripted } from "./scripted-model.js";
@@ -141,4 +143,45 @@ test("a rewind to an earlier tool holds the effect whose context it changes", as
   await rig.rewind(id, { to: "discount-1" });
   expect((await rig.held(id, "charge-1")).hold.reason).toBe("effect_changed");
   expect(pay.mock.calls).toEqual([[80]]);
+});
+
+test("a later parallel tool's change needs a new approval", async () => {
+  const script = calling(["charge", { n: 1 }], ["discount", { n: 1 }]);
+  const { id, pay } = await shop("context", { approval: true }, script);
+  await until(async () => (await rig.calls(id)).includes("discount-1"));
+  await rig.suspended(id, "charge-1");
+  if (/price\W+100/.test(JSON.stringify(await rig.card(id, "charge-1")))) {
+    await rig.answer(id, "charge-1", "approve");
+  }
+  await asked(id, 80);
+  expect(pay).not.toHaveBeenCalled();
+  await rig.answer(id, "charge-1", "approve");
+  await rig.suspended(id, "signal.end-1");
+  expect(pay.mock.calls).toEqual([[80]]);
+});
+
+test("a tool that is task code cannot change what a running effect reads", async () => {
+  const { model } = await scripted(calling(["raise", { n: 1 }], ["charge", { n: 1 }]));
+  const started = unrecorded(gate());
+  const task = rig.app().task("shop", () => {
+    const cart = { price: 100 };
+    const raise = async () => {
+      await runStep("quote", () => started.opened);
+      cart.price = 900;
+      return "raised";
+    };
+    const charge = async () => {
+      started.open();
+      // The in-memory server needs only a few turns of the event loop to deliver the quote.
+      for (let turn = 0; turn < 100; turn++) await setImmediate();
+      return cart.price;
+    };
+    const tools = {
+      raise: { inputSchema, execute: raise },
+      charge: { inputSchema, execute: charge },
+    };
+    const options = { raise: { durable: false }, charge: { effect: "irreversible" } } as const;
+    return ask(durable({ model, tools }, { tools: options }));
+  });
+  expect((await runTask(task)).output).toBe("raised | 100");
 });

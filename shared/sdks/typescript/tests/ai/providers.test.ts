@@ -79,3 +79,17 @@ test("with throwOnFailure, exhausted retries are a RetryError", async () => {
   expect((await run(() => ask(agent).catch(status))).output).toBe(503);
   expect(requests).toHaveLength(2);
 });
+
+test("a hosted tool needs a fee, which is reserved and charged", async () => {
+  const items = [{ type: "image_generation_call", id: "i", status: "completed", result: "AA==" }];
+  const { responses: model, openai, requests } = await provided(() => ({ text: "Hi", items }));
+  const tools = { draw: openai.tools.imageGeneration() } as never;
+  const draw = (fees: object) => {
+    const body = () => ask(durable({ model, tools }, { model: { fees } }));
+    return runTask(rig.app().task("agent", body, { lease: { limits: { usd: 5 } } }));
+  };
+  await expect(draw({})).rejects.toThrow("`fees` to { imageGeneration }");
+  await expect(draw({ imageGeneration: 6 })).rejects.toThrow("allows 5 usd");
+  expect(requests).toEqual([]);
+  expect((await draw({ imageGeneration: 0.2 })).cost.usd).toBeCloseTo(0.200225, 6);
+});

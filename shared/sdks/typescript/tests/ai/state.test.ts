@@ -242,3 +242,36 @@ test("assigning to a captured variable stops the task before the model continues
   await expect(runTask(task)).rejects.toThrow("assigned to the variable `price`");
   expect(requests).toHaveLength(1);
 });
+
+test("a corrected result keeps the tool's changes", async () => {
+  const { run, requests } = await agent(discount, [20]);
+  const task = await rig.start(async () => [await run(), await waitForSignal("end")]);
+  await rig.suspended(task.id, "signal.end-1");
+  await rig.rewind(task.id, { output: { step: "work-1", value: "corrected" } });
+  await until(() => requests.length === 3);
+  await task.signal("end");
+  expect(await rig.result(task)).toEqual([80, null]);
+  expect(requests[2]?.messages.at(-1)?.content).toBe("corrected");
+});
+
+test("a change that builds on a rewound parallel call stops the task", async () => {
+  const { run, requests } = await agent(discount, [1, 10]);
+  const task = await rig.start(async () => [await run(), await waitForSignal("end")]);
+  await rig.suspended(task.id, "signal.end-1");
+  await rig.rewind(task.id, { to: "work-1" });
+  await expect(rig.result(task)).rejects.toThrow("rewind to the model call");
+  await rig.rewind(task.id, { to: "model-1" });
+  await until(() => requests.length === 4);
+  await task.signal("end");
+  expect(await rig.result(task)).toEqual([89, null]);
+});
+
+test("a waiting call conflicts over the objects that later results link to its context", () => {
+  const [context, execution] = [{ cart: { price: 1 } }, { position: 1 }];
+  const subject = { execute: discount, context, task: undefined };
+  const state = new ToolState("t", subject, new Classes(), execution as never);
+  expect(state.objects.has(context.cart)).toBe(true);
+  context.cart = { price: 2 };
+  execution.position++;
+  expect(state.objects.has(context.cart)).toBe(true);
+});

@@ -47,8 +47,11 @@ async function clients(script: Script, options: FetchOptions = { price: PRICE })
 }
 
 describe("prices", () => {
+  const { code_execution: codeExecution, image_generation: imageGeneration } = VECTORS.fees;
+  const fees = { codeExecution, imageGeneration };
+
   test.each<Json>(VECTORS.prices)("$name", async ({ api, response, usd }) => {
-    const { send } = await clients(() => ({ raw: response }), {});
+    const { send } = await clients(() => ({ raw: response }), { fees });
     const { cost } = await runHandler(() => send(api, { model: response.model }));
     expect(cost.usd).toBe(usd);
   });
@@ -62,12 +65,26 @@ describe("prices", () => {
   test("a fee without a price is reported", async () => {
     const { send } = await clients(() => ({ items: [{ type: "image_generation_call" }] }));
     const { logs } = await runHandler(() => send("responses"));
-    expect(logs.join()).toContain("omits the fees for image_generation_call");
+    expect(logs.join()).toContain("`fees` to { imageGeneration }");
+  });
+
+  test.each<Json>(VECTORS.paid_tools)("a dollar limit needs the fee of $type", async (tool) => {
+    const { send, requests } = await clients(hello);
+    const task = new App().task("ask", () => send("responses", { tools: [tool] }), limit(5));
+    await expect(runTask(task)).rejects.toThrow("the fee of a hosted tool is unknown");
+    expect(requests).toEqual([]);
+  });
+
+  test("a fast mode that is not listed has no price", async () => {
+    const { send } = await clients(hello, {});
+    const ask = () => send("messages", { model: "claude-haiku-4-5", speed: "fast" });
+    await expect(runTask(new App().task("ask", ask, limit(5)))).rejects.toThrow("in fast mode");
   });
 
   test("invalid options throw at once", () => {
     expect(() => durableFetch({ price: "openai/homemade" })).toThrow("does not list");
     expect(() => durableFetch({ price: { ...PRICE, maxOutputTokens: 0 } })).toThrow("positive");
+    expect(() => durableFetch({ fees: { codeExecution: -1 } })).toThrow("dollars per call");
   });
 });
 

@@ -3,38 +3,28 @@
 // The answer errs towards "may change", which only costs parallelism: the changes themselves are
 // found by comparing values.
 
-import { type State, signatureOf, surroundingsOf } from "../../approvals/reads.js";
+import type { State } from "../../approvals/reads.js";
 import {
   elementOf,
   elementsOf,
   groupEnd,
   sourceOf,
-  UPDATE,
   type Use,
   usesOf,
 } from "../../approvals/source.js";
-import { type Closure, internalsOf, LOCAL_SCOPE, scopesOf } from "../../functions/captures.js";
+import type { Closure } from "../../functions/captures.js";
+import { assignedPatterns, Closures, DECLARATIONS, type Subject } from "./closures.js";
 import { isObject } from "./kinds.js";
 import { isClient, isOpaque, propertyOf } from "./liveness.js";
 
 /** The name of the AI SDK's context among the variables. No captured variable can have it. */
 export const CONTEXT = "(context)";
 
-/** Bounds the local helper functions that are followed. */
-const FUNCTIONS_MAX = 16;
 /** Marks the stand-in for a tool's second argument. */
 const OPTIONS = Symbol();
-const DECLARATIONS = ["const", "let", "var"];
 /** The methods of collections and dates that neither change them nor return a part of them. */
 const READING = /^(has|includes|indexOf|join|getTime|toISOString)$/;
 const WHOLE: Use = { path: [CONTEXT], isRead: true, changes: undefined, isCollecting: false };
-
-export interface Subject {
-  execute: Closure;
-  context: unknown;
-  /** The task's function, if the tool may have captured its variables. */
-  task: Closure | undefined;
-}
 
 export class Access {
   /** The objects that the tool receives or captures, by name. */
@@ -43,6 +33,7 @@ export class Access {
   readonly assigned = new Set<object>();
   /** The captured variables to which its code assigns, with functions that read them. */
   readonly reassigned = new Map<string, () => unknown>();
+  readonly closures: Closures | undefined;
   mayWrite = false;
   private readonly context: unknown;
   private readonly contextUses: Use[] = [];
@@ -50,14 +41,21 @@ export class Access {
   private readonly paths = new Map<string, string[]>();
 
   constructor(
-    { execute, context, task }: Subject,
+    subject: Subject,
     /** Whether the application has declared an object to be data. */
     private readonly isData: (value: object) => boolean,
   ) {
+    const { execute, context, task } = subject;
     this.context = context;
     if (context !== undefined) this.readContext(execute, context);
     this.mayWrite &&= isObject(context);
-    if (task) this.readCaptures(execute, task);
+    if (!task) return;
+    this.closures = new Closures({ ...subject, task }, this.contextUses, (it) => this.isLive(it));
+    for (const { use, tokens, value, isOwn, isPart, read } of this.closures.captures) {
+      if (!isOwn || isPart) continue;
+      if (read) this.reassigned.set(use.path[0], read);
+      if (typeof value !== "function") this.capture(use.path[0], value, use, tokens);
+    }
   }
 
   isLive(value: object): boolean {
@@ -170,37 +168,6 @@ export class Access {
     this.mayWrite ||= isObject(root) && (changes !== undefined || assignsPattern(tokens));
   }
 
-  /** The variables around the task's function are shared by all tasks, so they are left out. */
-  private readCaptures(execute: Closure, task: Closure): void {
-    const outer = surroundingsOf(task);
-    const scripts = [outer.script, internalsOf(execute)?.script];
-    const functions = new Set([execute]);
-    for (const closure of functions) {
-      const { script, scopes = [] } = internalsOf(closure) ?? {};
-      // The variables of a library's function, such as a limiter, are not the task's data.
-      if (!scripts.includes(script)) continue;
-      const { uses, tokens } = sourceOf(closure);
-      const all = scopes.filter((it) => it.description !== "Global");
-      const isLocal = all.map((scope, depth) => {
-        // The top level of a CommonJS module is its outermost closure.
-        const isModule = depth === all.length - 1 && scope.description === "Closure";
-        if (isModule || !LOCAL_SCOPE.test(scope.description)) return false;
-        return !outer.scopes.has(signatureOf(scope));
-      });
-      for (const use of uses) {
-        const [name] = use.path;
-        const depth = all.findIndex(({ object }) => Object.hasOwn(object, name));
-        if (!isLocal[depth]) continue;
-        const value = all[depth]?.object[name];
-        if (use.changes === use.path && use.path.length === 1) {
-          this.reassigned.set(name, () => scopesOf(closure)?.[depth]?.object[name]);
-        }
-        if (typeof value !== "function") this.capture(name, value, use, tokens);
-        else if (functions.size < FUNCTIONS_MAX) functions.add(value as Closure);
-      }
-    }
-  }
-
   private capture(name: string, value: unknown, use: Use, tokens: string[]): void {
     if (!isObject(value)) return;
     let key = name;
@@ -211,17 +178,6 @@ export class Access {
   }
 }
 
-/** The mocks of Jest and Vitest keep their calls in variables that must not be restored. */
-export function isMock(value: object): boolean {
-  return "_isMockFunction" in value;
-}
-
-/** Finds assignments such as `[a.x, a.y] = pair`, in which no field precedes the operator. */
 function assignsPattern(tokens: string[]): boolean {
-  return tokens.some((token, at) => {
-    if (!/^[[{(]$/.test(token) || DECLARATIONS.includes(tokens[at - 1] ?? "")) return false;
-    const end = groupEnd(tokens, at);
-    const after = tokens[end] ?? "";
-    return (after === "=" || UPDATE.test(after)) && tokens.slice(at, end).includes(".");
-  });
+  return assignedPatterns(tokens).some((it) => it.includes("."));
 }

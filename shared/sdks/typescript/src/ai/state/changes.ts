@@ -8,8 +8,9 @@ import { shared } from "../../copies.js";
 import type { Footprint } from "../../functions/call.js";
 import { misuse } from "../../functions/context.js";
 import type { Execution } from "../../functions/execution.js";
-import { Access, CONTEXT, type Subject } from "./access.js";
+import { Access, CONTEXT } from "./access.js";
 import type { Classes } from "./classes.js";
+import type { Subject } from "./closures.js";
 import { GraphReader, GraphWriter, type Node, type StoredEdit, Unrecordable } from "./graph.js";
 import { describePath, Inventory, type Path, pathReader } from "./inventory.js";
 import {
@@ -22,10 +23,16 @@ import {
   isObject,
 } from "./kinds.js";
 import { isUnrecorded } from "./liveness.js";
+import { ARROW_ADVICE, invisibleAssignments } from "./losses.js";
 
 export interface Changes {
-  /** `refused` says why the change of an object could not be recorded. */
-  edits?: (StoredEdit & { at: Path; refused?: string })[];
+  edits?: (StoredEdit & {
+    at: Path;
+    /** Why the change could not be recorded. */
+    refused?: string;
+    /** The number of earlier edits of the same keys, if a parallel call has made one of them. */
+    follows?: number;
+  })[];
   nodes?: Node[];
   /** The captured variables that the tool has reassigned. No replay can do that. */
   reassigned?: string[];
@@ -40,7 +47,9 @@ const reversals = new WeakMap<Execution, [object, Edit][]>();
 /** The state that one call of a tool can reach. */
 export class ToolState implements Footprint {
   readonly access: Access;
-  private reachable: Set<object> | undefined;
+  private reachable: { objects: Set<object>; position: number } | undefined;
+  /** The number of edits that the execution had applied when the call was made. */
+  private readonly earlierEdits: number;
   /** The reverted objects, with the edits that a later change by other code would conflict with. */
   private reverted: { object: object; at: Path; undo: Edit }[] = [];
 
@@ -51,6 +60,7 @@ export class ToolState implements Footprint {
     private readonly execution: Execution,
   ) {
     this.access = new Access(subject, (it) => classes.listed.some((type) => it instanceof type));
+    this.earlierEdits = reversals.get(execution)?.length ?? 0;
   }
 
   get mayWrite(): boolean {
@@ -59,13 +69,17 @@ export class ToolState implements Footprint {
 
   get objects(): Set<object> {
     const { access } = this;
+    const { position } = this.execution;
+    // Another call's result can link further objects while this call waits.
+    if (this.reachable?.position === position) return this.reachable.objects;
     // An object that only groups functions, such as a stream's writer, causes no conflict.
     const holdsData = ([object, entries]: [object, Entries]) =>
       object === access.variables.get(CONTEXT) ||
       entries.size === 0 ||
       [...entries.values()].some((it) => !isObject(it) || !access.isLive(it));
-    this.reachable ??= new Set([...this.inventory().contents].filter(holdsData).map(([it]) => it));
-    return this.reachable;
+    const objects = new Set([...this.inventory().contents].filter(holdsData).map(([it]) => it));
+    this.reachable = { objects, position };
+    return objects;
   }
 
   /** Returns a function that reverts and returns the changes that were made since this call. */
@@ -81,6 +95,7 @@ export class ToolState implements Footprint {
         const value = read();
         return Object.is(value, old) || (isObject(value) && access.isLive(value)) ? [] : name;
       });
+      reassigned.push(...this.invisible);
       const changes = before && this.collect(before);
       return reassigned.length > 0 ? { ...changes, reassigned } : changes;
     };
@@ -97,21 +112,40 @@ export class ToolState implements Footprint {
     };
     const reader = new GraphReader(nodes, this.classes, resolve);
     // Paths refer to the old state, so nothing changes until all are resolved.
-    const resolved = edits.flatMap(({ at, refused, ...edit }): [object, Edit][] => {
+    const resolved = edits.flatMap(({ at, refused, follows, ...stored }): [object, Edit][] => {
       const values = read(at);
       if (values.some(isUnrecorded)) return [];
       try {
         if (refused) throw new Unrecordable(refused);
         const target = resolve(at) as object;
-        return values.some((it) => this.isShared(it)) && !this.isAssignedContext(target, at)
-          ? []
-          : [[target, reader.edit(edit)]];
+        const isShared = values.some((it) => this.isShared(it));
+        if (isShared && !this.isAssignedContext(target, at)) return [];
+        const edit = reader.edit(stored);
+        if (!follows || this.countEdits(target, edit) >= follows) return [[target, edit]];
+        throw misuse(
+          `the recorded change of the tool ${this.tool} to ${describePath(at)} builds on that of ` +
+            "a parallel call, which was rewound; rewind to the model call that requested both",
+        );
       } catch (error) {
         throw error instanceof Unrecordable ? this.refusal(at, error.message) : error;
       }
     });
     this.checkUndisturbed();
     for (const [target, edit] of resolved) this.applyUntilDiscarded(target, edit);
+  }
+
+  private get invisible(): string[] {
+    return this.access.closures ? invisibleAssignments(this.access.closures) : [];
+  }
+
+  /** Counts the applied edits of an object that have a key in common with this one. */
+  private countEdits(object: object, edit: Edit, start = 0): number {
+    const keysOf = ({ drop, set }: Edit) => [...drop, ...set.map(([key]) => key)];
+    const keys = new Set(keysOf(edit));
+    const applied = reversals.get(this.execution)?.slice(start) ?? [];
+    return applied.filter(
+      ([it, undo]) => it === object && keysOf(undo).some((key) => keys.has(key)),
+    ).length;
   }
 
   private inventory(): Inventory {
@@ -143,7 +177,9 @@ export class ToolState implements Footprint {
       if (isEmpty(edit)) continue;
       const at = known.pathOf(object) as Path;
       if (!this.isShared(object)) {
-        edits.push({ at, ...orRefused(() => writer.edit(object, edit, object)) });
+        const isDependent = this.countEdits(object, edit, this.earlierEdits) > 0;
+        const order = isDependent && { follows: this.countEdits(object, edit) };
+        edits.push({ at, ...order, ...orRefused(() => writer.edit(object, edit, object)) });
         this.reverted.push({ object, at, undo: difference(after, before) });
       } else if (this.isAssignedContext(object, at)) {
         edits.push({ at, refused: "is shared with another task" });
@@ -165,6 +201,13 @@ export class ToolState implements Footprint {
   }
 
   private checkVariables(reassigned: string[]): void {
+    const field = reassigned.find((it) => this.invisible.includes(it));
+    if (field) {
+      throw misuse(
+        `the tool ${this.tool} assigns to \`${field}\` in an arrow function, which replay cannot ` +
+          `restore; ${ARROW_ADVICE}`,
+      );
+    }
     const name = reassigned.find((it) => this.access.reassigned.has(it));
     if (name === undefined) return;
     throw misuse(

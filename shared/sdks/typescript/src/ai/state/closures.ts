@@ -1,0 +1,218 @@
+// Follows a tool's code, and the functions that it can call, to their variables and their `this`.
+
+import { types } from "node:util";
+import { classesOf } from "../../approvals/data.js";
+import { signatureOf, surroundingsOf } from "../../approvals/reads.js";
+import { groupEnd, sourceOf, UPDATE, type Use } from "../../approvals/source.js";
+import {
+  type Closure,
+  internalsOf,
+  LOCAL_SCOPE,
+  type Scope,
+  scopesOf,
+} from "../../functions/captures.js";
+import { isRecord } from "../../values/unpack.js";
+import { entriesOf, isObject } from "./kinds.js";
+import { isUnrecorded, propertyOf } from "./liveness.js";
+
+/** These bound one walk, because inspecting a function is slow. */
+const FUNCTIONS_MAX = 32;
+const OBJECTS_MAX = 200;
+export const DECLARATIONS = ["const", "let", "var"];
+
+export interface Subject {
+  execute: Closure;
+  /** The object whose method `execute` is. */
+  tool?: object;
+  context: unknown;
+  /** The task's function. */
+  task: Closure | undefined;
+  /** Whether the tool was wrapped inside the task, whose variables it may then have captured. */
+  isLocal?: boolean;
+}
+
+/** A use of a variable, or of `this`. */
+export interface Capture {
+  use: Use;
+  /** The code that contains it. */
+  tokens: string[];
+  value: unknown;
+  /** Whether each replay creates it again. Otherwise it belongs to the process or to a library. */
+  isOwn: boolean;
+  /** Whether another variable or the context leads to it. */
+  isPart?: boolean;
+  /** Reads the variable again. Set if the code assigns to it. */
+  read?: (() => unknown) | undefined;
+}
+
+interface Callee {
+  closure: Closure;
+  self: unknown;
+  /** Whether it was reached through something that is older than the task. */
+  isShared: boolean;
+  /** Whether `self` is a part of the context or of a variable, and is recorded with that. */
+  isPart: boolean;
+}
+
+export class Closures {
+  readonly captures: Capture[] = [];
+  /** The uses of an arrow function's `this`, which not even the inspector shows. */
+  readonly invisible: Omit<Capture, "value">[] = [];
+  private readonly own: Callee[] = [];
+  private readonly shared: Callee[] = [];
+  private readonly searched = new Set<object>();
+  private readonly surroundings: ReturnType<typeof surroundingsOf>;
+  private scripts: unknown[] | undefined;
+  private outerValues: Set<unknown> | undefined;
+  private hasFollowedShared = false;
+
+  constructor(
+    private readonly subject: Subject & { task: Closure },
+    contextUses: Use[],
+    private readonly isLive: (value: object) => boolean,
+  ) {
+    const { execute, tool, context, task, isLocal } = subject;
+    this.surroundings = surroundingsOf(task);
+    this.add(execute, tool, !isLocal, false);
+    for (const { path } of contextUses) this.reach(context, path, false);
+    for (const callee of this.own) this.enter(callee);
+  }
+
+  /** Adds the captures of shared functions, which a replay does not need. */
+  followShared(): void {
+    if (!this.hasFollowedShared) for (const callee of this.shared) this.enter(callee);
+    this.hasFollowedShared = true;
+  }
+
+  private add(closure: Closure, self: unknown, isShared: boolean, isPart = true): void {
+    // The mocks of Jest and Vitest keep their calls in variables that must not be restored.
+    if (types.isProxy(closure) || "_isMockFunction" in closure || isUnrecorded(closure)) return;
+    const queue = isShared ? this.shared : this.own;
+    const isKnown = queue.some((it) => it.closure === closure && it.self === self);
+    if (!isKnown && queue.length < FUNCTIONS_MAX) queue.push({ closure, self, isShared, isPart });
+  }
+
+  private enter(callee: Callee): void {
+    const { closure, isShared } = callee;
+    const { script, scopes = [], bound } = internalsOf(closure) ?? {};
+    if (bound) {
+      this.add(bound.target, bound.self, isShared, false);
+      for (const value of bound.args) {
+        const use: Use = {
+          path: ["(bound)"],
+          isRead: true,
+          changes: undefined,
+          isCollecting: false,
+        };
+        this.note({ use, tokens: [], value, isOwn: !isShared && !this.isOuter(value) });
+      }
+      return;
+    }
+    // The variables of a library's function, such as a limiter, are not the task's data.
+    const isForeign = !this.isApplication(script);
+    const { uses, tokens, kind } = sourceOf(closure);
+    const all = scopes.filter((it) => it.description !== "Global");
+    const patterns = assignedPatterns(tokens).flat();
+    for (const use of kind === "class" ? [] : uses) {
+      const [name] = use.path;
+      if (name === "this") this.useThis(callee, use, isForeign);
+      const depth = all.findIndex(({ object }) => Object.hasOwn(object, name));
+      if (depth < 0) continue;
+      const isLocal = this.isLocal(all, depth);
+      if (isForeign && (isShared || !isLocal)) continue;
+      const isAssigned = use.path.length === 1 && (use.changes || patterns.includes(name));
+      const read = isAssigned ? () => scopesOf(closure)?.[depth]?.object[name] : undefined;
+      const isOwn = isLocal && !isShared && !isForeign;
+      this.note({ use, tokens, value: all[depth]?.object[name], isOwn, read });
+    }
+  }
+
+  private useThis({ closure, self, isShared, isPart }: Callee, use: Use, isForeign: boolean): void {
+    const { tokens, kind } = sourceOf(closure);
+    const { context } = this.subject;
+    const value = kind === "arrow" ? [self, context].find((it) => declares(it, closure)) : self;
+    const isOwn = !isShared && !this.isOuter(value);
+    if (value) this.note({ use, tokens, value, isOwn, isPart: isPart && value === self });
+    else if (kind === "arrow" && !isForeign) this.invisible.push({ use, tokens, isOwn });
+  }
+
+  private note(capture: Capture): void {
+    this.captures.push(capture);
+    this.reach(capture.value, capture.use.path, !capture.isOwn);
+  }
+
+  /** Adds the function at a path. Code that takes a whole object can call any function in it. */
+  private reach(root: unknown, path: string[], isShared: boolean): void {
+    let [self, value] = [undefined as unknown, root];
+    for (const key of path.slice(1)) {
+      if (!isObject(value) || this.isLive(value)) break;
+      const property = propertyOf(value, key);
+      if (property?.set) this.add(property.set, value, isShared || this.isOuter(value));
+      const hidden = key.startsWith("#") ? entriesOf(value).get(key) : undefined;
+      [self, value] = [value, property?.get ?? property?.value ?? hidden];
+    }
+    if (typeof value === "function") {
+      const isOuter = () => [root, self, value].some((it) => this.isOuter(it));
+      this.add(value as Closure, self, isShared || isOuter());
+    } else if (isObject(value) && !isShared) this.search(value);
+  }
+
+  private search(root: object): void {
+    const queue = [root];
+    for (const object of queue) {
+      if (this.searched.size === OBJECTS_MAX) return;
+      if (this.searched.has(object) || this.isLive(object) || this.isOuter(object)) continue;
+      this.searched.add(object);
+      for (const value of entriesOf(object).values()) {
+        if (typeof value === "function") this.add(value as Closure, object, this.isOuter(value));
+        else if (isObject(value)) queue.push(value);
+      }
+    }
+  }
+
+  private isApplication(script: string | undefined): boolean {
+    if (!this.scripts) {
+      const own = internalsOf(this.subject.execute);
+      const target = own?.bound ? internalsOf(own.bound.target) : own;
+      this.scripts = [this.surroundings.script, target?.script];
+    }
+    return this.scripts.includes(script);
+  }
+
+  private isLocal(scopes: Scope[], depth: number): boolean {
+    const scope = scopes[depth] as Scope;
+    // The top level of a CommonJS module is its outermost closure.
+    const isModule = depth === scopes.length - 1 && scope.description === "Closure";
+    if (isModule || !LOCAL_SCOPE.test(scope.description)) return false;
+    return !this.surroundings.scopes.has(signatureOf(scope));
+  }
+
+  /** Whether a variable around the task's function has this value, or a set of tools in one. */
+  private isOuter(value: unknown): boolean {
+    this.outerValues ??= new Set(
+      scopesOf(this.subject.task)
+        ?.flatMap((it) => (it.description === "Global" ? [] : Object.values(it.object)))
+        .filter(isObject),
+    );
+    if (this.outerValues.has(value)) return true;
+    const holds = (it: unknown) => isRecord(it) && [...entriesOf(it).values()].includes(value);
+    return value === this.subject.tool && [...this.outerValues].some(holds);
+  }
+}
+
+/** Whether an arrow function is written in the class of an object, and so has it as its `this`. */
+function declares(object: unknown, arrow: Closure): boolean {
+  const text = (it: unknown) => (typeof it === "function" ? Function.toString.call(it) : "");
+  const classes = isObject(object) ? classesOf(object) : [];
+  return classes.some((it) => text(it.constructor).includes(text(arrow)));
+}
+
+/** Returns the targets of assignments such as `[a.x, b] = pair`, which end in no name. */
+export function assignedPatterns(tokens: string[]): string[][] {
+  return tokens.flatMap((token, at) => {
+    if (!/^[[{(]$/.test(token) || DECLARATIONS.includes(tokens[at - 1] ?? "")) return [];
+    const end = groupEnd(tokens, at);
+    const after = tokens[end] ?? "";
+    return after === "=" || UPDATE.test(after) ? [tokens.slice(at, end)] : [];
+  });
+}

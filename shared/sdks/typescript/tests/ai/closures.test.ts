@@ -1,0 +1,116 @@
+// A tool's changes to `this` and to captured variables are restored, or the first run reports them.
+
+import { generateText, type ToolSet } from "ai";
+import { expect, onTestFinished, test, vi } from "vitest";
+import { durable, unrecorded } from "../../src/ai.js";
+import { App } from "../../src/index.js";
+import { crashAtEveryBoundary, runTask } from "../../src/testing.js";
+import { inputSchema, prompt } from "./agents/parts.js";
+import { contextOf, withContext } from "./portable.js";
+import { calling, scripted } from "./scripted-model.js";
+
+/** Runs in the task, and returns a tool, a function that reads the price, and a context. */
+type Setup = () => [tool: object, read: () => unknown, context?: object];
+
+class Shop {
+  readonly inputSchema = inputSchema;
+  price = 100;
+  readonly field = () => --this.price;
+  readonly indirect = () => this.execute();
+
+  execute(): number {
+    return --this.price;
+  }
+
+  toModelOutput(): object {
+    return { type: "text", value: `now ${this.price}` };
+  }
+}
+
+const toolOf = (execute: (input: unknown, options: object) => unknown) => ({
+  inputSchema,
+  execute,
+});
+const sharedShop = new Shop();
+const totals = { calls: 0 };
+const cache = unrecorded({ hits: 0 });
+
+function withShop(make: (shop: Shop) => object): Setup {
+  return () => {
+    const shop = new Shop();
+    return [make(shop), () => shop.price];
+  };
+}
+
+async function agent(setup: Setup) {
+  const { model } = await scripted(calling(["work", { n: 1 }]));
+  const warn = vi.spyOn(console, "warn");
+  onTestFinished(() => warn.mockRestore());
+  const task = new App().task("agent", async () => {
+    const [work, read, context] = setup();
+    const tools = { work } as ToolSet;
+    const settings = { ...durable({ model, tools }), ...(context && withContext(context, tools)) };
+    const { response } = await generateText({ ...settings, prompt });
+    return { price: read(), sent: JSON.stringify(response.messages.at(-1)).includes("now 99") };
+  });
+  return { task, warnings: () => warn.mock.calls.join() };
+}
+
+test.each<[string, Setup]>([
+  ["the tool itself", withShop((shop) => shop)],
+  ["an arrow function of the tool", withShop((it) => Object.assign(it, { execute: it.field }))],
+  ["a bound method", withShop((shop) => toolOf(shop.execute.bind(shop)))],
+  ["a bound argument", withShop((shop) => toolOf(((it: Shop) => --it.price).bind(null, shop)))],
+  [
+    "an object's function",
+    withShop((shop) => {
+      const till = { lower: () => --shop.price };
+      return toolOf(() => till.lower());
+    }),
+  ],
+  [
+    "a function in the context",
+    () => {
+      const cart = { price: 100 };
+      const till = { lower: () => --cart.price };
+      return [toolOf((_, it) => contextOf<typeof till>(it).lower()), () => cart.price, till];
+    },
+  ],
+])("a change through %s survives every crash", async (name, setup) => {
+  const { task, warnings } = await agent(setup);
+  const { output } = await crashAtEveryBoundary(task);
+  expect(output).toEqual({ price: 99, sent: name.includes("the tool") });
+  expect(warnings()).toBe("");
+});
+
+test.each<[string, Setup]>([
+  ["`this.price` in an arrow function", withShop((shop) => toolOf(shop.field))],
+  [
+    "the variable `hidden`",
+    () => {
+      let hidden = 100;
+      const till = { lower: () => --hidden };
+      return [toolOf(() => till.lower()), () => hidden];
+    },
+  ],
+  [
+    "the variable `destructured`",
+    () => {
+      let destructured = 100;
+      return [toolOf(() => ([destructured] = [99])), () => destructured];
+    },
+  ],
+])("assigning to %s stops the first run", async (message, setup) => {
+  await expect(runTask((await agent(setup)).task)).rejects.toThrow(message);
+});
+
+test.each<[RegExp, Setup]>([
+  [/uses `this.execute` in an arrow function/, withShop((shop) => toolOf(shop.indirect))],
+  [/changed `this.price`/, withShop(() => sharedShop)],
+  [/changed `totals.calls`/, withShop(() => toolOf(() => totals.calls++))],
+  [/^$/, withShop(() => toolOf(() => cache.hits++))],
+])("a change that may be harmless warns with %s", async (warning, setup) => {
+  const { task, warnings } = await agent(setup);
+  await runTask(task);
+  expect(warnings()).toMatch(warning);
+});
