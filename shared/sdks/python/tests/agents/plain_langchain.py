@@ -1,48 +1,47 @@
-"""Uses LangChain in tasks without importing its adapter, and prints how each task ends."""
+"""A worker that uses LangChain in tasks without importing its adapter."""
 
 import contextlib
+import sys
 from typing import Any
 
-from standfast import App, UsageError
-from standfast.testing import run_task
-
-app = App()
+from standfast import App, UsageError, request_input
 
 
-def target(name: str) -> Any:
+def target(name: str, ask: Any = None) -> Any:
     from langchain_core.language_models import FakeListChatModel
     from langgraph.graph import START, MessagesState, StateGraph
 
     model = FakeListChatModel(responses=["Hi"])
 
     def node(state: MessagesState) -> Any:
-        return {"messages": ask() if name == "steps" else model.invoke("Hello")}
+        return {"messages": ask() if ask else model.invoke("Hello")}
 
     graph: Any = StateGraph(MessagesState).add_node(node).add_edge(START, "node").compile()
     return model if name == "model" else (lambda text: {"messages": text}) | graph
 
 
-@app.step
-def ask() -> str:
-    return str(target("model").invoke("Hello").text)
+def define(app: App) -> Any:
+    @app.step
+    def ask() -> str:
+        return str(target("model").invoke("Hello").text)
 
+    @app.task(lease={"limits": {"usd": 1}})
+    async def in_the_task(name: str) -> None:
+        with contextlib.suppress(UsageError):
+            target(name).invoke("Hello")
 
-@app.task
-async def main(name: str) -> None:
-    with contextlib.suppress(UsageError):
-        target(name).invoke("Hello")
+    @app.task(lease={"limits": {"usd": 1}})
+    def in_a_step() -> str:
+        return str(target("graph", ask).invoke("Hello")["messages"][-1].text)
 
+    @app.task
+    def without_a_budget() -> str:
+        return f"{target('model').invoke('Hello').text} {request_input('Name?')}"
 
-@app.task
-def in_a_step() -> str:
-    return str(target("steps").invoke("Hello")["messages"][-1].text)
+    return in_the_task, in_a_step, without_a_budget
 
 
 if __name__ == "__main__":
-    for name in ("model", "graph"):
-        target(name).invoke("Hello")
-        try:
-            run_task(main, {"name": name})
-        except UsageError as error:
-            print(str(error).partition(" would bypass")[0])
-    print(run_task(in_a_step).output)
+    define(app := App(queue=sys.argv[1]))
+    target("graph").invoke("Hello")
+    app.run(cache_size=0)

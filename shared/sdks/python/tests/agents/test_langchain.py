@@ -9,7 +9,6 @@ from typing import Annotated, Any
 
 import pytest
 from crashing_langgraph import define
-from langchain_core.embeddings import FakeEmbeddings
 from langchain_core.language_models import FakeListChatModel
 from langchain_core.messages import AnyMessage, HumanMessage
 from langchain_core.tools import tool
@@ -455,18 +454,6 @@ def test_misuse_stops_the_task(world: World, advice: str) -> None:
     input: Any = Command(resume=1) if "resume" in advice else {"notes": []}
     with pytest.raises(UsageError, match=advice):
         run_task(world.task(lambda _: graph.ainvoke(input)), {"prompt": ""})
-
-
-def test_only_a_model_outside_a_step_is_refused_without_the_adapter(world: World) -> None:
-    with world.python(Path(__file__).with_name("plain_langchain.py")) as process:
-        lines = process.communicate()[0].splitlines()
-    assert lines == ["a FakeListChatModel", "a FakeListChatModel", "Hi"]
-
-
-def test_embeddings_under_a_budget_warn(world: World, caplog: pytest.LogCaptureFixture) -> None:
-    graph = graph_of(MessagesState, lambda _: FakeEmbeddings(size=1).embed_documents([]) or None)
-    world.finish(world.start(asking(graph), "Hi", lease={"limits": {"usd": 1}}))
-    assert "does not count FakeEmbeddings" in caplog.text
 
 
 def test_a_changed_framework_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:

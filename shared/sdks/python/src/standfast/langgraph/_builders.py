@@ -18,11 +18,16 @@ from langgraph.config import get_config
 from langgraph.graph.state import CompiledStateGraph
 from langgraph.prebuilt import ToolNode
 from langgraph.pregel import Pregel
+from langgraph.runtime import Runtime
 from langgraph.typing import ContextT, InputT, OutputT, StateT
 
+from .._agents import langchain_hook
+from .._agents.randomness import cover_randomness
 from .._agents.runs import check_step_options
 from ..types import Json
+from ._bindings import is_config
 from ._callbacks import subclass, task_names
+from ._embeddings import durable_embedding
 from ._events import watching
 from ._graphs import DurableGraph, is_agent
 from ._identifiers import cover_checkpoint_ids
@@ -37,6 +42,9 @@ from ._subgraphs import register
 from ._tools import durable_tool, refuse_lost_options
 
 T = TypeVar("T")
+
+langchain_hook.durable_embedding = durable_embedding
+cover_randomness()  # A task may draw a thread ID before it builds its graph.
 
 
 def durable(target: T, /, **options: Any) -> T:
@@ -115,18 +123,24 @@ def task(function: Any = None, /, *, step: Json | None = None, **kwargs: Any) ->
         for recording in recordings():
             recording.has_subgraph = True
         bound = inspect.signature(function).bind(*args, **named)
+        injected = {k: v for k, v in bound.arguments.items() if _is_injected(k, v)}
+        given = {k: v for k, v in bound.arguments.items() if k not in injected}
 
         def call(arguments: Any) -> Any:
-            bound.arguments = arguments
+            bound.arguments = arguments | injected
             return function(*bound.args, **bound.kwargs)
 
         with watching(get_config()) as config, starting(name, config):
-            unit = unit_of(name, call, bound.arguments, is_sync, config, options)
-            unit.source = source
+            unit = unit_of(name, call, given, is_sync, config, options)
+            unit.source, unit.reader, unit.injected = source, function, injected
             return await unit.run(is_sync)
 
     wrapper: Any = (lambda *args, **named: drive(run(*args, **named))) if is_sync else run
     return langgraph.func.task(functools.wraps(function)(wrapper), **kwargs)
+
+
+def _is_injected(name: str, argument: Any) -> bool:
+    return isinstance(argument, Runtime) or (name == "config" and is_config(argument))
 
 
 def _durable_graph(original: Any, settings: Json) -> Any:

@@ -15,6 +15,7 @@ from .._functions.execution import Execution
 from .._worker.handoffs import owner
 from ..errors import CodecError
 from ..types import Json
+from ._restarts import is_durable_node
 from ._runs import GraphRun, recordings, tool_steps
 from ._scopes import active, can_call, refuse
 from ._values import pack
@@ -94,8 +95,8 @@ class _GraphGuard(BaseCallbackHandler):
             if node not in task_names:
                 refuse(f"a replay would repeat {node}; import `task` from `standfast.langgraph`")
         elif isinstance(scope, GraphRun):
-            scope.is_guarded |= bool(path) and _is_node(fields)
-        elif _is_node(fields):
+            scope.is_guarded |= bool(path)
+        elif not is_durable_node(metadata):
             refuse(
                 f"the graph with node `{node}` is not durable; import `StateGraph` from "
                 "`standfast.langgraph` or `create_agent` from `standfast.langchain`, or wrap the "
@@ -104,10 +105,6 @@ class _GraphGuard(BaseCallbackHandler):
 
     def on_custom_event(self, name: str, data: Any, **fields: Any) -> None:
         note("event", [name, data])
-
-
-def _is_node(fields: Json) -> bool:
-    return any(tag.startswith("graph:step:") for tag in fields.get("tags") or ())
 
 
 def covered(original: Any, mixin: type) -> Any:

@@ -7,6 +7,8 @@ in a step, and works on a copy. Another step saves the new checkpoints when a ru
 from __future__ import annotations
 
 import builtins
+import time
+import uuid
 import weakref
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator, Sequence
@@ -25,11 +27,18 @@ from .._codec.exceptions import _SENSITIVE
 from .._functions.execution import Execution
 from ..types import Json
 from ._journal import framework_step
+from ._restarts import Histories
 from ._scopes import drive, in_thread, on_task
 from ._values import pack, unpack
 
 Line = tuple[str, str]
 """A thread and a namespace."""
+
+_CALLS = "standfast:calls"
+"""The channel of the writes that list the calls of a checkpoint's unfinished nodes.
+
+They belong to no node, so LangGraph ignores them. A write cannot be replaced, so each is numbered.
+"""
 
 _views: weakref.WeakKeyDictionary[Execution, dict[int, TaskSaver]] = weakref.WeakKeyDictionary()
 
@@ -40,14 +49,17 @@ class _Stored:
     content: Any
     parent: str | None
     new_versions: Any = None
+    #: The latest write to `_CALLS`, and its number.
+    calls: str = ""
+    calls_number: int = 0
 
 
 class TaskSaver(BaseCheckpointSaver[Any]):
     """Without a `real` checkpointer, it only lets one run resume after its interrupts."""
 
-    def __init__(self, real: Any = None) -> None:
+    def __init__(self, real: Any = None, histories: Histories | None = None) -> None:
         super().__init__(serde=real.serde if real else None)
-        self._real = real
+        self._real, self._histories = real, histories or Histories()
         self._lines: defaultdict[Line, dict[str, _Stored]] = defaultdict(dict)
         self._writes: defaultdict[str, dict[Any, Any]] = defaultdict(dict)
         self._queries: set[tuple[Line, str | None]] = set()
@@ -59,7 +71,9 @@ class TaskSaver(BaseCheckpointSaver[Any]):
     @staticmethod
     def of(execution: Execution, real: Any) -> TaskSaver:
         views = _views.setdefault(execution, {})
-        return views.get(id(real)) or views.setdefault(id(real), TaskSaver(real))
+        return views.get(id(real)) or views.setdefault(
+            id(real), TaskSaver(real, Histories.of(execution))
+        )
 
     def get_next_version(self, current: Any, channel: None) -> Any:
         return self._real.get_next_version(current, channel) if self._real else (current or 0) + 1
@@ -88,6 +102,8 @@ class TaskSaver(BaseCheckpointSaver[Any]):
         )
         parent = config["configurable"].get("checkpoint_id")
         self._lines[line][id] = _Stored(content, parent, new_versions)
+        if parent and metadata.get("source") == "update":
+            self._histories.inherit(id, parent)
         self._unsaved[line[0]][id] = line
         return _config(line, id)
 
@@ -120,13 +136,14 @@ class TaskSaver(BaseCheckpointSaver[Any]):
         return self._unsaved_ids[_line(config)[0]]
 
     async def save(self, config: Any, is_sync: bool) -> None:
+        calls = self._changed_calls(_line(config)[0])
         changed = self._unsaved.pop(_line(config)[0], {})
         changed = {id: line for id, line in sorted(changed.items()) if id in self._lines[line]}
         ids = self._unsaved_ids.pop(_line(config)[0], {})
 
         async def write() -> Json:
             for id, line in changed.items():
-                await self._save(line, id, is_sync, changed)
+                await self._save(line, id, is_sync, changed, id in calls)
             return ids
 
         if self._real:
@@ -134,7 +151,18 @@ class TaskSaver(BaseCheckpointSaver[Any]):
             for id, line in changed.items():
                 self._lines[line][id].new_versions = None
 
-    async def _save(self, line: Line, id: str, is_sync: bool, batch: Any) -> None:
+    def _changed_calls(self, thread: str) -> set[str]:
+        """Marks the checkpoints whose nodes have made calls or finished, and returns their IDs."""
+        changed = set()
+        for line in [it for it in [*self._lines] if it[0] == thread]:
+            for id, stored in self._lines[line].copy().items():
+                if (calls := self._histories.dump(id)) != stored.calls:
+                    stored.calls, stored.calls_number = calls, stored.calls_number + 1
+                    self._unsaved[thread][id] = line
+                    changed.add(id)
+        return changed
+
+    async def _save(self, line: Line, id: str, is_sync: bool, batch: Any, has_calls: bool) -> None:
         stored, lineage = self._lines[line][id], self._lines[line]
         if (versions := stored.new_versions) is not None:
             checkpoint, metadata = self._read(stored.content)
@@ -145,6 +173,9 @@ class TaskSaver(BaseCheckpointSaver[Any]):
             config = _config(line, parent)
             await self._ask("put", is_sync, config, checkpoint, metadata, versions)
         by_task = defaultdict(builtins.list)
+        if has_calls:  # It precedes the interrupt. After a rewind, the time breaks the tie.
+            write = _CALLS, [stored.calls_number, time.time(), stored.calls]
+            by_task[str(uuid.uuid4()), "", False].append(write)
         for task, path, channel, item in self._writes[id].values():
             by_task[task, path, channel in WRITES_IDX_MAP].append((channel, self._read(item)))
         for (task, path, _), writes in by_task.items():
@@ -161,19 +192,33 @@ class TaskSaver(BaseCheckpointSaver[Any]):
             found = await self._ask("list" if id == "" else "get_tuple", is_sync, _config(line, id))
             own = self._lines[line]
             found = [it for it in (found if id == "" else [found]) if it]
-            return pack([_recorded(it) for it in found if it.checkpoint["id"] not in own])
+            found = [it for it in found if it.checkpoint["id"] not in own]
+            return pack([[*_recorded(it), await self._read_calls(it, is_sync)] for it in found])
 
-        for checkpoint, metadata, parent, writes in unpack(await _step("load", read, is_sync)):
+        loaded = unpack(await _step("load", read, is_sync))
+        for checkpoint, metadata, parent, writes, (source, number, calls) in loaded:
             parent = parent and parent["configurable"]["checkpoint_id"]
             self._lines[line][checkpoint["id"]] = _Stored(
-                self._dump([checkpoint, metadata]), parent
+                self._dump([checkpoint, metadata]), parent, calls=calls, calls_number=number
             )
-            for task in dict.fromkeys(write[0] for write in writes or ()):
+            self._histories.load(source, calls)
+            self._histories.inherit(checkpoint["id"], source)
+            for task in dict.fromkeys(write[0] for write in writes):
                 own = [write[1:] for write in writes if write[0] == task]
                 self.put_writes(_config(line, checkpoint["id"]), own, task)
                 self._unfinished.update([line[0]] if id != "" else [])
             self._unsaved[line[0]].pop(checkpoint["id"], None)
         self._queries.add((line, id))
+
+    async def _read_calls(self, found: CheckpointTuple, is_sync: bool) -> Sequence[Any]:
+        """Looks past the checkpoints that `update_state` has added outside a task."""
+        while not (writes := [it[2] for it in found.pending_writes or () if it[1] == _CALLS]):
+            config = found.metadata.get("source") == "update" and found.parent_config
+            if not (config and (parent := await self._ask("get_tuple", is_sync, config))):
+                break
+            found = parent
+        number, _, calls = max(writes, default=(0, 0, ""))
+        return [found.checkpoint["id"], number, calls]
 
     async def _history(
         self, config: Any, is_sync: bool, filter: Any = None, before: Any = None, limit: Any = None
@@ -217,7 +262,8 @@ async def _step(name: str, work: Any, is_sync: bool) -> Any:
 def _recorded(found: CheckpointTuple) -> list[Any]:
     """The metadata repeats the run's configuration, which may have credentials."""
     metadata = {k: v for k, v in found.metadata.items() if not _SENSITIVE.search(k)}
-    return [found.checkpoint, metadata, found.parent_config, found.pending_writes]
+    writes = [it for it in found.pending_writes or () if it[1] != _CALLS]
+    return [found.checkpoint, metadata, found.parent_config, writes]
 
 
 def _line(config: Any) -> Line:

@@ -6,6 +6,7 @@ import contextlib
 import uuid
 import weakref
 from collections.abc import Iterable, Iterator, Mapping
+from contextvars import ContextVar
 from typing import Any
 
 from langchain_core.callbacks import adispatch_custom_event, dispatch_custom_event
@@ -20,6 +21,9 @@ from ._callbacks import Covered, note
 from ._replies import RecordedModel
 from ._scopes import finished
 from ._values import unpack
+
+#: True while a replay fills a store, which must not add steps.
+is_restoring = ContextVar("standfast.langgraph.is_restoring", default=False)
 
 
 @contextlib.contextmanager
@@ -71,7 +75,11 @@ class _MemoryStore(InMemoryStore):
     async def restore(self, id: str, writes: list[Any], is_sync: bool) -> None:
         ops = [PutOp(*fields) for fields in writes]
         if id not in self._applied:
-            await finished((self._store.batch if is_sync else self._store.abatch)(ops), is_sync)
+            token = is_restoring.set(True)
+            try:
+                await finished((self._store.batch if is_sync else self._store.abatch)(ops), is_sync)
+            finally:
+                is_restoring.reset(token)
         self._note(id, ops)
 
     def _note(self, id: str, ops: list[Any]) -> None:

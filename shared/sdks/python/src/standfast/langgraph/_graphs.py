@@ -22,7 +22,7 @@ from ._checkpoints import TaskSaver
 from ._interrupts import in_node_order, interrupts_of, resumption
 from ._journal import Journal, value
 from ._messages import MessageIds, message_keys
-from ._restarts import forget_finished_nodes
+from ._restarts import Histories
 from ._runs import GraphRun, Settings, graph_runs, place_of, recordings
 from ._scopes import active, can_call, drive, finished, on_task, refuse, stop
 from ._subgraphs import note_subgraph
@@ -229,7 +229,7 @@ class _Invocation:
         self._keep_threads(start["threads"])
         self._keep_checkpoint_ids()
         if not outer and self._config.get("configurable", {}).get("checkpoint_id"):
-            forget_finished_nodes(run.execution)
+            Histories.of(run.execution).forget_finished_nodes()
         callbacks = self._config.get("callbacks") or ()
         handlers = getattr(callbacks, "handlers", callbacks)
         streams_events = any(hasattr(it, "send_stream") for it in handlers)  # `astream_events`

@@ -1,11 +1,13 @@
 """Finds the recorded step of a call, whatever the timing of the framework's threads.
 
-A call's hint names the step that it belongs to, its place there, and a digest of its request.
+A call's hint names the step that it belongs to, its place there, and digests of its request and
+name. A call of the task itself has the seed of its random values in place of that step.
 """
 
 from __future__ import annotations
 
 import asyncio
+import secrets
 import weakref
 from collections import Counter, defaultdict, deque
 from collections.abc import Awaitable, Callable, Iterator
@@ -14,7 +16,10 @@ from typing import Any
 
 from .._agents.contexts import with_changes
 from .._agents.failures import restored
+from .._agents.randomness import _PREFIX as SEED_PREFIX
+from .._agents.randomness import seed_of
 from .._agents.runs import FRAMEWORK, Body, _BodyHandler, _estimated
+from .._codec.markers import unmark
 from .._functions.calls import Call
 from .._functions.captures import Captures
 from .._functions.context import execution_for, make, scopes
@@ -27,7 +32,8 @@ from .._transport.loops import settle
 from .._worker.state import Returned
 from ..errors import CallError, LimitReached, Permanent
 from ..types import Json
-from ._restarts import extras_of, recall
+from ._extras import from_output, split_extras, to_output
+from ._restarts import PastCall, recall
 from ._runs import recordings
 from ._scopes import active, later, stop
 
@@ -46,8 +52,9 @@ class Slot:
     captures: Captures
 
     async def make(self, call: Call) -> Any:
-        call.id, call.label, call.captures = self.id, f"@{self.owner}", self.captures
-        return await make(call)
+        call.id, call.captures = self.id, self.captures
+        call.label = f"@{self.owner}" if self.owner else seed_of(execution_for(call.name))
+        return await Journal.current().make(call)
 
     async def step(self, call: Call, body: Body) -> Any:
         waits, call.depth = execution_for(call.name).waits, len(list(recordings()))
@@ -55,7 +62,7 @@ class Slot:
         async def attempt(args: Any) -> Any:
             waits.forget(call)
             try:
-                return await body(args)
+                return to_output(await body(args))
             except Exception as error:
                 is_held = isinstance(error, (LimitReached, Permanent)) or "effect" in call.step
                 if call.depth and not (is_held or call.is_cancelled):
@@ -83,10 +90,15 @@ class Journal:
         self._unclaimed: defaultdict[str, deque[tuple[str, str]]] = defaultdict(deque)
         self._owners: dict[str, str] = {}
         self._occurrences: Counter[str] = Counter()
+        # A rewind and the test kit use a task's ID again.
+        self._task = f"{execution.attempt.claim['task']}#{secrets.token_hex(4)}"
+        #: The steps that have changed the run's context, and those around them.
+        self._changers: set[str] = set()
         for record in sorted(execution.replay.records.values(), key=_order):
-            if record.hint and record.hint.label.startswith("@"):
-                (request,), (place,) = record.hint.captures
-                owner = self._owners[record.id] = record.hint.label[1:]
+            hint = record.hint
+            if hint and hint.label.startswith(("@", SEED_PREFIX)) and all(hint.captures):
+                (request, _), (place,) = hint.captures
+                owner = self._owners[record.id] = hint.label.partition("@")[2]
                 for name in {owner, owner.partition("/")[0]}:
                     self._children[name].append(record)
                 self._unclaimed[place].append((request, record.id))
@@ -104,7 +116,7 @@ class Journal:
         request, records = token(place, request), self._unclaimed.get(place, deque())
         found = next((it for it in records if it[0] == request), None)
         if records and not found and scope:
-            pause = OwnFuture(loop=execution.loop)
+            pause = execution.loop.create_future()  # An `OwnFuture` would allow a suspension.
             later(execution, CLAIM_SECONDS, lambda: settle(pause, None))
             await pause
         if found := found or next(iter(records), None):
@@ -112,11 +124,25 @@ class Journal:
             execution.ids.next(*path)
         id = found[1] if found else execution.unused_id(path)
         self._owners[id] = owner
-        return Slot(id, owner, Captures((request,), (place,)))
+        return Slot(id, owner, Captures((request, token(name)), (place,)))
 
-    def is_inside(self, outer: str, id: str) -> bool:
-        owner = self._owners.get(id, "").partition("/")[0]
-        return bool(owner) and (owner == outer or self.is_inside(outer, owner))
+    async def make(self, call: Call) -> Any:
+        stored = from_output(await make(call))
+        if "changes" in unmark(stored)[1]:
+            self._changers.update(self._lineage(call.id))
+        return stored
+
+    def describe(self, past: PastCall, id: str) -> None:
+        """Adds a step to the history of a node, which other tasks may read."""
+        step, *callers = (f"{it} of task {self._task}" for it in self._lineage(id))
+        past.steps.append(step)
+        past.callers += callers
+        past.has_changed_context |= id in self._changers
+
+    def _lineage(self, id: str) -> Iterator[str]:
+        while id:
+            yield id
+            id = self._owners.get(id, "").partition("/")[0]
 
     def occurrence(self, slot: Slot) -> str:
         """Names the owner of calls that precede the record of `slot`, whose ID may yet change."""
@@ -128,10 +154,12 @@ class Journal:
         """Replays the calls of a finished node or tool without its code."""
         records = list(self._below(owner, spared))
         outcomes = await asyncio.gather(*(self._skip(it, context, code) for it in records))
-        results = {extras_of(it.value).get("of"): it for it in outcomes if it}
+        results = {split_extras(it.value)[1].get("of"): it for it in outcomes if it}
         for record, outcome in zip(records, outcomes, strict=True):
-            past = recall(record.stem, record.fingerprint or "", has_own_step=True)
-            past.id = record.id
+            assert record.hint
+            _, name_token = record.hint.captures.constants
+            past = recall(name_token, record.fingerprint or "", has_own_step=True)
+            self.describe(past, record.id)
             if ended := results.get(record.id, outcome):
                 past.end(ended.value)
 
@@ -153,7 +181,7 @@ class Journal:
             return None
 
         def replay(_: Any) -> Any:
-            return make(call)
+            return self.make(call)
 
         try:
             stored = await with_changes(
@@ -181,7 +209,8 @@ def inline(uses: str, identity: Any, args: Any = None, fields: Json | None = Non
 
 
 def value(slot: Slot, stored: Any) -> Call:
-    return Call("value", "value:graph", slot.id, {"args": stored}, lambda output: output, "value")
+    step = {"args": to_output(stored)}
+    return Call("value", "value:graph", slot.id, step, lambda output: output, "value")
 
 
 async def framework_step(name: str, work: Callable[[], Awaitable[Any]]) -> Any:
@@ -191,4 +220,6 @@ async def framework_step(name: str, work: Callable[[], Awaitable[Any]]) -> Any:
 
 def original_error(failure: CallError) -> Exception:
     """Returns the application's or the provider's exception. Any other failure stops the task."""
+    for recording in recordings():
+        recording.has_failed_call = True
     return restored(failure) or stop(failure)

@@ -37,7 +37,7 @@ from ..types import Json
 from ._callbacks import covered, model_start, note
 from ._journal import Journal, inline, original_error
 from ._replies import load_chunks, load_result, store_reply
-from ._runs import graph_runs, recordings
+from ._runs import graph_runs
 from ._scopes import active, can_call, drive, in_thread, on_task, refuse
 from ._tools import refuse_lost_options
 from ._usage import emit, finish_reason, record_usage
@@ -210,8 +210,6 @@ class _Request:
             ):
                 counted[self._name] = parts, tokens
             return slot.id, stored
-        for recording in recordings():
-            recording.has_failed_call = True
         raise error
 
     def _note(self, id: str) -> None:

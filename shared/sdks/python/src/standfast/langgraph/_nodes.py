@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 from langchain_core.runnables import Runnable
-from langgraph.runtime import Runtime
+from langgraph.runtime import Runtime, get_runtime
 from langgraph.types import Command
 
 from .._agents.failures import Declined
@@ -54,6 +54,7 @@ class Node(Runnable[Any, Any]):
         # LangGraph makes a synchronous function async with a `partial` of `run_in_executor`.
         function, variant = (getattr(original, it, None) for it in ("func", "afunc"))
         self._is_blocking = bool(function) and (not variant or type(variant) is functools.partial)
+        self._function, self._async_function = function, variant
 
     def invoke(self, input: Any, config: Any = None, **kwargs: Any) -> Any:
         return drive(self._run(input, config, is_sync=True))
@@ -76,7 +77,7 @@ class Node(Runnable[Any, Any]):
         run, step = runs[0], config.get("metadata", {}).get("langgraph_step")
         if self._role is not Role.ROUTER:  # `update_state` runs routers outside a superstep.
             has_runtime = any(isinstance(it, Runtime) for it in config["configurable"].values())
-            require(run.is_guarded and has_runtime, "the tags or configuration of a node")
+            require(run.is_guarded and has_runtime, "the metadata or configuration of a node")
         ids = MessageIds(self._message_keys, f"{run.seed} {step} {place_of(config)}")
         transcript, taken = run.transcript, []
         if transcript and self.steers:
@@ -108,6 +109,8 @@ class Node(Runnable[Any, Any]):
         unit = unit_of(self._name, call, state, is_blocking, config, self._options)
         unit.uses = FRAMEWORK if self._role is Role.HOOK else ""
         unit.source = self._source
+        unit.reader = self._function if is_blocking else self._async_function
+        unit.injected = {"config": config, "runtime": get_runtime()}
         unit.is_step = self._role is not Role.ROUTER
         return await unit.run(is_sync)
 

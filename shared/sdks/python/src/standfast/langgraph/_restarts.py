@@ -1,37 +1,49 @@
 """Keeps a node that LangGraph starts again from repeating a call with an effect or approval.
 
-That happens after `interrupt()` and under a `RetryPolicy`. Nothing is stored for it: a replay that
-skips an earlier start of the node finds that start's calls in the journal.
+That happens after `interrupt()` and under a `RetryPolicy`. A replay that skips an earlier start of
+the node finds that start's calls in the journal. Another task finds them with the checkpoint.
 """
 
 from __future__ import annotations
 
 import contextlib
+import json
 import weakref
-from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any
 
-from .._codec.markers import unmark
+from langgraph.errors import ParentCommand
+
 from .._functions.execution import Execution
+from ._extras import split_extras
 from ._runs import place_of
 from ._scopes import active, refuse
+from ._values import is_interrupt
+
+_REMEDY = "move the call to a node of its own, or after the last `interrupt()`"
 
 
 @dataclass(eq=False)
 class PastCall:
-    name: str
+    name_token: str
     fingerprint: str
-    id: str = ""
+    #: Its step in each start that has made it, and the steps around those.
+    steps: list[str] = field(default_factory=list)
+    callers: list[str] = field(default_factory=list)
     stored: Any = None
     is_finished: bool = False
     interruptions: int = 0
+    has_changed_context: bool = False
+    is_of_other_task: bool = False
+
+    def __str__(self) -> str:
+        return self.steps[-1].partition("#")[0]
 
     def end(self, stored: Any) -> None:
-        extras = extras_of(stored)
-        is_interrupted = extras.get("raises") == "interrupt"
+        output, extras = split_extras(stored)
+        is_interrupted = is_interrupt(output)
         self.stored, self.is_finished = stored, not (is_interrupted or "continues" in extras)
         self.interruptions += is_interrupted
 
@@ -47,9 +59,57 @@ class _History:
     has_succeeded: bool = False
 
 
+class Histories:
+    """The histories of one task, by checkpoint and node."""
+
+    def __init__(self) -> None:
+        self._nodes: dict[str, dict[str, _History]] = {}
+        #: A node and the nodes of its subgraphs share their calls.
+        self._loaded: dict[str, PastCall] = {}
+
+    @staticmethod
+    def of(execution: Execution) -> Histories:
+        return _histories.setdefault(execution, Histories())
+
+    def at(self, checkpoint: str, node: str) -> _History:
+        return self._nodes.setdefault(checkpoint, {}).setdefault(node, _History())
+
+    def forget_finished_nodes(self) -> None:
+        """An application that goes back to an earlier checkpoint wants them to run again."""
+        for nodes in list(self._nodes.values()):
+            for history in list(nodes.values()):
+                if history.has_succeeded:
+                    history.calls.clear()
+
+    def inherit(self, checkpoint: str, parent: str) -> None:
+        """After `update_state`, unfinished nodes start again, and so do their subgraphs."""
+        for node, history in self._unfinished(parent).items():
+            own = self.at(checkpoint, node)
+            own.calls = own.calls or dict.fromkeys(history.calls, "")
+
+    def dump(self, checkpoint: str) -> str:
+        nodes = {
+            node: [it.positions, [[vars(c), graph] for c, graph in [*it.calls.items()] if c.steps]]
+            for node, it in self._unfinished(checkpoint).items()
+        }
+        return json.dumps(nodes) if nodes else ""
+
+    def load(self, checkpoint: str, dumped: str) -> None:
+        for node, (positions, calls) in json.loads(dumped or "{}").items():
+            history = self.at(checkpoint, node)
+            history.positions |= positions
+            for fields, graph in calls:
+                call = PastCall(**fields | {"is_of_other_task": fields["is_finished"]})
+                history.calls[self._loaded.setdefault(call.steps[0], call)] = graph
+
+    def _unfinished(self, checkpoint: str) -> dict[str, _History]:
+        nodes = list(self._nodes.get(checkpoint, {}).items())
+        return {node: it for node, it in nodes if it.calls and not it.has_succeeded}
+
+
 class _Start:
-    def __init__(self, history: _History, graph: str) -> None:
-        self.history, self.graph = history, graph
+    def __init__(self, history: _History, namespace: str, graph: str) -> None:
+        self.history, self.namespace, self.graph = history, namespace, graph
         #: The calls of earlier starts that this one has not reached.
         self.ahead = dict(history.calls)
         #: The subgraphs that begin again. Others resume from a checkpoint, after their calls.
@@ -57,12 +117,12 @@ class _Start:
 
 
 _starts: ContextVar[tuple[_Start, ...]] = ContextVar("standfast.langgraph.starts", default=())
-_histories: weakref.WeakKeyDictionary[Execution, defaultdict[str, _History]]
-_histories = weakref.WeakKeyDictionary()
+_histories: weakref.WeakKeyDictionary[Execution, Histories] = weakref.WeakKeyDictionary()
 
 
-def extras_of(stored: Any) -> Mapping[str, Any]:
-    return unmark(stored)[1].get("run") or {}
+def is_durable_node(metadata: Mapping[str, Any]) -> bool:
+    """Whether a run's metadata is that of a node that has started around the caller."""
+    return any(it.namespace == metadata.get("langgraph_checkpoint_ns") for it in _starts.get())
 
 
 @contextlib.contextmanager
@@ -78,47 +138,51 @@ def starting(name: str, config: Mapping[str, Any]) -> Iterator[None]:
         if outer[-1].history.positions.get(position, namespace) != namespace:
             outer[-1].restarted.add(graph)
         outer[-1].history.positions[position] = namespace
-    history = _histories.setdefault(scope.execution, defaultdict(_History))[f"{namespace} {name}"]
-    token = _starts.set((*outer, _Start(history, graph)))
+    checkpoint = config["configurable"]["checkpoint_map"][graph]
+    history = Histories.of(scope.execution).at(checkpoint, f"{place_of(config)} {name}")
+    token, history.has_succeeded = _starts.set((*outer, _Start(history, namespace, graph))), False
     try:
         yield
         history.has_succeeded = True
+    except ParentCommand:
+        history.has_succeeded = True
+        raise
     finally:
         _starts.reset(token)
 
 
-def forget_finished_nodes(execution: Execution) -> None:
-    """An application that goes back to an earlier checkpoint wants them to run again."""
-    for history in list(_histories.get(execution, {}).values()):
-        if history.has_succeeded:
-            history.calls.clear()
-
-
-def recall(name: str, fingerprint: str, *, has_own_step: bool = False) -> PastCall:
+def recall(name_token: str, fingerprint: str, *, has_own_step: bool = False) -> PastCall:
     """Returns the same call of an earlier start, or else a new one. Call it in the task."""
     starts = _starts.get()
     earlier = [
         call
         for start in reversed(starts)
         for call, graph in start.ahead.items()
-        if call.name == name and graph in start.restarted
+        if call.name_token == name_token and graph in start.restarted
         if not (has_own_step and call.is_finished)
     ]
     same = [call for call in earlier if call.fingerprint == fingerprint]
     if not same and (other := next((it for it in earlier if it.is_finished), None)):
         refuse(
-            f"a node has started again after an interrupt or failure, and calls {name} with other "
-            f"arguments than in {other.id}, which has already run; move the call to a node of its "
-            "own, or after the last `interrupt()`"
+            "a node has started again after an interrupt or failure, and makes a call with other "
+            f"arguments than in {other}, which has already run; {_REMEDY}"
         )
-    call = max(same, key=lambda it: it.is_finished, default=PastCall(name, fingerprint))
+    call = max(same, key=lambda it: it.is_finished, default=PastCall(name_token, fingerprint))
     for start, graph in zip(starts, [*(it.graph for it in starts[1:]), ""], strict=False):
         start.ahead.pop(call, None)
         start.history.calls[call] = graph
     return call
 
 
-def pass_over(is_inside: Callable[[str], bool]) -> None:
+def reuse(call: PastCall) -> None:
     """A call that is reused does not make its own calls again."""
+    if call.is_of_other_task and call.has_changed_context:
+        refuse(
+            f"a node has started again, but {call} has already run, and this task does not have "
+            f"its changes to the run's context; return them as a state update, or {_REMEDY}"
+        )
+    steps = set(call.steps)
     for start in _starts.get():
-        start.ahead = {call: graph for call, graph in start.ahead.items() if not is_inside(call.id)}
+        start.ahead = {
+            it: graph for it, graph in start.ahead.items() if steps.isdisjoint(it.callers)
+        }

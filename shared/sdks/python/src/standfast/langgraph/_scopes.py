@@ -29,7 +29,11 @@ from ..errors import UsageError
 T = TypeVar("T")
 
 SETTLE_SECONDS = 0.25
-"""How long a suspension waits for the framework to start the siblings of a waiting call."""
+SETTLE_TICKS = 25
+"""How long a suspension waits for the framework to start or cancel the siblings of a waiting call.
+
+The time is counted in ticks, so that a pause of the whole process uses up only one of them.
+"""
 
 active: ContextVar[Scope | None] = ContextVar("standfast.langgraph.scope", default=None)
 
@@ -54,7 +58,7 @@ class Scope:
         self._origin = Origin(owner + place, "")
         self._held: list[Callable[[], None]] | None = []
         self._calls: dict[Future[Returned], asyncio.Task[Any]] = {}
-        self._code: asyncio.Task[None] | None = None
+        self._code: asyncio.Task[Returned] | None = None
         self._settling: asyncio.TimerHandle | None = None
         self._is_running = self._is_closed = False
 
@@ -78,15 +82,13 @@ class Scope:
             settle(ending, returned)
             self._update()
 
-        async def awaiting() -> None:
-            end(await caught(code))
-
         self._is_running = True
         self._update()
         if is_sync:
             _start_thread(self.context, code, lambda returned: self._post(end, returned))
         else:
-            self._code = loop.create_task(awaiting(), context=self.context)
+            self._code = loop.create_task(caught(code), context=self.context)
+            self._code.add_done_callback(lambda it: end(_outcome(it)), context=Context())
         return ending
 
     async def run(self, code: Callable[[], Any], is_sync: bool) -> Any:
@@ -143,21 +145,27 @@ class Scope:
     def _begin(self, work: Any, future: Future[Returned], context: Context) -> None:
         def end(task: asyncio.Task[Returned] | None) -> None:
             if self._calls.pop(future, None) and not self._calls:
-                self.resumed()
+                self._run_hook(self.resumed)
             self._update()
-            returned = task.result() if task and not task.cancelled() else None
             with contextlib.suppress(InvalidStateError):
-                future.set_result(returned or Returned(error=asyncio.CancelledError()))
+                future.set_result(_outcome(task))
 
         if self._is_closed or self.execution.is_frozen or future.cancelled():
             return end(None)
         if not self._calls:
-            self.paused()
+            self._run_hook(self.paused)
         if self._held is not None:
             return self._held.append(lambda: self._begin(work, future, context))
         task = self._calls[future] = self.execution.create_task(caught(work), None, context)
         task.add_done_callback(end, context=context)
         self._update()
+
+    def _run_hook(self, hook: Callable[[], None]) -> None:
+        """The event loop would only log an exception, and leave the caller waiting."""
+        try:
+            hook()
+        except Exception as error:
+            self.fatal = error
 
     def _update(self) -> None:
         """Tells the driver whether the code can continue without a result."""
@@ -168,12 +176,15 @@ class Scope:
         if self._is_running and self._held is None and not self._is_closed:
             execution.waits.add(self, Wait.IO if self._calls else Wait.WORK)
             if self._calls:
-                self._settling = later(execution, SETTLE_SECONDS, self._settle)
+                self._settle()
         execution.changed.set()
 
-    def _settle(self) -> None:
+    def _settle(self, ticks: int = SETTLE_TICKS) -> None:
         if self.execution.is_catching_up:
             self._settling = later(self.execution, SETTLE_SECONDS, self._settle)
+        elif ticks:
+            seconds = SETTLE_SECONDS / SETTLE_TICKS
+            self._settling = later(self.execution, seconds, lambda: self._settle(ticks - 1))
         else:
             self.execution.waits.forget(self)
             self.execution.changed.set()
@@ -255,6 +266,13 @@ async def caught(work: Callable[[], Awaitable[Any]]) -> Returned:
         return Returned(await work())
     except (Exception, asyncio.CancelledError, SystemExit) as error:
         return Returned(error=error)
+
+
+def _outcome(task: asyncio.Task[Returned] | None) -> Returned:
+    """A task can end without its code, if it is cancelled before it starts."""
+    if not task or task.cancelled():
+        return Returned(error=asyncio.CancelledError())
+    return Returned(error=error) if (error := task.exception()) else task.result()
 
 
 async def in_thread(code: Callable[[], T]) -> T:

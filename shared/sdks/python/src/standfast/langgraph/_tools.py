@@ -7,7 +7,6 @@ import functools
 from collections.abc import Iterator, Mapping
 from contextvars import Context, ContextVar
 from dataclasses import dataclass
-from types import SimpleNamespace
 from typing import Any
 
 from langchain_core.messages import ToolMessage
@@ -25,6 +24,7 @@ from .._functions.steps import guards, step_fields
 from .._worker.handoffs import owner
 from ..errors import CodecError, UsageError
 from ..types import Json
+from ._bindings import is_config
 from ._callbacks import Covered, covered
 from ._runs import check_options, graph_runs, tool_steps
 from ._scopes import can_call, drive, finished, on_task, refuse, repeated, stop
@@ -124,15 +124,6 @@ def refuse_lost_options(name: str, options: Mapping[str, Any]) -> None:
         )
 
 
-def _run_data(injected: Any) -> Any:
-    """Omits the messages, which change with every prompt and reply."""
-    if isinstance(injected, ToolRuntime):
-        return SimpleNamespace(context=injected.context, state=_run_data(injected.state))
-    if type(injected) is dict:
-        return {key: item for key, item in injected.items() if key != "messages"}
-    return injected
-
-
 @dataclass
 class _ToolCall:
     tool: Any
@@ -155,7 +146,11 @@ class _ToolCall:
         code: Any = (lambda approved: drive(call(approved))) if is_sync else call
         unit = Unit(self.tool.name, code, is_sync, self.id or "", self.options, sent)
         unit.source = self.tool if vars(self.tool).get(_IS_LOCAL) else None
-        unit.reader = self._reader(method, injected, is_sync)
+        unit.reader = getattr(self.tool, "func" if is_sync else "coroutine", None) or method
+        configs = {k: v for k, v in kwargs.items() if is_config(v) and k not in sent}
+        unit.injected = configs | {
+            k: v for k, v in injected.items() if v is not self.id and not isinstance(v, BaseStore)
+        }
         omitted = {k: v for k, v in fields.items() if k not in sent and isinstance(v, dict)}
         unit.defaults = {name: it["default"] for name, it in omitted.items() if "default" in it}
         state = {k: v.state if isinstance(v, ToolRuntime) else v for k, v in injected.items()}
@@ -179,15 +174,6 @@ class _ToolCall:
         for _ in range(run.interruptions[key] if not unit.has_run else 0):
             interrupt(None)  # Uses up its answers, which the next tool would get otherwise.
         return result
-
-    def _reader(self, method: Any, injected: Json, is_sync: bool) -> Any:
-        function = getattr(self.tool, "func" if is_sync else "coroutine", None)
-        data = {
-            name: _run_data(it)
-            for name, it in injected.items()
-            if it is not self.id and not isinstance(it, BaseStore)
-        }
-        return functools.partial(function or method, **data)
 
     def _arguments(self) -> tuple[Json, Json]:
         """Returns the arguments that the model has chosen, and the injected ones."""

@@ -20,15 +20,14 @@ from langgraph.config import get_config
 from langgraph.errors import GraphInterrupt, ParentCommand
 from langgraph.types import interrupt
 
-from .._agents.bindings import binding_of
 from .._agents.contexts import with_changes
 from .._agents.failures import Declined, renamed, stored_failure
 from .._agents.runs import _handler_name
 from .._codec import dumps
 from .._codec.markers import mark, unmark
 from .._functions.approvals import may_need_approval
-from .._functions.context import execution_for, scopes
-from .._functions.identity import canonical
+from .._functions.context import execution_for
+from .._functions.identity import canonical, token
 from .._functions.steps import guards, step_fields
 from .._functions.waits import Wait
 from .._worker.state import Returned, current
@@ -41,13 +40,15 @@ from ..errors import (
     UsageError,
 )
 from ..types import Json
+from ._bindings import binding_for
 from ._events import repeat
+from ._extras import from_output, split_extras
 from ._journal import Journal, Slot, inline, original_error, value
-from ._restarts import PastCall, pass_over, recall
-from ._runs import Recording, recordings, run_context
+from ._restarts import PastCall, recall, reuse
+from ._runs import Recording, run_context
 from ._scopes import on_task, refuse, repeated, stop
 from ._subgraphs import replay_subgraph
-from ._values import Packer, apply_edits, shown, unpack
+from ._values import INTERRUPT, TAG, Packer, apply_edits, is_interrupt, shown, unpack
 
 VALUE_BYTES_MAX = 32 << 10
 """A larger outcome is recorded as the output of a step, which has a higher limit."""
@@ -67,13 +68,14 @@ class Unit:
     options: Mapping[str, Any] = field(default_factory=dict)
     #: The step's input, and the defaults of the arguments that it omits.
     args: Any = None
-    defaults: Json | None = None
+    defaults: Json = field(default_factory=dict)
     #: The part of the graph's state that the code can read and change.
     state: Any = None
     #: The application's function or tool, whose changes to the task's variables are recorded.
     source: Any = None
-    #: The function whose reads an approval or effect covers. See `binding_of`.
+    #: The function whose reads an approval or effect covers, and the framework's arguments to it.
     reader: Any = None
+    injected: Json = field(default_factory=dict)
     #: The name that a lease must allow, if it is not `name`.
     uses: str = ""
     #: False if the outcome is only recorded, which saves a request.
@@ -96,15 +98,15 @@ class Unit:
             self.has_run = True
             for _ in range(call.reused.interruptions):
                 interrupt(None)  # Uses up its answers, which later code would get otherwise.
-        output, extras = _split(stored)
+        output, extras = split_extras(stored)
         try:
             result = unpack(output, self.state)
             apply_edits(extras.get("edits", []), self.state)
         except (LookupError, TypeError, ValueError) as error:
             refuse(f"the stored result of {self.name} no longer fits ({error!r}); rewind the task")
         await repeat(extras.get("events", []), call.entries, is_sync)
-        while extras.get("raises") == "interrupt":  # Earlier interrupts return their answers.
-            interrupt(result["interrupt"], response_schema=result["schema"])
+        while is_interrupt(output):  # Earlier interrupts return their answers.
+            interrupt(result["value"], response_schema=result.get("schema"))
         if extras.get("raises") == "command":
             namespace = get_config()["configurable"]["checkpoint_ns"]
             raise ParentCommand(dataclasses.replace(result, graph=namespace))
@@ -137,8 +139,6 @@ class _UnitCall:
             return await (self._once(journal) if guards(self._fields) else self._perform(journal))
         except StepFailed as failure:
             error = original_error(failure)
-            for recording in recordings():
-                recording.has_failed_call = True
         finally:
             self._is_over = True
             self._execution.waits.forget(self)
@@ -149,10 +149,10 @@ class _UnitCall:
     async def _once(self, journal: Journal) -> Any:
         unit, name = self._unit, _handler_name(self._unit.name)
         fingerprint = inline(unit.uses or name, unit.args).fingerprint
-        past = recall(self._execution.ids.stem(*scopes.get(), name), fingerprint)
+        past = recall(token(name), fingerprint)
         if past.is_finished:
-            self.reused = past
-            pass_over(functools.partial(journal.is_inside, past.id))
+            self.reused, self.entries = past, {}  # Its events may name the steps of another task.
+            reuse(past)
         else:
             past.end(await self._perform(journal, past))
         return past.stored
@@ -161,13 +161,22 @@ class _UnitCall:
         unit = self._unit
         name, args = _handler_name(unit.name), unit.args
         slot = await journal.slot(name, unit.place, canonical("", args).decode())
-        if past:
-            past.id = slot.id
+        try:
+            return await self._steps(journal, slot, name)
+        finally:
+            if past:
+                journal.describe(past, slot.id)
+
+    async def _steps(self, journal: Journal, slot: Slot, name: str) -> Any:
+        unit, args = self._unit, self._unit.args
         if not unit.is_step:
             return await self._finish(journal, slot, journal.occurrence(slot), args)
         stored = await self._step(slot, unit.uses or name)
-        if "continues" not in (extras := _split(stored)[1]):
+        output, extras = split_extras(stored)
+        if "continues" not in extras:
             return stored
+        if output is not None:  # A correction has kept the marker.
+            return output
         result = await journal.slot(f"{name}.result", slot.id)
         return await self._finish(journal, result, slot.id, extras["continues"].get("args", args))
 
@@ -176,7 +185,7 @@ class _UnitCall:
         call = inline(uses, slot.id if unit.args is None else unit.args, unit.args, self._fields)
         call.is_interruptible = unit.options.get("interruptible", False)
         if may_need_approval(call.step):
-            call.binding = binding_of(self._execution, unit.reader, unit.defaults)
+            call.binding = binding_for(self._execution, unit.reader, unit.injected, unit.defaults)
         body, make = functools.partial(self._attempt, slot.id), functools.partial(slot.step, call)
         execution, context = self._execution, self._context
         return await with_changes(
@@ -248,7 +257,9 @@ class _UnitCall:
         Context().run(log.warning, message, task, step)  # A replay's own lines are dropped.
 
     async def _skip(self, journal: Journal, slot: Slot, owner: str) -> Any:
-        events = _split(journal.entries[slot.id].get("output"))[1].get("events", ())
+        events = split_extras(from_output(journal.entries[slot.id].get("output")))[1].get(
+            "events", ()
+        )
         graphs = [event["graph"] for event in events if "graph" in event]
         outcome, *_ = await asyncio.gather(
             slot.make(value(slot, None)),
@@ -291,8 +302,7 @@ class _UnitCall:
         if isinstance(error, GraphInterrupt):
             self._check_interrupt(scope)
             asked = error.args[0][0]
-            result = {"interrupt": asked.value, "schema": asked.response_schema}
-            extras["raises"] = "interrupt"
+            result = {"value": asked.value, "schema": asked.response_schema}
         elif isinstance(error, ParentCommand):
             result, extras["raises"] = dataclasses.replace(error.args[0], graph=None), "command"
         elif error:
@@ -305,6 +315,8 @@ class _UnitCall:
             if self._has_effect:
                 raise IncompleteReceipt(text, shown(result)) from problem
             raise UsageError(f"{text}; pass live objects in the run's context") from problem
+        if isinstance(error, GraphInterrupt):
+            body = {TAG: INTERRUPT, **body}
         extras = {key: item for key, item in extras.items() if item}
         self.returned, self.stored = (
             returned,
@@ -330,9 +342,3 @@ class _UnitCall:
             vars(failure).update(details)
         failure.__cause__ = error
         return failure
-
-
-def _split(stored: Any) -> tuple[Any, Json]:
-    body, marker = unmark(stored)
-    extras = marker.pop("run", None)
-    return (mark(body, marker), extras) if extras else (stored, {})

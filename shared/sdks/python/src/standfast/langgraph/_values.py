@@ -25,6 +25,7 @@ from ..errors import CodecError
 from ..types import Json
 
 TAG = "$langchain"
+INTERRUPT = "interrupt"
 
 SHARED_CHARS_MIN = 256
 SHARED_ITEMS_MIN = 2
@@ -142,7 +143,12 @@ def unpack(stored: Any, state: Any = None) -> Any:
         case "packed":
             return unpack_result(stored["value"])
     fields = {key: read(item) for key, item in stored.items() if key != TAG}
-    return _CLASSES[stored[TAG]](**fields) if TAG in stored else fields
+    return _CLASSES[stored[TAG]](**fields) if TAG in stored and not is_interrupt(stored) else fields
+
+
+def is_interrupt(stored: Any) -> bool:
+    """The tag is part of the value, so that a corrected question is still a question."""
+    return type(stored) is dict and stored.get(TAG) == INTERRUPT
 
 
 def apply_edits(stored: list[Json], state: Any) -> None:

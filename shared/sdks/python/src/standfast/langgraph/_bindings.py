@@ -1,0 +1,62 @@
+"""Finds the run's data that a node or tool reads, so that its approval and receipt cover it."""
+
+from __future__ import annotations
+
+import functools
+from types import SimpleNamespace
+from typing import Any
+
+from langchain_core.runnables import ensure_config
+from langgraph.config import get_config
+from langgraph.prebuilt import ToolRuntime
+from langgraph.runtime import Runtime, get_runtime
+
+from .._agents.bindings import binding_of, parameters
+from .._functions.approvals import Binding
+from .._functions.approvals.reach import Reach
+from .._functions.execution import Execution
+from ..types import Json
+from ._runs import run_context
+
+_FRAMEWORK_KEYS = ("__", "checkpoint_", "thread_id")
+
+
+def binding_for(
+    execution: Execution, function: Any, injected: Json, defaults: Json
+) -> Binding | None:
+    """Data that the code fetches itself counts as a whole, as does all data of other runnables."""
+    unused = {"config", "runtime"}.difference(parameters(function))
+    data = {name: _data(it) for name, it in injected.items() if name not in unused}
+    function = function and functools.partial(function, **data)
+    called = Reach(function, (), execution.definition.function, with_code=True).code
+
+    def may_call(*getters: Any) -> bool:
+        return not function or any(f"{it.__module__}.{it.__name__}" in called for it in getters)
+
+    whole = {
+        "runtime.context": may_call(get_runtime) and run_context(),
+        "config.configurable": may_call(get_config, ensure_config) and _settings(ensure_config()),
+    }
+    return binding_of(execution, function, defaults | {k: v for k, v in whole.items() if v})
+
+
+def is_config(value: Any) -> bool:
+    return type(value) is dict and "configurable" in value
+
+
+def _data(injected: Any) -> Any:
+    """Omits the messages, which change with every prompt and reply."""
+    if isinstance(injected, ToolRuntime):
+        state, config = _data(injected.state), _data(injected.config)
+        return SimpleNamespace(context=injected.context, state=state, config=config)
+    if isinstance(injected, Runtime):
+        return SimpleNamespace(context=injected.context)
+    if is_config(injected):
+        return {"configurable": _settings(injected)}
+    if type(injected) is dict:
+        return {key: item for key, item in injected.items() if key != "messages"}
+    return injected
+
+
+def _settings(config: Any) -> Json:
+    return {k: v for k, v in config["configurable"].items() if not k.startswith(_FRAMEWORK_KEYS)}
