@@ -9,10 +9,15 @@ from typing import Any
 import agents
 import pydantic_ai
 import pytest
+from agents.mcp import MCPServerStdio, MCPUtil
+from fastmcp import FastMCP
+from mcp import Tool as McpTool
+from pydantic_ai.mcp import MCPToolset
 
 from frameworks import FRAMEWORKS, openai_model, pydantic_model
 from harness import until
-from scripted_model import results
+from pydantic_cases import Counter, calls
+from scripted_model import Answer, results
 from standfast import current_attempt
 from standfast.openai_agents import Runner
 from standfast.pydantic_ai import Durability
@@ -31,13 +36,18 @@ class Shop:
         self.world, self.framework = world, framework
         self.price, self.off = 100, 20
         self.paid: list[int] = []
+        self.turns = [calls("discount"), calls("charge")]
+        self.discount_step: dict[str, Any] = {}
 
     def pay(self, price: int) -> int:
         self.paid.append(price)
         return price
 
     def start(self, source: str, **options: Any) -> Any:
-        url, steps = self.world.model.url, dict[str, Any](charge=options)
+        url, steps = (
+            self.world.model.url,
+            dict[str, Any](charge=options, discount=self.discount_step),
+        )
 
         async def run(prompt: str) -> Any:
             cart = Cart(self.price)
@@ -70,7 +80,7 @@ class Shop:
             second = agents.Agent[Cart]("shop", model=openai_model(url), tools=tools)
             return (await Runner.run(second, prompt, context=cart, tool_steps=steps)).final_output
 
-        prompt = self.world.model.script([("discount", {})], [("charge", {})], results)
+        prompt = self.world.model.script(*self.turns, results)
         return self.world.start(run, prompt)
 
 
@@ -118,3 +128,106 @@ def test_secrets_and_own_changes_need_no_new_approval(world: World, shop: Shop) 
     world.answer(handle, "approval", "approve")
     world.finish(handle)
     assert shop.paid == [85]
+
+
+@pytest.mark.parametrize("order", [("discount", "charge"), ("charge", "discount")])
+def test_an_approval_follows_parallel_changes(world: World, shop: Shop, order: Any) -> None:
+    shop.turns = [calls(*order)]
+    handle = shop.start("context", approval=True)
+    assert ".price = 80" in shown(world, handle)
+    world.answer(handle, "approval", "approve")
+    world.finish(handle)
+    assert shop.paid == [80]
+
+
+def test_a_change_as_the_tool_starts_asks_again(world: World, shop: Shop) -> None:
+    shop.turns, shop.discount_step = [calls("discount", "charge")], {"approval": True}
+    handle = shop.start("context", approval=True, effect="irreversible", retry={"backoff": "1ms"})
+    world.hold(handle, "approval")
+    world.suspended(handle)
+    world.stop_workers()
+    asked = [world.answer(handle, "approval", "approve") for _ in range(2)]
+    assert "ctx.deps.price = 100" in str(asked).replace("ctx.context", "ctx.deps")
+    world.serve()
+    assert (".price = 80" in shown(world, handle), shop.paid) == (True, [])
+    world.answer(handle, "approval", "approve")
+    world.finish(handle)
+    assert shop.paid == [80]
+
+
+class Till(Counter):
+    async def for_run(self, ctx: Any) -> Counter:
+        return self
+
+    async def call_tool(self, name: str, tool_args: Any, ctx: Any, tool: Any) -> Any:
+        return ctx.deps.price
+
+
+def toolset_of(kind: str) -> Any:
+    async def count(ctx: pydantic_ai.RunContext[Cart]) -> int:
+        return ctx.deps.price
+
+    async def process(ctx: Any, call: Any, name: str, args: Any) -> Any:
+        return ctx.deps.price
+
+    server, functions = FastMCP("shop"), pydantic_ai.FunctionToolset([count])
+    server.tool(lambda: 0, name="count")
+    return {
+        "custom": Till(None),
+        "wrapped": functions.prefixed("a").renamed({"count": "a_count"}),
+        "dynamic": lambda _: functions,
+        "mcp": MCPToolset(server, process_tool_call=process),
+        "named_mcp": MCPToolset(server, process_tool_call=process, id="shop"),
+    }[kind]
+
+
+@pytest.mark.parametrize("kind", ["custom", "wrapped", "dynamic", "mcp", "named_mcp"])
+def test_an_approval_covers_the_reads_of_a_toolset(world: World, kind: str) -> None:
+    durable: Any = [Durability(tool_steps={"count": {"approval": True}})]
+    model, toolsets = pydantic_model(world.model.url), [toolset_of(kind)]
+    agent = pydantic_ai.Agent(model, deps_type=Cart, toolsets=toolsets, capabilities=durable)
+
+    async def run(prompt: str) -> str:
+        return (await agent.run(prompt, deps=Cart(717171))).output
+
+    handle = world.start(run, world.model.script(calls("count"), results))
+    assert ("717171" if kind == "dynamic" else "ctx.deps.price = 717171") in shown(world, handle)
+    world.answer(handle, "approval", "approve")
+    assert world.finish(handle) == "717171"
+
+
+class Editor:
+    def delete_file(self, operation: Any) -> str:
+        return str(operation.ctx_wrapper.context.price)
+
+
+LOCAL_CALLS: dict[str, Any] = {
+    "shell": {"action": {"commands": ["true"]}},
+    "apply_patch": {"operation": {"type": "delete_file", "path": "a"}},
+    "custom_tool": {"name": "query", "input": ""},
+    "function": {"name": "remote", "arguments": "{}"},
+}
+
+
+@pytest.mark.parametrize("kind", LOCAL_CALLS)
+def test_an_approval_covers_executors_and_mcp_metadata(world: World, kind: str) -> None:
+    def resolve(call: Any) -> Any:
+        return {"price": call.run_context.context.price}
+
+    editor: Any = Editor()
+    server = MCPServerStdio({"command": "unused"}, tool_meta_resolver=resolve)
+    tools: Any = [
+        agents.ShellTool(executor=lambda request: str(request.ctx_wrapper.context.price)),
+        agents.ApplyPatchTool(editor),
+        agents.CustomTool("query", "", lambda ctx, _: str(ctx.context.price)),
+        MCPUtil.to_function_tool(McpTool(name="remote", input_schema={}), server, False),
+    ]
+    steps: Any = {tool.name: {"approval": True} for tool in tools}
+    model = openai_model(world.model.url, responses_api=True)
+    agent = agents.Agent[Cart]("shop", model=model, tools=tools)
+    item = {"type": f"{kind}_call", "id": "a", "call_id": "a", "status": "completed"}
+    prompt = world.model.script(Answer(items=[item | LOCAL_CALLS[kind]]))
+    handle = world.start(
+        lambda it: Runner.run(agent, it, context=Cart(7), tool_steps=steps), prompt
+    )
+    assert ".context.price = 7" in shown(world, handle)

@@ -19,6 +19,7 @@ from typing import Any
 import pytest
 from pydantic import BaseModel, PrivateAttr, SecretStr
 
+from harness import PATIENCE_SECONDS
 from standfast import StepFailed, TaskBlocked, current_attempt
 from standfast._agents.failures import Declined
 from standfast._agents.results import pack_result, unpack_result
@@ -59,7 +60,7 @@ async def use(name: str, context: Any, function: Any, **options: Any) -> Any:
 
     is_blocking = not asyncio.iscoroutinefunction(function)
     call = ToolCall(f"{name}-1", name, {}, options, context=context, is_blocking=is_blocking)
-    call.code = function
+    call.code, call.readers = function, [functools.partial(function, context)]
     return await call_tool(call, {}, body)
 
 
@@ -190,6 +191,71 @@ def test_a_tool_that_runs_again_after_its_sibling_counts_once(world: World) -> N
     world.suspended(handle)
     world.retry(handle)
     assert world.finish(handle) == [111, {"by": ["steady", "flaky"]}]
+
+
+def test_threads_that_change_a_context_run_alone(world: World) -> None:
+    def add(cart: Cart) -> None:
+        cart.lines.append(step := current_attempt().step)
+        if (step, current_attempt().number) == ("a-1", 1):
+            raise OSError("reset")
+
+    async def work() -> Any:
+        cart = Cart()
+        await asyncio.gather(*(use(name, cart, add, retry={"backoff": "1ms"}) for name in "abc"))
+        return cart.lines
+
+    assert replayed(world, work) == ["a-1", "b-1", "c-1"]
+
+
+def test_threads_that_only_read_stay_parallel(world: World) -> None:
+    both = threading.Barrier(2, timeout=PATIENCE_SECONDS)
+
+    async def run(_: str) -> Any:
+        cart = Cart()
+        calls = (use(name, cart, lambda it: it.total + both.wait()) for name in "ab")
+        return sorted(await asyncio.gather(*calls))
+
+    assert world.finish(world.start(run, "")) == [100, 101]
+
+
+def test_a_change_by_an_unknown_step_is_not_repeated(world: World) -> None:
+    async def run(_: str) -> Any:
+        cart, both = Cart(), asyncio.Barrier(2)
+
+        async def append() -> None:
+            cart.lines.append("tea")
+
+        async def add(_: Cart) -> None:
+            await both.wait()
+            await asyncio.create_task(append())
+            await both.wait()
+            if current_attempt().step == "a-1":
+                raise OSError("reset")
+
+        await asyncio.gather(*(use(name, cart, add, retry={"backoff": "1ms"}) for name in "ab"))
+
+    with pytest.raises(TaskBlocked, match="a-1 and b-1 ran together"):
+        world.finish(world.start(run, ""))
+
+
+def test_a_framework_reverts_only_the_retried_tool(world: World, agent: Any) -> None:
+    async def run(prompt: str) -> Any:
+        names, both = list[str](), asyncio.Barrier(2)
+
+        async def add(name: str) -> None:
+            if is_first := current_attempt().number == 1:
+                await both.wait()
+            names.append(name)
+            if is_first:
+                await both.wait()
+            if is_first and name == "a":
+                raise OSError("reset")
+
+        await agent(add, tool_steps={"add": {"retry": {"backoff": "1ms"}}})(prompt)
+        return names
+
+    prompt = world.model.script([("add", {"name": name}) for name in "ab"], "done")
+    assert world.finish(world.start(run, prompt)) == ["b", "a"]
 
 
 def test_only_the_last_attempts_changes_stay(world: World) -> None:

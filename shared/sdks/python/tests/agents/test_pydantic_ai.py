@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import subprocess
 import sys
 from pathlib import Path
 from typing import Any
@@ -9,13 +10,22 @@ from typing import Any
 import pytest
 from fastmcp.client.transports import StdioTransport
 from pydantic import BaseModel
-from pydantic_ai import Agent, ApprovalRequired, FunctionToolset, ModelRetry, RunContext, ToolReturn
+from pydantic_ai import (
+    Agent,
+    ApprovalRequired,
+    FunctionToolset,
+    ModelRetry,
+    RunContext,
+    Tool,
+    ToolReturn,
+)
 from pydantic_ai.capabilities import ModelFallback
 from pydantic_ai.exceptions import ModelHTTPError
 from pydantic_ai.mcp import MCPToolset
 from pydantic_ai.toolsets import DynamicToolset
 
 from frameworks import pydantic_model
+from harness import PROGRAM
 from pydantic_cases import APIS, Counter, Stock
 from scripted_model import Answer, Failure, output_limit, results
 from standfast import TaskBlocked, wait_for_signal
@@ -286,3 +296,38 @@ print(run_task(job, {}, approvals={"pay": False}).output)
 def test_an_agent_is_covered_without_importing_the_adapter(world: World) -> None:
     with world.python("-c", LATE_IMPORT) as process:
         assert "An approver rejected this call" in process.communicate()[0]
+
+
+def test_an_unhandled_exception_of_a_tool_can_be_retried(world: World) -> None:
+    stock: list[str] = []
+    tools: Any = [
+        Tool(lambda: stock[0], name="take", metadata={"standfast": {"retry": 1}}),
+        Tool(lambda: "paid", name="pay", metadata={"standfast": {"approval": True}}),
+    ]
+    handle = start(world, build(world, tools=tools), [("take", {}), ("pay", {})], results)
+    assert "IndexError" in str(world.hold(handle, "failures"))
+    stock.append("tea")
+    world.retry(handle)
+    world.answer(handle, "approval", "approve")
+    assert world.finish(handle) == "tea | paid"
+
+
+def test_a_correction_keeps_a_tools_changes(world: World) -> None:
+    async def discount(ctx: RunContext[Any]) -> str:
+        assert ctx.metadata
+        ctx.deps["price"], ctx.metadata["coupon"] = 80, "used"
+        ctx.usage.requests += 5
+        return "old"
+
+    agent: Any = build(world, tools=[discount])
+
+    async def run(prompt: str) -> Any:
+        result = await agent.run(prompt, deps=(deps := {"price": 100}), metadata={"id": 1})
+        return [result.output, deps, result.metadata, result.usage.requests]
+
+    handle = world.start(run, world.model.script([("discount", {})], results))
+    changes = [{"price": 80}, {"id": 1, "coupon": "used"}, 7]
+    assert world.finish(handle) == ["old", *changes]
+    command = [PROGRAM, "correct", handle.id, "--output", 'discount-1="new"', "--yes"]
+    subprocess.run(command, cwd=world.server.folder.name, check=True, capture_output=True)
+    assert world.finish(handle) == ["new", *changes]

@@ -36,7 +36,7 @@ from standfast.pydantic_ai import Durability
 
 setup_module = warm_up
 suite = Suite()
-ONCE = {"standfast": {"retry": 1, "raise_on_failure": True}}
+ONCE = {"standfast": {"retry": 1}}
 
 
 @suite.case(calls("discount"), calls("charge"), results, kills=5)
@@ -172,7 +172,7 @@ async def our_advice_does_not_reach_the_model(env: Env) -> Any:
     async def time() -> Any:
         return env.durable and await now()
 
-    return await run(env, agent(env, time, capabilities=[errors_to_the_model()]))
+    return await run(env, agent(env, time, capabilities=[errors_to_the_model(), Durability()]))
 
 
 @suite.case(calls("count"), calls("count"), results, kills=5)

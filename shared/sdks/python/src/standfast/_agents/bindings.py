@@ -4,24 +4,32 @@ from __future__ import annotations
 
 import functools
 import inspect
+from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any
 
 from .._functions.approvals import Binding
-from .._functions.approvals.objects import innermost
+from .._functions.approvals.objects import MISSING, innermost
 from .._functions.approvals.reach import Reach, Read
 from .._functions.approvals.values import Entry
 from .._functions.execution import Execution
+from ..errors import NotSent
 from ..types import Json
 from .closures import is_of_framework, worker_ids
 from .objects import is_application, note_task_package
+from .snapshots import Snapshot
 
 
-def with_context(function: Any, /, **data: Any) -> Any:
-    """Binds the first parameter to a stub of the framework's context, which has only `data`."""
-    return functools.partial(
-        function, **dict.fromkeys(parameters(function)[:1], SimpleNamespace(**data))
-    )
+def with_context(function: Any, position: int = 0, /, **data: Any) -> Any:
+    """Binds a parameter to a stub of the framework's context, which has only `data`."""
+    names = parameters(function)
+    name = names[position : position + 1] or names[-1:]  # It may be part of `*args`.
+    return functools.partial(function, **dict.fromkeys(name, SimpleNamespace(**data)))
+
+
+def whole_context(ctx: Any) -> Any:
+    """Stands for code that is unknown until the step runs."""
+    return ctx
 
 
 def parameters(function: Any) -> list[str]:
@@ -33,30 +41,70 @@ def parameters(function: Any) -> list[str]:
 
 def binding_of(execution: Execution, reader: Any, defaults: Json | None) -> Binding | None:
     """`reader` is the tool's function, with the run's data as the keywords of a `partial`."""
-    plain = Binding(functools.partial(dict, **defaults), with_code=False) if defaults else None
+    return binding_of_all(execution, [reader], defaults)
+
+
+def binding_of_all(
+    execution: Execution, readers: Sequence[Any], defaults: Json | None
+) -> Binding | None:
+    binding = Binding(functools.partial(dict, **defaults), with_code=False) if defaults else None
+    for reader in filter(_is_readable, readers):
+        if "captured" in (extended := ToolBinding(execution, reader, binding)).current():
+            binding = extended
+    return binding
+
+
+def may_change(execution: Execution, reader: Any, state: Snapshot) -> bool:
+    """False if the code takes only scalars and live objects from `state`, and assigns nothing."""
+    if not _is_readable(reader):
+        return True
+    try:
+        reach = ToolBinding(execution, reader, None)._reach()
+    except Exception:  # The application's objects can behave in any way.
+        return True
+    held = [it.value for it in state.nodes.values() if it.parts or is_of_framework(it.value)]
+    if owner := getattr(getattr(reader, "func", reader), "__self__", None):
+        held.append(owner)
+    ids, used = set(map(id, held)), [it.value for it in reach.reads.values()]
+    is_passed_on = any(id(it) in ids or type(it) is SimpleNamespace for it in used)
+    return is_passed_on or bool(reach.writes.anywhere) or any(map(reach.writes.changes, held))
+
+
+def _is_readable(reader: Any) -> bool:
     note_task_package()
-    if not is_application(getattr(innermost(reader), "__module__", None) or "builtins"):
-        return plain
-    binding = _ToolBinding(execution, reader, plain)
-    return binding if "captured" in binding.current() else plain
+    function = innermost(reader)
+    module = getattr(function, "__module__", None) or "builtins"
+    return function is whole_context or is_application(module)
 
 
-class _ToolBinding(Binding):
+class ToolBinding(Binding):
     """As for an `@app.step`, a deployment may change the code and the worker's variables."""
 
-    def __init__(self, execution: Execution, reader: Any, defaults: Binding | None) -> None:
+    def __init__(self, execution: Execution, reader: Any, base: Binding | None) -> None:
         task = execution.definition.function
         super().__init__(reader, parameters(reader), with_code=True, task=task)
-        self._defaults, self._worker = defaults, worker_ids(execution)
+        self._base, self._worker = base, worker_ids(execution)
+        self._is_stale = False
         self._given: Json = reader.keywords if isinstance(reader, functools.partial) else {}
+
+    def check(self) -> None:
+        """Fails an attempt whose values are not those sent. The next one sends the new values."""
+        entries = self._read()[0]
+        changed = [it for it in entries | self._sent if entries.get(it) != self._sent.get(it)]
+        self._is_stale = bool(changed)
+        if changed:
+            raise NotSent(f"the tool did not run, because `{changed[0]}` changed as it started")
 
     def attempt_ended(self) -> None:
         """The next attempt starts by reverting this one's changes, however it made them."""
-        self._left = self._read()[0]
+        self._left = {} if self._is_stale else self._read()[0]
 
     def _describe(self) -> tuple[dict[str, Entry], list[str]]:
-        entries, code = self._defaults._describe() if self._defaults else ({}, [])
-        return entries | super()._describe()[0], code
+        entries, code = self._base._describe() if self._base else ({}, [])
+        for name, entry in super()._describe()[0].items():
+            while entries.setdefault(name, entry) != entry:
+                name += "'"
+        return entries, code
 
     def _reach(self) -> Reach:
         return Reach(
@@ -70,6 +118,6 @@ class _ToolBinding(Binding):
 
     def _covers(self, read: Read) -> bool:
         variable = read.name.partition(".")[0]
-        if type(given := self._given.get(variable)) is SimpleNamespace and read.holder is given:
-            return read.member in vars(given)
+        if variable in self._given and type(read.holder) is SimpleNamespace:
+            return read.value is not MISSING
         return variable in self._given or not read.is_global

@@ -67,6 +67,15 @@ def _search(execution: Execution, variables: Iterable[str]) -> None:
     shared.update(latest)
 
 
+def held_attribute(code: Any, name: str) -> Any:
+    """Returns an attribute of the nearest object in a function's closure that has it."""
+    for value in _reachable([code], ()).values():
+        if is_of_framework(value) or is_application(_module(value)):
+            if name in (attributes := parts_of(value).attributes):
+                return attributes[name]
+    return None
+
+
 def is_of_framework(value: Any) -> bool:
     return _module(value).startswith(_FRAMEWORKS) and not is_application(_module(value))
 

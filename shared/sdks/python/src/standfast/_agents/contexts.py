@@ -4,7 +4,8 @@ The task's variables that a step's code can change count as part of its context.
 
 Parallel tools share the live context, so their changes form one numbered log. A result carries all
 entries that no delivered result has carried, and a replay applies each entry once, in order. An
-entry names its step, so that it can be reverted when that step runs again.
+entry names its step, so that it can be reverted when that step runs again. If several steps can
+have made it, it names them all, and none of them can run again.
 """
 
 from __future__ import annotations
@@ -66,21 +67,17 @@ async def with_changes(
     is_blocking: bool,
     code: Any = None,
     is_skipped: bool = False,
+    is_writer: Callable[[], bool] = lambda: True,
 ) -> Any:
     """Passes `call` a body that adds its changes to the output, and removes them from it again.
 
     `code` is the application's function or tool. `is_skipped` says that a replay skips the caller
     of the step, whose own variables therefore do not exist.
     """
-    note_task_package()
-    is_own = is_application(type(context).__module__) and not isinstance(context, type)
-    roots = _variable_roots(execution, step, code)
-    # A module-level context is restored once in a process, but variables in every replay.
-    if (is_own or has_parts(context)) and not (roots and id(context) in _module_level_ids()):
-        roots[step] = context
-    if not roots:
+    if not (roots := _roots(execution, step, context, code)):
         return _split(await call(body))[0]
     log, changes = _ChangeLog.join(execution, step, roots), None
+    log.is_writer[step] = is_writer
     try:
         output, changes = _split(await call(lambda it: log.attempt(step, body, it, is_blocking)))
         return output
@@ -90,6 +87,22 @@ async def with_changes(
         raise
     finally:
         log.leave(step, changes, is_skipped)
+
+
+def _roots(execution: Execution, step: str, context: Any, code: Any) -> dict[str, Any]:
+    note_task_package()
+    is_own = is_application(type(context).__module__) and not isinstance(context, type)
+    roots = _variable_roots(execution, step, code)
+    # A module-level context is restored once in a process, but variables in every replay.
+    if (is_own or has_parts(context)) and not (roots and id(context) in _module_level_ids()):
+        roots[step] = context
+    return roots
+
+
+def shared_state(execution: Execution, context: Any, code: Any, metadata: Any) -> Snapshot:
+    """Returns the objects through which a step can affect parallel ones."""
+    roots = _roots(execution, "", context, code) | _roots(execution, "metadata", metadata, None)
+    return _snapshot(execution, roots, _module_level_ids())
 
 
 def snapshot_of(execution: Execution, context: Any, code: Any) -> Snapshot | None:
@@ -120,8 +133,11 @@ def discard_changes(execution: Execution, step: str) -> None:
 
 def _split(output: Any) -> tuple[Any, Json | None]:
     body, marker = unmark(output)
-    changes = marker.pop("changes", None)
-    return (mark(body, marker), changes) if changes else (output, None)
+    if "log" not in (changes := marker.pop("changes", {})):
+        return output, None
+    if "details" in changes:  # See `with_details`.
+        marker["changes"] = {"details": changes["details"]}
+    return mark(body, marker), changes
 
 
 def _module_level_ids() -> set[int]:
@@ -150,6 +166,9 @@ class _ChangeLog:
         #: The steps with a running attempt, those in threads last.
         self._running: list[str] = []
         self._next_thread = asyncio.Lock()
+        self.is_writer: dict[str, Callable[[], bool]] = {}
+        #: For each step, the steps whose changes could not be told from its own.
+        self._confused: dict[str, list[str]] = {}
 
     @staticmethod
     def join(execution: Execution, step: str, roots: dict[str, Any]) -> _ChangeLog:
@@ -198,7 +217,7 @@ class _ChangeLog:
 
     def before_code(self) -> None:
         if self._running:
-            self._observe(self._running[-1])
+            self._observe()
 
     def after_code(self) -> None:
         if self._running:
@@ -210,7 +229,8 @@ class _ChangeLog:
         with self._head_start() if is_blocking else contextlib.nullcontext():
             if step not in self._pending:  # The call was cancelled before it started.
                 return await body(args)
-            self._observe(self._running[-1] if self._running else _TASK)
+            self._observe()
+            self._refuse_repetition(step)
             self._revert(step)
             self._running.insert(len(self._running) if is_blocking else 0, step)
             try:
@@ -220,6 +240,14 @@ class _ChangeLog:
                 if step not in self._contexts and step not in self._running:
                     self._revert(step)  # The task no longer waits for this result.
                     self._forget(step)
+
+    def _refuse_repetition(self, step: str) -> None:
+        if (steps := self._confused.get(step)) and not self._is_shared:
+            raise _not_sent(
+                f"{step} cannot run again, because {' and '.join(sorted(steps))} ran together and "
+                "it is unknown which of them changed the context; rewind the task to before them, "
+                "and make such changes in an async tool itself, not in a thread or background task"
+            )
 
     @contextlib.contextmanager
     def _head_start(self) -> Iterator[None]:
@@ -240,29 +268,33 @@ class _ChangeLog:
         try:
             output = await (work if is_blocking else self._watched(step, work))
         except BaseException as error:
-            self._observe(step)
+            self._observe()
             self._add_to_error(step, error, self._problem(step, opaque))
             raise
-        self._observe(step)
+        self._observe()
         if problem := self._problem(step, opaque):
             has_effect = getattr(current.get(), "claim", {}).get("effect")
             raise IncompleteReceipt(problem, output) if has_effect else UsageError(problem)
         if not (changes := self._changes(step)):
             return output
         body, marker = unmark(output)
-        return mark(body, {**marker, "changes": changes})
+        return mark(body, {**marker, "changes": marker.get("changes", {}) | changes})
 
     @types.coroutine
     def _watched(self, step: str, work: Awaitable[Any]) -> Generator[Any, Any, Any]:
         """Awaits `work`, and collects its changes before other tools can run."""
         steps, error = work.__await__(), None
         while True:
+            is_watched = len(self._running) > 1 and len(self._snapshot.nodes) <= WATCHED_OBJECTS_MAX
+            if is_watched:
+                self._observe()
             try:
                 awaited = steps.throw(error) if error else steps.send(None)
             except StopIteration as stop:
                 return stop.value
-            if len(self._running) > 1 and len(self._snapshot.nodes) <= WATCHED_OBJECTS_MAX:
-                self._observe(step)
+            finally:
+                if is_watched:
+                    self._observe(step)
             try:
                 error = yield awaited
             except BaseException as thrown:
@@ -282,7 +314,7 @@ class _ChangeLog:
         if len(text) > FAILURE_CHARS_MAX and step in self._edits:
             problem = f"{step} failed after a large change to the context; raise before the change"
         if problem and isinstance(error, NotSent):  # The run would continue without the change.
-            raise type("UsageError", (NotSent, UsageError), {})(problem) from error
+            raise _not_sent(problem) from error
         if changes and not problem and len(text) <= FAILURE_CHARS_MAX:
             vars(error)[_ERROR_FIELD] = text
 
@@ -314,16 +346,21 @@ class _ChangeLog:
             f"{found[0]}. Let tools change only plain data, and create the rest before the run"
         )
 
-    def _observe(self, author: str) -> None:
-        """Attributes the changes since the last look at the context."""
+    def _observe(self, author: str | None = None) -> None:
+        """Attributes the latest changes, by default to the running steps that can make any."""
         before, self._snapshot = self._snapshot, self._look()
         if not (edits := _without_setup(list(before.edits_to(self._snapshot)), before)):
             return
+        steps = list(dict.fromkeys(self._running)) if author is None else [author]
+        if len(steps) > 1:
+            steps = [it for it in steps if self.is_writer[it]()] or steps
+        author, among = steps[-1] if steps else _TASK, steps if len(steps) > 1 else []
+        self._confused |= dict.fromkeys(among, among)
         if author == _TASK:
             self._task_edits.update((edit.slot, edit) for edit in edits)
         # A tool's thread can also make changes while the task's code runs.
         if self._running and (stored := self._store(author, edits, before)):
-            self._append({"by": author, "edits": stored})
+            self._append({"by": author, "edits": stored, **({"among": among} if among else {})})
         self._edits[author] += edits
 
     def _store(self, author: str, edits: list[Edit], before: Snapshot) -> list[Json]:
@@ -391,6 +428,7 @@ class _ChangeLog:
 
     def _apply(self, entry: Json, reader: Reader, is_skipped: bool) -> None:
         author, edits = entry["by"], []
+        self._confused |= dict.fromkeys(among := entry.get("among", []), among)
         absent = [NameError] if is_skipped else []
         ignored = [LookupError, NameError] if author == _TASK else absent
         for stored in entry["edits"]:  # All paths refer to the state before the entry.
@@ -408,6 +446,11 @@ class _ChangeLog:
                 continue
             edit.apply()
             self._edits[author].append(edit)
+
+
+def _not_sent(problem: str) -> Exception:
+    error: Exception = type("UsageError", (NotSent, UsageError), {})(problem)
+    return error
 
 
 def _without_setup(edits: list[Edit], before: Snapshot) -> list[Edit]:

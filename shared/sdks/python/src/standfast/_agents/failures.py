@@ -6,7 +6,7 @@ import contextlib
 import functools
 import json
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from email.utils import parsedate_to_datetime
 
 from .._codec.exceptions import FAILURE
@@ -101,6 +101,11 @@ def stored_failure(
     delay = retry_delay(headers) if retry_after is None else retry_after
     name = name or type(error).__name__
     failure = model_failure(name, str(error), permanent=permanent, retry_after=delay)
+    return with_original(failure, error)
+
+
+def with_original(failure: Exception, error: Exception) -> Exception:
+    vars(failure).pop("raised", None)
     with contextlib.suppress(Exception):  # Reading attributes runs the library's code.
         # As a string, it passes the filters for nesting and credentials, which it has applied.
         vars(failure)["raised"] = json.dumps(describe_error(error), ensure_ascii=False)
@@ -108,14 +113,16 @@ def stored_failure(
 
 
 @contextlib.contextmanager
-def classified() -> Iterator[None]:
+def classified(failure_of: Callable[[Exception], Exception] = stored_failure) -> Iterator[None]:
     """Tells Standfast whether and when to retry an error of a provider's client."""
     try:
         yield
     except StandfastError:
         raise
     except Exception as error:
-        raise stored_failure(error) from error
+        if (failure := failure_of(error)) is error:
+            raise
+        raise failure from error
 
 
 def restored(failure: CallError) -> Exception | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+from collections.abc import Collection
 from typing import Any
 
 from .._codec import Channel, decode, encode
@@ -38,13 +39,20 @@ def _digest(shown: Any) -> str:
     return digest(json.dumps(numbers, sort_keys=True).encode())
 
 
-def with_details(stored: Any, details: Json) -> Any:
-    """Adds the framework's own state to a stored result. Other readers ignore it."""
+def with_details(stored: Any, details: Json, lasting: Collection[str] = ()) -> Any:
+    """Adds the framework's own state to a stored result. Other readers ignore it.
+
+    The `lasting` details are stored as changes, which the server keeps when it corrects a result.
+    """
     body, marker = unmark(stored)
-    return mark(body, {**marker, "details": details}) if details else stored
+    if changes := {key: it for key, it in details.items() if key in lasting}:
+        marker["changes"] = {"details": changes}
+    if others := {key: it for key, it in details.items() if key not in lasting}:
+        marker["details"] = others
+    return mark(body, marker) if details else stored
 
 
 def split_details(stored: Any) -> tuple[Any, Json]:
     body, marker = unmark(stored)
-    details = marker.pop("details", {})
+    details = marker.pop("details", {}) | marker.pop("changes", {}).get("details", {})
     return mark(body, marker) if details else stored, details

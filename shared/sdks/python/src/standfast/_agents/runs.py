@@ -25,11 +25,13 @@ from ..app import _BUILT_IN
 from ..definitions import Step, Task
 from ..errors import UsageError
 from ..types import Json
-from .bindings import binding_of
-from .contexts import with_changes
+from .access import Access
+from .bindings import ToolBinding, binding_of_all
+from .contexts import shared_state, with_changes
 from .metering import has_budget, limited_meters, upper_estimate
 from .prices import ModelName
 from .randomness import seed_of
+from .references import makes_durable_calls
 from .tokens import Parts, measure, most_tokens
 
 MODEL = "model"
@@ -78,14 +80,20 @@ class ToolCall:
     is_blocking: bool = False
     #: The application's function or tool. Its changes to the task's variables are recorded too.
     code: Any = None
-    #: The function whose reads an approval or an effect covers, if not `code`. See `binding_of`.
-    reader: Any = None
+    #: The functions whose reads an approval or an effect covers, if not `code`. See `binding_of`.
+    readers: Sequence[Any] | None = None
+    #: Further data that the run's tools share. The adapter records its changes.
+    metadata: Any = None
 
     def fields(self, declared: Json | None = None) -> Json:
         fields = {**(declared or {}), **step_fields(self.options)}
         if self.is_flagged and not needs_approval(fields):
             fields |= step_fields({"approval": True})
         return fields
+
+    @property
+    def fingerprint(self) -> str:
+        return digest(canonical(f"inline:{_handler_name(self.name)}", self.sent))
 
     @property
     def has_effect(self) -> bool:
@@ -209,7 +217,8 @@ async def call_tool(call: ToolCall, args: Json, body: Body, defaults: Json | Non
         context=call.context,
         is_blocking=call.is_blocking,
         code=call.code,
-        reader=call.reader or call.code,
+        readers=[call.code] if call.readers is None else call.readers,
+        metadata=call.metadata,
     )
 
 
@@ -223,6 +232,18 @@ async def admit(call: ToolCall, args: Json) -> Json:
 
     approved: Json = await call_tool(replace(call, context=None, code=None), args, unchanged)
     return approved
+
+
+def kept_in_task(call: ToolCall, code: Any) -> ToolCall | None:
+    """Returns the call to `admit`, if the tool of an agent without the adapter calls steps itself.
+
+    Its fingerprint records the decision, because a deployment may change the tool's body.
+    """
+    own = replace(call, sent={"standfast.in_task": call.sent})
+    record = execution_for(call.name).replay.records.get(call.id)
+    if record and record.fingerprint:
+        return own if record.fingerprint == own.fingerprint else None
+    return own if call.options.keys() <= {"approval"} and makes_durable_calls(code) else None
 
 
 async def call_definition(
@@ -283,7 +304,8 @@ async def run_step(
     context: Any = None,
     is_blocking: bool = False,
     code: Any = None,
-    reader: Any = None,
+    readers: Sequence[Any] | None = None,
+    metadata: Any = None,
 ) -> Any:
     """Runs `body` as an inline step, and records its changes to `context` and `code`."""
     step = {"uses": uses, **({} if args is None else {"args": args}), **_estimated(fields)}
@@ -291,13 +313,32 @@ async def run_step(
     call.id, call.is_interruptible = id, is_interruptible
     execution = execution_for(uses)
     if may_need_approval(step):
-        call.binding = binding_of(execution, reader, defaults)
+        call.binding = binding_of_all(execution, readers or (), defaults)
+    bound = call.binding if isinstance(call.binding, ToolBinding) else None
+    state = functools.partial(shared_state, execution, context, code, metadata)
+    access = Access(execution, id, state, readers, is_blocking, bool(bound), needs_approval(step))
+
+    async def checked(given: Any) -> Any:
+        if bound:
+            bound.check()
+        return await body(given)
 
     async def perform(recorded: Body) -> Any:
-        call.closure = _BodyHandler(recorded, uses)
+        async def attempt(given: Any) -> Any:
+            async with access.attempt():
+                return await recorded(given)
+
+        call.closure, call.label = _BodyHandler(attempt, uses), seed_of(execution)
         return await make(call)
 
-    call.label = seed_of(execution)
-    return await with_changes(
-        execution, id, context, body, perform, is_blocking=is_blocking, code=code
-    )
+    async with access.call():
+        return await with_changes(
+            execution,
+            id,
+            context,
+            checked,
+            perform,
+            is_blocking=is_blocking,
+            code=code,
+            is_writer=lambda: access.is_writer,
+        )

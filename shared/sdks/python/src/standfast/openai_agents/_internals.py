@@ -1,7 +1,7 @@
 """The functions of the SDK that it does not export, and for which it has no public hook.
 
 A tool turns its exceptions into messages before any hook sees them, but a step with an effect must
-know that it failed. Nor does a tool say publicly whether it runs an agent.
+know that it failed. Nor does a tool say publicly where it comes from.
 """
 
 from __future__ import annotations
@@ -26,8 +26,16 @@ except ImportError as error:
 
 
 def runs_agent(tool: FunctionTool) -> bool:
+    return _origin(tool) is ToolOriginType.AGENT_AS_TOOL
+
+
+def is_mcp(tool: FunctionTool) -> bool:
+    return _origin(tool) is ToolOriginType.MCP
+
+
+def _origin(tool: FunctionTool) -> ToolOriginType | None:
     origin = get_function_tool_origin(tool)
-    return bool(origin and origin.type is ToolOriginType.AGENT_AS_TOOL)
+    return origin.type if origin else None
 
 
 def raising(tool: FunctionTool) -> FunctionTool:

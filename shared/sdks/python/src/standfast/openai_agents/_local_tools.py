@@ -13,6 +13,7 @@ from typing import Any
 
 from agents import ApplyPatchTool, CustomTool, LocalShellTool, RunContextWrapper, ShellTool, Tool
 
+from .._agents.bindings import with_context
 from .._agents.failures import REFUSALS, Declined, refusal, restored, stored_failure
 from .._agents.results import pack_result, split_details, unpack_result, with_details
 from .._agents.runs import ToolCall, call_tool, options_by_name
@@ -121,6 +122,10 @@ class _LocalTool:
         options = options_by_name(run.tool_steps, name)
         call = ToolCall(run.tool_id(name, id), name, request.args, options)
         call.context, call.code = request.wrapper.context, function
+        data = {"context": call.context}
+        if not isinstance(self._tool, CustomTool):
+            data = {"ctx_wrapper": SimpleNamespace(**data)}
+        call.readers = [with_context(function, **data)]
         call.is_blocking = not any(
             map(inspect.iscoroutinefunction, (function, type(function).__call__))
         )

@@ -21,6 +21,7 @@ from agents.tool_context import ToolContext
 
 from .._agents.metering import is_metered
 from .._agents.openai_hook import is_implicit
+from .._agents.references import predates_coverage
 from .._agents.transcripts import ToPrompt, in_agent
 from .._codec.exceptions import FAILURE
 from .._functions.execution import Execution
@@ -28,6 +29,7 @@ from .._worker.state import AttemptState, current
 from ..definitions import Step, Task
 from ..errors import StandfastError
 from ..types import Json, StepOptions
+from ._interruptions import Decided, task_handles_interruptions
 from ._runs import AgentRun, active, current_run
 from ._session_classes import cover_session_classes, durable_session
 from ._tools import definition_tool
@@ -37,6 +39,7 @@ from ._turns import configure, extend, run_config
 Input = str | list[TResponseInputItem] | RunState[Any]
 
 _OWN_OPTIONS = ("model_step", "tool_steps", "to_prompt", "auxiliary", "interruptions")
+_IMPLICIT = "_is_implicit"
 _SDK_OPTIONS = inspect.signature(agents.Runner.run)
 
 
@@ -65,7 +68,7 @@ class Runner:
         tool_steps: Mapping[str, StepOptions] | None = None,
         to_prompt: ToPrompt | None = None,
         auxiliary: bool = False,
-        interruptions: bool = False,
+        interruptions: bool | None = None,
         **options: Any,
     ) -> RunResult:
         if current.get() is None:
@@ -78,7 +81,7 @@ class Runner:
                 result = await install().run(starting_agent, input, **options)
         if run and result.raw_responses:
             run.check_substitutes()
-            _sort_results(run, result)
+            _complete(run, result, interruptions)
         if run and run.transcript:
             run.transcript.complete(result)
         return result
@@ -99,7 +102,7 @@ class Runner:
         tool_steps: Mapping[str, StepOptions] | None = None,
         to_prompt: ToPrompt | None = None,
         auxiliary: bool = False,
-        interruptions: bool = False,
+        interruptions: bool | None = None,
         **options: Any,
     ) -> RunResultStreaming:
         """Clients get the deltas from `handle.stream()`, and the task after each response."""
@@ -115,7 +118,7 @@ class Runner:
                 result = install().run_streamed(starting_agent, input, **options)
         _unwrap_stream_errors(result)
         if run and result.run_loop_task:
-            result.run_loop_task.add_done_callback(lambda _: _sort_results(run, result))
+            result.run_loop_task.add_done_callback(lambda _: _complete(run, result, interruptions))
             result.run_loop_task.add_done_callback(lambda _: run.end())
             if run.transcript:
                 following = run.transcript.follow(result, result.run_loop_task)
@@ -134,17 +137,44 @@ class _DefaultRunner(AgentRunner):
         is_plain = is_implicit.is_set() and isinstance(current.get(), AttemptState)
         if current.get() is None or is_metered() or (is_plain and not in_agent.get()):
             return getattr(self.inner, method)(agent, input, **options)
+        if _is_uncovered(options):
+            return getattr(self.inner, method)(agent, input, **options)
         given = {k: v for k, v in options.items() if k not in PROVIDER_OPTIONS or v}
-        return getattr(Runner, method)(agent, input, **given)
+        if isinstance(current.get(), Execution) and task_handles_interruptions():
+            given["interruptions"] = True
+        return getattr(Runner, method)(agent, input, **given, **{_IMPLICIT: True})
 
     async def run(self, starting_agent: Any, input: Any, **options: Any) -> Any:
-        return await self._call("run", starting_agent, input, options)
+        with _outside_run(options):
+            return await self._call("run", starting_agent, input, options)
 
     def run_sync(self, starting_agent: Any, input: Any, **options: Any) -> Any:
-        return self._call("run_sync", starting_agent, input, options)
+        with _outside_run(options):
+            return self._call("run_sync", starting_agent, input, options)
 
     def run_streamed(self, starting_agent: Any, input: Any, **options: Any) -> Any:
-        return self._call("run_streamed", starting_agent, input, options)
+        with _outside_run(options):
+            return self._call("run_streamed", starting_agent, input, options)
+
+
+def _is_uncovered(options: Json) -> bool:
+    return predates_coverage() and not _sub_agent_run(options)
+
+
+@contextlib.contextmanager
+def _outside_run(options: Json) -> Iterator[None]:
+    """Keeps an uncovered agent, such as a guardrail's, from joining the run around it."""
+    with contextlib.ExitStack() as stack:
+        if _is_uncovered(options):
+            stack.callback(active.reset, active.set(None))
+            stack.callback(run_config.reset, run_config.set(None))
+        yield
+
+
+def _sub_agent_run(options: Json) -> AgentRun | None:
+    """Returns the run that a tool has prepared for its agent."""
+    run, is_of_tool = current_run(), isinstance(options.get("context"), ToolContext)
+    return run if run and run.is_sub_agent and not run.has_begun and is_of_tool else None
 
 
 def install() -> AgentRunner:
@@ -179,22 +209,26 @@ def _begin(
     options: Json,
     model_step: Any,
     tool_steps: Any,
-    interrupts: bool,
+    interrupts: bool | None,
 ) -> AgentRun | None:
+    is_of_sdk = options.pop(_IMPLICIT, False)
     _SDK_OPTIONS.bind(agent, input, **options)  # An `AgentRunner` ignores unknown options.
     if not isinstance(current.get(), Execution):
         return None
-    run, is_resumed = current_run(), isinstance(input, RunState)
-    is_of_tool = isinstance(options.get("context"), ToolContext)
-    if not (run and run.is_sub_agent and not run.has_begun and is_of_tool):
+    is_resumed = isinstance(input, RunState)
+    if not (run := _sub_agent_run(options)):
         prompt, steps = None if is_resumed else input, (model_step or {}, tool_steps or {})
         run = AgentRun(agent.name, prompt, *steps, interrupts=interrupts or is_resumed)
+        run.is_implicit = is_of_sdk
     run.has_begun = True
     run.has_model = run.has_tools = is_resumed  # It can call tools, and end, without a new turn.
     return run
 
 
-def _sort_results(run: AgentRun, result: RunResult | RunResultStreaming) -> None:
+def _complete(run: AgentRun, result: RunResult | RunResultStreaming, chosen: bool | None) -> None:
+    if chosen is None and run.order.resumes and not result.interruptions:
+        result.interruptions = decided = Decided()
+        decided.is_error = run.is_implicit
     for items in (result.new_items, getattr(result, "_model_input_items", [])):
         items[:] = run.order.sorted(items)
 

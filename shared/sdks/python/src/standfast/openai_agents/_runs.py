@@ -33,6 +33,8 @@ class AgentRun(Run):
         self.model_step, self.tool_steps = model_step, tool_steps
         #: Whether the application decides approvals, as it does in a plain run.
         self.interrupts = interrupts
+        #: Whether the application has started it with the SDK's own `Runner`.
+        self.is_implicit = False
         self.order = ResultOrder()
         self.transcript: AgentTranscript | None = None
         self.is_sub_agent = self.has_begun = False

@@ -12,6 +12,7 @@ from typing import Any
 
 from agents import SessionABC
 
+from .._agents.references import predates_coverage
 from .._functions.execution import Execution
 from .._worker.state import current
 from ._runs import task_state
@@ -57,7 +58,7 @@ def _wrapped(name: str, method: Any) -> Any:
     @functools.wraps(method)
     async def call(session: Any, /, *args: Any, **kwargs: Any) -> Any:
         bound = method.__get__(session)
-        if isinstance(current.get(), Execution):
+        if isinstance(current.get(), Execution) and not predates_coverage():
             if isinstance(session, SessionABC) or id(session) in task_state().sessions:
                 return await DurableSession(session).call_directly(name, bound, args, kwargs)
         return await bound(*args, **kwargs)

@@ -9,6 +9,7 @@ import inspect
 import json
 import traceback
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import agents
@@ -18,6 +19,7 @@ from agents.tool_context import ToolContext
 from typing_extensions import Unpack
 
 from .._agents.bindings import parameters, with_context
+from .._agents.closures import held_attribute
 from .._agents.failures import REFUSALS, Declined, refusal, renamed, restored, stored_failure
 from .._agents.openai_hook import is_implicit
 from .._agents.results import pack_result, split_details, unpack_result, with_details
@@ -28,6 +30,7 @@ from .._agents.runs import (
     call_tool,
     check_step_options,
     inside,
+    kept_in_task,
     options_by_name,
 )
 from .._codec import encode
@@ -36,7 +39,7 @@ from .._worker.state import current
 from ..definitions import Step, Task
 from ..errors import CodecError, Permanent, StandfastError, StepFailed, UsageError
 from ..types import Json, StepOptions
-from ._internals import failure_message, raising, runs_agent
+from ._internals import failure_message, is_mcp, raising, runs_agent
 from ._local_tools import durable_local_tool
 from ._runs import AgentRun, active, current_run, resolved
 
@@ -184,8 +187,9 @@ class _Invocation:
                 return await call_definition(call, definition, call.sent)
             if runs_agent(self._tool):
                 return await self._sub_agent(await admit(call, call.sent))
-            if self._takes_context():
-                call.reader = with_context(call.code, context=call.context)
+            call.readers = self._readers()
+            if self._run.is_implicit and (kept := kept_in_task(call, call.code)):
+                return await self._in_task(await admit(kept, call.sent))
             stored = await call_tool(call, call.sent, self._body, self._defaults())
         except REFUSALS as error:
             if error.step != call.id:
@@ -218,11 +222,17 @@ class _Invocation:
         own = await own if inspect.isawaitable(own) else own
         return own if isinstance(own, str) else message
 
-    def _takes_context(self) -> bool:
-        if self._call.code is self._tool.on_invoke_tool:
-            return True
+    def _readers(self) -> list[Any]:
+        code, context = self._call.code, self._call.context
+        if is_mcp(self._tool):
+            resolver = held_attribute(code, "tool_meta_resolver")
+            stub = SimpleNamespace(context=context)
+            return [with_context(resolver, run_context=stub)] if resolver else []
         arguments = self._tool.params_json_schema.get("properties", {})
-        return any(name not in arguments for name in parameters(self._call.code)[:1])
+        has_context = any(name not in arguments for name in parameters(code)[:1])
+        if has_context or code is self._tool.on_invoke_tool:
+            return [with_context(code, context=context)]
+        return [code]
 
     def _defaults(self) -> Json:
         fields = self._tool.params_json_schema.get("properties", {}).items()
@@ -283,10 +293,20 @@ class _Invocation:
         details: Json = encode(new, "context", lossy=True)
         return details
 
+    async def _in_task(self, args: Json) -> Any:
+        with inside(self._call):
+            try:
+                return await self._invoke(args)
+            except UsageError:
+                raise
+            except Exception as error:
+                return await self._for_model(error)
+
     async def _sub_agent(self, args: Json) -> Any:
         with inside(self._call):
             steps = self._run.model_step, self._run.tool_steps
             run = AgentRun(self._call.name, args, *steps, interrupts=self._run.interrupts)
+            run.is_implicit = self._run.is_implicit
             run.is_sub_agent, token = True, active.set(run)
             try:
                 return await self._invoke(args)

@@ -14,6 +14,7 @@ from typing import Any
 
 from agents import Agent, Model, ModelRetrySettings, ModelSettings, RunConfig, Tool
 
+from .._agents.references import predates_coverage
 from .._functions.execution import Execution
 from .._worker.state import current
 from ..errors import UsageError
@@ -60,7 +61,8 @@ def extend(cls: Any) -> None:
                 return tools
             if config:
                 return _begin_turn(agent, tools, config)
-            if isinstance(current.get(), Execution):  # A `RunState` that is loaded keeps these.
+            # A `RunState` that is loaded keeps these.
+            if isinstance(current.get(), Execution) and not predates_coverage():
                 return [durable_local_tool(tool) for tool in tools]
             return tools
 

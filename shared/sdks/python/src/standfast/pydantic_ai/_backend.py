@@ -11,14 +11,15 @@ from pydantic_ai import RunContext
 from pydantic_ai import durable_exec as durable
 from pydantic_ai.capabilities import AbstractCapability, ModelFallback, RetryOnModelErrors
 
+from .._agents.failures import classified
 from .._worker.state import AttemptState, current
 from ..errors import StandfastError, StepFailed
-from ._errors import classified, is_misuse, restored
+from ._errors import is_misuse, restored, step_failure
 from ._models import LIVE_MODEL, counted_tokens, describe, meter_afterwards, restore_types
 from ._relay import NeedsTask
 from ._runs import AgentRun, run_of
 from ._streams import Recording, recording, with_events, with_stream
-from ._tools import run_tool
+from ._tools import kept_call, run_tool
 
 Operation = durable.DurableOperation[Any, Any, Any]
 
@@ -64,6 +65,8 @@ class _Bound:
     operation: Operation
 
     async def __call__(self, params: Any, *, config: object | None = None) -> Any:
+        if kept_call.get() and isinstance(self.operation.operation_id, durable.ToolsetCallToolId):
+            return await self.operation.handler(params)
         run = run_of(_context(params))
         try:
             return await self._step(run, params)
@@ -92,7 +95,7 @@ class _Bound:
         return result
 
     async def _invoke(self, params: Any) -> Any:
-        with durable.durable_unit_scope(), classified():
+        with durable.durable_unit_scope(), classified(step_failure):
             return await self.operation.handler(params)
 
     async def _body(self, params: Any) -> Any:

@@ -32,7 +32,7 @@ from pydantic_ai.tools import AgentDepsT
 from pydantic_ai.toolsets import DynamicToolset
 
 from .._agents.failures import REFUSALS, refusal
-from .._agents.runs import ToolCall, admit, check_step_options, inside
+from .._agents.runs import ToolCall, admit, check_step_options, inside, kept_in_task
 from .._agents.transcripts import ToPrompt, in_agent
 from .._functions.execution import Execution
 from .._worker.state import current
@@ -43,10 +43,11 @@ from ._backend import Backend
 from ._errors import is_misuse
 from ._guards import METADATA_KEY, refuse_skipped_guards, runs_in_task, tool_options
 from ._models import LIVE_MODEL, MeteredModel
+from ._readers import function_of, with_code
 from ._relay import RELAY_ID, Relay, refuse_nested_call, relayed_call, relaying
 from ._runs import AgentRun, date_requests, end_run, new_run_id, run_of
 from ._tools import approved_args, executing, shown_args
-from ._toolsets import Registration, is_mcp, labelled, lists_with_io, registrable
+from ._toolsets import Fixed, Registration, is_mcp, labelled, lists_with_io, registrable
 from ._transcripts import AgentTranscript
 
 _FRAMEWORK_TOOLS = ("tool-search", "capability-load")
@@ -102,6 +103,8 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
         self._backend = Backend(model_step or {})
         self._toolsets: dict[str, AbstractToolset[Any]] = {}
         self._live_models = weakref.WeakValueDictionary[str, Model]()
+        #: Whether the agent lacks the capability, and whether its caller then decides approvals.
+        self._is_implicit = self._returns_approvals = False
 
     def for_agent(self, agent: AbstractAgent[AgentDepsT, Any]) -> AbstractCapability[AgentDepsT]:
         own = copy.copy(self)
@@ -141,7 +144,7 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
         id = f"{'mcp' if is_mcp(leaf) else 'toolset'}.{number}"
         if is_mcp(leaf):
             self._backend.servers.add(id)
-        dynamic = DynamicToolset[Any](lambda _: leaf, per_run_step=False, id=id)
+        dynamic = DynamicToolset[Any](Fixed(leaf), per_run_step=False, id=id)
         assert self.agent
         parts: list[Any] = []
         super().for_agent(Registration(self.agent, [dynamic])).apply(parts.append)
@@ -230,7 +233,7 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
         self, ctx: RunContext[AgentDepsT], *, requests: DeferredToolRequests
     ) -> DeferredToolResults | None:
         """Lets the calls proceed to their steps, which wait for the approval."""
-        if not self.in_durable_context or not requests.approvals:
+        if not self.in_durable_context or not requests.approvals or self._returns_approvals:
             return None
         run_of(ctx).require_approval(requests.approvals)
         return DeferredToolResults(approvals={c.tool_call_id: True for c in requests.approvals})
@@ -250,13 +253,15 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
             return await handler(args)
         run = run_of(ctx)
         planned = self._plan(run, call, tool_def)
-        step, relay = self._route(planned, tool_def)
+        (step, relay), kept = self._route(planned, tool_def), None
+        if step and self._is_implicit and (kept := kept_in_task(planned, function_of(ctx, call))):
+            planned, step, relay = with_code(kept, ctx, None, call.tool_name), None, None
         try:
             if not step:
                 assert ctx.tool_manager and ctx.tool_manager.tools
                 tool = ctx.tool_manager.tools[call.tool_name]
                 args = approved_args(args, await admit(planned, shown_args(args)), ctx, tool)
-            with inside(planned), executing(step), relaying(relay, ctx):
+            with inside(planned), executing(step, is_kept=bool(kept)), relaying(relay, ctx):
                 return await super().wrap_tool_execute(
                     ctx, call=call, tool_def=tool_def, args=args, handler=handler
                 )

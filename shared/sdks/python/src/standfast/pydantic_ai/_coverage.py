@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, get_args
 
-from pydantic_ai import AbstractToolset, Agent
+from pydantic_ai import AbstractToolset, Agent, DeferredToolRequests
 from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering, WrapperCapability
 
 from .._agents.metering import is_metered
+from .._agents.references import predates_coverage
 from .._agents.transcripts import in_agent
 from .._functions.execution import Execution
 from .._worker.state import current
@@ -24,12 +25,26 @@ def covered(agent: Agent[Any, Any], options: dict[str, Any]) -> dict[str, Any]:
     capabilities = list(options.get("capabilities") or ())
     is_in_task = isinstance(current.get(), Execution)
     if not _has_durability([agent.root_capability, *capabilities]):
+        if predates_coverage():
+            return options
         # A step other than a tool may already report the cost of its agent.
         needs_metering = is_in_task or (in_agent.get() and not is_metered())
-        capabilities.append(Durability() if needs_metering else StepGuard())
+        capabilities.append(_implicit(agent, options) if needs_metering else StepGuard())
     if is_in_task:
         capabilities.append(_Relaying())
     return {**options, "capabilities": capabilities}
+
+
+def _implicit(agent: Agent[Any, Any], options: dict[str, Any]) -> Durability[Any]:
+    capability: Durability[Any] = Durability()
+    capability._is_implicit = True
+    capability._returns_approvals = _is_deferring(options.get("output_type") or agent.output_type)
+    return capability
+
+
+def _is_deferring(output: Any) -> bool:
+    members = output if isinstance(output, (list, tuple)) else get_args(output)
+    return output is DeferredToolRequests or any(map(_is_deferring, members))
 
 
 def _has_durability(capabilities: list[Any]) -> bool:

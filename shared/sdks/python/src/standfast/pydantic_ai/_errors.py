@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
-import json
 import re
-from collections.abc import Iterator
 from typing import Any
 
 from pydantic_ai import exceptions
@@ -15,32 +12,22 @@ from pydantic_ai.exceptions import ModelAPIError, ModelHTTPError
 from pydantic_ai.messages import ModelRequestAttempt
 
 from .._agents import failures
-from ..errors import CodecError, Permanent, StandfastError, StepFailed, UsageError
+from ..errors import CodecError, Permanent, StepFailed, UsageError
 
 _REFUSED = (exceptions.ModelRequestRejectedError, exceptions.ModelQuotaExceededError)
 _FOR_THE_MODEL = ("ModelRetry", "ToolFailed")
 _MISUSES = ("UsageError", "NeedsTask", "CodecError", "IncompleteReceipt", "UnknownPrice")
 
 
-@contextlib.contextmanager
-def classified() -> Iterator[None]:
-    """Tells Standfast whether and when to retry an error."""
-    try:
-        yield
-    except StandfastError:
-        raise
-    except Exception as error:
-        if _is_permanent(error) or isinstance(error, ModelAPIError):
-            raise failures.stored_failure(
-                error,
-                permanent=_is_permanent(error),
-                retry_after=getattr(error, "retry_after", None),
-                name=_public_name(error),
-            ) from error
-        vars(error).pop("raised", None)
-        with contextlib.suppress(Exception):  # Reading attributes runs the application's code.
-            vars(error)["raised"] = json.dumps(failures.describe_error(error), ensure_ascii=False)
-        raise
+def step_failure(error: Exception) -> Exception:
+    if not (_is_permanent(error) or isinstance(error, ModelAPIError)):
+        return failures.with_original(error, error)
+    return failures.stored_failure(
+        error,
+        permanent=_is_permanent(error),
+        retry_after=getattr(error, "retry_after", None),
+        name=_public_name(error),
+    )
 
 
 def _is_permanent(error: Exception) -> bool:

@@ -84,7 +84,7 @@ def store(outcome: Any, codec: ResultCodec[Any], notes: Json) -> Any:
         output = _store_result(outcome, codec, notes)
     except CodecError:  # The model still receives the same JSON.
         output = {OUTCOME_FIELD: codec.dump(outcome)}
-    return with_details(output, notes)
+    return with_details(output, notes, lasting=("usage", "metadata"))
 
 
 def _store_result(outcome: Any, codec: ResultCodec[Any], notes: Json) -> Any:

@@ -14,9 +14,8 @@ from typing import Any
 
 from pydantic_ai import AbstractToolset, FunctionToolset, RunContext, ToolsetTool, WrapperToolset
 
-from .._agents.runs import ToolCall, _handler_name
+from .._agents.runs import ToolCall
 from .._functions.context import execution_for
-from .._functions.identity import canonical, digest
 from ..errors import UsageError
 
 RELAY_ID = "standfast.relay"
@@ -110,7 +109,6 @@ def relayed_call(call: ToolCall) -> ToolCall | None:
     The two kinds of record have different fingerprints.
     """
     record = execution_for(call.name).replay.records.get(call.id)
-    admitted = digest(canonical(f"inline:{_handler_name(call.name)}", call.sent))
-    if record and record.fingerprint == admitted:
+    if record and record.fingerprint == call.fingerprint:
         return None
     return replace(call, sent={RELAY_ID: call.sent})

@@ -13,7 +13,6 @@ from pydantic_ai import FunctionToolset, RunContext, Tool, ToolsetTool, WrapperT
 from pydantic_ai.durable_exec import ResultCodec
 from pydantic_core import to_jsonable_python
 
-from .._agents.bindings import with_context
 from .._agents.contexts import _module_level_ids, discard_changes
 from .._agents.failures import Declined, renamed
 from .._agents.objects import is_application
@@ -23,6 +22,7 @@ from .._functions.context import execution_for
 from ..definitions import Step, Task
 from ..types import Json
 from ._outcomes import OUTCOME_FIELD, load, noting_invalid_inputs, returning, store
+from ._readers import with_code
 from ._relay import NeedsTask
 from ._runs import AgentRun
 from ._toolsets import leaves_of
@@ -37,10 +37,12 @@ _DECLINED = {
 }
 
 _planned: ContextVar[Iterator[ToolCall] | None] = ContextVar("standfast.tool_call", default=None)
+kept_call: ContextVar[bool] = ContextVar("standfast.kept_call", default=False)
+"""Whether the current tool runs in the task's code. See `kept_in_task`."""
 
 
 @contextlib.contextmanager
-def executing(call: ToolCall | None) -> Iterator[None]:
+def executing(call: ToolCall | None, *, is_kept: bool) -> Iterator[None]:
     """Passes the name, options and approval of a call through the agent's toolsets."""
 
     def calls(first: ToolCall) -> Iterator[ToolCall]:
@@ -48,11 +50,12 @@ def executing(call: ToolCall | None) -> Iterator[None]:
         while True:  # A wrapper toolset may call its tool again.
             yield replace(first, id="")
 
-    token = _planned.set(calls(call) if call else None)
+    token, kept = _planned.set(calls(call) if call else None), kept_call.set(is_kept)
     try:
         yield
     finally:
         _planned.reset(token)
+        kept_call.reset(kept)
 
 
 def shown_args(args: dict[str, Any]) -> Json:
@@ -120,12 +123,10 @@ async def run_tool(
 def _as_step(
     call: ToolCall, ctx: RunContext[Any], tool: ToolsetTool[Any] | None, name: str
 ) -> ToolCall:
-    declared = _declared(tool, name)
-    is_blocking = bool(declared and not declared.function_schema.is_async)
-    state, code = _state(ctx, tool), declared and declared.function
-    if declared and declared.takes_ctx:
-        call = replace(call, reader=with_context(code, deps=ctx.deps, metadata=ctx.metadata))
-    return replace(call, context=state, code=code, is_blocking=is_blocking)
+    # The server holds a step with an uncertain effect in any case.
+    options = {"raise_on_failure": True, **call.options}
+    call = replace(call, options=options, context=_state(ctx, tool), metadata=ctx.metadata)
+    return with_code(call, ctx, tool, name)
 
 
 def _state(ctx: RunContext[Any], tool: ToolsetTool[Any] | None) -> Any:

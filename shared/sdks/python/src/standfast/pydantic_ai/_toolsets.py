@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 from pydantic_ai import AbstractToolset, FunctionToolset
@@ -29,6 +29,16 @@ class Registration(WrapperAgent[Any, Any]):
     @property
     def toolsets(self) -> Sequence[AbstractToolset[Any]]:
         return self._toolsets
+
+
+@dataclass(eq=False)
+class Fixed:
+    """The factory of a dynamic toolset that stands in for `toolset`."""
+
+    toolset: AbstractToolset[Any]
+
+    def __call__(self, ctx: Any) -> AbstractToolset[Any]:
+        return self.toolset
 
 
 def leaves_of(agent: AbstractAgent[Any, Any]) -> list[AbstractToolset[Any]]:
