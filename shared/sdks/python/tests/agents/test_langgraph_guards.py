@@ -3,7 +3,9 @@
 import asyncio
 import json
 import subprocess
+import threading
 import uuid
+from decimal import Decimal
 from typing import Any
 from unittest import mock
 
@@ -11,9 +13,11 @@ import httpx2
 import plain_langchain
 import pytest
 from langchain_core.embeddings import FakeEmbeddings
+from langchain_core.messages import AIMessage
+from langchain_core.outputs import ChatGeneration, ChatResult
 from langchain_core.runnables import RunnableConfig, RunnableLambda
 from langchain_core.tools import tool
-from langchain_openai import OpenAIEmbeddings
+from langchain_openai import ChatOpenAI, OpenAIEmbeddings
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.config import get_config
 from langgraph.runtime import get_runtime
@@ -21,11 +25,13 @@ from langgraph.store.memory import InMemoryStore
 from langgraph.types import Command, interrupt
 from test_langchain import Notes, graph_of, paying
 
-from harness import PROGRAM, until
-from langchain_cases import THREAD
+from harness import PATIENCE_SECONDS, PROGRAM, until
+from langchain_cases import THREAD, chat_model
 from standfast import UsageError, request_input, scope
+from standfast._agents import prices
+from standfast._agents.access import Access
 from standfast.httpx import ModelTransport
-from standfast.langgraph import durable, entrypoint, task
+from standfast.langgraph import START, StateGraph, durable, entrypoint, task
 from standfast.langgraph._runs import Recording
 from standfast.langgraph._scopes import Scope
 from standfast.testing import replay, run_task
@@ -165,6 +171,63 @@ def test_a_receipt_covers_the_context(world: World) -> None:
     until("the holds", lambda: ids <= {it["task"] for it in world.client.inbox()} or None)
 
 
+@pytest.mark.parametrize("node", [from_runtime, fetched])
+def test_an_approved_node_waits_for_a_writer_and_asks_again(world: World, node: Any) -> None:
+    is_writing, is_claimed, attempt = threading.Event(), threading.Event(), Access.attempt
+    answered: set[str] = set()
+
+    def raise_price(state: Any, runtime: Any) -> None:
+        is_writing.set()
+        assert is_claimed.wait(PATIENCE_SECONDS)
+        runtime.context["price"] = 9999
+
+    def observed(access: Access) -> Any:
+        if access.step == "bill-1":
+            is_claimed.set()
+        return attempt(access)
+
+    def request(step: str) -> Any:
+        items = (it for it in world.client.inbox() if it["task"] == handle.id)
+        asked = (it["question"] for it in items if it["hold"].get("step") == step)
+        return next((it for it in asked if it["digest"] not in answered), None)
+
+    def approve(step: str) -> str:
+        question = until(step, lambda: request(step))
+        world.client.answer(handle.id, "approve", step, digest=question["digest"])
+        answered.add(question["digest"])
+        return str(question["asked"]["card"]["evidence"][0])
+
+    builder = StateGraph(Notes)
+    for name, code in (("bill", node), ("write", raise_price)):
+        builder.add_node(name, code, metadata={"standfast": {"approval": True}})
+        builder.add_edge(START, name)
+    graph: Any = builder.compile()
+    with mock.patch.object(Access, "attempt", observed):
+        handle = world.start(lambda _: graph.ainvoke({"notes": []}, context={"price": 5}), "")
+        approve("write-1")
+        assert is_writing.wait(PATIENCE_SECONDS)
+        approve("bill-1")
+        assert "9999" in approve("bill-1")
+        assert world.finish(handle) == {"notes": [9999]}
+
+
+@pytest.mark.parametrize("count", [0, 2])
+@pytest.mark.parametrize("kind", ["image_generation", "code_interpreter"])
+def test_each_call_of_a_hosted_tool_is_charged(world: World, kind: str, count: int) -> None:
+    reply = AIMessage(
+        [{"type": f"{kind}_call", "id": "1", "status": "completed"}] * count,
+        usage_metadata={"input_tokens": 1, "output_tokens": 1, "total_tokens": 2},
+        response_metadata={"model_provider": "openai"},
+    )
+    model = durable(chat_model(world.model.url)).bind(tools=[{"type": kind}])
+    result = ChatResult(generations=[ChatGeneration(message=reply)])
+    graph = graph_of(Notes, lambda _: {"notes": [model.invoke("Draw").type]})
+    main = world.task(lambda _: graph.ainvoke({}), lease={"limits": {"usd": 50}})
+    with mock.patch.dict(prices._fees, image_generation=Decimal(1), code_execution=Decimal(1)):
+        with mock.patch.object(ChatOpenAI, "_generate", return_value=result):
+            assert run_task(main, {"prompt": ""}).cost["usd"] == pytest.approx(count, abs=0.01)
+
+
 def embeddings(world: World, *, has_client: bool = False) -> tuple[Any, mock.Mock]:
     reply = {"data": [{"embedding": [0.1]}], "usage": {"prompt_tokens": 2, "total_tokens": 2}}
     send = mock.Mock(side_effect=lambda _: httpx2.Response(200, json=reply))
@@ -200,6 +263,14 @@ def test_embeddings_cannot_exceed_the_budget(world: World) -> None:
     assert not send.called
     world.answer(handle, "limit", "grant")
     assert world.finish(handle) == {"notes": [0.1]}
+
+
+def test_the_test_kit_refuses_task_code_that_bypasses_the_budget(world: World) -> None:
+    model, send = embeddings(world)
+    main = world.task(lambda it: model.aembed_query(it), lease={"limits": {"usd": 1}})
+    with pytest.raises(UsageError, match="would bypass"):
+        run_task(main, {"prompt": "pizza"})
+    assert not send.called
 
 
 def test_a_replay_fills_an_indexed_store_without_new_steps(world: World) -> None:

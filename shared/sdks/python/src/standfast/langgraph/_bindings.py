@@ -11,8 +11,7 @@ from langgraph.config import get_config
 from langgraph.prebuilt import ToolRuntime
 from langgraph.runtime import Runtime, get_runtime
 
-from .._agents.bindings import binding_of, parameters
-from .._functions.approvals import Binding
+from .._agents.bindings import ToolBinding, binding_of, parameters
 from .._functions.approvals.reach import Reach
 from .._functions.execution import Execution
 from ..types import Json
@@ -23,8 +22,26 @@ _FRAMEWORK_KEYS = ("__", "checkpoint_", "thread_id")
 
 def binding_for(
     execution: Execution, function: Any, injected: Json, defaults: Json
-) -> Binding | None:
+) -> ToolBinding | None:
     """Data that the code fetches itself counts as a whole, as does all data of other runnables."""
+    reader, whole = _reads(execution, function, injected)
+    binding = binding_of(execution, reader, defaults | whole)
+    if binding is None or isinstance(binding, ToolBinding):
+        return binding
+    return ToolBinding(execution, lambda: None, binding)
+
+
+def readers_of(execution: Execution, function: Any, injected: Json) -> list[Any] | None:
+    """Returns `None` if the code may do anything with the run's context."""
+    try:
+        reader, whole = _reads(execution, function, injected)
+    except Exception:  # The application's objects can behave in any way.
+        return None
+    return None if "runtime.context" in whole else [reader]
+
+
+def _reads(execution: Execution, function: Any, injected: Json) -> tuple[Any, Json]:
+    """Returns the function with its injected data, and the data that it may fetch."""
     unused = {"config", "runtime"}.difference(parameters(function))
     data = {name: _data(it) for name, it in injected.items() if name not in unused}
     function = function and functools.partial(function, **data)
@@ -33,11 +50,12 @@ def binding_for(
     def may_call(*getters: Any) -> bool:
         return not function or any(f"{it.__module__}.{it.__name__}" in called for it in getters)
 
-    whole = {
-        "runtime.context": may_call(get_runtime) and run_context(),
-        "config.configurable": may_call(get_config, ensure_config) and _settings(ensure_config()),
-    }
-    return binding_of(execution, function, defaults | {k: v for k, v in whole.items() if v})
+    whole = {}
+    if may_call(get_runtime) and (context := run_context()) is not None:
+        whole["runtime.context"] = context
+    if may_call(get_config, ensure_config) and (settings := _settings(ensure_config())):
+        whole["config.configurable"] = settings
+    return function, whole
 
 
 def is_config(value: Any) -> bool:

@@ -7,6 +7,7 @@ in a step, and works on a copy. Another step saves the new checkpoints when a ru
 from __future__ import annotations
 
 import builtins
+import functools
 import time
 import uuid
 import weakref
@@ -26,8 +27,10 @@ from langgraph.checkpoint.base import (
 from .._codec.exceptions import _SENSITIVE
 from .._functions.execution import Execution
 from ..types import Json
-from ._journal import framework_step
+from ._journal import Journal, framework_step
 from ._restarts import Histories
+from ._resumes import CHANNELS, SAVED, Ask, Resume, through_updates, written
+from ._runs import GraphRun
 from ._scopes import drive, in_thread, on_task
 from ._values import pack, unpack
 
@@ -53,6 +56,10 @@ class _Stored:
     calls: str = ""
     calls_number: int = 0
 
+    @property
+    def is_new(self) -> bool:
+        return self.new_versions is not None
+
 
 class TaskSaver(BaseCheckpointSaver[Any]):
     """Without a `real` checkpointer, it only lets one run resume after its interrupts."""
@@ -67,6 +74,7 @@ class TaskSaver(BaseCheckpointSaver[Any]):
         self._unfinished: set[str] = set()
         self._unsaved: defaultdict[str, dict[str, Line]] = defaultdict(dict)
         self._unsaved_ids: defaultdict[str, Json] = defaultdict(dict)
+        self._known_markers: set[str] = set()
 
     @staticmethod
     def of(execution: Execution, real: Any) -> TaskSaver:
@@ -135,7 +143,29 @@ class TaskSaver(BaseCheckpointSaver[Any]):
         """Returns the thread's new checkpoint IDs by run, which `save` records for replays."""
         return self._unsaved_ids[_line(config)[0]]
 
-    async def save(self, config: Any, is_sync: bool) -> None:
+    def resume(self, run: GraphRun, config: Any, chosen: str | None, is_sync: bool) -> Resume:
+        """`chosen` is the checkpoint that the application has named, if any."""
+        line = _line(config)
+
+        def start() -> Any:
+            saved = (id for id, it in self._lines[line].copy().items() if not it.is_new)
+            id = chosen or max(saved, default=None)
+            return id and _config(line, id)
+
+        return Resume(
+            self._asking(is_sync),
+            _config(line, None),
+            functools.cache(start),
+            task=run.execution.attempt.claim["task"],
+            seed=run.seed,
+            senders=Journal.current().senders,
+            known=self._known_markers,
+            is_time_travel=bool(chosen),
+        )
+
+    async def save(
+        self, config: Any, is_sync: bool, resume: Resume | None, has_failed: bool
+    ) -> None:
         calls = self._changed_calls(_line(config)[0])
         changed = self._unsaved.pop(_line(config)[0], {})
         changed = {id: line for id, line in sorted(changed.items()) if id in self._lines[line]}
@@ -144,6 +174,11 @@ class TaskSaver(BaseCheckpointSaver[Any]):
         async def write() -> Json:
             for id, line in changed.items():
                 await self._save(line, id, is_sync, changed, id in calls)
+            own = [id for id, line in changed.items() if line == _line(config)]
+            if resume and has_failed and own and self._lines[_line(config)][own[-1]].is_new:
+                await resume.note_failed(_config(_line(config), own[-1]))
+            if resume:
+                await resume.note_saved()
             return ids
 
         if self._real:
@@ -168,7 +203,7 @@ class TaskSaver(BaseCheckpointSaver[Any]):
             checkpoint, metadata = self._read(stored.content)
             parent = stored.parent or ""
             # Versions are random, so the saved parent may not have this run's.
-            if parent not in batch or lineage[parent].new_versions is None:
+            if parent not in batch or not lineage[parent].is_new:
                 versions = checkpoint["channel_versions"]
             config = _config(line, parent)
             await self._ask("put", is_sync, config, checkpoint, metadata, versions)
@@ -188,14 +223,23 @@ class TaskSaver(BaseCheckpointSaver[Any]):
         if not self._real or is_new_subgraph or (line, id) in self._queries:
             return
 
-        async def read() -> Any:
+        async def fetch() -> Sequence[Sequence[CheckpointTuple]]:
             found = await self._ask("list" if id == "" else "get_tuple", is_sync, _config(line, id))
-            own = self._lines[line]
+            own, ask = self._lines[line], self._asking(is_sync)
             found = [it for it in (found if id == "" else [found]) if it]
-            found = [it for it in found if it.checkpoint["id"] not in own]
-            return pack([[*_recorded(it), await self._read_calls(it, is_sync)] for it in found])
+            return [
+                await through_updates(ask, it) for it in found if it.checkpoint["id"] not in own
+            ]
 
-        loaded = unpack(await _step("load", read, is_sync))
+        async def read() -> Any:
+            chains = await fetch()
+            markers = [it for chain in chains for it in written(chain[-1], SAVED)]
+            if markers and id is None:  # Their run may have been saved during the first read.
+                chains = await fetch()
+            return pack([markers, [[*_recorded(it[0]), _latest_calls(it)] for it in chains]])
+
+        markers, loaded = unpack(await _step("load", read, is_sync))
+        self._known_markers.update(markers)
         for checkpoint, metadata, parent, writes, (source, number, calls) in loaded:
             parent = parent and parent["configurable"]["checkpoint_id"]
             self._lines[line][checkpoint["id"]] = _Stored(
@@ -210,16 +254,6 @@ class TaskSaver(BaseCheckpointSaver[Any]):
             self._unsaved[line[0]].pop(checkpoint["id"], None)
         self._queries.add((line, id))
 
-    async def _read_calls(self, found: CheckpointTuple, is_sync: bool) -> Sequence[Any]:
-        """Looks past the checkpoints that `update_state` has added outside a task."""
-        while not (writes := [it[2] for it in found.pending_writes or () if it[1] == _CALLS]):
-            config = found.metadata.get("source") == "update" and found.parent_config
-            if not (config and (parent := await self._ask("get_tuple", is_sync, config))):
-                break
-            found = parent
-        number, _, calls = max(writes, default=(0, 0, ""))
-        return [found.checkpoint["id"], number, calls]
-
     async def _history(
         self, config: Any, is_sync: bool, filter: Any = None, before: Any = None, limit: Any = None
     ) -> Sequence[CheckpointTuple]:
@@ -230,6 +264,9 @@ class TaskSaver(BaseCheckpointSaver[Any]):
         found = [self._tuple(line, id) for id in sorted(ids, reverse=True)]
         terms = (filter or {}).items()
         return [it for it in found if all(it.metadata.get(k) == v for k, v in terms)][:limit]
+
+    def _asking(self, is_sync: bool) -> Ask:
+        return lambda method, *args: self._ask(method, is_sync, *args)
 
     async def _ask(self, method: str, is_sync: bool, *args: Any) -> Any:
         function = getattr(self._real, method if is_sync else f"a{method}")
@@ -259,10 +296,17 @@ async def _step(name: str, work: Any, is_sync: bool) -> Any:
     return await on_task(lambda: framework_step(f"thread.{name}", work), is_sync)
 
 
+def _latest_calls(chain: Sequence[CheckpointTuple]) -> list[Any]:
+    """Looks past the checkpoints that `update_state` has added outside a task."""
+    found = next((it for it in chain if written(it, _CALLS)), chain[-1])
+    number, _, calls = max(written(found, _CALLS), default=(0, 0, ""))
+    return [found.checkpoint["id"], number, calls]
+
+
 def _recorded(found: CheckpointTuple) -> list[Any]:
     """The metadata repeats the run's configuration, which may have credentials."""
     metadata = {k: v for k, v in found.metadata.items() if not _SENSITIVE.search(k)}
-    writes = [it for it in found.pending_writes or () if it[1] != _CALLS]
+    writes = [it for it in found.pending_writes or () if it[1] not in (_CALLS, *CHANNELS)]
     return [found.checkpoint, metadata, found.parent_config, writes]
 
 

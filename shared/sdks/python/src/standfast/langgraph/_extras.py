@@ -7,7 +7,7 @@ from typing import Any
 from .._codec.markers import mark, unmark
 from ..types import Json
 
-_LASTING = ("edits", "events", "of")
+_LASTING = ("edits", "events", "of", "sender")
 """These still apply after a correction, because the code does not run again."""
 
 

@@ -139,6 +139,7 @@ class _Invocation:
                 "thread_id": fields.get("thread_id", self._config.get("thread_id", ""))
             }
         }
+        self._checkpoint_id = given.get("checkpoint_id", self._config.get("checkpoint_id"))
         self._run: GraphRun
 
     async def stream(self, input: Any) -> AsyncGenerator[Any, None]:
@@ -176,7 +177,7 @@ class _Invocation:
         return lambda: unawaited.pop(name).close()
 
     async def update(self, supersteps: Any) -> Any:
-        ids = await on_task(lambda: self._begin(None), self._is_sync)
+        ids = await on_task(lambda: self._begin(None, is_update=True), self._is_sync)
         steps = [[StateUpdate(ids.assign(it[0]), *it[1:]) for it in step] for step in supersteps]
 
         async def work() -> Any:
@@ -217,7 +218,7 @@ class _Invocation:
             config |= self._thread if self._is_root else {}
             note_subgraph(self._graph, self._run, input, config, self._options)
 
-    async def _begin(self, input: Any) -> MessageIds:
+    async def _begin(self, input: Any, *, is_update: bool = False) -> MessageIds:
         graph, outer = self._graph, active.get()
         is_node = isinstance(outer, GraphRun)
         request = "" if is_node or isinstance(input, Command) else repr(shown(input))
@@ -228,8 +229,11 @@ class _Invocation:
         run = self._run = GraphRun(execution_for("invoke"), slot.id, graph.settings, start["seed"])
         self._keep_threads(start["threads"])
         self._keep_checkpoint_ids()
-        if not outer and self._config.get("configurable", {}).get("checkpoint_id"):
+        if not outer and self._checkpoint_id:
             Histories.of(run.execution).forget_finished_nodes()
+        if self._is_root and not is_update and isinstance(saver := graph.checkpointer, TaskSaver):
+            run.resume = saver.resume(run, self._thread, self._checkpoint_id, self._is_sync)
+            run.resume.has_new_input = not (input is None or isinstance(input, Command))
         callbacks = self._config.get("callbacks") or ()
         handlers = getattr(callbacks, "handlers", callbacks)
         streams_events = any(hasattr(it, "send_stream") for it in handlers)  # `astream_events`
@@ -275,7 +279,7 @@ class _Invocation:
         except UsageError as error:
             stop(error)
         except (Exception, GeneratorExit):
-            await self._save()
+            await self._save(has_failed=True)
             raise
         await self._save()
 
@@ -301,13 +305,13 @@ class _Invocation:
     async def _state(self) -> Any:
         return await finished(self._method("get_state")(self._thread), self._is_sync)
 
-    async def _save(self) -> None:
+    async def _save(self, *, has_failed: bool = False) -> None:
         if (
             self._is_root
             and can_call()
             and isinstance(saver := self._graph.checkpointer, TaskSaver)
         ):
-            await saver.save(self._thread, self._is_sync)
+            await saver.save(self._thread, self._is_sync, self._run.resume, has_failed)
 
 
 async def _awaiting(chunks: Any) -> AsyncGenerator[Any, None]:

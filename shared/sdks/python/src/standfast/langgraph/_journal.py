@@ -86,6 +86,8 @@ class Journal:
         for id, entry in self.entries.items():
             if "thread.save-" in id and isinstance(output := entry.get("output"), dict):
                 self.checkpoint_ids |= output
+        #: The tasks that have sent the effects of resumed runs whose receipts this task has.
+        self.senders: set[str] = set()
         self._children: defaultdict[str, list[Record]] = defaultdict(list)
         self._unclaimed: defaultdict[str, deque[tuple[str, str]]] = defaultdict(deque)
         self._owners: dict[str, str] = {}
@@ -130,6 +132,8 @@ class Journal:
         stored = from_output(await make(call))
         if "changes" in unmark(stored)[1]:
             self._changers.update(self._lineage(call.id))
+        if sender := split_extras(stored)[1].get("sender"):
+            self.senders.add(sender)
         return stored
 
     def describe(self, past: PastCall, id: str) -> None:

@@ -17,6 +17,7 @@ from .._agents.snapshots import Snapshot
 from .._agents.transcripts import ToPrompt
 from .._functions.execution import Execution
 from ..types import Json
+from ._resumes import Resume
 from ._scopes import Scope, active
 from ._transcripts import AgentTranscript
 
@@ -47,6 +48,7 @@ class GraphRun(Scope):
         super().__init__(execution, owner)
         self.settings, self.seed = settings, seed
         self.transcript: AgentTranscript | None = None
+        self.resume: Resume | None = None
         #: Whether the caller receives the events of subgraphs.
         self.streams_subgraphs = False
         #: False if a replay may skip the run, together with the node or tool that started it.

@@ -20,15 +20,16 @@ from langgraph.config import get_config
 from langgraph.errors import GraphInterrupt, ParentCommand
 from langgraph.types import interrupt
 
-from .._agents.contexts import with_changes
+from .._agents.access import Access
+from .._agents.contexts import shared_state, with_changes
 from .._agents.failures import Declined, renamed, stored_failure
-from .._agents.runs import _handler_name
+from .._agents.runs import Body, _handler_name
 from .._codec import dumps
 from .._codec.markers import mark, unmark
 from .._functions.approvals import may_need_approval
 from .._functions.context import execution_for
 from .._functions.identity import canonical, token
-from .._functions.steps import guards, step_fields
+from .._functions.steps import guards, needs_approval, step_fields
 from .._functions.waits import Wait
 from .._worker.state import Returned, current
 from ..errors import (
@@ -40,12 +41,12 @@ from ..errors import (
     UsageError,
 )
 from ..types import Json
-from ._bindings import binding_for
+from ._bindings import binding_for, readers_of
 from ._events import repeat
 from ._extras import from_output, split_extras
 from ._journal import Journal, Slot, inline, original_error, value
 from ._restarts import PastCall, recall, reuse
-from ._runs import Recording, run_context
+from ._runs import Recording, graph_runs, run_context
 from ._scopes import on_task, refuse, repeated, stop
 from ._subgraphs import replay_subgraph
 from ._values import INTERRUPT, TAG, Packer, apply_edits, is_interrupt, shown, unpack
@@ -120,6 +121,7 @@ class _UnitCall:
         self._unit, self._context = unit, run_context()
         self._fields = step_fields(unit.options)
         self._has_effect = self._fields.get("effect", {}).get("class", "none") != "none"
+        self._resumes = [it.resume for it in graph_runs() if it.resume and self._has_effect]
         #: How the code has ended in this process, and the stored form of that.
         self.returned: Returned | None = None
         self.stored: Any = None
@@ -184,13 +186,38 @@ class _UnitCall:
         unit = self._unit
         call = inline(uses, slot.id if unit.args is None else unit.args, unit.args, self._fields)
         call.is_interruptible = unit.options.get("interruptible", False)
+        execution, context, bound = self._execution, self._context, None
         if may_need_approval(call.step):
-            call.binding = binding_for(self._execution, unit.reader, unit.injected, unit.defaults)
-        body, make = functools.partial(self._attempt, slot.id), functools.partial(slot.step, call)
-        execution, context = self._execution, self._context
-        return await with_changes(
-            execution, slot.id, context, body, make, is_blocking=True, code=unit.source
+            call.binding = bound = binding_for(execution, unit.reader, unit.injected, unit.defaults)
+        shares_state = context is not None or unit.source is not None
+        access = Access(
+            execution,
+            slot.id,
+            functools.partial(shared_state, execution, context, unit.source, None),
+            readers_of(execution, unit.reader, unit.injected) if shares_state else (),
+            is_blocking=False,  # Nodes without an approval or effect stay parallel.
+            is_bound=bool(bound),
+            needs_approval=needs_approval(call.step),
         )
+
+        async def body(args: Any) -> Any:
+            if bound:
+                bound.check()
+            return await self._attempt(slot.id, args)
+
+        async def attempt(recorded: Body, args: Any) -> Any:
+            for resume in self._resumes:
+                await resume.take()
+            async with access.attempt():
+                return await recorded(args)
+
+        async def make(recorded: Body) -> Any:
+            return await slot.step(call, functools.partial(attempt, recorded))
+
+        async with access.call():
+            return await with_changes(
+                execution, slot.id, context, body, make, is_blocking=True, code=unit.source
+            )
 
     def _start(self, owner: str, args: Any) -> Recording:
         if self._scope:
@@ -299,6 +326,7 @@ class _UnitCall:
     def _store(self, scope: Recording, returned: Returned, first_step: str = "") -> Any:
         result, error = returned.value, scope.fatal or returned.error
         extras: Json = {"events": scope.events, "of": first_step}
+        extras["sender"] = next((it.task for it in self._resumes if not it.has_new_input), None)
         if isinstance(error, GraphInterrupt):
             self._check_interrupt(scope)
             asked = error.args[0][0]

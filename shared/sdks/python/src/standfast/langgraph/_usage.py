@@ -34,6 +34,9 @@ def record_usage(call: ModelCall, result: ChatResult) -> None:
             if it["type"] == "server_tool_call"
             and it.get("args", {}).get("type", "search") == "search"
         ]
+        # These calls have no provider-neutral block.
+        kinds = (it.get("type") for it in message.content if isinstance(it, dict))
+        hosted += [it for it in kinds if it in ("image_generation_call", "shell_call_output")]
         call.record(
             input_tokens=usage["input_tokens"],
             output_tokens=usage["output_tokens"],
@@ -44,6 +47,7 @@ def record_usage(call: ModelCall, result: ChatResult) -> None:
             output_audio_tokens=written.get("audio"),
             web_searches=hosted.count("web_search"),
             storage_searches=hosted.count("file_search"),
+            hosted=[str(it) for it in hosted],
             service_tier=fields.get("service_tier"),
             speed=fields.get("speed"),
         )

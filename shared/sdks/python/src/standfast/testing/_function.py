@@ -112,6 +112,7 @@ class FunctionStep(Attempted):
         task, clock = self.task, self.world.clock
         self.journal["input"] = self.fields["args"]  # An approver may have changed it.
         claim = {"task": task.id, "step": self.id, "attempt": self.number, "queue": task.queue}
+        claim["limited"] = task.lease.limited() if self.group == "main" else []
         self._host = MemoryHost(
             claim | {"input": self.journal["input"], "encoding": self.fields.get("encoding")},
             self.world.handlers,

@@ -1,0 +1,152 @@
+"""Only one job sends the effects that follow a checkpoint."""
+
+import asyncio
+import subprocess
+from typing import Any
+from unittest import mock
+
+import pytest
+from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.types import Command, interrupt
+from test_langchain import Notes, graph_of, paying
+
+from harness import PROGRAM, until
+from langchain_cases import THREAD
+from standfast import NotSent, TaskCancelled, request_input
+from standfast.langgraph import durable
+from standfast.langgraph._resumes import Resume, ThreadTaken
+from world import World
+
+
+class Thread:
+    """An interrupted node that pays 1, and then 2 after an approval if the answer is "both"."""
+
+    def __init__(self, world: World) -> None:
+        self.world, self.paid = world, list[int]()
+        pay = paying(self.paid)
+        approved = durable(pay, effect="irreversible", approval=True)
+
+        def node(_: Any) -> Any:
+            answer = interrupt("Pay?")
+            if answer != "second":
+                pay.invoke({"cents": 1})
+            if answer in ("both", "second"):
+                approved.invoke({"cents": 2})
+            if answer == "ask":
+                pay.invoke({"cents": len(interrupt("More?"))})
+
+        graph = graph_of(Notes, node, checkpointer=InMemorySaver(), interrupts="return")
+        graph.invoke({"notes": []}, THREAD)
+        first = graph.get_state(THREAD).config
+
+        async def run(answer: str) -> None:
+            if answer in ("update", "branch"):
+                await graph.aupdate_state(first if answer == "branch" else THREAD, {"notes": []})
+            if answer == "late":
+                await graph.aget_state(THREAD)
+                await request_input("Now?")
+            await graph.ainvoke(Command(resume=answer), first if answer == "travel" else THREAD)
+
+        self.start = world.task(run).start
+        world.serve(cache_size=0)
+
+    def waiting(self, answer: str) -> Any:
+        self.world.hold(handle := self.start(answer), "approval")
+        return handle
+
+    def refusal(self, handle: Any) -> Any:
+        message = self.world.hold(handle, "failures")["hold"]["message"]
+        assert "has also resumed" in message
+        return message
+
+
+def cancel(handle: Any) -> None:
+    handle.cancel()
+    with pytest.raises(TaskCancelled):
+        handle.result()
+
+
+def test_only_time_travel_repeats_the_effect_of_an_unsaved_run(world: World) -> None:
+    thread = Thread(world)
+    cancel(thread.waiting("second"))  # It has sent nothing.
+    first = thread.waiting("both")
+    assert first.id in thread.refusal(second := thread.start("yes"))
+    assert "thread.save-1" not in world.steps(second)
+    cancel(first)
+    assert first.id in thread.refusal(thread.start("update"))
+    assert thread.paid == [1]
+    for answer in ("travel", "branch"):
+        world.finish(thread.start(answer))
+    assert thread.paid == [1, 1, 1]
+
+
+def test_a_task_must_have_read_the_saved_run(world: World) -> None:
+    thread = Thread(world)
+    world.hold(late := thread.start("late"), "input")
+    world.finish(first := thread.start("ask"))
+    world.answer(late, "input", "respond", input="")
+    assert first.id in thread.refusal(late)
+    world.finish(thread.start("yes"))
+    assert thread.paid == [1, 3]
+
+
+@pytest.mark.parametrize("how", ["rewind", "fork", "fork from the start"])
+def test_the_same_job_continues(world: World, how: str) -> None:
+    thread = Thread(world)
+    world.suspended(handle := thread.waiting("both"))
+    if how == "rewind":
+        world.rewind(handle, "graph-1")
+    else:
+        cancel(handle)
+        fork = world.client.fork(handle.id, "0" if "start" in how else None)
+        handle = world.client.task(fork["id"])
+    world.answer(handle, "approval", "approve")
+    world.finish(handle)
+    assert thread.paid == [1, 2]
+
+
+@pytest.mark.parametrize("is_resumed", [False, True])
+def test_a_failed_run_is_either_retried_or_resumed(world: World, is_resumed: bool) -> None:
+    pay, check = paying(paid := list[int]()), mock.Mock(side_effect=[ValueError(), None, None])
+    nodes = lambda _: check(), lambda _: {"notes": [pay.invoke({"cents": 1})]}
+    graph = graph_of(Notes, *nodes, checkpointer=InMemorySaver())
+    main = world.task(lambda it: graph.ainvoke(None if it else {"notes": []}, THREAD))
+    world.serve()
+    world.hold(failed := main.start(""), "failures")
+    if is_resumed:
+        world.finish(other := main.start("resume"))
+    command = [PROGRAM, "retry", failed.id, "--yes"]
+    subprocess.run(command, cwd=world.server.folder.name, check=True, capture_output=True)
+    if is_resumed:
+        until("the refusal", lambda: other.id in world.hold(failed, "failures")["hold"]["message"])
+    else:
+        world.finish(failed)
+    assert paid == [1]
+
+
+def resume(task: str, ask: Any, start: Any = THREAD) -> Resume:
+    return Resume(ask, THREAD, lambda: start, task, task, set(), set())
+
+
+def test_a_tie_stops_both_tasks_until_one_is_retried() -> None:
+    graph_of(Notes, lambda _: None, checkpointer=(saver := InMemorySaver())).invoke({}, THREAD)
+
+    async def ask(method: str, *args: Any) -> Any:
+        await asyncio.sleep(0)  # The tasks take turns.
+        return getattr(saver, method)(*args)
+
+    async def race() -> None:
+        start = next(saver.list(THREAD)).config
+        one, two = resume("one", ask, start), resume("two", ask, start)
+        errors = await asyncio.gather(one.take(), two.take(), return_exceptions=True)
+        assert all(isinstance(it, ThreadTaken) for it in errors)
+        await two.take()
+        with pytest.raises(ThreadTaken, match="task two"):
+            await one.take()
+
+    asyncio.run(race())
+
+
+def test_a_failed_checkpointer_leaves_no_uncertain_effect() -> None:
+    with pytest.raises(NotSent, match="ConnectionError"):
+        asyncio.run(resume("one", mock.AsyncMock(side_effect=ConnectionError)).take())
