@@ -42,14 +42,16 @@ export function durable<Tools extends ToolSet = Record<never, never>>(
   options: DurableOptions<NoInfer<Tools>> = {},
 ): NoInfer<{ model: Model; tools: DurableTools<Tools> }> {
   checkOptions(agent, ["model", "tools", ...(IS_V7 ? ["toolApproval"] : [])]);
-  checkOptions(options, ["model", "tools", "toolDefaults", "classes"]);
+  checkOptions(options, ["model", "tools", "toolDefaults", "classes", "interruptions"]);
   const { model, ...rest } = options;
   const { toolApproval } = agent as { toolApproval?: unknown };
   const tools = wrapTools(agent.tools ?? ({} as Tools), rest, model?.name ?? MODEL_STEP);
   return {
     model: durableModel(agent.model, model),
     tools,
-    ...(toolApproval !== undefined && { toolApproval: convertToolApproval(toolApproval, tools) }),
+    ...(toolApproval !== undefined && {
+      toolApproval: rest.interruptions ? toolApproval : convertToolApproval(toolApproval, tools),
+    }),
   };
 }
 
@@ -58,6 +60,6 @@ export function durableTools<Tools extends ToolSet>(
   tools: Tools,
   options: ToolSetOptions<NoInfer<Tools>> = {},
 ): DurableTools<Tools> {
-  checkOptions(options, ["tools", "toolDefaults", "classes"]);
+  checkOptions(options, ["tools", "toolDefaults", "classes", "interruptions"]);
   return wrapTools(tools, options, MODEL_STEP);
 }

@@ -5,6 +5,7 @@ import { deflateRawSync, inflateRawSync } from "node:zlib";
 import { classesOf } from "../approvals/data.js";
 import { decode } from "../codec.js";
 import type { CallFailed } from "../errors.js";
+import { ERROR_HEADERS_BYTES_MAX, storedHeaders } from "../models/headers.js";
 import { errorData } from "../values/error-data.js";
 import { isRecord, unpack } from "../values/unpack.js";
 import { jsonOf } from "./results.js";
@@ -18,7 +19,6 @@ const DATA_BYTES_MAX = 15_000;
 const CAUSES_MAX = 3;
 /** The part of a message that is kept if the whole does not fit. */
 const SHORT_MESSAGE_CHARS = 2000;
-const SAFE_HEADER = /^(content-type|retry-after(-ms)?|(x-)?request-id)$|ratelimit/;
 
 type Thrown = StoredError | { value: unknown };
 
@@ -63,7 +63,9 @@ export function describeThrown(error: unknown, classes: Classes, depth = 0): Thr
     message: String(message),
     markers,
     fields: errorData(fields)?.json,
-    headers: isRecord(responseHeaders) ? safeHeaders(responseHeaders) : undefined,
+    headers: isRecord(responseHeaders)
+      ? safeHeaders(responseHeaders, ERROR_HEADERS_BYTES_MAX)
+      : undefined,
     cause: hasCause ? describeThrown(cause, classes, depth + 1) : undefined,
   };
 }
@@ -123,9 +125,8 @@ export function asFailure(error: unknown, failure: Error & Partial<CallFailed>):
   return Object.assign(error, { stack: failure.remoteStack ?? error.stack });
 }
 
-/** Selects the response headers that applications read. Others may hold cookies. */
-export function safeHeaders<T>(headers: Record<string, T>): Record<string, T> {
-  return Object.fromEntries(Object.entries(headers).filter(([name]) => SAFE_HEADER.test(name)));
+export function safeHeaders(headers: object, bytesMax?: number): Record<string, string> {
+  return Object.fromEntries(storedHeaders(Object.entries(headers), bytesMax));
 }
 
 export function isError(value: unknown): value is Error {

@@ -7,6 +7,7 @@ import type { Closure } from "../functions/captures.js";
 import { misuse, misuses } from "../functions/context.js";
 import type { Execution } from "../functions/execution.js";
 import type { JournalEntry } from "../functions/protocol.js";
+import { WRITER_MARK } from "../functions/recorded.js";
 import type { Attempt } from "../worker/attempt.js";
 import { markNotSent } from "../worker/outcome.js";
 import { isControlError, permanent } from "./failures.js";
@@ -86,7 +87,7 @@ export class ToolCall {
     } finally {
       this.isRunning = false;
     }
-    return annotate(stored, { changes: end() });
+    return annotate(stored, { changes: end() ?? (this.state.mayWrite ? {} : undefined) });
   }
 
   /** Code that outlives its attempt could change the state unrecorded. A replay has new objects. */
@@ -110,8 +111,23 @@ export class ToolCall {
     }
     const { changes, preliminary = [] } = annotationsOf(stored);
     if (changes) this.state.apply(changes);
+    else if (entry.hint?.startsWith(WRITER_MARK)) this.refuseSupplied(entry.step);
     this.preliminary = preliminary.map((it) => readResult(it, this.classes));
     return readResult(stored, this.classes);
+  }
+
+  /** An operator's result does not say what the tool would have changed. */
+  private refuseSupplied(step: string): void {
+    const { state, execution } = this;
+    if (!state.mayWrite || state.objects.size === 0 || execution.cleanup) return;
+    const variables = [...state.access.variables.keys()];
+    const output = `${step}={"$value":RESULT,"$typescript":{"changes":CHANGES}}`;
+    const edits = `{"edits":[{"at":["${variables[0]}"],"set":[["FIELD",VALUE]]}]}`;
+    throw misuse(
+      `an operator supplied the result of ${step}, so the tool's changes to ` +
+        `${variables.join(", ")} are unknown; state them with \`standfast correct ` +
+        `${execution.task} --output '${output}'\`, where CHANGES is {} for none, or ${edits}`,
+    );
   }
 
   /** Returns a function that returns the attempt's changes, and warns of those that it lacks. */

@@ -1,7 +1,6 @@
 // Runs each call of one tool as a step.
 
 import { randomUUID } from "node:crypto";
-import { once } from "node:events";
 import { isDeepStrictEqual, types } from "node:util";
 import { asSchema } from "ai";
 import { bind } from "../approvals/binding.js";
@@ -37,6 +36,7 @@ import {
 import type { ApprovalCheck, CallContext, ExecutableTool } from "./provider-types.js";
 import { jsonOf } from "./results.js";
 import type { Class } from "./state/classes.js";
+import { withTaskPaused } from "./state/pause.js";
 import { type Decision, takeDecision } from "./tool-approval.js";
 import { isAsyncIterable, ToolCall, type ToolDefinition } from "./tool-call.js";
 import { forModel } from "./tool-errors.js";
@@ -68,6 +68,8 @@ export class ToolStep {
     private readonly tool: ExecutableTool,
     { name, approval, ...options }: StepOptions & { name: string },
     classes: readonly Class[],
+    /** Whether the application answers the AI SDK's approval requests itself. */
+    private readonly interruptions: boolean,
   ) {
     if (wrappers.has(tool.execute)) throw new TypeError("it is already durable; wrap it only once");
     if (isDefinition(tool.execute)) {
@@ -78,7 +80,7 @@ export class ToolStep {
     const isRetried = options.retry !== undefined;
     this.definition = { name, tool, classes, isRetried, isLocal: activeTask() !== undefined };
     const target = delegateOf(tool.execute);
-    const { needsApproval } = tool;
+    const needsApproval = !interruptions && tool.needsApproval;
     this.target = target;
     // A task's own approval is requested in the child task.
     const defined = target && !isTask(target) ? target.options.approval : undefined;
@@ -120,7 +122,7 @@ export class ToolStep {
       this.refuseInStep();
       await tool.onInputAvailable?.(context);
       const task = activeTask();
-      if (task) noteToolCall(task.execution, context.toolCallId, key);
+      if (task && !this.interruptions) noteToolCall(task.execution, context.toolCallId, key);
     };
     wrappers.add(execute);
     const needsApproval = this.asksCaller.bind(this);
@@ -149,10 +151,14 @@ export class ToolStep {
     );
   }
 
-  /** Inside a task the server asks for the approval, so the AI SDK must not end its loop. */
+  /** If the server asks for the approval, the AI SDK must not end its loop. */
   private asksCaller(input: unknown, context: CallContext): boolean | PromiseLike<boolean> {
     const task = activeTask();
     if (task) noteHandled(task.execution, context.toolCallId);
+    if (this.interruptions && (task || !this.approval)) {
+      const { needsApproval: own = false } = this.tool;
+      return typeof own === "function" ? own.call(this.tool, input, context) : own;
+    }
     if (!this.approval) return false;
     // AI SDK 6 denies a call that the history approves, unless the tool still asks for approval.
     if (task) return isResumed(context);
@@ -219,16 +225,10 @@ export class ToolStep {
     };
     const gated = withGate(spec, gate);
     const { body, binding } = bind(gated.step, spec.body, bound, execution.definition);
-    // A tool that is task code has no footprint, so it could change what the binding covers.
-    const exclusive: Handler = (args, attempt) => {
-      if (!binding || !hasTaskCodeTools(execution) || call.state.objects.size === 0) {
-        return body(args, attempt);
-      }
-      binding.checkUnchanged();
-      const running = Promise.resolve(body(args, attempt));
-      void execution.hold(() => Promise.race([running, once(attempt.signal, "abort")]));
-      return running;
-    };
+    const exclusive: Handler = (args, attempt) =>
+      binding && hasTaskCodeTools(execution) && call.state.objects.size > 0
+        ? withTaskPaused(execution, binding, attempt, () => body(args, attempt))
+        : body(args, attempt);
     const result = await execution.call(prefix, {
       ...gated,
       body: exclusive,

@@ -31,6 +31,8 @@ export interface ToolSetOptions<Tools extends ToolSet> {
   toolDefaults?: Omit<ToolOptions, "name" | "undo" | "durable">;
   /** Classes of results, errors and context data that the code of a tool does not lead to. */
   classes?: readonly Class[];
+  /** Returns the requests of `needsApproval` and `toolApproval` to your code, not to the inbox. */
+  interruptions?: boolean;
 }
 
 /** Wrapped tools have the same types as the originals. */
@@ -40,7 +42,12 @@ type OutputOf<T> = T extends Tool ? InferToolOutput<T> : unknown;
 
 export function wrapTools<Tools extends ToolSet>(
   tools: Tools,
-  { tools: declared = {}, toolDefaults = {}, classes = [] }: ToolSetOptions<Tools>,
+  {
+    tools: declared = {},
+    toolDefaults = {},
+    classes = [],
+    interruptions = false,
+  }: ToolSetOptions<Tools>,
   modelStep: string,
 ): DurableTools<Tools> {
   if (typeof tools !== "object" || tools === null || Array.isArray(tools) || isPromise(tools)) {
@@ -49,6 +56,7 @@ export function wrapTools<Tools extends ToolSet>(
   if (!Array.isArray(classes) || classes.some((it) => typeof it !== "function")) {
     throw new TypeError("classes: expected an array of classes");
   }
+  if (typeof interruptions !== "boolean") throw new TypeError("interruptions: expected a boolean");
   const options = new Map<string, ToolOptions | undefined>(Object.entries(declared));
   const executable = Object.keys(tools).filter((key) => typeof tools[key]?.execute === "function");
   checkOptions(declared, executable);
@@ -67,7 +75,7 @@ export function wrapTools<Tools extends ToolSet>(
       const owner = BUILT_IN.has(name) ? "a built-in step" : owners.get(name);
       if (owner) throw new TypeError(`the step name "${name}" belongs to ${owner}; set \`name\``);
       owners.set(name, `the tool ${key}`);
-      const step = new ToolStep(key, tool, { name, ...rest }, classes);
+      const step = new ToolStep(key, tool, { name, ...rest }, classes, interruptions);
       return [key, withCaller(key, tool, step.wrapped())];
     } catch (error) {
       throw new TypeError(`tools.${key}: ${(error as Error).message}`);

@@ -49,9 +49,13 @@ export class Binding {
     return binds;
   }
 
+  hasChanged(): boolean {
+    return JSON.stringify(this.read().binds) !== JSON.stringify(this.sent);
+  }
+
   /** Other code can run between the request that starts the call and its response. */
   checkUnchanged(): void {
-    if (JSON.stringify(this.read().binds) === JSON.stringify(this.sent)) return;
+    if (!this.hasChanged()) return;
     throw new NotSent("a captured value changed just before the call, so it needs a new approval");
   }
 

@@ -113,7 +113,7 @@ async function send(request: ModelRequest, attempt: Attempt, timeoutMs?: number)
   });
   try {
     const response = await exchange.run();
-    if (!exchange.failure) return storedReply(response, exchange);
+    if (!exchange.failure) return storedReply(response, exchange, outgoing);
     throw withData(exchange.failure, { reply: storedError(response, exchange.unread, outgoing) });
   } catch (error) {
     if (!exchange.isUnanswered || attempt.signal.aborted) throw error;

@@ -3,14 +3,12 @@
 import { gunzipSync, gzipSync } from "node:zlib";
 import { Permanent } from "../errors.js";
 import { fingerprint } from "../functions/identity.js";
+import { ERROR_HEADERS_BYTES_MAX, storedHeaders } from "../models/headers.js";
 import { parseObject } from "./events.js";
 import type { Exchange } from "./exchange.js";
 import type { Part } from "./reply.js";
 import type { Outgoing } from "./request.js";
 
-/** Other headers may hold cookies or credentials. */
-const STORED_HEADERS =
-  /^(content-type|(x-)?request-id|retry-after(-ms)?|openai-(processing-ms|version))$|ratelimit-/;
 /** Keeps the body of an error within the limit on an error's data. */
 const ERROR_BYTES_MAX = 10_000;
 const ERROR_FIELD_CHARS_MAX = 500;
@@ -35,13 +33,13 @@ export interface StoredReply extends StoredResponse {
   tokens: number;
 }
 
-export function storedReply(response: Response, exchange: Exchange): StoredReply {
+export function storedReply(response: Response, exchange: Exchange, sent: Outgoing): StoredReply {
   const { reply, unread } = exchange;
   const { id, usage } = reply;
   const body = unread.join("");
   const content = mapStrings(reply.content, (text) => text.toWellFormed());
   return {
-    ...headOf(response),
+    ...headOf(response, sent),
     ...(unread.length > 1 ? { events: gzipSync(body).toString("base64") } : { body }),
     ...{ id, content, digest: fingerprint("", content) },
     tokens: usage?.input ? usage.input + usage.output : 0,
@@ -69,11 +67,16 @@ export function storedError(response: Response, pieces: string[], sent: Outgoing
   const short = json ? JSON.stringify(mapStrings(json, shorten)) : last;
   const fits = (text: string) => Buffer.byteLength(JSON.stringify(text)) <= ERROR_BYTES_MAX;
   const body = [whole, short].find(fits) ?? (response.ok ? undefined : shorten(last));
-  return { ...headOf(response), ...(body !== undefined && { body }) };
+  return {
+    ...headOf(response, sent, ERROR_HEADERS_BYTES_MAX),
+    ...(body !== undefined && { body }),
+  };
 }
 
-function headOf({ status, statusText, headers }: Response): StoredResponse {
-  return { status, statusText, metadata: [...headers].filter(([it]) => STORED_HEADERS.test(it)) };
+function headOf(response: Response, sent: Outgoing, bytesMax?: number): StoredResponse {
+  const { status, statusText } = response;
+  const headers = [...response.headers].filter(([, value]) => sent.redact(value) === value);
+  return { status, statusText, metadata: storedHeaders(headers, bytesMax) };
 }
 
 function mapStrings<T>(value: T, change: (text: string) => string): T {

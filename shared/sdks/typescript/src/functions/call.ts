@@ -9,7 +9,7 @@ import type { Handler } from "../handler.js";
 import type { Step } from "../plan.js";
 import { fingerprint } from "./identity.js";
 import type { CallKind, CallMessage, JournalEntry } from "./protocol.js";
-import type { Trace } from "./recorded.js";
+import { type Trace, WRITER_MARK } from "./recorded.js";
 import type { Result } from "./result.js";
 import { difference, SHARED_BYTES_MIN, sizeOf } from "./sharing.js";
 
@@ -141,6 +141,10 @@ export class Call {
     return (this.spec.step.effect as { class?: string } | undefined)?.class;
   }
 
+  get hint(): string {
+    return (this.spec.footprint?.mayWrite ? WRITER_MARK : "") + this.trace.hint;
+  }
+
   get bytes(): number {
     return this.spec.args?.json.length ?? 0;
   }
@@ -155,7 +159,7 @@ export class Call {
     if (spec.isHandler) message.step.args = spec.args;
     if (spec.binding) message.binds = spec.binding.current();
     if (spec.isInterruptible) message.interruptible = true;
-    if (runtime > 1) message.hint = this.trace.hint;
+    if (runtime > 1) message.hint = this.hint;
     if (this.shareable === undefined) return message;
     let best = 0;
     for (const base of this.bases) {

@@ -623,7 +623,7 @@ export class Driver implements Runner {
     const { pending, cancelled } = this.execution.calls;
     const call = pending.get(claim.step);
     if (!call || this.running.has(call.id)) return;
-    const { id, fingerprint, spec, isRecorded } = call;
+    const { id, fingerprint, hint, spec, isRecorded } = call;
     claim.input ??= spec.args && decode(spec.args.json);
     call.hasStarted = true;
     this.running.add(id);
@@ -639,7 +639,14 @@ export class Driver implements Runner {
       if (typeof position !== "number") spec.binding?.attemptEnded();
       // Only the journal says whether an operator removed the fingerprint of an older call.
       if (typeof position !== "number" || isRecorded) this.isBehind = true;
-      else this.completions.set(position, { step: id, fingerprint, status: "succeeded", output });
+      else
+        this.completions.set(position, {
+          step: id,
+          fingerprint,
+          hint,
+          status: "succeeded",
+          output,
+        });
       // A running call cannot be cancelled, but its retry can.
       if (call.isCancelled && pending.has(id)) cancelled.add(call);
       this.wake?.();

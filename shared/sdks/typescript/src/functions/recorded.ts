@@ -10,6 +10,8 @@ import type { Description } from "./protocol.js";
 
 /** Keeps a hint within its 128 bytes. */
 const DIGESTS_MAX = 12;
+/** Starts the hint of a call whose own output lists its changes to the context, even if none. */
+export const WRITER_MARK = "!";
 
 export class Trace {
   constructor(
@@ -22,7 +24,7 @@ export class Trace {
   ) {}
 
   static parse(hint = ""): Trace {
-    const [, mark, rank, digests = ""] = /^(~(\w*):)?(.*)$/.exec(hint) ?? [];
+    const [, mark, rank, digests = ""] = /^!?(~(\w*):)?(.*)$/.exec(hint) ?? [];
     return new Trace(digests.split(","), !!mark, rank || undefined);
   }
 

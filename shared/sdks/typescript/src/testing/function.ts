@@ -13,6 +13,7 @@ import {
   type SyncRequest,
   type SyncResponse,
 } from "../functions/protocol.js";
+import { WRITER_MARK } from "../functions/recorded.js";
 import { restore } from "../functions/sharing.js";
 import type { Schemas } from "../types.js";
 import { type Failure, failed, returned, thrown } from "../worker/outcome.js";
@@ -243,7 +244,7 @@ export class FunctionStep extends Attempted {
 
   private add({ step, base, shared = {}, copies, ...call }: CallMessage): void {
     const { task, group } = this;
-    const { fingerprint, hint, kind } = call;
+    const { fingerprint, kind } = call;
     let { args } = step;
     if (copies) args = applyPatch(this.world.turn?.opening.state, { value: args, copies });
     else if (base) args = restore(this.known.get(base)?.args, args, shared);
@@ -255,6 +256,9 @@ export class FunctionStep extends Attempted {
       ? new Wait(task, fields, group, settled)
       : new HandlerStep(task, fields, group, settled, wake);
     this.known.set(step.id, { fingerprint, args });
+    // A fake replaces a tool together with its changes.
+    const isFaked = this.world.fake(fields.uses).handler !== undefined;
+    const hint = isFaked ? call.hint?.replace(WRITER_MARK, "") : call.hint;
     this.described[step.id] = { fingerprint, hint };
     this.calls.set(step.id, added);
     this.boundaries++;

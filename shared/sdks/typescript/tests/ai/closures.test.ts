@@ -114,3 +114,42 @@ test.each<[RegExp, Setup]>([
   await runTask(task);
   expect(warnings()).toMatch(warning);
 });
+
+class Service {
+  served = 0;
+
+  work(): object {
+    return toolOf(() => {
+      this.served++;
+      console.debug(this.served);
+    });
+  }
+
+  metrics(): number {
+    return this.served;
+  }
+}
+
+test("a counter stops only a task that reads it", async () => {
+  const { model } = await scripted(calling(["work", { n: 1 }]));
+  const warn = vi.spyOn(console, "warn");
+  onTestFinished(() => warn.mockRestore());
+  const [app, service] = [new App(), new Service()];
+  const run = async (work: object) => {
+    await generateText({ ...durable({ model, tools: { work } as ToolSet }), prompt });
+  };
+  await runTask(app.task("field", () => run(service.work())));
+  expect(service.metrics()).toBe(1);
+  expect(warn.mock.calls.join()).toContain("`this.served`");
+  const logging = app.task("variable", async () => {
+    let count = 0;
+    const execute = () => {
+      count += 1;
+    };
+    await run(toolOf(execute));
+    console.debug(count);
+  });
+  await runTask(logging);
+  const reading = app.task("reading", () => run(service.work()).then(() => service.metrics()));
+  await expect(runTask(reading)).rejects.toThrow("assigns to `this.served`");
+});

@@ -19,3 +19,7 @@ test.runIf(AI_SDK_VERSION === 7).each(["by tool", "as a function"])(
   "`toolApproval` %s asks only about the held call",
   (form) => expect(comparison(`toolApproval ${form}`).killed.questions).toEqual(["pay-2"]),
 );
+
+test("with `interruptions`, only the option `approval` asks an approver", () => {
+  expect(comparison("the application's own approval loop").killed.questions).toEqual(["wire-1"]);
+});

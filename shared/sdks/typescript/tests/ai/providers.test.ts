@@ -93,3 +93,17 @@ test("a hosted tool needs a fee, which is reserved and charged", async () => {
   expect(requests).toEqual([]);
   expect((await draw({ imageGeneration: 0.2 })).cost.usd).toBeCloseTo(0.200225, 6);
 });
+
+test("a reply keeps all headers except credentials", async () => {
+  const kept = { "x-region": "eu", "x-ratelimit-limit-tokens": "9", "idempotency-key": "k" };
+  const names = ["set-cookie", "x-api-key", "x-amz-security-token", "x-session-id", "x-proxy-key"];
+  const secret = Object.fromEntries(names.map((name) => [name, "hunter2"]));
+  const headers = { ...kept, ...secret, "x-echo": "Bearer hunter2hunter2hunter2" };
+  const { chat: model } = await provided(() => ({ text: "Hi", headers }));
+  const settings = { ...durable({ model }), prompt: "Hi" };
+  const { output, journal } = await run(
+    async () => (await generateText(settings)).response.headers,
+  );
+  expect(output).toMatchObject(kept);
+  expect(JSON.stringify(journal)).not.toContain("hunter2");
+});

@@ -10,7 +10,7 @@ import { Classes } from "../../src/ai/state/classes.js";
 import { type DurableOptions, durable, unrecorded } from "../../src/ai.js";
 import { copy } from "../../src/codec.js";
 import { currentAttempt, waitForSignal } from "../../src/index.js";
-import { crashAtEveryBoundary, runTask } from "../../src/testing.js";
+import { crashAtEveryBoundary, replay, runTask } from "../../src/testing.js";
 import type { Json } from "../models/wire-formats.js";
 import { gate, until } from "../rig.js";
 import { AgentRig, AT_ONCE, ask } from "./agent-rig.js";
@@ -274,4 +274,39 @@ test("a waiting call conflicts over the objects that later results link to its c
   context.cart = { price: 2 };
   execution.position++;
   expect(state.objects.has(context.cart)).toBe(true);
+});
+
+test.each([
+  ["happened", { edits: [{ at: ["(context)"], set: [["price", 80]] }] }, 80],
+  ["respond", {}, 100],
+])("after `%s`, the task stops until the changes are stated", async (answer, changes, price) => {
+  const sent = vi.fn(() => Promise.reject(new Error("reset")));
+  const failing: Execute = (input, options) => discount(input, options) && sent();
+  const isEffect = answer === "happened";
+  const work = isEffect
+    ? ({ effect: "irreversible" } as const)
+    : { retry: AT_ONCE, throwOnFailure: false };
+  const { run, requests } = await agent(failing, [20], { tools: { work } });
+  const task = await rig.start(() => run());
+  await rig.answer(task.id, "work-1", answer, { [isEffect ? "receipt" : "input"]: "done" });
+  expect(JSON.stringify(await rig.held(task.id, "main"))).toContain("(context) are unknown");
+  expect(requests).toHaveLength(1);
+  const attempts = sent.mock.calls.length;
+  const value = { $value: "done", $typescript: { changes } };
+  await rig.rewind(task.id, { output: { step: "work-1", value } });
+  await until(() => requests.length === 2);
+  expect(await rig.result(task)).toBe(price);
+  expect(requests[1]?.messages.at(-1)?.content).toBe("done");
+  expect(sent).toHaveBeenCalledTimes(attempts);
+});
+
+test("a tool that changes nothing, its fake and an older journal do not stop", async () => {
+  const { run } = await agent(discount, [0]);
+  const task = rig.app().task("unchanged", () => run());
+  const { journal } = await runTask(task);
+  const entries = journal.entries.map((it) =>
+    it.step === "work-1" ? { ...it, hint: it.hint?.slice(1), output: "applied" } : it,
+  );
+  expect(await replay(task, { ...journal, entries })).toMatchObject({ output: 100 });
+  expect((await runTask(task, undefined, { fakes: { work: () => "faked" } })).output).toBe(100);
 });

@@ -114,7 +114,7 @@ const agents: Record<string, Agent> = {
       const response_format = zodResponseFormat(z.object({ cents: z.number() }), "price");
       const parsed = openai.chat.completions.parse({ ...CHAT, response_format });
       const { data, response, request_id } = await parsed.withResponse();
-      return [data, response.status, response.url, request_id];
+      return [data, response.status, response.url, request_id, [...response.headers]];
     },
   },
   "parallel conversations": {

@@ -208,7 +208,10 @@ export class ToolState implements Footprint {
           `restore; ${ARROW_ADVICE}`,
       );
     }
-    const name = reassigned.find((it) => this.access.reassigned.has(it));
+    const { closures } = this.access;
+    const isRead = (name: string) =>
+      closures?.captures.some((it) => it.read && it.use.path[0] === name && !closures.isUnread(it));
+    const name = reassigned.find((it) => this.access.reassigned.has(it) && isRead(it));
     if (name === undefined) return;
     throw misuse(
       `the tool ${this.tool} assigned to the variable \`${name}\`, which replay cannot restore; ` +

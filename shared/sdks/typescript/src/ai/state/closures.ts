@@ -14,6 +14,7 @@ import {
 import { isRecord } from "../../values/unpack.js";
 import { entriesOf, isObject } from "./kinds.js";
 import { isUnrecorded, propertyOf } from "./liveness.js";
+import { codeOf, isUnread } from "./readers.js";
 
 /** These bound one walk, because inspecting a function is slow. */
 const FUNCTIONS_MAX = 32;
@@ -64,6 +65,7 @@ export class Closures {
   private readonly surroundings: ReturnType<typeof surroundingsOf>;
   private scripts: unknown[] | undefined;
   private outerValues: Set<unknown> | undefined;
+  private taskCode: string[][] | undefined;
   private hasFollowedShared = false;
 
   constructor(
@@ -82,6 +84,12 @@ export class Closures {
   followShared(): void {
     if (!this.hasFollowedShared) for (const callee of this.shared) this.enter(callee);
     this.hasFollowedShared = true;
+  }
+
+  /** Whether the task never reads the variable, or the field of `this`, to which a tool assigns. */
+  isUnread({ use: { path }, tokens }: Pick<Capture, "use" | "tokens">): boolean {
+    this.taskCode ??= codeOf(this.subject.task, (script) => this.isApplication(script));
+    return isUnread(path[1] ?? path[0], tokens, this.taskCode);
   }
 
   private add(closure: Closure, self: unknown, isShared: boolean, isPart = true): void {

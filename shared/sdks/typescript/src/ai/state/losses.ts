@@ -6,19 +6,23 @@ import { propertyOf } from "./liveness.js";
 
 export const ARROW_ADVICE = "write `const self = this` before the tool, and use `self` in it";
 
-/** Returns the fields to which the task's arrow functions assign through `this`. */
-export function invisibleAssignments({ invisible }: Closures): string[] {
-  return invisible.flatMap(({ use: { path, changes }, tokens, isOwn }) => {
+/** Returns the fields of `this` that the task's arrow functions assign to, and that it reads. */
+export function invisibleAssignments(closures: Closures): string[] {
+  return closures.invisible.flatMap(({ use, tokens, isOwn }) => {
+    if (!isOwn || use.changes !== use.path) return [];
+    const field = use.path.join(".");
+    const text = tokens.filter((it) => it !== "{").join("");
     // A field that is only initialized on demand is initialized again after a restart.
-    const isLazy = ["??=", "||="].some((it) => tokens.join("").includes(path.join(".") + it));
-    return isOwn && changes === path && !isLazy ? path.join(".") : [];
+    const forms = [`${field}??=`, `${field}||=`, `if(!${field})${field}=`];
+    return forms.some((it) => text.includes(it)) || closures.isUnread({ use, tokens }) ? [] : field;
   });
 }
 
 /** Returns a function that lists warnings. Call it once the recorded changes are reverted. */
 export function watchLosses(closures: Closures, isLive: (it: object) => boolean): () => string[] {
   closures.followShared();
-  const invisible = closures.invisible.find(({ use, isOwn }) => isOwn || use.changes);
+  const invisible =
+    closures.invisible.find((it) => it.use.changes) ?? closures.invisible.find((it) => it.isOwn);
   const watches = closures.captures.map((it) => ({ ...it, hasChanged: watch(it, isLive) }));
   return () => {
     const warnings = watches

@@ -47,8 +47,11 @@ export function rounds(...all: NonNullable<Reply["calls"]>[]): Script {
   return ({ turn, results }) => (all[turn] ? { calls: all[turn] } : { text: results });
 }
 
-/** Approves every request as an application does. In a task, the agent returns none. */
-export async function approving(agent: ReturnType<typeof settings>): Promise<string> {
+/** Approves every request as an application does. By default, a task receives none. */
+export async function approving(
+  agent: ReturnType<typeof settings>,
+  onAsked?: (count: number) => void,
+): Promise<string> {
   const messages: ModelMessage[] = [{ role: "user", content: prompt }];
   for (;;) {
     const result = await generateText({ ...agent, messages });
@@ -58,6 +61,7 @@ export async function approving(agent: ReturnType<typeof settings>): Promise<str
         : [],
     );
     if (content.length === 0) return result.text;
+    onAsked?.(content.length);
     messages.push(...(await messagesOf(result)), { role: "tool", content });
   }
 }

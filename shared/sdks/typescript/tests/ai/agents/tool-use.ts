@@ -99,6 +99,15 @@ export const toolUse: Cases = {
     build: (env) => () =>
       approving(settings(env, { tools: { pay: { ...doubler(env), needsApproval: true } } })),
   },
+  "the application's own approval loop": {
+    script: calling(["pay", { n: 9 }], ["wire", { n: 8 }]),
+    build(env) {
+      const pay = { ...doubler(env), needsApproval: ({ n }: { n: number }) => n > 5 };
+      const options = { interruptions: true, tools: { wire: { approval: true } } };
+      const agent = settings(env, { tools: { pay, wire: doubler(env) } }, options);
+      return () => approving(agent, env.event);
+    },
+  },
   "a model inside a tool": {
     ...using((env) => ({ inputSchema, execute: () => subAgent(env) })),
     script: (state) => (state.tools ? nested(state) : { text: "summary" }),

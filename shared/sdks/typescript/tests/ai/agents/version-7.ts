@@ -10,7 +10,7 @@ import { approving, doubler, inputSchema, prompt, rounds, settings } from "./par
 const policy = ({ n }: { n: number }) =>
   [{ type: "denied", reason: "nothing to pay" }, "approved", "user-approval"][n];
 
-function paying(toolApproval: unknown): Case {
+function paying(toolApproval: unknown, interruptions = false): Case {
   return {
     script: rounds(
       [
@@ -21,13 +21,15 @@ function paying(toolApproval: unknown): Case {
     ),
     build(env) {
       const tools = { pay: { ...doubler(env), needsApproval: true } };
-      return () => approving(settings(env, { tools, toolApproval }));
+      const onAsked = interruptions ? env.event : undefined;
+      return () => approving(settings(env, { tools, toolApproval }, { interruptions }), onAsked);
     },
   };
 }
 
 export const version7: Cases = {
   "toolApproval by tool": paying({ pay: policy }),
+  "toolApproval with interruptions": paying({ pay: policy }, true),
   "toolApproval as a function": paying(async (it: { toolCall: { input: { n: number } } }) =>
     policy(it.toolCall.input),
   ),

@@ -1,0 +1,24 @@
+// Selects the response headers to store.
+
+import { environmentSecrets, isSecret, redact } from "../approvals/secrets.js";
+
+/** Leaves room for the body in a failure's data. */
+export const ERROR_HEADERS_BYTES_MAX = 4000;
+const CREDENTIAL =
+  /(?<!idempotency-)key$|token$|session|signature|assertion|authentication|cookie/i;
+
+type Header = [name: string, value: string];
+
+/** Leaves out credentials, and then the longest headers until the rest fit. */
+export function storedHeaders(headers: Header[], bytesMax = Infinity): Header[] {
+  const known = environmentSecrets();
+  const kept = headers.filter(([name, value]) => {
+    if (isSecret(name, value) || CREDENTIAL.test(name)) return false;
+    return typeof value === "string" && redact(value, known) === value;
+  });
+  while (Buffer.byteLength(JSON.stringify(kept)) > bytesMax) {
+    const lengths = kept.map((it) => it.join().length);
+    kept.splice(lengths.indexOf(Math.max(...lengths)), 1);
+  }
+  return kept;
+}
