@@ -5,7 +5,8 @@
 PYTHON_PACKAGES=("pika==1.4.4" "aiohttp==3.14.5" "certifi" "typing-extensions>=4.7" "pydantic>=2" "hatchling>=1.27" "mypy==2.5.0" "ruff==0.17.8")
 # The agent adapters and their tests, which need Python 3.11.
 PYTHON_PACKAGES+=("pydantic-ai-slim[mcp,openai]==2.82.0" "openai-agents==0.28.0" "openai==3.76.1"
-    "genai-prices==0.4.0" "fastmcp-slim[server]==4.2.5" "mcp==2.4.1" "pytest==9.2.0" "pyyaml>=6")
+    "genai-prices==0.4.0" "fastmcp-slim[server]==4.2.5" "mcp==2.4.1" "pytest==9.2.0" "pyyaml>=6"
+    "pandas==3.1.2")
 PYTHON_PACKAGES+=("langchain==1.7.1" "langchain-core==1.9.7" "langchain-openai==1.8.11" "langgraph==1.3.6"
     "langgraph-checkpoint==4.4.2" "langgraph-prebuilt==1.2.0" "anthropic==2.25.0")
 PYTHON_PACKAGES+=("opentelemetry-sdk==1.46.2" "opentelemetry-proto==1.46.2")
@@ -17,7 +18,7 @@ has_packages() {
     "$1" -c 'import aiohttp, certifi, hatchling, mypy, pika, pydantic, ruff, typing_extensions
 from importlib.util import find_spec
 assert all(map(find_spec, ["agents", "fastmcp", "genai_prices", "opentelemetry.proto", "pydantic_ai", "pytest"]))
-assert all(map(find_spec, ["anthropic", "langchain", "langchain_openai", "langgraph"]))
+assert all(map(find_spec, ["anthropic", "langchain", "langchain_openai", "langgraph", "pandas"]))
 assert all(map(find_spec, ["celery", "cloudevents", "standardwebhooks", "stripe"]))' >/dev/null 2>&1
 }
 

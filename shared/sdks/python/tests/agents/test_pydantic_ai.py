@@ -14,12 +14,13 @@ from pydantic_ai import (
     Agent,
     ApprovalRequired,
     FunctionToolset,
+    ImageGenerationTool,
     ModelRetry,
     RunContext,
     Tool,
     ToolReturn,
 )
-from pydantic_ai.capabilities import ModelFallback
+from pydantic_ai.capabilities import ModelFallback, NativeTool
 from pydantic_ai.exceptions import ModelHTTPError
 from pydantic_ai.mcp import MCPToolset
 from pydantic_ai.toolsets import DynamicToolset
@@ -29,7 +30,10 @@ from harness import PROGRAM
 from pydantic_cases import APIS, Counter, Stock
 from scripted_model import Answer, Failure, output_limit, results
 from standfast import TaskBlocked, wait_for_signal
+from standfast._agents import prices
 from standfast.pydantic_ai import Durability
+from standfast.testing import run_task
+from standfast.usage import set_fee
 from world import World
 
 IRREVERSIBLE = {"standfast": {"effect": "irreversible"}}
@@ -331,3 +335,24 @@ def test_a_correction_keeps_a_tools_changes(world: World) -> None:
     command = [PROGRAM, "correct", handle.id, "--output", 'discount-1="new"', "--yes"]
     subprocess.run(command, cwd=world.server.folder.name, check=True, capture_output=True)
     assert world.finish(handle) == ["new", *changes]
+
+
+@pytest.mark.parametrize("count", [0, 2])
+def test_only_the_hosted_calls_that_ran_are_charged(
+    world: World, count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(prices, "_fees", {})
+    set_fee("image_generation", 0.25)
+    model = pydantic_model(world.model.url, responses_api=True)
+    agent = Agent(model, capabilities=[NativeTool(ImageGenerationTool())])
+    images = [
+        {"type": "image_generation_call", "id": f"i{n}", "status": "completed"}
+        for n in range(count)
+    ]
+
+    async def run(prompt: str) -> str:
+        return (await agent.run(prompt)).output
+
+    task = world.task(run, lease={"limits": {"usd": 1000}})
+    prompt = world.model.script(Answer("done", items=images))
+    assert run_task(task, {"prompt": prompt}).cost["usd"] == 0.02 + count * 0.25

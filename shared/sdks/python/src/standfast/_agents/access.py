@@ -17,8 +17,8 @@ from typing import Any
 from .._functions.execution import Execution
 from .._functions.tasks import OwnFuture
 from .._transport.loops import settle
-from .bindings import may_change
-from .snapshots import Snapshot
+from .bindings import may_change, may_make
+from .snapshots import Edit, Snapshot
 
 _calls: weakref.WeakKeyDictionary[Execution, list[Access]] = weakref.WeakKeyDictionary()
 _attempts: weakref.WeakKeyDictionary[Execution, dict[asyncio.Event, Access]]
@@ -48,6 +48,11 @@ class Access:
         if self.readers is None:
             return True
         return any(may_change(self.execution, it, self._state) for it in self.readers)
+
+    def may_make(self, edits: list[Edit]) -> bool:
+        if self.readers is None:
+            return True
+        return self.is_writer and any(may_make(self.execution, it, edits) for it in self.readers)
 
     def _conflicts(self, other: Access) -> bool:
         pairs = (self, other), (other, self)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import Sequence
-from types import SimpleNamespace
+from types import CellType, SimpleNamespace
 from typing import Any
 
 from .._functions.approvals import Binding
@@ -17,7 +17,7 @@ from ..errors import NotSent
 from ..types import Json
 from .closures import is_of_framework, worker_ids
 from .objects import is_application, note_task_package
-from .snapshots import Snapshot
+from .snapshots import Edit, Snapshot
 
 
 def with_context(function: Any, position: int = 0, /, **data: Any) -> Any:
@@ -56,11 +56,7 @@ def binding_of_all(
 
 def may_change(execution: Execution, reader: Any, state: Snapshot) -> bool:
     """False if the code takes only scalars and live objects from `state`, and assigns nothing."""
-    if not _is_readable(reader):
-        return True
-    try:
-        reach = ToolBinding(execution, reader, None)._reach()
-    except Exception:  # The application's objects can behave in any way.
+    if not (reach := _reach_of(execution, reader)):
         return True
     held = [it.value for it in state.nodes.values() if it.parts or is_of_framework(it.value)]
     if owner := getattr(getattr(reader, "func", reader), "__self__", None):
@@ -68,6 +64,27 @@ def may_change(execution: Execution, reader: Any, state: Snapshot) -> bool:
     ids, used = set(map(id, held)), [it.value for it in reach.reads.values()]
     is_passed_on = any(id(it) in ids or type(it) is SimpleNamespace for it in used)
     return is_passed_on or bool(reach.writes.anywhere) or any(map(reach.writes.changes, held))
+
+
+def may_make(execution: Execution, reader: Any, edits: list[Edit]) -> bool:
+    """Whether the code assigns one of the edited places, or uses an object that contains one."""
+    if not (reach := _reach_of(execution, reader)):
+        return True
+    used, writes = Snapshot({"": [it.value for it in reach.reads.values()]}, ()), reach.writes
+
+    def is_assigned(edit: Edit) -> bool:
+        if edit.kind == "attribute" and type(edit.target) is not CellType:
+            return writes.assigns(edit.target, edit.key)
+        return writes.changes(edit.target)
+
+    return any(id(it.target) in used.nodes or is_assigned(it) for it in edits)
+
+
+def _reach_of(execution: Execution, reader: Any) -> Reach | None:
+    try:
+        return ToolBinding(execution, reader, None)._reach() if _is_readable(reader) else None
+    except Exception:  # The application's objects can behave in any way.
+        return None
 
 
 def _is_readable(reader: Any) -> bool:
@@ -87,9 +104,12 @@ class ToolBinding(Binding):
         self._is_stale = False
         self._given: Json = reader.keywords if isinstance(reader, functools.partial) else {}
 
+    def values(self) -> dict[str, Entry]:
+        return self._read()[0]
+
     def check(self) -> None:
         """Fails an attempt whose values are not those sent. The next one sends the new values."""
-        entries = self._read()[0]
+        entries = self.values()
         changed = [it for it in entries | self._sent if entries.get(it) != self._sent.get(it)]
         self._is_stale = bool(changed)
         if changed:
@@ -97,7 +117,7 @@ class ToolBinding(Binding):
 
     def attempt_ended(self) -> None:
         """The next attempt starts by reverting this one's changes, however it made them."""
-        self._left = {} if self._is_stale else self._read()[0]
+        self._left = {} if self._is_stale else self.values()
 
     def _describe(self) -> tuple[dict[str, Entry], list[str]]:
         entries, code = self._base._describe() if self._base else ({}, [])

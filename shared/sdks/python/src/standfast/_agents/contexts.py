@@ -31,6 +31,7 @@ from .._worker.state import current
 from ..errors import CallError, CodecError, IncompleteReceipt, NotSent, UsageError
 from ..types import Json
 from .closures import is_foreign, module_level_values, variables_of
+from .frames import is_tabular
 from .objects import Reader, has_parts, is_application, note_task_package
 from .snapshots import NUMBERS, Edit, Snapshot, follow, is_applied, load_edit
 
@@ -68,16 +69,18 @@ async def with_changes(
     code: Any = None,
     is_skipped: bool = False,
     is_writer: Callable[[], bool] = lambda: True,
+    may_make: Callable[[list[Edit]], bool] = lambda _: False,
 ) -> Any:
     """Passes `call` a body that adds its changes to the output, and removes them from it again.
 
     `code` is the application's function or tool. `is_skipped` says that a replay skips the caller
-    of the step, whose own variables therefore do not exist.
+    of the step, whose own variables therefore do not exist. `may_make` says whether the step's
+    thread can be the author of edits that appear while the task's code runs.
     """
     if not (roots := _roots(execution, step, context, code)):
         return _split(await call(body))[0]
     log, changes = _ChangeLog.join(execution, step, roots), None
-    log.is_writer[step] = is_writer
+    log.is_writer[step], log.may_make[step] = is_writer, may_make
     try:
         output, changes = _split(await call(lambda it: log.attempt(step, body, it, is_blocking)))
         return output
@@ -167,6 +170,12 @@ class _ChangeLog:
         self._running: list[str] = []
         self._next_thread = asyncio.Lock()
         self.is_writer: dict[str, Callable[[], bool]] = {}
+        self.may_make: dict[str, Callable[[list[Edit]], bool]] = {}
+        #: For each running step, whether it has a thread now, and the states of opaque objects.
+        self._has_thread: dict[str, Callable[[], bool]] = {}
+        self._opaque: dict[str, dict[int, Any]] = {}
+        #: The steps that had a thread when the task's code last resumed.
+        self._threaded: list[str] = []
         #: For each step, the steps whose changes could not be told from its own.
         self._confused: dict[str, list[str]] = {}
 
@@ -216,6 +225,7 @@ class _ChangeLog:
             self._execution.observers.remove(self)
 
     def before_code(self) -> None:
+        self._threaded = [it for it in self._running if self._has_thread[it]()]
         if self._running:
             self._observe()
 
@@ -264,7 +274,9 @@ class _ChangeLog:
             end()
 
     async def _record(self, step: str, work: Awaitable[Any], is_blocking: bool) -> Any:
-        opaque = self._snapshot.opaque_states()
+        jobs = getattr(current.get(), "jobs", ())
+        self._has_thread[step] = lambda: is_blocking or bool(jobs)
+        opaque = self._opaque[step] = self._snapshot.opaque_states()
         try:
             output = await (work if is_blocking else self._watched(step, work))
         except BaseException as error:
@@ -331,6 +343,8 @@ class _ChangeLog:
             if earlier != state:
                 value = self._snapshot.nodes[id].value
                 place = f"`{self._snapshot.label(value)}` (a {type(value).__name__})"
+                if is_tabular(value) and id not in self._skipped:
+                    place += ", changed in place instead of replaced with a changed copy"
                 is_live = _is_resource(value) and is_application(type(value).__module__)
                 if is_live or id in self._skipped:
                     warn_once(
@@ -355,6 +369,9 @@ class _ChangeLog:
         if len(steps) > 1:
             steps = [it for it in steps if self.is_writer[it]()] or steps
         author, among = steps[-1] if steps else _TASK, steps if len(steps) > 1 else []
+        threads = [it for it in self._threaded if author == _TASK and it in self._running]
+        if suspects := [it for it in threads if self.may_make[it](edits)]:
+            among = [*suspects, "the task's code"]
         self._confused |= dict.fromkeys(among, among)
         if author == _TASK:
             self._task_edits.update((edit.slot, edit) for edit in edits)
@@ -375,6 +392,10 @@ class _ChangeLog:
                 while len(writer.numbers) > written:
                     writer.numbers.popitem()
                 self._unstorable.append((author, edit, f"`{before.place(edit)}` ({error})"))
+        # A data frame that has been stored must not change in place either.
+        added = self._snapshot.opaque_states(writer.numbers)
+        for step in self._running:
+            self._opaque[step].update(added)
         return stored
 
     def _append(self, entry: Json) -> None:

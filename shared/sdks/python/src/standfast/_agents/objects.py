@@ -25,6 +25,7 @@ from .._codec.encoding import is_secret
 from .._worker.state import current
 from ..errors import CodecError
 from ..types import Json
+from .frames import is_tabular, pack_tabular, unpack_tabular
 
 DEPTH_MAX = 18
 """Each level takes up to three of the 64 levels that the server allows in JSON."""
@@ -144,10 +145,13 @@ class Writer:
             return {"enum": _class_name(cls), "of": self.write(value.value, depth + 1)}
         if (path := self._known(value)) is not None:
             return {"at": path}
-        if not has_parts(value):
+        if not (has_parts(value) or is_tabular(value)):
             return {"value": exactly_packed(value)}
         if id(value) in self.numbers:
             return {"same": self.numbers[id(value)]}
+        if not has_parts(value):
+            self.numbers[id(value)] = len(self.numbers)
+            return {"tabular": pack_tabular(value, lambda it: Writer().write(it), _read_cell)}
         if depth > DEPTH_MAX:
             raise CodecError(f"it is nested more than {DEPTH_MAX} levels deep")
         return self._compound(value, functools.partial(self.write, depth=depth + 1))
@@ -191,6 +195,9 @@ class Reader:
                 return cls(self.read(value))
             case {"at": path} if self._find:
                 return self._find(path)
+            case {"tabular": text}:
+                self._objects.append(unpack_tabular(text, _read_cell))
+                return self._objects[-1]
             case {"same": number}:
                 return self._objects[number]
             case {"float": text}:
@@ -225,6 +232,10 @@ class Reader:
         if name not in self._classes:
             self._classes[name] = _find_class(name)
         return self._classes[name]
+
+
+def _read_cell(stored: Any) -> Any:
+    return Reader().read(stored)
 
 
 def exactly_packed(value: Any) -> Any:

@@ -7,13 +7,18 @@ from __future__ import annotations
 
 import functools
 import importlib
+import weakref
 from types import ModuleType
 from typing import Any
 
+from .._functions.execution import Execution
 from .._worker.state import AttemptState, current
 from ..errors import UsageError
 from .imports import after_import
 from .randomness import cover_randomness
+
+task_tokens = weakref.WeakKeyDictionary[Execution, weakref.WeakSet[Any]]()
+"""The cancellation tokens that each task has created."""
 
 
 @functools.cache
@@ -30,8 +35,8 @@ def _wrap(package: ModuleType) -> None:
     def iter(agent: Any, /, *args: Any, **options: Any) -> Any:
         if (owner := current.get()) is not None:
             if not isinstance(adapter := _adapter(), ImportError):
-                options = adapter.covered(agent, options)
-            elif not isinstance(owner, AttemptState):
+                return adapter.covered(functools.partial(start, agent, *args), agent, options)
+            if not isinstance(owner, AttemptState):
                 raise UsageError(
                     "a Pydantic AI agent in a task needs the adapter; run `pip install --upgrade "
                     "'standfast[pydantic-ai]'`, or run the agent in an @app.step"
@@ -39,6 +44,20 @@ def _wrap(package: ModuleType) -> None:
         return start(agent, *args, **options)
 
     package.Agent.iter = iter
+    if token_class := getattr(package, "CancellationToken", None):
+        _track_tokens(token_class)
+
+
+def _track_tokens(cls: Any) -> None:
+    initialize = cls.__init__
+
+    @functools.wraps(initialize)
+    def tracking(token: Any, *args: Any, **options: Any) -> None:
+        initialize(token, *args, **options)
+        if isinstance(owner := current.get(), Execution):
+            task_tokens.setdefault(owner, weakref.WeakSet()).add(token)
+
+    cls.__init__ = tracking
 
 
 @functools.cache

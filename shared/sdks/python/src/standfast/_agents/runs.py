@@ -7,7 +7,15 @@ import difflib
 import functools
 import weakref
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from typing import Any
@@ -32,7 +40,9 @@ from .metering import has_budget, limited_meters, upper_estimate
 from .prices import ModelName
 from .randomness import seed_of
 from .references import makes_durable_calls
+from .results import split_details, with_details
 from .tokens import Parts, measure, most_tokens
+from .watches import Watch
 
 MODEL = "model"
 FRAMEWORK = "agent"
@@ -223,15 +233,56 @@ async def call_tool(call: ToolCall, args: Json, body: Body, defaults: Json | Non
 
 
 async def admit(call: ToolCall, args: Json) -> Json:
-    """Applies the lease and the approval to a tool that is not a step. Returns its arguments."""
+    """Applies the lease and the approval to a sub-agent. Returns its arguments."""
+    async with admitted(replace(call, context=None, code=None), args) as approved:
+        return approved
+
+
+@contextlib.asynccontextmanager
+async def admitted(call: ToolCall, args: Json) -> AsyncIterator[Json]:
+    """Applies the lease and the approval to a tool that is not a step. Yields its arguments."""
     if names := call.options.keys() - {"approval"}:
         raise UsageError(f"tool {call.name} does not run as a step, so remove `{min(names)}`")
+    if not needs_approval(call.fields()):
+        call = replace(call, context=None, code=None, metadata=None)
+    execution = execution_for(call.name)
 
-    async def unchanged(given: Json) -> Json:
-        return given
+    async def unchanged(given: Json) -> Any:
+        return with_details(given, approved_values(execution, call))
 
-    approved: Json = await call_tool(replace(call, context=None, code=None), args, unchanged)
-    return approved
+    approved, details = split_details(await call_tool(call, args, unchanged))
+    with in_task(call, details):
+        yield approved
+
+
+def _approval_of(execution: Execution, call: ToolCall) -> ToolBinding | None:
+    readers = call.readers if needs_approval(call.fields()) else None
+    binding = binding_of_all(execution, readers or (), None)
+    return binding if isinstance(binding, ToolBinding) else None
+
+
+def approved_values(execution: Execution, call: ToolCall) -> Json:
+    """Returns the fields that a step has to store for `in_task`."""
+    bound = _approval_of(execution, call)
+    return {"binds": digest(canonical("", bound.current()))} if bound else {}
+
+
+@contextlib.contextmanager
+def in_task(call: ToolCall, stored: Json) -> Iterator[None]:
+    """Protects the approved values of a tool that runs in the task's code, after its step."""
+    execution = execution_for(call.name)
+    if "binds" not in stored or not (bound := _approval_of(execution, call)):
+        yield
+        return
+    if not execution.is_replaying and approved_values(execution, call)["binds"] != stored["binds"]:
+        raise UsageError(
+            f"other code changed the values of {call.id} after its approval, so it did not run; "
+            "rewind the task to that step"
+        )
+    state = functools.partial(shared_state, execution, call.context, call.code, call.metadata)
+    access = Access(execution, call.id, state, call.readers, call.is_blocking, True, True)
+    with Watch(access, bound).running():
+        yield
 
 
 def kept_in_task(call: ToolCall, code: Any) -> ToolCall | None:
@@ -326,7 +377,11 @@ async def run_step(
     async def perform(recorded: Body) -> Any:
         async def attempt(given: Any) -> Any:
             async with access.attempt():
-                return await recorded(given)
+                if not bound:
+                    return await recorded(given)
+                with Watch(access, bound).running() as watch:
+                    watch.output = await recorded(given)
+                return watch.output
 
         call.closure, call.label = _BodyHandler(attempt, uses), seed_of(execution)
         return await make(call)
@@ -341,4 +396,5 @@ async def run_step(
             is_blocking=is_blocking,
             code=code,
             is_writer=lambda: access.is_writer,
+            may_make=access.may_make,
         )

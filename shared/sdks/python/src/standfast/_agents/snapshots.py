@@ -20,6 +20,7 @@ from .._codec.classes import BUILT_IN_NAMES
 from .._codec.comparison import is_same
 from .._codec.records import MISSING
 from ..types import Json
+from .frames import checksum, is_tabular
 from .objects import (
     Parts,
     Reader,
@@ -32,7 +33,7 @@ from .objects import (
 )
 
 ARRAY_ITEMS_MAX = 100_000
-"""Only the shape of a larger array or data frame is checked for changes."""
+"""Only the shape of a larger array is checked for changes, unless it is from NumPy or pandas."""
 
 APPENDED_CHARS_MIN = 64
 """A string of this length that grows is taken for a log, and only its new end is stored."""
@@ -162,9 +163,10 @@ class Snapshot:
                 if old.items or new.items:
                     yield from _item_edits(value, old.items, new.items)
 
-    def opaque_states(self) -> dict[int, Any]:
+    def opaque_states(self, ids: Collection[int] | None = None) -> dict[int, Any]:
         """Summarises the objects that hold data, but whose changes cannot be stored."""
-        opaque = ((id, it) for id, it in self.nodes.items() if not it.parts)
+        ids = self.nodes if ids is None else ids
+        opaque = ((id, it) for id in ids if (it := self.nodes.get(id)) and not it.parts)
         return {id: _summary(it.value) for id, it in opaque if id not in self._foreign}
 
     def label(self, value: Any) -> str:
@@ -284,6 +286,9 @@ def _item_edits(target: Any, old: Any, new: Any) -> Iterator[Edit]:
 
 
 def _summary(value: Any) -> Any:
+    with contextlib.suppress(Exception):
+        if is_tabular(value):
+            return checksum(value)
     with contextlib.suppress(Exception):
         if isinstance(value, (io.StringIO, io.BytesIO)):
             return hash(value.getvalue())

@@ -76,6 +76,8 @@ class _Comparison:
             )
         if is_resource(one) and hasattr(one, "__dict__"):
             return self.same(vars(one), vars(other))
+        if hasattr(type(one), "iloc"):  # In pandas, `==` compares cell by cell.
+            return bool(one.equals(other))
         if hasattr(one, "tolist"):
             return self.same(one.tolist(), other.tolist())
         return (one == other) is True

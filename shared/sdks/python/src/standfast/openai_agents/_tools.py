@@ -26,6 +26,7 @@ from .._agents.results import pack_result, split_details, unpack_result, with_de
 from .._agents.runs import (
     ToolCall,
     admit,
+    admitted,
     call_definition,
     call_tool,
     check_step_options,
@@ -189,7 +190,8 @@ class _Invocation:
                 return await self._sub_agent(await admit(call, call.sent))
             call.readers = self._readers()
             if self._run.is_implicit and (kept := kept_in_task(call, call.code)):
-                return await self._in_task(await admit(kept, call.sent))
+                async with admitted(kept, call.sent) as approved:
+                    return await self._in_task(approved)
             stored = await call_tool(call, call.sent, self._body, self._defaults())
         except REFUSALS as error:
             if error.step != call.id:

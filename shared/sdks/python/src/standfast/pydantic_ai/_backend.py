@@ -14,6 +14,7 @@ from pydantic_ai.capabilities import AbstractCapability, ModelFallback, RetryOnM
 from .._agents.failures import classified
 from .._worker.state import AttemptState, current
 from ..errors import StandfastError, StepFailed
+from ._cancellation import await_cancellations
 from ._errors import is_misuse, restored, step_failure
 from ._models import LIVE_MODEL, counted_tokens, describe, meter_afterwards, restore_types
 from ._relay import NeedsTask
@@ -96,7 +97,10 @@ class _Bound:
 
     async def _invoke(self, params: Any) -> Any:
         with durable.durable_unit_scope(), classified(step_failure):
-            return await self.operation.handler(params)
+            try:
+                return await self.operation.handler(params)
+            finally:
+                await await_cancellations()
 
     async def _body(self, params: Any) -> Any:
         events = Recording() if getattr(self.operation.operation_id, "streaming", False) else None

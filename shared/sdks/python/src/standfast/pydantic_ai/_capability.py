@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import itertools
 import weakref
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, ClassVar
 
 from pydantic_ai import (
@@ -32,7 +34,7 @@ from pydantic_ai.tools import AgentDepsT
 from pydantic_ai.toolsets import DynamicToolset
 
 from .._agents.failures import REFUSALS, refusal
-from .._agents.runs import ToolCall, admit, check_step_options, inside, kept_in_task
+from .._agents.runs import ToolCall, admitted, check_step_options, inside, kept_in_task
 from .._agents.transcripts import ToPrompt, in_agent
 from .._functions.execution import Execution
 from .._worker.state import current
@@ -82,6 +84,7 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
             "dynamic": "enter-never",
         },
         tool_config_key=METADATA_KEY,
+        accepts_cancellation_token=True,  # See `cancellable`.
     )
 
     def __init__(
@@ -255,16 +258,23 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
         planned = self._plan(run, call, tool_def)
         (step, relay), kept = self._route(planned, tool_def), None
         if step and self._is_implicit and (kept := kept_in_task(planned, function_of(ctx, call))):
-            planned, step, relay = with_code(kept, ctx, None, call.tool_name), None, None
+            planned, step, relay = kept, None, None
         try:
-            if not step:
-                assert ctx.tool_manager and ctx.tool_manager.tools
-                tool = ctx.tool_manager.tools[call.tool_name]
-                args = approved_args(args, await admit(planned, shown_args(args)), ctx, tool)
-            with inside(planned), executing(step, is_kept=bool(kept)), relaying(relay, ctx):
-                return await super().wrap_tool_execute(
-                    ctx, call=call, tool_def=tool_def, args=args, handler=handler
-                )
+            async with contextlib.AsyncExitStack() as stack:
+                if not step:
+                    assert ctx.tool_manager and ctx.tool_manager.tools
+                    tool = ctx.tool_manager.tools[call.tool_name]
+                    own = replace(planned, context=ctx.deps, metadata=ctx.metadata)
+                    admission = admitted(with_code(own, ctx, None, own.name), shown_args(args))
+                    approved = await stack.enter_async_context(admission)
+                    args = approved_args(args, approved, ctx, tool)
+                with inside(planned), executing(step, is_kept=bool(kept)), relaying(relay, ctx):
+                    return await super().wrap_tool_execute(
+                        ctx, call=call, tool_def=tool_def, args=args, handler=handler
+                    )
+        except UsageError as error:
+            run.misuse = error
+            raise
         except REFUSALS as error:
             if error.step != planned.id:
                 raise

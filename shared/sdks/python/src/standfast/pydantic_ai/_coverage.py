@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+from collections.abc import Callable
 from typing import Any, get_args
 
 from pydantic_ai import AbstractToolset, Agent, DeferredToolRequests
@@ -12,27 +14,30 @@ from .._agents.references import predates_coverage
 from .._agents.transcripts import in_agent
 from .._functions.execution import Execution
 from .._worker.state import current
+from ._cancellation import cancellable
 from ._capability import Durability
 from ._guards import StepGuard
 from ._relay import RelayingToolset
 from ._transcripts import given_history
 
 
-def covered(agent: Agent[Any, Any], options: dict[str, Any]) -> dict[str, Any]:
-    """Returns the keyword arguments for `Agent.iter`."""
+def covered(start: Callable[..., Any], agent: Agent[Any, Any], options: dict[str, Any]) -> Any:
+    """Calls `start`, which is the original `Agent.iter`."""
     conversation = options.get("conversation")
     given_history.set(conversation.messages if conversation else options.get("message_history"))
     capabilities = list(options.get("capabilities") or ())
     is_in_task = isinstance(current.get(), Execution)
     if not _has_durability([agent.root_capability, *capabilities]):
         if predates_coverage():
-            return options
+            return start(**options)
         # A step other than a tool may already report the cost of its agent.
         needs_metering = is_in_task or (in_agent.get() and not is_metered())
         capabilities.append(_implicit(agent, options) if needs_metering else StepGuard())
     if is_in_task:
         capabilities.append(_Relaying())
-    return {**options, "capabilities": capabilities}
+    start = functools.partial(start, **{**options, "capabilities": capabilities})
+    token = options.get("cancellation_token")
+    return cancellable(start, token) if token and is_in_task else start()
 
 
 def _implicit(agent: Agent[Any, Any], options: dict[str, Any]) -> Durability[Any]:

@@ -12,6 +12,7 @@ from pydantic_ai import (
     ModelMessage,
     ModelResponse,
     ModelSettings,
+    NativeToolCallPart,
     PartDeltaEvent,
     PartStartEvent,
     RunContext,
@@ -111,7 +112,8 @@ def _record_attempts(call: ModelCall, attempts: Sequence[Any] | None) -> None:
 
 def _record(call: ModelCall, response: ModelResponse) -> None:
     _record_attempts(call, response.failed_attempts)
-    call._record(response.usage, response.model_name or "", response.provider_details)
+    hosted = [it.tool_name for it in response.parts if isinstance(it, NativeToolCallPart)]
+    call._record(response.usage, response.model_name or "", response.provider_details, hosted)
     if response.finish_reason == "length":
         call.mark_truncated()
 

@@ -37,9 +37,11 @@ _route: ContextVar[_Route | None] = ContextVar("standfast.relay", default=None)
 class NeedsTask(UsageError):
     """A custom toolset makes durable calls of its own, so it has to run in the task's code."""
 
-    def __init__(self, name: str, arguments: dict[str, Any]) -> None:
+    def __init__(self, name: str, arguments: dict[str, Any], watch: Any = None) -> None:
         super().__init__(f"tool {name} makes durable calls, so put its options on their steps")
         self.arguments = arguments
+        #: The context manager in which to run it.
+        self.watch = watch or contextlib.nullcontext()
 
 
 @dataclass(kw_only=True)
@@ -69,7 +71,7 @@ class RelayingToolset(WrapperToolset[Any]):
     async def call_tool(
         self, name: str, tool_args: dict[str, Any], ctx: RunContext[Any], tool: ToolsetTool[Any]
     ) -> Any:
-        route = _route.get()
+        route, watch = _route.get(), contextlib.nullcontext()
         if route:
             relayed = _RelayedTool(
                 toolset=tool.toolset,
@@ -83,8 +85,9 @@ class RelayingToolset(WrapperToolset[Any]):
             try:
                 return await route.relay.call_tool(name, tool_args, ctx, relayed)
             except NeedsTask as needed:
-                tool_args = needed.arguments
-        return await self.wrapped.call_tool(name, tool_args, ctx, tool)
+                tool_args, watch = needed.arguments, needed.watch
+        with watch:
+            return await self.wrapped.call_tool(name, tool_args, ctx, tool)
 
 
 def refuse_nested_call(ctx: RunContext[Any], name: str) -> None:

@@ -16,7 +16,7 @@ from pydantic_core import to_jsonable_python
 from .._agents.contexts import _module_level_ids, discard_changes
 from .._agents.failures import Declined, renamed
 from .._agents.objects import is_application
-from .._agents.runs import ToolCall, call_definition, call_tool
+from .._agents.runs import ToolCall, approved_values, call_definition, call_tool, in_task
 from .._codec import encode
 from .._functions.context import execution_for
 from ..definitions import Step, Task
@@ -95,7 +95,7 @@ async def run_tool(
     if definition := _definition(tool, params.name):
         return returning(await call_definition(call, definition, params.tool_args), codec)
 
-    execution = execution_for(call.name)
+    execution, step = execution_for(call.name), _as_step(call, ctx, tool, params.name)
 
     async def body(approved: Json) -> Any:
         given = approved_args(params.tool_args, approved, ctx, tool)
@@ -108,15 +108,16 @@ async def run_tool(
             if call.options.keys() - {"approval"}:
                 raise
             discard_changes(execution, call.id)
-            return {OUTCOME_FIELD: {_IN_TASK: approved}}
+            return {OUTCOME_FIELD: {_IN_TASK: approved, **approved_values(execution, step)}}
         if call.has_effect:
             _check_effect(vars(outcome), is_remote)
         return store(outcome, codec, notes)
 
-    output = await call_tool(_as_step(call, ctx, tool, params.name), args, body)
+    output = await call_tool(step, args, body)
     if isinstance(output, dict) and list(output) == [OUTCOME_FIELD]:
         if (approved := output[OUTCOME_FIELD].get(_IN_TASK)) is not None:
-            raise NeedsTask(call.name, approved_args(params.tool_args, approved, ctx, tool))
+            given = approved_args(params.tool_args, approved, ctx, tool)
+            raise NeedsTask(call.name, given, in_task(step, output[OUTCOME_FIELD]))
     return load(output, codec, ctx)
 
 
