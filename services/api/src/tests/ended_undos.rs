@@ -116,3 +116,26 @@ async fn an_undo_that_a_halt_broke_off_is_continued() {
     task.run("a~undo-1", json!({})).await;
     assert_undone_once(&task).await;
 }
+
+#[tokio::test]
+async fn a_parents_undo_covers_an_effect_that_was_confirmed_after_its_childs_undo() {
+    let parent_of = |inner: Value| {
+        let plan = json!({ "kind": "child", "steps": [inner] });
+        json!({ "id": "child", "uses": "task", "with": { "plan": plan } })
+    };
+    for is_nested in [false, true] {
+        let inner = parent_of(booking("a", &[]));
+        let task = Scenario::start(json!([if is_nested { parent_of(inner) } else { inner }])).await;
+        let sender = task.of(&task.claim("a").await["task"]);
+        let parent = sender.get("").await["parent"].take();
+        let child = task.of(&if is_nested { parent["id"].clone() } else { json!(sender.task) });
+        child.ok("own", "stop", json!({ "mode": "undo" })).await;
+        task.idle().await;
+        sender.ok("own", "steps/a/attempts/1/stop", json!({})).await;
+        child.assert_state("cancelled").await;
+        sender.answer("own", "a", "happened").await;
+        assert_eq!(undo(&task).await, [format!("{}/a", sender.task)]);
+        task.run("a~undo-1", json!({})).await;
+        assert_undone_once(&task).await;
+    }
+}

@@ -21,6 +21,7 @@ use crate::state::record::{Fork, Key, Phase, StopMode, TaskOutcome};
 use crate::state::view::View;
 use crate::time::Time;
 
+pub(crate) use self::descendants::UNSETTLED;
 pub use basis::CLAIMS_COVERED_MAX;
 pub use basis::StopPlanBasis;
 pub use basis::basis;

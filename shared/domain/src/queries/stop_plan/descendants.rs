@@ -15,7 +15,7 @@ use crate::state::view::View;
 use crate::time::Time;
 
 /// The undo turn of a step that has not settled. It is later than any event.
-const UNSETTLED: Time = Time(253_402_300_799_999);
+pub(crate) const UNSETTLED: Time = Time(253_402_300_799_999);
 
 /// Returns the time by which a step's child tasks are ordered among the effects that a stop undoes,
 /// the latest first.

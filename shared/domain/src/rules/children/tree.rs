@@ -5,6 +5,7 @@
 
 use crate::error::DecideError;
 use crate::ids::{Principal, StepId, TaskId};
+use crate::queries::stop_plan::UNSETTLED;
 use crate::rules::decision::{Decision, DecisionContext};
 use crate::rules::effects::undo;
 use crate::rules::leases;
@@ -57,7 +58,7 @@ pub(crate) fn decide(
         TreeCommand::FollowOwner { from, to } => follow_owner(view, from, to)?,
         TreeCommand::FinishCascade { number, owner } => finish_cascade(view, *number, owner)?,
         TreeCommand::Lineage(command) => return lineage::decide(view, command),
-        TreeCommand::Undo => reopen_for_undo(view)?,
+        TreeCommand::Undo => return reopen_for_undo(view, given).map(Decision::from),
         TreeCommand::ChildrenUndone(after) => return children_undone(view, *after, given),
         TreeCommand::ReportShortfall(shortfall) => {
             return leases::exhausted(view, shortfall, given);
@@ -150,21 +151,34 @@ fn follow_owner(
     Ok(follows.then_some(Change::HandedOver(change)))
 }
 
-fn reopen_for_undo(view: &View) -> Result<Option<Change>, DecideError> {
+fn reopen_for_undo(view: &View, given: &DecisionContext) -> Result<Vec<Change>, DecideError> {
     let header = view.header()?;
-    let Some(link) = view.meta()?.parent.as_ref().filter(|_| header.is_child) else {
-        return Ok(None);
+    let link = view.meta()?.parent.as_ref().filter(|_| header.is_child);
+    let (Some(link), Phase::Ended { at: ended_at, .. }) = (link, &header.phase) else {
+        return Ok(Vec::new());
     };
-    let undoes = |key: Key| -> Result<bool, DecideError> {
-        let Some(Record::Gate(gate)) = view.get(&key)? else { return Ok(false) };
-        Ok(gate.stop.as_ref().is_some_and(|stop| stop.mode == StopMode::Undo))
+    let undo_requested_at = |key: Key| -> Result<Option<Time>, DecideError> {
+        let Some(Record::Gate(gate)) = view.get(&key)? else { return Ok(None) };
+        Ok(gate.stop.as_ref().filter(|stop| stop.mode == StopMode::Undo).map(|stop| stop.at))
     };
     let parent = link.parent();
-    let is_due = header.state.is_final()
-        && !undoes(Key::Gate)?
-        && undoes(Key::AncestorGate(parent.clone()))?;
+    // An effect of this task or of a descendant may have been confirmed since its last undo.
+    let mut is_due = undo_requested_at(Key::Gate)?.is_none()
+        || (header.undo_open == 0 && view.next_to_undo()?.is_some());
+    if !is_due && (header.children > 0 || header.undo_open > 0) {
+        for ancestor in &link.ancestors {
+            let at = undo_requested_at(Key::AncestorGate(ancestor.clone()))?;
+            is_due |= at.is_some_and(|at| *ended_at < at && at <= given.now);
+        }
+    }
+    if !is_due || undo_requested_at(Key::AncestorGate(parent.clone()))?.is_none() {
+        return Ok(Vec::new());
+    }
     let reason = format!("its parent {parent} was cancelled with `undo`");
-    Ok(is_due.then_some(Change::TreeChanged(TreeChange::ReopenedForUndo { reason })))
+    let restart =
+        header.children_undone_after.map(|_| TreeChange::ChildrenUndone { after: UNSETTLED });
+    let changes = [TreeChange::ReopenedForUndo { reason }].into_iter().chain(restart);
+    Ok(changes.map(Change::TreeChanged).collect())
 }
 
 fn children_undone(
