@@ -232,3 +232,19 @@ async fn retrying_a_function_reruns_the_failed_calls_that_it_did_not_handle() {
     task.complete(&task.claim("main").await, json!({})).await;
     task.assert_state("completed").await;
 }
+
+#[tokio::test]
+async fn the_cleanup_of_a_rewound_function_receives_its_last_input() {
+    let first = json!({ "id": "first", "uses": "echo", "with": {} });
+    let main = json!({ "id": "main", "uses": "other", "function": true, "needs": ["first"],
+        "with": { "room": "${{ steps.first.output }}" } });
+    let task = Scenario::start(json!([first, main])).await;
+    task.run("first", json!({ "output": 7 })).await;
+    let request = json!({ "calls": [call("book", 0, json!(1))], "cleanup": ["echo"] });
+    let claim = task.claim("main").await;
+    task.report(&claim, "sync", request).await;
+    task.report(&claim, "sync", json!({ "suspend": true })).await;
+    task.rewind(json!({ "to": "first" })).await;
+    task.ok("own", "stop", json!({})).await;
+    assert_eq!(task.claim("main~cleanup-2").await["input"], json!({ "room": 7 }));
+}

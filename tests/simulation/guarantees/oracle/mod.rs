@@ -215,7 +215,10 @@ impl Oracle<'_> {
 
 /// Returns the event that last settled the step with this stem before a moment.
 fn last_outcome<'a>(task: &'a Task, step: &str, moment: u64) -> Option<&'a Event> {
-    let is_outcome = |event: &&Event| stem(&event.step) == stem(step) && event.settles();
+    // The cleanup or undo of an added step has the same stem, but is another step.
+    let is_same =
+        |other: &str| stem(other) == stem(step) && other.contains('~') == step.contains('~');
+    let is_outcome = |event: &&Event| is_same(&event.step) && event.settles();
     task.between(0, moment).filter(is_outcome).rfind(|event| !event.step.contains("_link"))
 }
 

@@ -4,6 +4,8 @@
 //! journal continues the function's. Its SDK replays that journal and then cancels the code. The
 //! function itself never runs again, so a cancellation holds even if the code swallows it.
 
+use serde_json::Value;
+
 use super::sdk::invalid;
 use crate::digest::RecordsDigest;
 use crate::error::DecideError;
@@ -87,7 +89,7 @@ fn define(view: &View, step: &StepId) -> Result<Definition, DecideError> {
     let plan = StepPlan {
         id: step.cleanup_step(state.round),
         condition: None,
-        with: transitions::current_input(view, function, &state)?,
+        with: last_input(view, function)?,
         literal: LiteralInput::All,
         timeout: Timeouts {
             queue,
@@ -109,6 +111,19 @@ fn define(view: &View, step: &StepId) -> Result<Definition, DecideError> {
         approve: function.approve.clone(),
         ..Definition::new(plan)
     })
+}
+
+/// Returns the input with which a function last ran. A rewind may have reset it since.
+fn last_input(view: &View, function: &Definition) -> Result<Value, DecideError> {
+    let (step, state) = (&function.plan.id, view.step(&function.plan.id)?);
+    if function.templated && state.input_key(step).is_none() {
+        for round in (1..state.round).rev() {
+            if let Some(Record::Value(input)) = view.get(&Key::Resolution(step.clone(), round))? {
+                return Ok(input.clone());
+            }
+        }
+    }
+    transitions::current_input(view, function, &state)
 }
 
 /// Restricts a call of a cleanup step to the time that is left. Rejects any call except those of
