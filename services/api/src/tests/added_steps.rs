@@ -111,3 +111,29 @@ async fn a_redo_after_a_rewind_does_not_restart_other_branches() {
     task.run("b", json!({})).await;
     finish(&task, "check").await;
 }
+
+#[tokio::test]
+async fn a_detached_task_that_is_rewound_before_its_creation_never_runs() {
+    let start = |number: u32| {
+        let plan = json!({ "kind": "child", "steps": [step("notify", &[])] });
+        let with = json!({ "plan": plan, "input": { "number": number } });
+        json!([{ "id": "start", "uses": "task", "join": "none", "with": with }])
+    };
+    let task = Scenario::start(json!([step("a", &[])])).await;
+    task.add("a", start(1)).await;
+    task.run("notify", json!({})).await;
+    task.assert_state("completed").await;
+    task.rewind(json!({ "to": "a" })).await;
+    let claim = task.claim("a").await;
+    task.ok("own", "pause", json!({})).await;
+    task.complete(&claim, json!({ "then": start(2) })).await;
+    task.idle().await;
+    task.rewind(json!({ "to": "a" })).await;
+    task.idle().await;
+    task.ok("own", "resume", json!({})).await;
+    let claim = task.claim("a").await;
+    assert!(task.claims_nothing().await);
+    task.complete(&claim, json!({ "then": start(3) })).await;
+    task.run("notify", json!({})).await;
+    task.assert_state("completed").await;
+}

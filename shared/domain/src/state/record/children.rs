@@ -203,6 +203,12 @@ impl ChildrenState {
         self.detached > 0 || ending
     }
 
+    /// Returns true if the remaining children must be created as cancelled. They are no longer
+    /// needed, and their step cannot stop them once they are detached.
+    pub fn is_withdrawn_start(&self, join: crate::plan::Join) -> bool {
+        self.join == JoinStatus::Stopping && join == crate::plan::Join::None
+    }
+
     /// Returns the counter for an outcome.
     pub fn count_mut(&mut self, outcome: TaskOutcome) -> &mut u32 {
         match outcome {

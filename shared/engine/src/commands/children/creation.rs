@@ -100,6 +100,11 @@ pub(super) async fn start_children(
             let cancelled = family.cancelled.as_ref();
             let actor =
                 inherit(engine, &child, &mut submission, &before, cancelled, restart).await?;
+            if own.children.is_withdrawn_start(family.plan.join) {
+                let inherited = submission.inherited.get_or_insert_default();
+                inherited.cancelled.get_or_insert(format!("task {task} no longer needs it"));
+                submission.plan.flow.singleton = None;
+            }
             if submission.plan.flow.singleton.is_some() {
                 evaluate_key(&mut submission, engine.now().await?);
             }

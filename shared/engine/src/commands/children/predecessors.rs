@@ -47,9 +47,10 @@ pub(super) async fn earlier_tasks(
     let (mut seen, mut found) = (BTreeSet::new(), Vec::new());
     while let Some(parent) = open.pop() {
         if seen.insert(parent.clone()) {
-            let earlier = engine.query(&parent.task, |view| {
-                earlier_children(view, &parent.step, parent == this, items)
-            });
+            // A step that is added again names itself as replaced, together with its child task.
+            let is_own = parent.is(&this);
+            let earlier = engine
+                .query(&parent.task, |view| earlier_children(view, &parent.step, is_own, items));
             let earlier = earlier.await?;
             open.extend(earlier.inherited.into_iter().chain(earlier.replaced));
             found.push((parent, earlier.matches));
