@@ -2,9 +2,11 @@
 
 import asyncio
 import json
+import re
 from datetime import date
 from decimal import Decimal
 from importlib import import_module
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -68,6 +70,20 @@ def test_a_frame_survives_every_crash(world: World) -> None:
         return await use("show", tables, lambda it: it["sales"].to_csv())
 
     assert crash_test(world.task(run), {"prompt": ""}).output == sales().to_csv()
+
+
+def test_an_approval_lists_a_frame_as_not_covered(world: World) -> None:
+    async def run(_: str) -> None:
+        deps = SimpleNamespace(sales=sales(), tables={"q1": sales()}, weights=np.ones(2))
+
+        async def send(deps: Any) -> Any:
+            return deps.sales.price.sum(), len(deps.tables), deps.weights[0]
+
+        await use("send", deps, send, approval=True)
+
+    card = world.hold(world.start(run, ""), "approval")["question"]["asked"]["card"]
+    for name in ("sales", "q1", "weights"):
+        assert re.search(rf"{name}\W+not covered by this approval", str(card))
 
 
 def test_a_change_in_place_fails_the_first_run(world: World) -> None:

@@ -1,6 +1,7 @@
 """Only one job sends the effects that follow a checkpoint."""
 
 import asyncio
+import contextlib
 import subprocess
 from typing import Any
 from unittest import mock
@@ -13,9 +14,14 @@ from test_langchain import Notes, graph_of, paying
 from harness import PROGRAM, until
 from langchain_cases import THREAD
 from standfast import NotSent, TaskCancelled, request_input
-from standfast.langgraph import durable
+from standfast.langgraph import START, StateGraph, durable
 from standfast.langgraph._resumes import Resume, ThreadTaken
+from standfast.testing import run_task
 from world import World
+
+
+def repeating(config: Any) -> Any:
+    return {"configurable": config["configurable"] | {"repeat_effects": True}}
 
 
 class Thread:
@@ -45,7 +51,12 @@ class Thread:
             if answer == "late":
                 await graph.aget_state(THREAD)
                 await request_input("Now?")
-            await graph.ainvoke(Command(resume=answer), first if answer == "travel" else THREAD)
+            if answer == "late update":
+                await graph.aget_state(THREAD)
+                await request_input("Now?")
+                await graph.aupdate_state(THREAD, {"notes": []})
+            config = {"named": first, "repeat": repeating(first)}.get(answer, THREAD)
+            await graph.ainvoke(Command(resume=answer), config)
 
         self.start = world.task(run).start
         world.serve(cache_size=0)
@@ -66,18 +77,122 @@ def cancel(handle: Any) -> None:
         handle.result()
 
 
-def test_only_time_travel_repeats_the_effect_of_an_unsaved_run(world: World) -> None:
+def test_only_the_option_repeats_the_effect_of_an_unsaved_run(world: World) -> None:
     thread = Thread(world)
     cancel(thread.waiting("second"))  # It has sent nothing.
     first = thread.waiting("both")
     assert first.id in thread.refusal(second := thread.start("yes"))
     assert "thread.save-1" not in world.steps(second)
     cancel(first)
+    assert first.id in thread.refusal(thread.start("named"))
     assert first.id in thread.refusal(thread.start("update"))
     assert thread.paid == [1]
-    for answer in ("travel", "branch"):
-        world.finish(thread.start(answer))
-    assert thread.paid == [1, 1, 1]
+    world.finish(thread.start("repeat"))
+    for answer in ("named", "branch"):
+        thread.refusal(thread.start(answer))
+    assert thread.paid == [1, 1]
+
+
+def test_a_stale_update_is_refused(world: World) -> None:
+    thread = Thread(world)
+    world.hold(late := thread.start("late update"), "input")
+    world.finish(first := thread.start("ask"))
+    world.answer(late, "input", "respond", input="")
+    assert first.id in thread.refusal(late)
+    world.finish(thread.start("yes"))
+    assert thread.paid == [1, 3]
+
+
+@pytest.mark.parametrize("rival", ["update", "run"])
+def test_a_superseded_run_is_not_repeated(world: World, rival: str) -> None:
+    pay = paying(paid := list[int]())
+
+    def first(_: Any) -> None:
+        if interrupt("Pay?") == "now":
+            pay.invoke({"cents": 1})
+
+    def second(_: Any) -> None:
+        pay.invoke({"cents": len(interrupt("Sure?"))})
+
+    graph = graph_of(Notes, first, second, checkpointer=InMemorySaver(), interrupts="return")
+    graph.invoke({}, THREAD)
+
+    async def run(answer: str) -> None:
+        if answer == rival:
+            await graph.aget_state(THREAD)
+            await request_input("Now?")
+        if answer == "update":
+            await graph.aupdate_state(THREAD, {"notes": []})
+        else:
+            await graph.ainvoke(Command(resume=answer), THREAD)
+
+    main = world.task(run)
+    world.serve()
+    world.hold(late := main.start(rival), "input")
+    world.finish(sender := main.start("now"))
+    world.answer(late, "input", "respond", input="")
+    world.finish(late)
+    assert sender.id in world.hold(main.start("now"), "failures")["hold"]["message"]
+    assert paid == [1]
+
+
+@pytest.mark.parametrize("how", ["named", "updated", "new input", "allowed"])
+def test_time_travel_repeats_an_effect_only_on_request(world: World, how: str) -> None:
+    pay = paying(paid := list[int]())
+    nodes = lambda _: None, lambda _: {"notes": [pay.invoke({"cents": 1})]}
+    graph = graph_of(Notes, *nodes, checkpointer=InMemorySaver())
+
+    async def run(_: str) -> None:
+        await graph.ainvoke({"notes": []}, THREAD)
+        old = [it.config async for it in graph.aget_state_history(THREAD)][1]
+        if how == "updated":
+            old = await graph.aupdate_state(old, {"notes": []}, "a")
+        input = {"notes": [1]} if how == "new input" else None
+        await graph.ainvoke(input, repeating(old) if how == "allowed" else old)
+
+    if how == "allowed":
+        run_task(world.task(run), {"prompt": ""})
+    else:
+        with pytest.raises(Exception, match="repeat_effects"):
+            run_task(world.task(run), {"prompt": ""})
+    assert paid == ([1, 1] if how == "allowed" else [1])
+
+
+@pytest.mark.parametrize("input", [None, "update", Command(resume="yes")])
+@pytest.mark.parametrize("payer", ["earlier", "same", "parallel", "subgraph"])
+def test_naming_the_latest_checkpoint_repeats_nothing(world: World, payer: str, input: Any) -> None:
+    pay = paying(paid := list[int]())
+
+    def first(_: Any) -> Any:
+        return {"notes": [pay.invoke({"cents": 1})]}
+
+    def second(state: Any) -> None:
+        if payer == "same":
+            first(state)
+        interrupt("More?")
+        pay.invoke({"cents": 2})
+
+    builder: Any = StateGraph(Notes)
+    builder.add_node("second", graph_of(Notes, first, second) if payer == "subgraph" else second)
+    if payer in ("earlier", "parallel"):
+        builder.add_node("first", first).add_edge(START, "first")
+    builder.add_edge("first" if payer == "earlier" else START, "second")
+    graph: Any = builder.compile(InMemorySaver(), interrupts="return")
+
+    async def run(_: str) -> None:
+        await graph.ainvoke({"notes": []}, THREAD)
+        if input == "update":
+            node = "first" if payer == "earlier" else START
+            await graph.ainvoke(None, await graph.aupdate_state(THREAD, {"notes": []}, node))
+        else:
+            await graph.ainvoke(input, (await graph.aget_state(THREAD)).config)
+        if not isinstance(input, Command):
+            await graph.ainvoke(Command(resume="yes"), THREAD)
+
+    is_rerun = payer in ("parallel", "subgraph") and not isinstance(input, Command)
+    with pytest.raises(Exception, match="repeat_effects") if is_rerun else contextlib.nullcontext():
+        run_task(world.task(run), {"prompt": ""})
+    assert paid == ([1] if is_rerun else [1, 2])
 
 
 def test_a_task_must_have_read_the_saved_run(world: World) -> None:

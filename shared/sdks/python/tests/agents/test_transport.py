@@ -19,6 +19,7 @@ from plain_clients import APIS, KEY, USD, ask, ask_sync, connect, send
 from scripted_apis import Chat
 from scripted_model import Answer, Failure, Reply, output_limit
 from standfast import LimitReached, TaskBlocked, UsageError, run_step, sync
+from standfast.httpx import AsyncModelTransport
 from standfast.httpx._records import load
 from standfast.testing import run_task
 from world import World
@@ -333,3 +334,21 @@ def test_nothing_is_counted_twice_under_an_adapter(
     assert (world.finish(handle), world.spent(handle)["usd"]) == ("done", 0.02)
     chunks = [e["data"] for e in handle.stream() if e["type"] == "chunk"]
     assert chunks.count({"type": "text", "text": "done"}) == stream
+
+
+@pytest.mark.parametrize("status", [200, 400])
+def test_all_headers_but_credentials_are_stored(world: World, status: int) -> None:
+    kept = {"x-gateway-cost": "0.1", "idempotency-key": "k", "x-ratelimit-limit-tokens": "9"}
+    secret = {"set-cookie": "a", "x-auth-token": "b", "x-echo": KEY, "x-via": "Bearer 12345678"}
+    headers = kept | secret | {"x-long": "x" * 20_000}
+    transport = httpx2.MockTransport(lambda _: httpx2.Response(status, headers=headers, json={}))
+
+    async def run(_: str) -> Any:
+        async with httpx2.AsyncClient(transport=AsyncModelTransport(transport)) as client:
+            url = f"{world.model.url}/models"
+            return dict((await client.get(url, headers={"x-api-key": KEY})).headers)
+
+    seen = run_task(world.task(run), {"prompt": ""}).output
+    assert seen.items() >= kept.items()
+    assert seen.keys().isdisjoint(secret)
+    assert ("x-long" in seen) == (status == 200)

@@ -7,12 +7,15 @@ from typing import Any
 import agents
 import pydantic_ai as ai
 import pytest
+from langchain_core.tools import tool
 from test_contexts import Cart, use
+from test_langchain import Notes, graph_of
 
 from frameworks import openai_model, pydantic_model
 from harness import PATIENCE_SECONDS
 from pydantic_cases import calls
 from standfast import StepFailed, UsageError, current_attempt, sleep
+from standfast.langgraph import durable
 from standfast.testing import run_task
 from world import World
 
@@ -41,6 +44,70 @@ def test_a_tool_stops_before_it_reads_an_unapproved_value(world: World, is_cover
 
     run_task(world.task(run), {"prompt": ""}, approvals={"charge": True})
     assert paid == ([] if is_covered else [100])
+
+
+def test_an_effect_is_stopped_because_a_lease_may_have_approved_it(world: World) -> None:
+    paid: list[int] = []
+
+    async def run(_: str) -> None:
+        cart, started, changed = Cart(), asyncio.Event(), asyncio.Event()
+
+        async def charge(cart: Cart) -> None:
+            started.set()
+            await changed.wait()
+            paid.append(cart.total)
+
+        work = asyncio.create_task(use("charge", cart, charge, effect="irreversible"))
+        await started.wait()
+        cart.total = 900
+        changed.set()
+        await work
+
+    world.hold(handle := world.start(run, ""), "uncertain_effect")
+    assert "other code changed" in str(world.client.step(handle.id, "charge-1"))
+    assert not paid
+
+
+@pytest.mark.parametrize("total", [100, 900])
+@pytest.mark.parametrize("when", ["first step", "call", "between calls"])
+def test_a_node_pays_what_was_approved(world: World, when: str, total: int) -> None:
+    paid: list[int] = []
+
+    async def run(_: str) -> None:
+        cart, started, changed = Cart(), asyncio.Event(), asyncio.Event()
+
+        async def reach(point: str) -> None:
+            if point == when:
+                started.set()
+                await changed.wait()
+
+        @tool(description="Looks up an order.")
+        async def look() -> None:
+            await reach("call")
+
+        @tool(description="Pays.")
+        async def pay(cents: int) -> None:
+            paid.append(cents)
+
+        async def node(state: Any, runtime: Any) -> None:
+            await reach("first step")
+            await durable(look).ainvoke({})
+            await reach("between calls")
+            await durable(pay).ainvoke({"cents": runtime.context.total})
+
+        graph = graph_of(Notes, node, step={"approval": True})
+        work = asyncio.create_task(graph.ainvoke({}, context=cart))
+        await started.wait()
+        cart.total = total
+        changed.set()
+        await work
+
+    if total == 900:
+        with pytest.raises(Exception, match=r"`runtime\.context\.total`.* covers that value"):
+            run_task(world.task(run), {"prompt": ""}, approvals={"a": True})
+    else:
+        run_task(world.task(run), {"prompt": ""}, approvals={"a": True})
+    assert paid == ([] if total == 900 else [100])
 
 
 def test_a_thread_keeps_its_receipt_and_blocks_the_task(world: World) -> None:
@@ -74,7 +141,7 @@ def test_a_thread_keeps_its_receipt_and_blocks_the_task(world: World) -> None:
 
 
 @pytest.mark.parametrize("kind", ["pydantic_ai", "not_durable", "openai_agents"])
-@pytest.mark.parametrize("author", ["itself", "sibling", "branch"])
+@pytest.mark.parametrize("author", ["itself", "sibling", "branch", "both"])
 def test_a_tool_in_the_tasks_code_pays_what_was_approved(
     world: World, kind: str, author: str
 ) -> None:
@@ -89,7 +156,7 @@ def test_a_tool_in_the_tasks_code_pays_what_was_approved(
 
         async def charge() -> None:
             await sleep("2h")
-            cart.lines.append("paid")
+            cart.lines.append(len(cart.lines))
             await pay(cart.total)
 
         async def discount() -> None:
@@ -99,6 +166,8 @@ def test_a_tool_in_the_tasks_code_pays_what_was_approved(
             await sleep("1h")
             if author == "branch":
                 cart.total = 900
+            if author == "both":
+                cart.lines.append("gold")
 
         work: Any
         if kind == "openai_agents":
@@ -115,12 +184,12 @@ def test_a_tool_in_the_tasks_code_pays_what_was_approved(
 
     turn = calls("charge", "discount") if author == "sibling" else calls("charge")
     input = {"prompt": world.model.script(turn, "done")}
-    if author == "branch":
-        with pytest.raises(UsageError, match=r"other code changed `cart\.total`"):
+    if changed := {"branch": "total", "both": "lines"}.get(author):
+        with pytest.raises(UsageError, match=rf"other code changed `cart\.{changed}`"):
             run_task(world.task(run), input, approvals={"charge": True})
     else:
         run_task(world.task(run), input, approvals={"charge": True})
-    assert paid == {"itself": [100], "sibling": [80], "branch": []}[author]
+    assert paid == {"itself": [100], "sibling": [80], "branch": [], "both": []}[author]
 
 
 @pytest.mark.parametrize("coincides", [True, False])

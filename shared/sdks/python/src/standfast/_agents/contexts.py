@@ -34,6 +34,7 @@ from .closures import is_foreign, module_level_values, variables_of
 from .frames import is_tabular
 from .objects import Reader, has_parts, is_application, note_task_package
 from .snapshots import NUMBERS, Edit, Snapshot, follow, is_applied, load_edit
+from .watches import own_changes
 
 HEAD_START_SECONDS = 0.1
 """Threads start one after another, at most this far apart, to tell their changes apart."""
@@ -89,7 +90,8 @@ async def with_changes(
             changes = json.loads(zlib.decompress(base64.b64decode(text)))
         raise
     finally:
-        log.leave(step, changes, is_skipped)
+        with own_changes():
+            log.leave(step, changes, is_skipped)
 
 
 def _roots(execution: Execution, step: str, context: Any, code: Any) -> dict[str, Any]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import json
 import re
 import sys
 from collections.abc import Mapping
@@ -10,25 +11,38 @@ from typing import Any
 
 from .._codec import clip, dumps, encode
 from .._codec.exceptions import attributes_of, is_sensitive, safe_data
+from .._functions.approvals.redaction import environment_secrets, is_secret, redacted
 from ..types import Json
 
 BYTES_MAX = 7 << 10
 """A failure's data has at most 16 KiB, and escaping can double a description's size."""
 
+ERROR_HEADERS_BYTES_MAX = 4000
+"""Leaves room for the body in a failure's data."""
+
 _DETAIL = ((4, 4096), (4, 512), (2, 256), (1, 64))
 """The depth of causes and the bytes per value, from the most detail to the least."""
 
 _HTTP_PACKAGES = ("httpx", "httpx2")
-_SAFE_HEADER = re.compile(
-    r"content-type|retry-after(-ms)?|x-should-retry|(\w+-)?request-id|(x|anthropic)-ratelimit-.*"
-    r"|openai-(model|organization|poll-after-ms|processing-ms|project|version)"
-    r"|anthropic-workspace-id",
-    re.IGNORECASE,
+_CREDENTIAL_HEADER = re.compile(
+    r"(?<!idempotency-)key$|token$|session|signature|assertion|authentication|cookie", re.IGNORECASE
 )
+ENCODING_HEADERS = ("content-encoding", "content-length", "transfer-encoding")
+"""These do not apply to a body that has been decoded."""
 
 
-def safe_headers(headers: Mapping[str, str]) -> dict[str, str]:
-    return {name: value for name, value in headers.items() if _SAFE_HEADER.fullmatch(name)}
+def safe_headers(headers: Mapping[str, str], bytes_max: int | None = None) -> dict[str, str]:
+    """Leaves out credentials, and then the longest headers until the rest fit."""
+    secrets = environment_secrets()
+    kept = {
+        name: value
+        for name, value in headers.items()
+        if isinstance(name, str) and isinstance(value, str) and redacted(value, secrets) == value
+        if not (is_secret(name, value) or _CREDENTIAL_HEADER.search(name))
+    }
+    while bytes_max and len(json.dumps(kept)) > bytes_max:
+        del kept[max(kept, key=lambda name: len(name + kept[name]))]
+    return kept
 
 
 def describe_error(error: BaseException) -> Json:
@@ -67,7 +81,7 @@ def _describe(error: BaseException, depth: int, size: int) -> Json:
         if isinstance(value, (list, tuple)) and any(isinstance(it, Exception) for it in value):
             return {"items": [store(it) for it in value]}
         if name == "headers" and isinstance(value, Mapping):
-            return {"data": safe_headers(value)}
+            return {"data": _error_headers(value, size)}
         return _store_http(value, size) or (None if is_sensitive(name) else _data(value, size))
 
     return {
@@ -77,6 +91,10 @@ def _describe(error: BaseException, depth: int, size: int) -> Json:
         "attributes": {name: store(it, name) for name, it in attributes_of(error).items()},
         "cause": store(error.__cause__),
     }
+
+
+def _error_headers(headers: Mapping[str, str], size: int) -> dict[str, str]:
+    return safe_headers(headers, min(4 * size, ERROR_HEADERS_BYTES_MAX))
 
 
 def _data(value: Any, size: int) -> Json | None:
@@ -99,7 +117,12 @@ def _store_http(value: Any, size: int) -> Json | None:
         return {"http": package, "method": value.method, "url": safe_data(str(value.url))}
     if not isinstance(value, http.Response):
         return None
-    stored = {"http": package, "status": value.status_code, "headers": safe_headers(value.headers)}
+    headers = {k: v for k, v in value.headers.items() if k not in ENCODING_HEADERS}
+    stored = {
+        "http": package,
+        "status": value.status_code,
+        "headers": _error_headers(headers, size),
+    }
     try:
         text = clip(safe_data(value.text), size)
         return stored | {"request": _store_http(value.request, size), "text": text}

@@ -1,5 +1,6 @@
 """Stops a running tool when other code changes a value that its approval covers.
 
+A lease, which workers cannot see, can require an approval for any effect, so those count too.
 Pausing that code instead would stop timeouts, and deadlock a tool that waits for another branch.
 """
 
@@ -7,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterator
+import types
+from collections.abc import Awaitable, Callable, Generator, Iterator
+from contextvars import ContextVar
 from typing import Any
 
 from .._codec.warnings import warn_once
@@ -16,6 +19,9 @@ from .._worker.state import current
 from ..errors import IncompleteReceipt, UsageError
 from .access import Access
 from .bindings import ToolBinding
+
+_around: ContextVar[tuple[Watch, ...]] = ContextVar("standfast.watches", default=())
+"""The watches of the tools in the task's code that the caller belongs to."""
 
 
 class Watch:
@@ -27,13 +33,16 @@ class Watch:
         self._is_in_task = self._owner is self._execution
         self._values = binding.values()
         self._problem = ""
-        self._has_cancelled = self._had_helpers = False
+        self._has_cancelled = self._must_cancel = self._is_in_own_code = False
+        self._had_helpers = self._had_threads = False
         #: A step's output, which is the receipt of its effect even if the step fails.
         self.output: Any = None
 
     @contextlib.contextmanager
     def running(self) -> Iterator[Watch]:
         self._execution.observers.append(self)
+        outer = [it for it in _around.get() if it._task]
+        _around.set((*outer, self) if self._is_in_task else ())
         try:
             yield self
         except (Exception, asyncio.CancelledError) as error:
@@ -41,16 +50,19 @@ class Watch:
                 raise
             raise UsageError(self._problem) from error
         finally:
+            self._task, task = None, self._task
             self._execution.observers.remove(self)
             if self._has_cancelled:
-                getattr(self._task, "uncancel", int)()
-        self._task = None
-        if self._is_in_task or self._execution.threads > 1:
-            self._compare(may_be_own=True)
+                getattr(task, "uncancel", int)()
+        self._ended()
         if self._problem and getattr(self._owner, "claim", {}).get("effect"):
             raise IncompleteReceipt(self._problem, self.output)
         if self._problem:
             raise UsageError(self._problem)
+
+    def _ended(self) -> None:
+        if self._is_in_task or self._execution.threads > 1:
+            self._compare(may_be_own=True)
 
     def before_code(self) -> None:
         # The branches of a synchronous task run between the callbacks.
@@ -58,20 +70,24 @@ class Watch:
             self._compare(may_be_own=self._had_helpers or bool(self._execution.threads))
         else:
             self._values = self._binding.values()
-        self._had_helpers = self._has_helpers()
+        self._note_helpers()
 
     def after_code(self) -> None:
-        unclear = self._compare(may_be_own=self._is_in_task or self._had_helpers)
-        if unclear and not self._is_in_task:
+        if unclear := self._compare(may_be_own=self._had_threads or self._has_threads()):
             warn_once(self._message(unclear[0], "may have changed"))
-        self._had_helpers = self._has_helpers()
+        self._note_helpers()
 
-    def _has_helpers(self) -> bool:
-        """Whether a thread or another step is working for the tool."""
-        if self._access.is_blocking or not self._is_in_task:
+    def _has_threads(self) -> bool:
+        if not self._is_in_task:
             return self._access.is_blocking or bool(getattr(self._owner, "jobs", ()))
-        has_steps = any(id.startswith(f"{self._access.step}.") for id in self._execution.inline)
-        return has_steps or self._execution.events.has_running_thread
+        has_threads = self._execution.threads or self._execution.events.has_running_thread
+        return self._access.is_blocking or bool(has_threads)
+
+    def _note_helpers(self) -> None:
+        """Notes whether a thread or another step is working for the tool."""
+        has_steps = any(id.startswith(f"{self._access.step}.") for id in [*self._execution.inline])
+        self._had_threads = self._has_threads()
+        self._had_helpers = self._had_threads or has_steps
 
     def _compare(self, *, may_be_own: bool) -> list[str]:
         """Returns the changed values whose author is unknown."""
@@ -92,12 +108,73 @@ class Watch:
         )
 
     def _stop(self, problem: str) -> None:
-        if not self._access.needs_approval:
-            return warn_once(problem)
-        self._problem, task = problem, self._task
+        self._problem = problem
         # A thread cannot be interrupted, so its receipt is worth waiting for.
-        if task and task.get_loop() is self._execution.loop and not self._access.is_blocking:
+        if self._task and not self._access.is_blocking:
+            self._cancel(self._task)
+
+    def _cancel(self, task: asyncio.Task[Any]) -> None:
+        if task is asyncio.current_task() or task.get_loop() is not self._execution.loop:
+            self._must_cancel = True
+        else:
             self._has_cancelled = asyncio.Task.cancel(task)
+
+
+class GraphWatch(Watch):
+    """A graph's middleware and callbacks run beside the task's code, as its nodes do."""
+
+    def __init__(self, access: Access, binding: ToolBinding, cancel: Callable[[], None]) -> None:
+        super().__init__(access, binding)
+        self._cancel_code = cancel
+
+    def before_code(self) -> None:
+        self._compare(may_be_own=True)
+
+    def _ended(self) -> None:
+        self._compare(may_be_own=True)
+
+    def _cancel(self, task: asyncio.Task[Any]) -> None:
+        self._cancel_code()
+
+
+@contextlib.contextmanager
+def own_changes() -> Iterator[None]:
+    """Attributes the changes of a block that does not await to the tools around it."""
+    watches = [it for it in _around.get() if it._task and not it._is_in_own_code]
+    for watch in watches:
+        watch.after_code()
+        watch._is_in_own_code = True
+    try:
+        yield
+    finally:
+        for watch in watches:
+            watch._is_in_own_code = False
+            watch._compare(may_be_own=True)
+            watch._note_helpers()
+
+
+def own_code(work: Awaitable[Any]) -> Awaitable[Any]:
+    """Wraps a tool in the task's code, to tell its changes from those made while it waits."""
+    return _stepwise(work) if _around.get() else work
+
+
+@types.coroutine
+def _stepwise(work: Awaitable[Any]) -> Generator[Any, Any, Any]:
+    steps = work.__await__()
+    error: BaseException | None = None
+    while True:
+        with own_changes():
+            for watch in _around.get():
+                if watch._must_cancel and watch._task:
+                    watch._must_cancel, error = False, asyncio.CancelledError()
+            try:
+                awaited = steps.throw(error) if error else steps.send(None)
+            except StopIteration as stop:
+                return stop.value
+        try:
+            error = yield awaited
+        except BaseException as thrown:
+            error = thrown
 
 
 def _changeable(before: dict[str, Entry], after: dict[str, Entry]) -> tuple[str, ...]:

@@ -10,7 +10,6 @@ from collections import abc, defaultdict, deque
 from collections.abc import Iterator
 from datetime import datetime, time
 from enum import Enum
-from pathlib import PurePath
 from typing import Any, Literal, Union
 
 from typing_extensions import is_typeddict
@@ -48,14 +47,13 @@ from .encoding import (
     simplify,
 )
 from .markers import MARKER, Channel, Marker, mark, unmark, with_type
+from .matching import SEQUENCES, UNRELATED, accepts, rank
 from .model_dumps import checked_dump, tidy_dump
 from .scalars import SCALARS, zone_of
 from .warnings import warn_once
 
 _FAILED: Any = object()
 """The result of a trial decoding that raised."""
-
-_SEQUENCES = (list, tuple, deque, abc.Set)
 
 
 def pack(
@@ -179,7 +177,7 @@ class Packer:
                 return self._described(value)
             if cls is Union:
                 return self._union(value, annotation)
-            if _accepts(shape, value):
+            if accepts(shape, value):
                 return self._declared(value, annotation)
             return self._mismatched(value, annotation)
         except Invalid:
@@ -263,7 +261,7 @@ class Packer:
             if is_custom(kind) and not is_record(kind) and not isinstance(value, Enum):
                 return self._leaf(value, kind)
             return self._described(simplify(value))
-        if isinstance(value, (abc.Mapping, *_SEQUENCES)):
+        if isinstance(value, (abc.Mapping, *SEQUENCES)):
             cls = dict if isinstance(value, abc.Mapping) else list
             if not self._describes and not isinstance(value, cls):
                 self._note_json_form(kind)
@@ -396,8 +394,8 @@ class Packer:
 
     def _union(self, value: Any, annotation: Any) -> Any:
         options = labelled_members(annotation)
-        ranked = sorted(options.items(), key=lambda option: _rank(split(option[1]), value))
-        candidates = [option for option in ranked if _rank(split(option[1]), value) < _UNRELATED]
+        ranked = sorted(options.items(), key=lambda option: rank(split(option[1]), value))
+        candidates = [option for option in ranked if rank(split(option[1]), value) < UNRELATED]
         if not candidates:
             return self._mismatched(value, annotation)
         label, member, data = self._best_member(value, candidates)
@@ -577,41 +575,3 @@ def _only_assigns(cls: Any) -> bool:
     )
     is_complete = len(cls.__dataclass_fields__) == len(dataclasses.fields(cls))
     return is_generated == "<string>" and is_complete and not has_hooks
-
-
-def _accepts(shape: Shape, value: Any) -> bool:
-    """Whether a value can be packed by the rules of an annotation that is not a union."""
-    cls, kind = shape.cls, type(value)
-    if cls is Literal:
-        return any(type(option) is kind and option == value for option in shape.arguments)
-    if is_typeddict(cls):
-        return kind is dict and MARKER not in value and all(type(key) is str for key in value)
-    if is_record(cls) or is_named_tuple(cls) or is_custom(cls):
-        return kind is cls
-    if is_nameable(kind) and kind is not cls:
-        return False
-    if issubclass(cls, abc.Mapping):
-        return isinstance(value, abc.Mapping)
-    if is_collection(cls):
-        is_sized = isinstance(value, (*_SEQUENCES, abc.MappingView))
-        return is_sized and len(item_types(shape, len(value))) == len(value)
-    if issubclass(cls, PurePath):
-        return kind is type(cls())
-    return kind is cls and issubclass(cls, (*SCALARS, *PRIMITIVES))
-
-
-_UNRELATED = 3
-
-
-def _rank(shape: Shape, value: Any) -> int:
-    """Orders the members of a union by how closely they describe a value."""
-    cls = shape.cls
-    if is_open(cls):
-        return 1
-    if cls is Literal or is_typeddict(cls):
-        return 0 if _accepts(shape, value) else _UNRELATED
-    if type(value) is cls:
-        return 0
-    if isinstance(value, cls) or (type(value), cls) == (int, float):
-        return 1
-    return 2 if _accepts(shape, value) else _UNRELATED

@@ -15,7 +15,7 @@ from typing import Any
 import httpx2
 
 from .._agents.failures import restored
-from .._agents.stored_errors import safe_headers
+from .._agents.stored_errors import ERROR_HEADERS_BYTES_MAX, safe_headers
 from .._codec import clip, encode
 from .._codec.exceptions import FAILURE
 from .._functions.identity import canonical, digest
@@ -35,12 +35,14 @@ _SHOWN = ("id", "model", "choices", "output", "content", "stop_reason", "usage")
 
 def store(reply: Reply, body: bytes) -> Json:
     """Returns the step's output, or raises its failure."""
-    headers = safe_headers(reply.headers)
+    headers = {k: v for k, v in reply.headers.items() if reply.without_credentials(v) == v}
+    headers = safe_headers(headers, ERROR_HEADERS_BYTES_MAX if reply.failure else None)
     if httpx2.codes.is_redirect(reply.status) and "location" in reply.headers:
         headers["location"] = reply.headers["location"]
     stored: Json = {"status": reply.status, "head": headers}
     if reply.failure:
-        vars(reply.failure)["reply"] = json.dumps(stored | {"body": _error_body(reply, body)})
+        room = ERROR_BYTES_MAX - len(json.dumps(json.dumps(headers)))
+        vars(reply.failure)["reply"] = json.dumps(stored | {"body": _error_body(reply, body, room)})
         raise reply.failure
     shown = encode(_readable(reply), "response", lossy=True)
     return {"response": shown, **stored, "body": _pack(body), "digest": _digest(shown)}
@@ -95,9 +97,9 @@ def _whole(number: str) -> str:
     return f"{float(number):.0f}"
 
 
-def _error_body(reply: Reply, body: bytes) -> str:
+def _error_body(reply: Reply, body: bytes, bytes_max: int) -> str:
     packed = _pack(reply.without_credentials(body.decode(errors="replace")).encode())
-    if len(packed) <= ERROR_BYTES_MAX:
+    if len(packed) <= bytes_max:
         return packed
     fields = {k: v for k in ("type", "code", "param", "message") if (v := reply.error.get(k))}
     error = {k: clip(str(v), ERROR_FIELD_BYTES_MAX) for k, v in fields.items()}

@@ -9,13 +9,13 @@ import httpx2
 
 from .._agents.failures import StreamEnded, is_refused, model_failure, retry_delay
 from .._agents.metering import ModelCall
+from .._agents.stored_errors import ENCODING_HEADERS
 from .._codec.exceptions import FAILURE
 from ..types import Json
 from ._requests import ProviderRequest, json_object
 
 _EVENT_END = re.compile(rb"\r?\n\r?\n|\r\r")
 _REFUSAL = re.compile(r"invalid|authentication|permission|not_found|billing|context_length|policy")
-_ENCODING = ("content-encoding", "content-length", "transfer-encoding")
 _CREDENTIALS = ("authorization", "x-api-key", "api-key")
 
 KEY_CHARS_MIN = 12
@@ -29,7 +29,7 @@ class Reply:
         self._request, self._http, self._call = request, http, call
         self.status = http.status_code
         self.headers = httpx2.Headers(http.headers)
-        for name in _ENCODING:  # The body is passed on decoded.
+        for name in ENCODING_HEADERS:  # The body is passed on decoded.
             self.headers.pop(name, None)
         kind = http.headers.get("content-type", "")
         is_asked = bool(request.body.get("stream")) and "json" not in kind

@@ -14,6 +14,7 @@ from langgraph.runtime import Runtime, get_runtime
 from .._agents.bindings import ToolBinding, binding_of, parameters
 from .._functions.approvals.reach import Reach
 from .._functions.execution import Execution
+from .._functions.identity import canonical, digest
 from ..types import Json
 from ._runs import run_context
 
@@ -29,6 +30,11 @@ def binding_for(
     if binding is None or isinstance(binding, ToolBinding):
         return binding
     return ToolBinding(execution, lambda: None, binding)
+
+
+def digests(binding: ToolBinding | None) -> dict[str, str]:
+    entries = binding.values() if binding else {}
+    return {name: digest(canonical("", [it.data, it.hidden])) for name, it in entries.items()}
 
 
 def readers_of(execution: Execution, function: Any, injected: Json) -> list[Any] | None:

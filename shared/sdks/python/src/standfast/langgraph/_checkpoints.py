@@ -29,7 +29,7 @@ from .._functions.execution import Execution
 from ..types import Json
 from ._journal import Journal, framework_step
 from ._restarts import Histories
-from ._resumes import CHANNELS, SAVED, Ask, Resume, through_updates, written
+from ._resumes import CHANNELS, COPIES, SAVED, Ask, Resume, through_updates, written
 from ._runs import GraphRun
 from ._scopes import drive, in_thread, on_task
 from ._values import pack, unpack
@@ -75,6 +75,7 @@ class TaskSaver(BaseCheckpointSaver[Any]):
         self._unsaved: defaultdict[str, dict[str, Line]] = defaultdict(dict)
         self._unsaved_ids: defaultdict[str, Json] = defaultdict(dict)
         self._known_markers: set[str] = set()
+        self._saved_seeds: set[str] = set()
 
     @staticmethod
     def of(execution: Execution, real: Any) -> TaskSaver:
@@ -110,7 +111,7 @@ class TaskSaver(BaseCheckpointSaver[Any]):
         )
         parent = config["configurable"].get("checkpoint_id")
         self._lines[line][id] = _Stored(content, parent, new_versions)
-        if parent and metadata.get("source") == "update":
+        if parent and metadata.get("source") in COPIES:
             self._histories.inherit(id, parent)
         self._unsaved[line[0]][id] = line
         return _config(line, id)
@@ -160,7 +161,8 @@ class TaskSaver(BaseCheckpointSaver[Any]):
             seed=run.seed,
             senders=Journal.current().senders,
             known=self._known_markers,
-            is_time_travel=bool(chosen),
+            ended=self._saved_seeds,
+            is_chosen=bool(chosen),
         )
 
     async def save(
@@ -172,17 +174,22 @@ class TaskSaver(BaseCheckpointSaver[Any]):
         ids = self._unsaved_ids.pop(_line(config)[0], {})
 
         async def write() -> Json:
+            if resume:
+                await resume.check_save()
             for id, line in changed.items():
                 await self._save(line, id, is_sync, changed, id in calls)
             own = [id for id, line in changed.items() if line == _line(config)]
             if resume and has_failed and own and self._lines[_line(config)][own[-1]].is_new:
                 await resume.note_failed(_config(_line(config), own[-1]))
-            if resume:
-                await resume.note_saved()
+            if resume and own:
+                line = _line(config)
+                first = next((id for id in own if self._lines[line][id].is_new), own[-1])
+                await resume.note_saved(self._tuple(line, first), _config(line, own[-1]))
             return ids
 
         if self._real:
             await _step("save", write, is_sync)
+            self._saved_seeds.update([resume.seed] if resume else [])
             for id, line in changed.items():
                 self._lines[line][id].new_versions = None
 
@@ -223,19 +230,14 @@ class TaskSaver(BaseCheckpointSaver[Any]):
         if not self._real or is_new_subgraph or (line, id) in self._queries:
             return
 
-        async def fetch() -> Sequence[Sequence[CheckpointTuple]]:
+        async def read() -> Any:
             found = await self._ask("list" if id == "" else "get_tuple", is_sync, _config(line, id))
             own, ask = self._lines[line], self._asking(is_sync)
             found = [it for it in (found if id == "" else [found]) if it]
-            return [
+            chains = [
                 await through_updates(ask, it) for it in found if it.checkpoint["id"] not in own
             ]
-
-        async def read() -> Any:
-            chains = await fetch()
-            markers = [it for chain in chains for it in written(chain[-1], SAVED)]
-            if markers and id is None:  # Their run may have been saved during the first read.
-                chains = await fetch()
+            markers = [it["id"] for chain in chains for it in written(chain[0], SAVED)]
             return pack([markers, [[*_recorded(it[0]), _latest_calls(it)] for it in chains]])
 
         markers, loaded = unpack(await _step("load", read, is_sync))

@@ -23,6 +23,7 @@ from ._interrupts import in_node_order, interrupts_of, resumption
 from ._journal import Journal, value
 from ._messages import MessageIds, message_keys
 from ._restarts import Histories
+from ._resumes import REPEAT
 from ._runs import GraphRun, Settings, graph_runs, place_of, recordings
 from ._scopes import active, can_call, drive, finished, on_task, refuse, stop
 from ._subgraphs import note_subgraph
@@ -140,6 +141,9 @@ class _Invocation:
             }
         }
         self._checkpoint_id = given.get("checkpoint_id", self._config.get("checkpoint_id"))
+        if given.get("checkpoint_ns"):  # The ID is that of a subgraph's checkpoint.
+            self._checkpoint_id = given.get("checkpoint_map", {}).get("", self._checkpoint_id)
+        self._may_repeat = given.get(REPEAT) is True
         self._run: GraphRun
 
     async def stream(self, input: Any) -> AsyncGenerator[Any, None]:
@@ -177,7 +181,7 @@ class _Invocation:
         return lambda: unawaited.pop(name).close()
 
     async def update(self, supersteps: Any) -> Any:
-        ids = await on_task(lambda: self._begin(None, is_update=True), self._is_sync)
+        ids = await on_task(lambda: self._begin(None), self._is_sync)
         steps = [[StateUpdate(ids.assign(it[0]), *it[1:]) for it in step] for step in supersteps]
 
         async def work() -> Any:
@@ -218,7 +222,7 @@ class _Invocation:
             config |= self._thread if self._is_root else {}
             note_subgraph(self._graph, self._run, input, config, self._options)
 
-    async def _begin(self, input: Any, *, is_update: bool = False) -> MessageIds:
+    async def _begin(self, input: Any) -> MessageIds:
         graph, outer = self._graph, active.get()
         is_node = isinstance(outer, GraphRun)
         request = "" if is_node or isinstance(input, Command) else repr(shown(input))
@@ -231,8 +235,10 @@ class _Invocation:
         self._keep_checkpoint_ids()
         if not outer and self._checkpoint_id:
             Histories.of(run.execution).forget_finished_nodes()
-        if self._is_root and not is_update and isinstance(saver := graph.checkpointer, TaskSaver):
+        if self._is_root and isinstance(saver := graph.checkpointer, TaskSaver):
             run.resume = saver.resume(run, self._thread, self._checkpoint_id, self._is_sync)
+            run.resume.may_repeat = self._may_repeat
+            run.resume.reruns = run.resume.is_chosen and getattr(input, "resume", None) is None
             run.resume.has_new_input = not (input is None or isinstance(input, Command))
         callbacks = self._config.get("callbacks") or ()
         handlers = getattr(callbacks, "handlers", callbacks)

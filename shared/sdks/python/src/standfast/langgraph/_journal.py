@@ -33,7 +33,7 @@ from .._worker.state import Returned
 from ..errors import CallError, LimitReached, Permanent
 from ..types import Json
 from ._extras import from_output, split_extras, to_output
-from ._restarts import PastCall, recall
+from ._restarts import PastCall, note_effect, recall
 from ._runs import recordings
 from ._scopes import active, later, stop
 
@@ -86,7 +86,7 @@ class Journal:
         for id, entry in self.entries.items():
             if "thread.save-" in id and isinstance(output := entry.get("output"), dict):
                 self.checkpoint_ids |= output
-        #: The tasks that have sent the effects of resumed runs whose receipts this task has.
+        #: The tasks that have sent the effects whose receipts this task has.
         self.senders: set[str] = set()
         self._children: defaultdict[str, list[Record]] = defaultdict(list)
         self._unclaimed: defaultdict[str, deque[tuple[str, str]]] = defaultdict(deque)
@@ -134,6 +134,7 @@ class Journal:
             self._changers.update(self._lineage(call.id))
         if sender := split_extras(stored)[1].get("sender"):
             self.senders.add(sender)
+            note_effect()
         return stored
 
     def describe(self, past: PastCall, id: str) -> None:

@@ -11,6 +11,7 @@ from langchain_core.language_models import BaseChatModel
 from langchain_core.messages import AIMessageChunk
 from langchain_core.outputs import ChatGeneration, ChatGenerationChunk, ChatResult
 
+from .._agents.stored_errors import safe_headers
 from .._functions.identity import digest
 from ..types import Json
 from ._values import pack, unpack
@@ -50,7 +51,8 @@ def load_chunks(stored: Json) -> Iterator[ChatGenerationChunk]:
 def _store(generation: ChatGeneration) -> Json:
     stored = {"message": pack(generation.message), "info": pack(generation.generation_info)}
     for metadata in (stored["info"], stored["message"].get("response_metadata")):
-        (metadata or {}).get("headers", {}).pop("set-cookie", None)
+        if metadata and metadata.get("headers"):
+            metadata["headers"] = safe_headers(metadata["headers"])
     return stored
 
 

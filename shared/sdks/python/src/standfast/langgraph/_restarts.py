@@ -18,7 +18,7 @@ from langgraph.errors import ParentCommand
 
 from .._functions.execution import Execution
 from ._extras import split_extras
-from ._runs import place_of
+from ._runs import graph_runs, place_of
 from ._scopes import active, refuse
 from ._values import is_interrupt
 
@@ -108,12 +108,18 @@ class Histories:
 
 
 class _Start:
-    def __init__(self, history: _History, namespace: str, graph: str) -> None:
+    def __init__(self, history: _History, namespace: str, graph: str, root: str) -> None:
         self.history, self.namespace, self.graph = history, namespace, graph
+        #: The checkpoint of the outermost graph.
+        self.root = root
         #: The calls of earlier starts that this one has not reached.
         self.ahead = dict(history.calls)
         #: The subgraphs that begin again. Others resume from a checkpoint, after their calls.
         self.restarted = {""}
+
+    def would_repeat(self) -> bool:
+        """A copy of the root checkpoint inherits only the calls of its own unfinished nodes."""
+        return bool(self.graph) or self.history.has_succeeded
 
 
 _starts: ContextVar[tuple[_Start, ...]] = ContextVar("standfast.langgraph.starts", default=())
@@ -138,9 +144,10 @@ def starting(name: str, config: Mapping[str, Any]) -> Iterator[None]:
         if outer[-1].history.positions.get(position, namespace) != namespace:
             outer[-1].restarted.add(graph)
         outer[-1].history.positions[position] = namespace
-    checkpoint = config["configurable"]["checkpoint_map"][graph]
-    history = Histories.of(scope.execution).at(checkpoint, f"{place_of(config)} {name}")
-    token, history.has_succeeded = _starts.set((*outer, _Start(history, namespace, graph))), False
+    checkpoints = config["configurable"]["checkpoint_map"]
+    history = Histories.of(scope.execution).at(checkpoints[graph], f"{place_of(config)} {name}")
+    start = _Start(history, namespace, graph, checkpoints.get("", ""))
+    token, history.has_succeeded = _starts.set((*outer, start)), False
     try:
         yield
         history.has_succeeded = True
@@ -149,6 +156,13 @@ def starting(name: str, config: Mapping[str, Any]) -> Iterator[None]:
         raise
     finally:
         _starts.reset(token)
+
+
+def note_effect() -> None:
+    """Tells the runs around the caller that it has sent an effect."""
+    for resume in (run.resume for run in graph_runs() if run.resume):
+        resume.has_sent = True
+        resume.sending_nodes += [(it.root, it.would_repeat) for it in _starts.get()[:1]]
 
 
 def recall(name_token: str, fingerprint: str, *, has_own_step: bool = False) -> PastCall:

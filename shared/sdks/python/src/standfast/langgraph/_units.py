@@ -21,9 +21,11 @@ from langgraph.errors import GraphInterrupt, ParentCommand
 from langgraph.types import interrupt
 
 from .._agents.access import Access
+from .._agents.bindings import ToolBinding
 from .._agents.contexts import shared_state, with_changes
 from .._agents.failures import Declined, renamed, stored_failure
 from .._agents.runs import Body, _handler_name
+from .._agents.watches import GraphWatch
 from .._codec import dumps
 from .._codec.markers import mark, unmark
 from .._functions.approvals import may_need_approval
@@ -41,11 +43,11 @@ from ..errors import (
     UsageError,
 )
 from ..types import Json
-from ._bindings import binding_for, readers_of
+from ._bindings import binding_for, digests, readers_of
 from ._events import repeat
 from ._extras import from_output, split_extras
 from ._journal import Journal, Slot, inline, original_error, value
-from ._restarts import PastCall, recall, reuse
+from ._restarts import PastCall, note_effect, recall, reuse
 from ._runs import Recording, graph_runs, run_context
 from ._scopes import on_task, refuse, repeated, stop
 from ._subgraphs import replay_subgraph
@@ -131,6 +133,9 @@ class _UnitCall:
         self._scope: Recording | None = None
         self._ending: asyncio.Future[Returned]
         self._packer: Packer
+        self._bound: ToolBinding | None = None
+        #: The digests of the approved values, once the code has outlasted its first step.
+        self._approved: Json = {}
         self._is_in_step = self._is_over = False
         self._has_lost_costs: Callable[[], bool] = lambda: False
 
@@ -157,6 +162,8 @@ class _UnitCall:
             reuse(past)
         else:
             past.end(await self._perform(journal, past))
+        if self._has_effect:  # The journal sees neither a reused receipt nor an operator's.
+            note_effect()
         return past.stored
 
     async def _perform(self, journal: Journal, past: PastCall | None = None) -> Any:
@@ -179,6 +186,7 @@ class _UnitCall:
             return stored
         if output is not None:  # A correction has kept the marker.
             return output
+        self._approved = extras["continues"].get("binds", {})
         result = await journal.slot(f"{name}.result", slot.id)
         return await self._finish(journal, result, slot.id, extras["continues"].get("args", args))
 
@@ -189,6 +197,7 @@ class _UnitCall:
         execution, context, bound = self._execution, self._context, None
         if may_need_approval(call.step):
             call.binding = bound = binding_for(execution, unit.reader, unit.injected, unit.defaults)
+        self._bound = bound
         shares_state = context is not None or unit.source is not None
         access = Access(
             execution,
@@ -209,7 +218,13 @@ class _UnitCall:
             for resume in self._resumes:
                 await resume.take()
             async with access.attempt():
-                return await recorded(args)
+                if not bound:
+                    return await recorded(args)
+                # The code may change the graph's state, which is not part of `access`.
+                own = dataclasses.replace(access, readers=None, is_blocking=unit.is_blocking)
+                with GraphWatch(own, bound, self._cancel).running() as watch:
+                    watch.output = await recorded(args)
+                return watch.output
 
         async def make(recorded: Body) -> Any:
             return await slot.step(call, functools.partial(attempt, recorded))
@@ -218,6 +233,19 @@ class _UnitCall:
             return await with_changes(
                 execution, slot.id, context, body, make, is_blocking=True, code=unit.source
             )
+
+    def _cancel(self) -> None:
+        if self._scope:
+            self._scope.close()
+
+    def _check_approval(self) -> None:
+        """Skips values that only one version of the code reads, as a deployment may change it."""
+        for name, now in digests(self._bound).items() if self._approved else ():
+            if self._approved.get(name, now) != now:
+                refuse(
+                    f"`{name}` changed before {self._unit.name} had finished, although its "
+                    f"approval covers that value; change it earlier or later, or {_AS_ONE_STEP}"
+                )
 
     def _start(self, owner: str, args: Any) -> Recording:
         if self._scope:
@@ -231,6 +259,7 @@ class _UnitCall:
 
     async def _attempt(self, id: str, args: Any) -> Any:
         """The body of the step."""
+        approved = digests(self._bound)
         scope, ending = self._start(id, args), self._ending
         ending.add_done_callback(lambda _: scope.has_yielded.set())
         self._is_in_step = True
@@ -250,7 +279,10 @@ class _UnitCall:
         attempt: Any = current.get()
         spent = attempt.costs.total()
         self._has_lost_costs = lambda: attempt.costs.total() != spent
-        return mark(None, {"run": {"continues": {} if args == self._unit.args else {"args": args}}})
+        continues = {} if args == self._unit.args else {"args": args}
+        return mark(
+            None, {"run": {"continues": continues | ({"binds": approved} if approved else {})}}
+        )
 
     async def _finish(self, journal: Journal, slot: Slot, owner: str, args: Any) -> Any:
         """Lets the code make its calls, and records how it ends."""
@@ -258,8 +290,10 @@ class _UnitCall:
             return await self._skip(journal, slot, owner)
         if self._unit.is_step and not self._scope:
             self._warn_of_repeat(owner)
+        self._check_approval()
         self._execution.waits.add(self, Wait.UNFINISHED)
         scope = self._scope or self._start(owner, args)
+        scope.check_approval = self._check_approval if self._approved else None
         scope.open()
         returned = await self._ending
         self._check(scope, error := returned.error)
@@ -320,13 +354,14 @@ class _UnitCall:
                 f"{name} changes the run's context or a variable of the task outside a step, so a "
                 f"restart would lose the change; return it as a state update, or {_AS_ONE_STEP}"
             )
+        self._check_approval()
         if self._has_lost_costs() or isinstance(error, AttemptEnded):
             refuse(f"{name} used its attempt after calling a model, tool or graph; {_AS_ONE_STEP}")
 
     def _store(self, scope: Recording, returned: Returned, first_step: str = "") -> Any:
         result, error = returned.value, scope.fatal or returned.error
         extras: Json = {"events": scope.events, "of": first_step}
-        extras["sender"] = next((it.task for it in self._resumes if not it.has_new_input), None)
+        extras["sender"] = next((it.task for it in self._resumes), None)
         if isinstance(error, GraphInterrupt):
             self._check_interrupt(scope)
             asked = error.args[0][0]

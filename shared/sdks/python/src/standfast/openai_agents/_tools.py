@@ -34,6 +34,7 @@ from .._agents.runs import (
     kept_in_task,
     options_by_name,
 )
+from .._agents.watches import own_code
 from .._codec import encode
 from .._functions.steps import needs_approval
 from .._worker.state import current
@@ -191,7 +192,7 @@ class _Invocation:
             call.readers = self._readers()
             if self._run.is_implicit and (kept := kept_in_task(call, call.code)):
                 async with admitted(kept, call.sent) as approved:
-                    return await self._in_task(approved)
+                    return await own_code(self._in_task(approved))
             stored = await call_tool(call, call.sent, self._body, self._defaults())
         except REFUSALS as error:
             if error.step != call.id:

@@ -15,6 +15,7 @@ from typing import Any
 from pydantic_ai import AbstractToolset, FunctionToolset, RunContext, ToolsetTool, WrapperToolset
 
 from .._agents.runs import ToolCall
+from .._agents.watches import own_code
 from .._functions.context import execution_for
 from ..errors import UsageError
 
@@ -87,7 +88,7 @@ class RelayingToolset(WrapperToolset[Any]):
             except NeedsTask as needed:
                 tool_args, watch = needed.arguments, needed.watch
         with watch:
-            return await self.wrapped.call_tool(name, tool_args, ctx, tool)
+            return await own_code(self.wrapped.call_tool(name, tool_args, ctx, tool))
 
 
 def refuse_nested_call(ctx: RunContext[Any], name: str) -> None:
