@@ -46,7 +46,8 @@ def test_a_tool_stops_before_it_reads_an_unapproved_value(world: World, is_cover
     assert paid == ([] if is_covered else [100])
 
 
-def test_an_effect_is_stopped_because_a_lease_may_have_approved_it(world: World) -> None:
+@pytest.mark.parametrize("is_approved", [True, False])
+def test_an_effect_is_stopped_if_its_lease_needs_approval(world: World, is_approved: bool) -> None:
     paid: list[int] = []
 
     async def run(_: str) -> None:
@@ -63,9 +64,14 @@ def test_an_effect_is_stopped_because_a_lease_may_have_approved_it(world: World)
         changed.set()
         await work
 
-    world.hold(handle := world.start(run, ""), "uncertain_effect")
-    assert "other code changed" in str(world.client.step(handle.id, "charge-1"))
-    assert not paid
+    if is_approved:
+        handle = world.start(run, "", lease={"approve": ["irreversible"]})
+        world.answer(handle, "approval", "approve")
+        world.hold(handle, "uncertain_effect")
+        assert "other code changed" in str(world.client.step(handle.id, "charge-1"))
+    else:
+        run_task(world.task(run), {"prompt": ""})
+    assert paid == ([] if is_approved else [900])
 
 
 @pytest.mark.parametrize("total", [100, 900])

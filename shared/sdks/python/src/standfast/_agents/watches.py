@@ -1,6 +1,5 @@
 """Stops a running tool when other code changes a value that its approval covers.
 
-A lease, which workers cannot see, can require an approval for any effect, so those count too.
 Pausing that code instead would stop timeouts, and deadlock a tool that waits for another branch.
 """
 
@@ -108,6 +107,9 @@ class Watch:
         )
 
     def _stop(self, problem: str) -> None:
+        lease = self._execution.definition.defaults.get("lease")
+        if not (self._access.needs_approval or (isinstance(lease, dict) and lease.get("approve"))):
+            return warn_once(problem)
         self._problem = problem
         # A thread cannot be interrupted, so its receipt is worth waiting for.
         if self._task and not self._access.is_blocking:
