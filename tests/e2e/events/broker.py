@@ -137,6 +137,12 @@ class PrivateRabbit:
 
         until("RabbitMQ to start", accepts_clients, START_SECONDS)
 
+    def has_saved_queues(self) -> bool:
+        """RabbitMQ 3.10 registers a new quorum queue on disk later. A kill in between breaks it."""
+        (registry,) = self._folder.glob("mnesia/*/quorum/*/names.dets")
+        saved = registry.read_bytes()
+        return all(it.name.encode() in saved for it in registry.parent.iterdir() if it.is_dir())
+
     def kill(self) -> None:
         if self._script and self._script.poll() is None:
             file = self._folder / "pid"

@@ -132,6 +132,7 @@ class Faults:
                 for scheduler in site.schedulers:  # Either may be the active one.
                     self._restart(scheduler)
             case "rabbitmq":
+                until("RabbitMQ to save its queues", self._rabbit.has_saved_queues, STALL_SECONDS)
                 self._rabbit.kill()
                 self._rabbit.start()
             case "deployment":
