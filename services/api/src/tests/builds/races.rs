@@ -19,7 +19,10 @@ async fn overtaken(first: Value) -> (Scenario, Value) {
     new.send(&main, "sync", first).await;
     let running = old.claim("draft").await;
     // Times are stored in milliseconds.
-    tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+    let claimed_at = task.world.api.engine().now().await.unwrap();
+    while task.world.api.engine().now().await.unwrap() == claimed_at {
+        tokio::task::yield_now().await;
+    }
     old.finish(&running).await;
     (task, main)
 }
