@@ -27,6 +27,7 @@ mod plans;
 mod process;
 mod random;
 mod records;
+mod replica;
 mod rewinds;
 mod runner;
 mod scenarios;
@@ -212,6 +213,12 @@ fn guarantees_hold_when_features_are_combined() {
     }
 }
 
+#[test]
+fn lost_writes_repeat_no_effect_and_revive_no_task() {
+    use guarantees::lost_writes::{MUST_OCCUR, SEEDS, run_seed};
+    run_seeds("lost-writes", SEEDS, run_seed, &MUST_OCCUR.map(str::to_owned));
+}
+
 /// The number of seeds in a default run and in a long run.
 struct SeedCounts {
     daily: u64,
@@ -299,7 +306,7 @@ fn assert_occurred(wanted: impl Iterator<Item = String>, counts: &BTreeMap<Strin
 #[test]
 fn the_same_seed_gives_the_same_bytes() {
     let seeds = length::default_or_long(&[1, 8][..], &[1, 2, 3, 5, 8, 13]);
-    let runs = [run_seed, guarantees::run_seed];
+    let runs = [run_seed, guarantees::run_seed, guarantees::lost_writes::run_seed];
     for (seed, run) in seeds.iter().flat_map(|seed| runs.map(|run| (*seed, run))) {
         let (first, second) = (run(seed), run(seed));
         for (n, (one, other)) in first.lines.iter().zip(&second.lines).enumerate() {

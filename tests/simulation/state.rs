@@ -28,7 +28,8 @@ use crate::trace::Trace;
 use crate::workload::Workload;
 
 /// When every world begins: 2027-01-15, in milliseconds.
-const START_TIME_MS: i64 = 1_800_000_000_000;
+/// It is 20 seconds before midnight, when daily budgets are renewed.
+const START_TIME_MS: i64 = 1_800_057_580_000;
 
 /// An event, and when it was stored.
 #[derive(Clone, Debug)]

@@ -1,6 +1,6 @@
 //! Wraps the store to inject delays, lost responses and outages.
 
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -8,12 +8,13 @@ use standfast_domain::commit::{Commit, CommitResult, Guard, IndexScope, Scope, S
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::Time;
 use standfast_engine::ports::{
-    IndexRange, LoadRequest, ScopeContents, Store, StoreError, StoreHealth,
+    IndexRange, LoadRequest, Replication, ScopeContents, Store, StoreError, StoreHealth, Timeline,
 };
 use standfast_tests::memory_store::MemoryStore;
 
 use crate::faults::InjectedFault;
 use crate::process::SimulatedProcess;
+use crate::replica::Replica;
 use crate::trace::pause;
 
 /// A process's store.
@@ -33,6 +34,10 @@ struct CallDisruption {
 enum StoreCallKind {
     Read,
     Write,
+}
+
+fn replica(process: &SimulatedProcess) -> Option<MutexGuard<'_, Replica>> {
+    Some(process.world.workload.as_ref()?.replica()?.lock().unwrap())
 }
 
 impl SimulatedStore {
@@ -93,7 +98,7 @@ impl SimulatedStore {
                 return Err(error);
             }
         };
-        let process = self.0.clone();
+        let (process, generation) = (self.0.clone(), self.generation());
         let arrive = move || {
             let answer = work(&process, &process.world.store, disruption.half_applied);
             (process.world.store.time(), answer)
@@ -116,7 +121,7 @@ impl SimulatedStore {
         };
         pause(disruption.response_delay).await;
         self.0.checkpoint().await;
-        if disruption.answer_lost || self.0.is_cut_off() {
+        if disruption.answer_lost || self.0.is_cut_off() || self.generation() != generation {
             return Err(StoreError::Unavailable("the answer was lost".to_owned()));
         }
         Ok(answer)
@@ -242,11 +247,33 @@ impl Store for SimulatedStore {
         Ok(self.call(StoreCallKind::Write, work).await?.1)
     }
 
+    fn replication(&self) -> Option<&dyn Replication> {
+        replica(&self.0).map(|_| self as _)
+    }
+
+    fn generation(&self) -> u64 {
+        replica(&self.0).map_or(0, |it| it.timeline.0)
+    }
+
     async fn now(&self) -> Result<Time, StoreError> {
         Ok(self.call(StoreCallKind::Read, |_, _, _| ()).await?.0)
     }
 
     async fn health(&self) -> Result<StoreHealth, StoreError> {
         self.0.world.store.health().await
+    }
+}
+
+#[async_trait]
+impl Replication for SimulatedStore {
+    async fn timeline(&self) -> Result<Timeline, StoreError> {
+        Ok(Timeline(self.generation()))
+    }
+
+    async fn confirm(&self) -> Result<Timeline, StoreError> {
+        pause(self.0.world.random_duration(0, 150)).await;
+        self.call(StoreCallKind::Read, |process, store, _| replica(process).unwrap().confirm(store))
+            .await?
+            .1
     }
 }

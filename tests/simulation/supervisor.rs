@@ -171,6 +171,9 @@ fn start_process(world: &Arc<Simulation>, role: &SimulatedRole, name: String) ->
     let ended = running.ended.clone();
     let role = role.clone();
     tokio::spawn(async move {
+        if parts.engine.store().replication().is_some() {
+            parts.engine.start_recovery_log(&parts.process.world.blobs).await;
+        }
         let why = match role {
             SimulatedRole::Api => {
                 parts.serve();

@@ -1,6 +1,6 @@
 //! Hooks for running other handlers and clients on the simulated processes.
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use standfast_domain::commit::Commit;
 use standfast_domain::ids::TaskId;
@@ -10,6 +10,7 @@ use standfast_engine::ports::ScopeContents;
 use standfast_worker::BuiltinHandlers;
 
 use crate::process::SimulatedProcess;
+use crate::replica::Replica;
 use crate::supervisor::SimulatedProcessParts;
 
 /// The claim service of a process. It is set later, because it is built from the handlers.
@@ -24,6 +25,11 @@ pub trait Workload: Send + Sync {
 
     /// Called right after the store has written a commit.
     fn committed(&self, process: &SimulatedProcess, commit: &Commit);
+
+    /// Returns the store's replica, if the store can lose writes.
+    fn replica(&self) -> Option<&Mutex<Replica>> {
+        None
+    }
 
     /// Returns the schedulers' archive delay, if they archive.
     fn archive_after(&self) -> Option<Span>;

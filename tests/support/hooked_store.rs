@@ -7,7 +7,7 @@ use standfast_domain::commit::{Commit, CommitResult, Guard, IndexScope, Scope, S
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::Time;
 use standfast_engine::ports::{
-    HistoryMark, IndexRange, LoadRequest, ScopeContents, Store, StoreError, StoreHealth,
+    IndexRange, LoadRequest, Replication, ScopeContents, Store, StoreError, StoreHealth, Timeline,
 };
 
 /// What happens around calls; nothing does unless a test says so.
@@ -107,13 +107,8 @@ impl<H: StoreHook> Store for HookedStore<H> {
         self.store.replace(scope, guard, contents).await
     }
 
-    async fn confirm(
-        &self,
-        home: IndexScope,
-        mark: Option<&HistoryMark>,
-    ) -> Result<(), StoreError> {
-        self.hook.before_confirm()?;
-        self.store.confirm(home, mark).await
+    fn replication(&self) -> Option<&dyn Replication> {
+        Some(self)
     }
 
     async fn memory_used_percent(&self) -> Option<u8> {
@@ -126,5 +121,16 @@ impl<H: StoreHook> Store for HookedStore<H> {
 
     async fn health(&self) -> Result<StoreHealth, StoreError> {
         self.store.health().await
+    }
+}
+
+#[async_trait]
+impl<H: StoreHook> Replication for HookedStore<H> {
+    async fn timeline(&self) -> Result<Timeline, StoreError> {
+        Ok(Timeline::default())
+    }
+
+    async fn confirm(&self) -> Result<Timeline, StoreError> {
+        self.hook.before_confirm().map(|()| Timeline::default())
     }
 }

@@ -114,6 +114,7 @@ impl PrivateRedis {
     pub async fn command(&self, words: &[&str]) -> String {
         let client = redis::Client::open(self.url()).unwrap();
         let mut connection = client.get_multiplexed_async_connection().await.unwrap();
+        connection.set_response_timeout(std::time::Duration::from_secs(30));
         let mut command = redis::cmd(words[0]);
         for word in &words[1..] {
             command.arg(*word);

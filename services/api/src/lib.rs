@@ -64,12 +64,29 @@ pub struct ApiSettings {
     /// Host names that requests may name besides loopback ones, without port; empty: any, as
     /// long as they carry a token.
     pub public_hosts: Vec<String>,
+    /// How browsers and outside systems reach the API.
+    pub web: WebSettings,
     /// The default retention of finished tasks.
     pub retention: Span,
     /// How long a claim lasts unless renewed.
     pub claim_length: Span,
     /// Which processes run tasks.
     pub deployment: DeploymentMode,
+}
+
+/// How browsers and outside systems reach the API.
+#[derive(Clone, Debug, Default)]
+pub struct WebSettings {
+    /// The origins whose pages may use scoped tokens, besides the API's own.
+    pub allowed_origins: Vec<String>,
+    /// The base of callback URLs and approval links, without a trailing slash.
+    pub public_url: Option<String>,
+}
+
+impl WebSettings {
+    pub(crate) fn url_of(&self, path: &str) -> Option<String> {
+        self.public_url.as_ref().map(|base| format!("{base}{path}"))
+    }
 }
 
 /// Which processes run an installation's tasks.
@@ -109,6 +126,7 @@ pub struct Api {
     control_waits: Arc<Semaphore>,
     result_waits: Arc<Semaphore>,
     updates: Arc<UpdateFeed>,
+    scoped_streams: Arc<routes::scoped::slots::StreamSlots>,
     dispatcher: Arc<Dispatcher>,
     /// Workers' connections, which outlive their HTTP request.
     connections: TaskTracker,
@@ -128,6 +146,7 @@ impl Api {
             control_waits: Arc::new(Semaphore::new(routes::workers::control::WAITING_MAX)),
             result_waits: Arc::new(Semaphore::new(RESULT_WAITS_MAX)),
             updates: Arc::default(),
+            scoped_streams: Arc::default(),
             dispatcher: Arc::new(dispatcher),
             connections: TaskTracker::new(),
             left_workers: broadcast::Sender::new(LEFT_WORKERS_MAX),
@@ -216,11 +235,34 @@ impl Api {
 /// Serves until `shutdown` is cancelled, then allows running requests ten seconds to finish.
 #[boxed]
 pub async fn serve(listener: TcpListener, api: Api) -> io::Result<()> {
+    serve_routes(listener, api.router(), api).await
+}
+
+/// The path at which the owner of a data directory asks its server for a copy of the store.
+pub const SNAPSHOT_PATH: &str = "/local/snapshot";
+/// Copies the store into a directory.
+pub type SnapshotFn =
+    Arc<dyn Fn(String) -> futures::future::BoxFuture<'static, Result<(), String>> + Send + Sync>;
+
+/// Also serves [`SNAPSHOT_PATH`]. The API must accept only the token of the directory's owner.
+pub async fn serve_owner(listener: TcpListener, api: Api, snapshot: SnapshotFn) -> io::Result<()> {
+    let copy = |directory: String| async move {
+        snapshot(directory).await.map_err(middleware::problems::ApiError::unavailable)
+    };
+    let guard = axum::middleware::from_fn_with_state(api.clone(), middleware::guard::guard);
+    let routes = api.router().route(SNAPSHOT_PATH, axum::routing::post(copy).layer(guard));
+    serve_routes(listener, routes, api).await
+}
+
+#[boxed]
+async fn serve_routes(listener: TcpListener, routes: axum::Router, api: Api) -> io::Result<()> {
     let shutdown = api.shutdown.clone();
     // Nagle's algorithm would delay small frames and streamed results by up to 40 ms.
     let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
-    let serving = axum::serve(listener, api.router())
-        .with_graceful_shutdown(shutdown.clone().cancelled_owned());
+    // Otherwise each connection gets its own copy of all routes, about 200 kB.
+    let routes = routes.with_state(()).into_make_service();
+    let serving =
+        axum::serve(listener, routes).with_graceful_shutdown(shutdown.clone().cancelled_owned());
     let serving = async {
         serving.await?;
         api.connections.close();

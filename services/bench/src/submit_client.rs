@@ -91,6 +91,7 @@ impl SubmitClient {
             access,
             plan_dir_allowed: false,
             public_hosts: Vec::new(),
+            web: Default::default(),
             retention: RETENTION_DEFAULT,
             claim_length: CLAIM_DURATION,
         };

@@ -6,7 +6,8 @@ mod reference;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::commands::admin::{
-    bench, completions, dead, doctor, health, limit, purge, queue, token, transfer, verify, webhook,
+    backup, bench, completions, dead, doctor, health, limit, purge, queue, recovery, tenant, token,
+    transfer, verify, webhook,
 };
 use crate::commands::automate::{conversation, schedule, trigger};
 use crate::commands::control::{
@@ -132,6 +133,8 @@ pub enum CliCommand {
     Trigger(trigger::TriggerArgs),
     /// Show or override concurrency and rate limits
     Limit(limit::LimitArgs),
+    /// Show or change a tenant's budget
+    Tenant(tenant::TenantArgs),
     /// Pause or resume a queue, or limit its depth
     Queue(queue::QueueArgs),
     /// Create, list and revoke API tokens
@@ -140,6 +143,12 @@ pub enum CliCommand {
     Webhook(webhook::WebhookArgs),
     /// List, requeue or delete dead-lettered AMQP messages
     Dead(dead::DeadArgs),
+    /// Back up a running installation, or verify a backup
+    Backup(backup::BackupArgs),
+    /// Replace the store with a backup
+    Restore(backup::RestoreArgs),
+    /// Show or end recovery mode, which follows a restore
+    Recovery(recovery::RecoveryArgs),
     /// Copy a stopped installation, with its open tasks, into a directory
     Export(transfer::ExportArgs),
     /// Load an export or a local data directory into Redis
@@ -223,10 +232,14 @@ const GROUPS: &[(&str, &[&str])] = &[
             "verify",
             "purge",
             "limit",
+            "tenant",
             "queue",
             "token",
             "webhook",
             "dead",
+            "backup",
+            "restore",
+            "recovery",
             "export",
             "import",
             "bench",
@@ -326,6 +339,7 @@ mod tests {
                     "cancel" => "stop",
                     "resume" => "pause",
                     "settle" => "take",
+                    "restore" => "backup",
                     "export" | "import" => "transfer",
                     other => other,
                 };

@@ -43,13 +43,26 @@ pub struct ServerArgs {
     #[arg(long = "as", value_name = "PRINCIPAL", value_parser = principal)]
     #[arg(help_heading = CONNECTION_HEADING)]
     pub acting_as: Option<Principal>,
+    /// Act in this tenant, and see only its tasks
+    #[arg(long, value_name = "NAME", help_heading = CONNECTION_HEADING)]
+    pub tenant: Option<String>,
+    /// Show sensitive values. Requires the role auditor or admin
+    #[arg(long, help_heading = CONNECTION_HEADING)]
+    pub reveal: bool,
 }
 
 impl ServerArgs {
     /// Returns the flags that make a suggested command use the same server.
     pub fn arguments(&self) -> String {
         let acting = self.acting_as.as_ref().map(|who| format!(" --as {}", quoted(who.as_str())));
-        format!("{}{}", self.server(), acting.unwrap_or_default())
+        let tenant = self.tenant.as_ref().map(|name| format!(" --tenant {}", quoted(name)));
+        [self.server()].into_iter().chain(acting).chain(tenant).collect()
+    }
+
+    /// Applies --tenant and --reveal.
+    pub fn configure(&self, client: Client) -> Result<Client, CliError> {
+        let client = self.tenant.as_deref().into_iter().try_fold(client, Client::in_tenant)?;
+        Ok(client.reveal(self.reveal)?)
     }
 
     /// Explains that no server is running, and how to resume.
@@ -122,6 +135,11 @@ impl ApiConnection {
 
 /// Connects to a server, or starts an embedded API.
 pub async fn connect(place: &ServerArgs, missing: IfMissing) -> Result<ApiConnection, CliError> {
+    let connection = find_server(place, missing).await?;
+    Ok(ApiConnection { client: place.configure(connection.client)?, ..connection })
+}
+
+async fn find_server(place: &ServerArgs, missing: IfMissing) -> Result<ApiConnection, CliError> {
     if let Some(url) = &place.url {
         let url = &with_scheme(url);
         let token = std::env::var("STANDFAST_TOKEN").unwrap_or_default();
@@ -161,7 +179,7 @@ pub fn connect_to(
     acting_as: Option<&Principal>,
     own: Option<EmbeddedInstallation>,
 ) -> Result<ApiConnection, CliError> {
-    let client = acting(Client::new(&endpoint.url, &endpoint.token)?, acting_as)?;
+    let client = acting(Client::new(&endpoint.url, &endpoint.token)?.reveal(false)?, acting_as)?;
     let client = client.retry_timeout(RETRY_TIMEOUT);
     Ok(ApiConnection { client, loopback: true, embedded: own })
 }
@@ -208,6 +226,8 @@ mod tests {
             data: data.into(),
             url: url.map(str::to_owned),
             acting_as: None,
+            tenant: None,
+            reveal: false,
         };
         assert_eq!(place(DATA_DEFAULT, None).arguments(), "");
         assert_eq!(place("/srv/it's", None).arguments(), r" --data '/srv/it'\''s'");

@@ -134,6 +134,7 @@ fn advice(kind: Option<ProblemKind>) -> Option<&'static str> {
         | ProblemKind::KeyReused
         | ProblemKind::Fenced
         | ProblemKind::NotApplicable
+        | ProblemKind::Gone
         | ProblemKind::PlanMoved
         | ProblemKind::LimitReached
         | ProblemKind::TooLarge

@@ -9,6 +9,7 @@ import { Route, Router } from "preact-iso";
 import { Navigation } from "./components/navigation";
 import { EmptyState } from "./components/page";
 import { onSignedOut } from "./lib/api";
+import { setRevealing } from "./lib/reveal";
 import { Routing } from "./lib/router";
 import { Conversation } from "./pages/conversation";
 import { Conversations } from "./pages/conversations";
@@ -24,7 +25,16 @@ import { Workers } from "./pages/workers";
 
 export function App() {
   const [signedOut, setSignedOut] = useState(false);
-  useEffect(() => onSignedOut(() => setSignedOut(true)), []);
+  const [isRevealed, setRevealed] = useState(false);
+  const onReveal = (isOn: boolean) => {
+    setRevealing(isOn);
+    setRevealed(isOn);
+  };
+  const onSignOut = () => {
+    onReveal(false);
+    setSignedOut(true);
+  };
+  useEffect(() => onSignedOut(onSignOut), []);
   if (signedOut) {
     return (
       <main>
@@ -38,8 +48,9 @@ export function App() {
       <a class="skip" href="#main">
         Skip to content
       </a>
-      <Navigation onSignOut={() => setSignedOut(true)} />
-      <main id="main">
+      <Navigation {...{ isRevealed, onReveal, onSignOut }} />
+      {/* A new key discards everything that the page has read. */}
+      <main id="main" key={String(isRevealed)}>
         <Router>
           <Route path="/" component={Tasks} />
           <Route path="/tasks/report" component={Report} />

@@ -102,7 +102,7 @@ async def check_out() -> None:
     (current_attempt().workspace / "slugify.py").write_text(SOURCE)
 
 
-@agent.tool_plain(metadata={"standfast": {"retry": 1, "raise_on_failure": False}})
+@agent.tool_plain(metadata={"standfast": {"retry": 1}})
 async def read_file(path: str) -> str:
     await work(4)
     files = {} if Path("broken").exists() else {"slugify.py": SOURCE}

@@ -109,11 +109,14 @@ test("a failed step's traceback is one click from the list, and a rewind recover
   await start("Empty titles");
   await page.goto("/");
   await page.getByRole("link", { name: "Empty titles" }).click();
-  const failure = region("read_file-1: failures");
+  const failure = region("main: failures");
   await failure.getByText(/agent\.py", line \d+, in read_file\s+return files\[path\]/).waitFor();
   expect(await failure.textContent()).not.toContain("site-packages");
-  await failure.getByRole("button", { name: /Show \d+ library frames/ }).click();
-  await failure.getByText("pydantic_ai").waitFor();
+  await failure
+    .getByRole("button", { name: /Show \d+ library frames/ })
+    .first()
+    .click();
+  await failure.getByText("site-packages/pydantic_ai").waitFor();
   await row("run_tests-1").getByRole("img", { name: "succeeded" }).waitFor();
 
   await page.setViewportSize({ width: 390, height: 844 });

@@ -16,7 +16,7 @@ async function pagesBefore(api: string): Promise<string> {
   if (!process.env.STANDFAST_TEST_DIST) return api;
   // The document comes from the API too, which makes its URLs relative for a path prefix.
   const proxy = { "^/(?!console/)": { target: api, changeOrigin: false, ws: true } };
-  const { resolvedUrls } = await preview({ preview: { port: 0, proxy } });
+  const { resolvedUrls } = await preview({ preview: { port: 0, proxy, cors: false } });
   return resolvedUrls?.local[0]?.replace(/\/$/, "") ?? api;
 }
 
@@ -27,12 +27,13 @@ export class Server {
     private readonly process: ChildProcess,
   ) {}
 
-  static async start(): Promise<Server> {
-    return Server.over(await mkdtemp(join(tmpdir(), "standfast-console-")));
+  /** The options are those of `standfast dev`. */
+  static async start(...options: string[]): Promise<Server> {
+    return Server.over(await mkdtemp(join(tmpdir(), "standfast-console-")), options);
   }
 
-  private static async over(folder: string): Promise<Server> {
-    const child = spawn(BINARY, ["dev", "--listen", "127.0.0.1:0"], { cwd: folder });
+  private static async over(folder: string, options: string[] = []): Promise<Server> {
+    const child = spawn(BINARY, ["dev", "--listen", "127.0.0.1:0", ...options], { cwd: folder });
     const url = await new Promise<string>((found, failed) => {
       let said = "";
       const read = (bytes: Buffer) => {

@@ -8,16 +8,20 @@ import type { Server } from "./server";
 
 const POLL_MS = 50;
 
-/** Resolves once the worker has announced its functions. Returns a function that stops it. */
+/** Resolves once the worker has announced its functions. Returns a function that kills it. */
 export async function startWorker(
   server: Server,
   file: string,
   build = "v1",
+  variables: Record<string, string> = {},
 ): Promise<() => Promise<void>> {
   const PYTHONPATH = resolve("../../shared/sdks/python/src");
   const env = { ...process.env, PYTHONPATH, STANDFAST_URL: server.url, STANDFAST_BUILD: build };
   const python = process.env.STANDFAST_TEST_PYTHON ?? "python3";
-  const worker = spawn(python, [resolve("tests", file)], { cwd: server.folder, env });
+  const worker = spawn(python, [resolve("tests", file)], {
+    cwd: server.folder,
+    env: { ...env, ...variables },
+  });
   let output = "";
   worker.stderr.on("data", (bytes) => {
     output += bytes;

@@ -29,7 +29,7 @@ pub(crate) async fn until_enough(
     let mut wanted = Vec::new();
     while !open.is_empty() {
         let ranges: Vec<IndexRange> = open.iter().map(|(_, range)| range.clone()).collect();
-        let pages = engine.store().read_ranges(&ranges).await?;
+        let pages = engine.store().poll_ranges(&ranges).await?;
         let mut next = Vec::new();
         for ((found, range), page) in open.into_iter().zip(pages) {
             let last = page.last().cloned().filter(|_| page.len() == limit);

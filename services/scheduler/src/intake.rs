@@ -53,6 +53,8 @@ use self::problems::{refused, refused_with_faults};
 use self::rejection::{message_id, rejected_copy};
 use self::reply::reply_to;
 
+/// The accepted routing keys. A test checks the isolation of tenants for each.
+const ROUTING_KEYS: [&str; 5] = [SUBMIT, STOP, SIGNAL, SOURCE, TRIGGER];
 /// Messages under way at a time.
 const PREFETCH: u16 = 64;
 /// The same for the overflow queue, where the messages of one full mailbox wait in front of others.
@@ -195,7 +197,7 @@ impl Intake {
         }
     }
 
-    /// Gives a message from any source the form of one in the intake queue. One from an ordered
+    /// Converts a message from any source to the intake format. One from an ordered
     /// source is evaluated too, to find its key. Returns `None` for the spare copy of a signal.
     async fn receive(
         &self,
@@ -245,12 +247,7 @@ impl Intake {
         let mut held = None;
         let mut kept = false;
         loop {
-            let accepted = match event.take() {
-                Some(event) => {
-                    self.fire(&delivery, Some(event)).await.or_else(IntakeError::into_answer)
-                }
-                None => self.accept(&delivery).await,
-            };
+            let accepted = self.accept_durably(&delivery, event.take(), shutdown).await;
             let (waits, outage) = match accepted {
                 Ok(answer) => match self.finish(&delivery, &answer, &mut kept).await {
                     Ok(()) => {
@@ -273,15 +270,44 @@ impl Intake {
         }
     }
 
+    /// Returns a result only once a failover cannot lose it.
+    async fn accept_durably(
+        &self,
+        delivery: &Delivery,
+        event: Option<PreparedEvent>,
+        shutdown: &CancellationToken,
+    ) -> Result<IntakeAnswer, EngineError> {
+        let timeline = self.engine.timeline().await?;
+        let answer = match event {
+            Some(event) => self.fire(delivery, Some(event)).await.or_else(IntakeError::into_answer),
+            None => self.accept(delivery).await,
+        }?;
+        if !self.engine.confirms_submissions()
+            && [SUBMIT, SIGNAL, TRIGGER].contains(&&*delivery.routing_key)
+        {
+            return Ok(answer);
+        }
+        // Handling it again could duplicate a message without an ID, so only a failover does that.
+        while let Err(error) = self.engine.confirm(timeline).await {
+            if self.engine.timeline().await.is_ok_and(|it| it != timeline)
+                || !wait(RETRY_DELAY, shutdown).await
+            {
+                return Err(error);
+            }
+        }
+        Ok(answer)
+    }
+
     /// Accepts or refuses; an error means that it is not known yet.
     async fn accept(&self, delivery: &Delivery) -> Result<IntakeAnswer, EngineError> {
-        let done = match delivery.routing_key.as_str() {
-            SUBMIT => self.submit(delivery).await,
-            STOP => self.stop(delivery).await,
-            SIGNAL if !is_for_mailbox(delivery) => self.signal(delivery).await,
-            SOURCE => self.announce(delivery).await,
-            SIGNAL | TRIGGER => self.fire(delivery, None).await,
-            other => {
+        let done = match ROUTING_KEYS.into_iter().find(|key| *key == delivery.routing_key) {
+            Some(SUBMIT) => self.submit(delivery).await,
+            Some(STOP) => self.stop(delivery).await,
+            Some(SIGNAL) if !is_for_mailbox(delivery) => self.signal(delivery).await,
+            Some(SOURCE) => self.announce(delivery).await,
+            Some(SIGNAL | TRIGGER) => self.fire(delivery, None).await,
+            _ => {
+                let other = &delivery.routing_key;
                 let detail = format!(
                     "unknown routing key `{other}`; expected `{SUBMIT}`, `{STOP}`, `{SIGNAL}` or \
                      `{SOURCE}`"

@@ -19,6 +19,7 @@ mod retention;
 mod scheduler;
 mod schedules;
 mod start_blockers;
+mod store_holds;
 mod takeover;
 mod timers;
 mod webhooks;

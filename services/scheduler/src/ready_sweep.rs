@@ -61,12 +61,14 @@ impl ReadySweep {
     ) -> Result<(), EngineError> {
         let engine = &shared.engine;
         let index = ready_index(queue);
+        let partitions = shared.partitions();
+        if index_scan::until_enough(engine, partitions, &index, None, 1, |_| true).await?.is_empty()
+        {
+            return Ok(());
+        }
         let homes: Vec<(IndexScope, String)> =
             Partition::all().map(|p| (IndexScope::Partition(p), index.clone())).collect();
         let ready: u64 = engine.store().count_entries(&homes).await?.iter().sum();
-        if ready == 0 {
-            return Ok(());
-        }
         let waiting = match engine.broker().depth(queue).await {
             Ok(depth) => depth.ready,
             Err(error) => {

@@ -59,6 +59,7 @@ impl PeriodicTask for Retention {
                 | TimerKind::Start
                 | TimerKind::Expiry
                 | TimerKind::Mailbox
+                | TimerKind::TenantBudget
                 | TimerKind::MailCheck
                 | TimerKind::Lease => continue,
             };

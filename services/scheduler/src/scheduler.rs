@@ -22,6 +22,7 @@ use crate::outbox_sweep::OutboxSweep;
 use crate::ready_sweep::ReadySweep;
 use crate::retention::Retention;
 use crate::schedules::Schedules;
+use crate::store_holds::StoreHolds;
 use crate::takeover::ClaimTakeover;
 use crate::timers::Timers;
 use crate::webhooks::Webhooks;
@@ -30,6 +31,7 @@ use crate::work_sweep::WorkSweep;
 /// The longest wait after failures in a row: how late a store that came back may be noticed.
 /// Calls to one that is away cost next to nothing, since all share one attempt to connect.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+const LOG_RETENTION_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
 
 /// A scheduler process.
 pub struct Scheduler {
@@ -85,6 +87,10 @@ impl Scheduler {
         duties.spawn(run_periodically(Retention::default(), timers_every * 5, job()));
         duties.spawn(run_periodically(Limits, timers_every * 5, job()));
         duties.spawn(run_periodically(BuildSweep::default(), timers_every * 5, job()));
+        if shared.engine.keeps_recovery_log() {
+            duties.spawn(run_periodically(StoreHolds::default(), timers_every * 5, job()));
+            duties.spawn(run_periodically(LogRetention, LOG_RETENTION_INTERVAL, job()));
+        }
         if let Some(after) = shared.settings.archive_after {
             // A backlog can take hours, and archiving is safe to interrupt.
             let archiver = run_periodically(Archiver::new(after), timers_every * 5, job());
@@ -119,6 +125,18 @@ impl PeriodicTask for Membership {
 
     async fn run_once(&mut self, shared: &SchedulerContext) -> Result<(), EngineError> {
         shared.members.refresh(&shared.engine).await
+    }
+}
+
+struct LogRetention;
+
+impl PeriodicTask for LogRetention {
+    const NAME: &'static str = "recovery log retention";
+
+    async fn run_once(&mut self, shared: &SchedulerContext) -> Result<(), EngineError> {
+        shared.engine.prune_recovery_log().await?;
+        let expired = shared.blobs.expire_backup_pins(shared.engine.now().await?).await;
+        Ok(expired.map_err(standfast_engine::ports::StoreError::from)?)
     }
 }
 

@@ -20,7 +20,7 @@ use standfast_engine::{Engine, EngineError};
 
 use crate::context::{PeriodicTask, SchedulerContext};
 
-/// Silence between two looks, in looks, after which what was seen before counts no more.
+/// The longest gap between two polls that counts as observed time, in poll intervals.
 const MISSED_ROUNDS_MAX: u32 = 3;
 
 /// The take-over duty: for each claim's entry, when it was first seen as it is. A renewal
@@ -31,6 +31,19 @@ pub(crate) struct ClaimTakeover {
     last_round_at: Option<Duration>,
     /// Outages of the store that had begun at the last look.
     outages: u64,
+}
+
+impl ClaimTakeover {
+    /// A late poll counts as one interval, because the store may have stalled. If it counted as
+    /// nothing, a busy scheduler would never expire a claim.
+    fn discount_gap(&mut self, gap: Duration, claim_length: Duration) {
+        let interval = claim_length / 10;
+        if gap > claim_length {
+            self.first_seen.clear(); // this process was suspended
+        } else if gap > interval * MISSED_ROUNDS_MAX {
+            self.first_seen.values_mut().for_each(|first| *first += gap.saturating_sub(interval));
+        }
+    }
 }
 
 impl PeriodicTask for ClaimTakeover {
@@ -48,9 +61,7 @@ impl PeriodicTask for ClaimTakeover {
         };
         let monotonic = engine.clock().monotonic();
         let gap = self.last_round_at.map_or(Duration::ZERO, |at| monotonic.saturating_sub(at));
-        if gap > length / 10 * MISSED_ROUNDS_MAX {
-            self.first_seen.clear(); // this process slept
-        }
+        self.discount_gap(gap, length);
         self.last_round_at = Some(monotonic);
         let (well, outages) =
             (engine.store_monitor().is_healthy(), engine.store_monitor().outages());
@@ -135,7 +146,7 @@ async fn list_claims(
         .collect();
     let mut members = Vec::new();
     while !open.is_empty() {
-        let pages = engine.store().read_ranges(&open).await?;
+        let pages = engine.store().poll_ranges(&open).await?;
         let mut next = Vec::new();
         for (range, page) in open.into_iter().zip(pages) {
             if page.len() == range.limit

@@ -102,6 +102,9 @@ async fn fire_entry(shared: &SchedulerContext, member: &str) -> Result<TimerResu
     if matches!(entry.kind, TimerKind::Mailbox | TimerKind::MailCheck) {
         return engine.fire_mail_timer(&entry).await.map(|()| TimerResult::Acted);
     }
+    if entry.kind == TimerKind::TenantBudget {
+        return engine.advance_budget(&entry.task).await.map(|_| TimerResult::Acted);
+    }
     let why = start_blockers::start_blocker(shared, &entry).await?;
     let command = Command::FireTimer { step: entry.step.clone(), kind: entry.kind, why };
     let acted = match entry.kind {

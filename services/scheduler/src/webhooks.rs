@@ -51,7 +51,7 @@ impl Webhooks {
             ..due_page(*partition, before)
         };
         let ranges = Vec::from_iter(partitions.iter().map(range));
-        let pages = engine.store().read_ranges(&ranges).await?;
+        let pages = engine.store().poll_ranges(&ranges).await?;
         let unfinished = partitions.iter().zip(&pages).filter(|(_, page)| page.len() == PAGE);
         self.cursors = unfinished.map(|(it, page)| (*it, page[PAGE - 1].clone())).collect();
         Ok(self.offer(engine, pages))

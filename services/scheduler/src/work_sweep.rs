@@ -57,7 +57,7 @@ async fn first_entries(shared: &SchedulerContext, index: &str) -> Result<Vec<Str
         reverse: false,
     };
     let ranges: Vec<IndexRange> = shared.partitions().into_iter().map(range).collect();
-    Ok(shared.engine.store().read_ranges(&ranges).await?.into_iter().flatten().collect())
+    Ok(shared.engine.store().poll_ranges(&ranges).await?.into_iter().flatten().collect())
 }
 
 async fn follow(shared: &SchedulerContext, member: String) -> Result<(), EngineError> {

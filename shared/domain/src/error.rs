@@ -101,6 +101,8 @@ pub enum CommandRejection {
     OwnerChanged(Principal),
     #[error("deliver the signal: {0}")]
     SignalRefused(String),
+    #[error("accept the callback: {0}")]
+    CallbackClosed(&'static str),
     #[error("rewind the task: {0}")]
     RewindRefused(String),
     #[error("undo the task: {0}")]

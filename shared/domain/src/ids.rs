@@ -1,5 +1,7 @@
 //! Validated identifiers for tasks, steps, principals, workers and queues.
 
+mod delegation;
+
 use std::cmp::Ordering;
 use std::fmt;
 
@@ -250,6 +252,11 @@ name! {
     Meter
 }
 
+name! {
+    /// A customer of the application, whose tasks, keys and limits are separate from all others.
+    Tenant
+}
+
 /// One of the [`PARTITIONS`]. All keys of a partition share a Redis hash tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Partition(u8);
@@ -303,10 +310,10 @@ impl TaskId {
     pub fn keyed(principal: &Principal, key: &str) -> Self {
         let mut hash = Sha256::new();
         hash.update(b"standfast task\0");
-        hash.update(principal.as_str().as_bytes());
+        hash.update(principal.account().as_str().as_bytes());
         hash.update(b"\0");
         hash.update(key.as_bytes());
-        Self::from_bytes(&hash.finalize())
+        Self::from_bytes(&hash.finalize()).placed_for(principal)
     }
 
     /// Generates an ID from 16 random bytes.
@@ -360,10 +367,10 @@ impl TaskId {
 text! { TaskId, TaskId::parse }
 
 /// A user, service, worker or group, such as `user:ana`, `service:billing`, `worker:w1` or
-/// `group:finance`.
+/// `group:finance`. A caller may also carry a tenant and an end user; see [`Principal::account`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, JsonSchema)]
 #[schemars(with = "String")]
-#[schemars(extend("pattern" = "^(user|service|worker|group):[A-Za-z0-9][A-Za-z0-9._@+-]{0,119}$"))]
+#[schemars(extend("pattern" = "^(user|service|worker|group):[A-Za-z0-9][A-Za-z0-9._@|+-]{0,119}$"))]
 pub struct Principal(CompactString);
 
 impl Principal {
@@ -373,7 +380,7 @@ impl Principal {
         let right = text.split_once(':').is_some_and(|(kind, name)| {
             matches!(kind, "user" | "service" | "worker" | "group")
                 && name.bytes().next().is_some_and(|b| b.is_ascii_alphanumeric())
-                && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"._@+-".contains(&b))
+                && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"._@|+-".contains(&b))
         });
         if right && text.len() <= PRINCIPAL_BYTES_MAX {
             return Ok(Self(text.into()));
@@ -410,7 +417,7 @@ impl Principal {
     }
 }
 
-text! { Principal, Principal::new }
+text! { Principal, Principal::from_stored }
 
 #[cfg(test)]
 mod tests {

@@ -4,10 +4,13 @@
 //! S3 bucket, and marker files tie that location to one installation.
 
 mod archives;
+mod backup;
 mod copy;
+mod files;
 mod folder;
 mod markers;
 mod outage;
+mod pins;
 mod records;
 mod s3;
 mod upload;
@@ -30,6 +33,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::io::ReaderStream;
 use tokio_util::sync::CancellationToken;
 
+pub use self::backup::{Backup, BackupError, Manifest};
 pub use self::copy::CopyCounts;
 use self::outage::OutageMonitor;
 pub(crate) use self::records::BlobBackedStore;
@@ -52,7 +56,8 @@ pub enum BlobError {
     /// The location belongs to another installation.
     #[error(
         "open the blob store: it belongs to installation {found}, not {wanted}; check `--blobs`, \
-         `--redis` and `--redis-prefix`"
+         `--redis` and `--redis-prefix`. If they are right, this is data loss: the store has \
+         started empty, so run `standfast restore --replace`"
     )]
     OtherInstallation {
         /// The installation of this process's store.
@@ -154,6 +159,12 @@ impl BlobStore {
         Ok(blobs)
     }
 
+    /// Opens a location without claiming it.
+    #[boxed]
+    pub async fn open_unclaimed(url: &str) -> Result<Self, BlobError> {
+        Self::connect(url, environment()).await
+    }
+
     async fn connect(url: &str, variables: Vec<(String, String)>) -> Result<Self, BlobError> {
         let unusable = |reason: String| BlobError::Url { url: url.to_owned(), reason };
         let path = match url.split_once("://") {
@@ -213,8 +224,12 @@ impl BlobStore {
     /// Stores a file's content for a task. It is durable when this returns.
     #[boxed]
     pub async fn put_file(&self, task: &TaskId, file: &Path) -> Result<StoredBlob, BlobError> {
+        self.put_file_in(task.as_str(), file).await
+    }
+
+    async fn put_file_in(&self, folder: &str, file: &Path) -> Result<StoredBlob, BlobError> {
         let (sha256, bytes) = digest_file(file).await?;
-        let kept = StoredBlob { name: name(task, &sha256), bytes, sha256 };
+        let kept = StoredBlob { name: format!("{folder}/{sha256}"), bytes, sha256 };
         self.run(|| async {
             let reader = tokio::fs::File::open(file).await?;
             let content = ReaderStream::with_capacity(reader, CHUNK_BYTES);
@@ -305,16 +320,30 @@ impl BlobStore {
 
     /// Removes all blobs of a task. A crash leaves the rest for the next call.
     pub async fn remove_task(&self, task: &TaskId) -> Result<(), BlobError> {
-        let prefix = BlobPath::from(task.as_str());
+        let names = Vec::from_iter(self.list(task.as_str()).await?.into_keys());
+        if !names.is_empty() {
+            self.keep_for_backups(&names).await?;
+        }
+        self.remove_listed(task.as_str(), &names).await
+    }
+
+    async fn remove_folder(&self, folder: &str) -> Result<(), BlobError> {
+        self.remove_listed(folder, &Vec::from_iter(self.list(folder).await?.into_keys())).await
+    }
+
+    async fn remove_listed(&self, folder: &str, names: &[String]) -> Result<(), BlobError> {
         self.run(|| async {
-            let found = self.store.list(Some(&prefix)).map_ok(|meta| meta.location).boxed();
-            self.store.delete_stream(found).try_collect::<Vec<BlobPath>>().await?;
+            let paths = Vec::from_iter(names.iter().map(|it| Ok(BlobPath::from(it.as_str()))));
+            self.store
+                .delete_stream(futures::stream::iter(paths).boxed())
+                .try_collect::<Vec<BlobPath>>()
+                .await?;
             Ok(())
         })
         .await?;
         let Some(root) = &self.root else { return Ok(()) };
         // A write interrupted by a crash may have left a temporary file that listings omit.
-        match tokio::fs::remove_dir_all(root.join(task.as_str())).await {
+        match tokio::fs::remove_dir_all(root.join(folder)).await {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
             Ok(()) | Err(_) => Ok(()),
         }

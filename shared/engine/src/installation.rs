@@ -17,7 +17,7 @@ use standfast_domain::state::record::{FIRST_FORMAT, FORMAT};
 use crate::ports::{LoadRequest, Store, StoreError};
 use crate::{Engine, EngineError};
 
-const FIELD: &str = "installation";
+pub(crate) const FIELD: &str = "installation";
 /// The record's content while an export or import writes the store. No release can start on it.
 const INCOMPLETE_COPY: &[u8] = b"incomplete copy";
 
@@ -64,7 +64,7 @@ async fn identity(store: &dyn Store) -> Result<Option<StoredRecord>, StoreError>
 
 fn check(bytes: &[u8]) -> Result<Installation, EngineError> {
     if bytes == INCOMPLETE_COPY {
-        let reason = "an export or import into this store has not finished; run it again";
+        let reason = "an export, import or restore into this store has not finished; run it again";
         return Err(StoreError::Corrupt(reason.to_owned()).into());
     }
     let found: Installation = serde_json::from_slice(bytes)

@@ -5,14 +5,17 @@
 pub mod archive;
 mod attempt_log;
 pub mod blobs;
+pub mod callback_urls;
 pub mod commands;
 pub mod compact_log;
 pub mod dispatch;
 pub mod installation;
 pub mod mailboxes;
 pub mod queries;
+pub mod recovery;
 mod request_error;
 pub mod runtime;
+pub mod scoped;
 pub mod streams;
 
 use standfast_domain::error::CommandRejection;

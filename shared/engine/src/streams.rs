@@ -12,8 +12,8 @@ use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::state::record::{AGENTS_FORMAT, Key, Record, TaskState};
 use standfast_domain::state::view::Attempt;
 
-use crate::commands::uploads::claim_version;
 use crate::ports::{LoadRequest, READ_RETRY_TIMEOUT};
+use crate::queries::claim_guard::claim_version;
 use crate::runtime::versioned;
 use crate::{Engine, EngineError, RequestError, retry_on_conflict};
 
@@ -95,7 +95,7 @@ fn decode<T: DeserializeOwned>(stored: Option<&StoredRecord>) -> Result<Option<T
 }
 
 /// Appends the chunks that an attempt emitted from `offset` on, and returns the next offset.
-/// Idempotent.
+/// Idempotent. Even without chunks, a new attempt replaces those of the step's earlier attempts.
 #[boxed]
 pub async fn append_chunks(
     engine: &Engine,
@@ -117,7 +117,7 @@ pub async fn append_chunks(
         let (held, cursor) = (claim_version(at, held)?, decode::<StepCursor>(cursor.as_ref())?);
         let is_retry = cursor.as_ref().is_some_and(|it| it.attempt != at.attempt);
         let known = cursor.filter(|_| !is_retry).map_or(0, |it| it.chunks);
-        if end <= known || chunks.is_empty() {
+        if (end <= known || chunks.is_empty()) && !is_retry {
             return Ok(Some(known));
         }
         let (step, attempt, follows_gap) = (at.step.clone(), at.attempt, offset > known);
@@ -139,6 +139,7 @@ pub async fn append_chunks(
         let extent = versioned::encode(AGENTS_FORMAT, &Extent { next: extent.next + 1, ..extent });
         let is_stored = engine.commit_raw(commit.put(EXTENT, extent)).await?;
         engine.core().notify_changed(task);
+        engine.core().live_notices.notify(task);
         Ok::<_, RequestError>(is_stored.then_some(end))
     })
     .await

@@ -11,9 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use standfast_domain::commit::{
-    Commit, CommitId, CommitResult, Guard, IndexScope, Scope, StoredRecord,
-};
+use standfast_domain::commit::{Commit, CommitResult, Guard, IndexScope, Scope, StoredRecord};
 use standfast_domain::ids::{Partition, Queue, TaskId};
 use standfast_domain::state::record::Key;
 use standfast_domain::time::Time;
@@ -97,16 +95,6 @@ pub struct ScopeContents {
     pub events: Vec<Vec<u8>>,
 }
 
-/// A point in a task's history that a caller has read or written.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HistoryMark {
-    pub task: TaskId,
-    /// The version of the task's header at that point.
-    pub version: CommitId,
-    /// The number of its events at that point.
-    pub events: u64,
-}
-
 /// The scopes and indexes of a store that are not empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
@@ -123,6 +111,41 @@ pub trait ListableStore: Store {
     async fn inventory(&self) -> Result<Inventory, StoreError>;
 }
 
+/// Identifies the servers that take writes. It changes with each failover or restart.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Timeline(pub u64);
+
+/// The replicas of a store. To acknowledge work, read the timeline, do the work, and confirm.
+#[async_trait]
+pub trait Replication: Send + Sync {
+    async fn timeline(&self) -> Result<Timeline, StoreError>;
+
+    /// Waits until a failover cannot lose anything that this process has read or written on the
+    /// timeline that it returns. Fails with `Unreplicated` if too few replicas confirm.
+    async fn confirm(&self) -> Result<Timeline, StoreError>;
+
+    /// Returns true if a failover can lose the writes of one partition but keep later ones of
+    /// another.
+    fn is_sharded(&self) -> bool {
+        false
+    }
+
+    /// Describes a promotion that may have lost confirmed writes, until it is accepted. Fails with
+    /// `Unreplicated` while that cannot be told yet. Every process calls this regularly.
+    async fn unsafe_promotion(&self) -> Result<Option<String>, StoreError> {
+        Ok(None)
+    }
+
+    /// Tells the other processes that a later promotion needs no proof from this one.
+    async fn leave(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    async fn accept_promotion(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+}
+
 /// The store's status, as health checks and `doctor` report it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreHealth {
@@ -135,6 +158,8 @@ pub struct StoreHealth {
     pub faults: Vec<String>,
     /// Settings that are allowed but not recommended, one sentence each.
     pub warnings: Vec<String>,
+    /// Problems of the replicas, each a sentence that includes the fix.
+    pub replication: Vec<String>,
     /// How many declared replicas are not connected.
     pub replicas_missing: u32,
     /// The percentage of the memory limit that is in use, if there is a limit.
@@ -166,6 +191,12 @@ pub trait Store: Send + Sync {
 
     /// Reads pages of indexes in one round trip.
     async fn read_ranges(&self, ranges: &[IndexRange]) -> Result<Vec<Vec<String>>, StoreError>;
+
+    /// Like [`Self::read_ranges`], for periodic jobs. It is cheaper while nothing changes, and may
+    /// for a while miss the entries that processes of an earlier release have added.
+    async fn poll_ranges(&self, ranges: &[IndexRange]) -> Result<Vec<Vec<String>>, StoreError> {
+        self.read_ranges(ranges).await
+    }
 
     /// Counts the entries of indexes in one round trip.
     async fn count_entries(&self, indexes: &[(IndexScope, String)])
@@ -200,16 +231,15 @@ pub trait Store: Send + Sync {
         contents: &ScopeContents,
     ) -> Result<bool, StoreError>;
 
-    /// Waits until a failover can no longer lose the current contents of `home`. Returns
-    /// `Unreplicated` if the replicas do not confirm, or if a failover has already lost `mark`. A
-    /// task without events counts as containing any mark. A store without declared replicas returns
-    /// immediately.
-    async fn confirm(
-        &self,
-        _home: IndexScope,
-        _mark: Option<&HistoryMark>,
-    ) -> Result<(), StoreError> {
-        Ok(())
+    /// Returns `None` if a write is as safe as it will get once it is committed.
+    fn replication(&self) -> Option<&dyn Replication> {
+        None
+    }
+
+    /// Waits until a failover cannot lose the current contents. It does not notice an earlier one.
+    async fn replicate(&self) -> Result<(), StoreError> {
+        let Some(replication) = self.replication() else { return Ok(()) };
+        replication.confirm().await.map(drop)
     }
 
     /// Returns a number that changes whenever the store may have lost writes, as in a failover. All

@@ -141,6 +141,18 @@ pub struct Claim {
     /// The step's `encoding`, with which an SDK marks input that it has encoded itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encoding: Option<String>,
+    /// True if an approver has approved this step's input, whichever rule required it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub approved: bool,
+    /// The task's tenant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
+    /// The ID of the end user who started the task, without `user:`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// Set if the task has sensitive values: the names that apply to this step, possibly none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sensitive: Option<Vec<String>>,
 }
 
 /// An artifact that an attempt may read.

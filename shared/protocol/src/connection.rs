@@ -22,6 +22,11 @@ pub enum WorkerMessage {
         /// The number of slots that became free.
         slots: u32,
     },
+    /// Reports the current limit of a worker that adapts it. `hello` has the maximum.
+    Concurrency {
+        /// The number of slots, free or not.
+        slots: u32,
+    },
     /// Renews a claim.
     Heartbeat(AttemptRequest),
     /// Completes an attempt.

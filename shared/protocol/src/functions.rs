@@ -138,6 +138,10 @@ pub enum CallKind {
     Messages,
     /// It records its `args` as a patch of the conversation's state.
     Save,
+    /// It publishes the `values` and sets the `labels` in its `args`.
+    Publish,
+    /// It returns a callback URL, and the signal that the URL sends.
+    Callback,
 }
 
 /// The state of a function after a request.
@@ -299,4 +303,10 @@ pub struct JournalPage {
     /// The version of the replay rules that recorded the journal.
     #[serde(default)]
     pub runtime: u32,
+    /// The task's tenant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
+    /// The ID of the end user who started the task, without `user:`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
 }

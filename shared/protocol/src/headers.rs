@@ -12,6 +12,14 @@ pub const TRACEPARENT: &str = "traceparent";
 
 /// The principal to act as. Accepted only in embedded mode.
 pub const ACT_AS: &str = "standfast-as";
+/// The tenant to act in. Like the next two, it also applies to AMQP messages.
+pub const TENANT: &str = "standfast-tenant";
+/// The end user on whose behalf the caller acts.
+pub const USER: &str = "standfast-user";
+/// That user's groups, separated by commas.
+pub const USER_GROUPS: &str = "standfast-user-groups";
+/// `true` asks for sensitive values, and `false` for their masks.
+pub const REVEAL: &str = "standfast-reveal";
 
 /// Media type of requests and responses.
 pub const JSON: &str = "application/json";

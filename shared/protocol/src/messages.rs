@@ -81,6 +81,9 @@ pub struct MessageView {
     pub key: String,
     /// Its content.
     pub payload: Value,
+    /// Whether its function has sensitive fields. If so, the whole payload is masked.
+    #[serde(default, skip_serializing_if = "crate::is_false")]
+    pub sensitive: bool,
     /// How an SDK has encoded the payload. Absent for plain JSON.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encoding: Option<String>,

@@ -206,8 +206,30 @@ pub const EFFECT_NOT_APPLIED: &str = "/v1/claims/{task}/{step}/effects/{name}/no
 pub const CLAIM_LOG: &str = "/v1/claims/{task}/{step}/log";
 /// Uploads an artifact.
 pub const CLAIM_ARTIFACT: &str = "/v1/claims/{task}/{step}/artifacts/{name}";
+/// The values that a task has published.
+pub const PUBLISHED: &str = "/v1/tasks/{id}/published";
+/// The values that the turns of a conversation have published.
+pub const CONVERSATION_PUBLISHED: &str = "/v1/conversations/{name}/published";
+/// The budget of a tenant.
+pub const TENANT_BUDGET: &str = "/v1/tenants/{name}/budget";
+/// Completes a wait. The last segment is the credential.
+pub const CALLBACK: &str = "/v1/callbacks/{name}";
+/// Creates a scoped token or an approval link.
+pub const SCOPED_TOKENS: &str = "/v1/scoped-tokens";
+/// The task or conversation of a scoped token.
+pub const SCOPE: &str = "/v1/scope";
+/// Its events.
+pub const SCOPE_STREAM: &str = "/v1/scope/stream";
+/// Sends it a message or signal.
+pub const SCOPE_MESSAGES: &str = "/v1/scope/messages";
+/// Stops it.
+pub const SCOPE_STOP: &str = "/v1/scope/stop";
+/// Answers one of its requests.
+pub const SCOPE_ANSWERS: &str = "/v1/scope/answers";
 /// The JSON Schema of a plan.
 pub const PLAN_SCHEMA: &str = "/v1/plan-schema.json";
+/// `GET`: the state of recovery mode. `POST`: ends it, or dismisses an effect.
+pub const RECOVERY: &str = "/v1/recovery";
 /// The OpenAPI document.
 pub const OPENAPI: &str = "/openapi.json";
 /// The health check.

@@ -170,6 +170,8 @@ kinds! {
     LimitReached, LIMIT_REACHED, "limit_reached", 409, "lease limit reached";
     /// 409: a singleton task was skipped, because `task` has its key.
     AlreadyRunning, ALREADY_RUNNING, "already_running", 409, "a task with this key is unfinished";
+    /// 410: the wait of a callback URL has ended without it.
+    Gone, GONE, "gone", 410, "no longer available";
     /// 413: the body exceeds the limit named in `detail`.
     TooLarge, TOO_LARGE, "too_large", 413, "request body too large";
     /// 415: the body does not have the media type named in `detail`.

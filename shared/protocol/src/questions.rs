@@ -26,6 +26,9 @@ pub struct Question {
     /// The principals that have approved so far.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub approved_by: Vec<String>,
+    /// Whether the request addresses the caller. If so, nothing in `asked` is masked.
+    #[serde(default, skip_serializing_if = "crate::is_false")]
+    pub for_caller: bool,
     /// Whether the task's owner may answer.
     pub owner: bool,
     /// The handler that undoes the side effect. Absent if it cannot be undone.

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 pub struct SessionView {
     /// The principal, such as `user:ana`.
     pub principal: String,
-    /// The caller's roles: `admin`, `publisher`, `participant` or `worker`.
+    /// The caller's roles, such as `admin` or `publisher`.
     pub roles: Vec<String>,
     /// Whether the caller authenticated with a token. False for unauthenticated local access.
     pub by_token: bool,

@@ -83,6 +83,9 @@ pub struct TaskView {
     pub waiting_for: Option<WaitingFor>,
     /// The current owner. Defaults to the submitter unless the plan sets one.
     pub owner: String,
+    /// The tenant that it belongs to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
     /// The principals that may control the task, in addition to its owner.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub operators: Vec<String>,

@@ -120,6 +120,10 @@ impl Default for TestAttempt {
             effect: None,
             traceparent: None,
             limited: Vec::new(),
+            approved: false,
+            tenant: None,
+            user: None,
+            sensitive: None,
             workspace: None,
             encoding: None,
         };

@@ -1,16 +1,19 @@
 //! Redis-specific behaviour: failures, settings and keys. Faults are injected only into private
 //! servers.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use futures::future::join_all;
 use standfast_domain::commit::CommitId;
+use standfast_domain::ids::Partition;
 use standfast_domain::time::Time;
-use standfast_engine::ports::{LoadRequest, Store, StoreError, StoreHealth};
+use standfast_engine::ports::{IndexRange, LoadRequest, Store, StoreError, StoreHealth};
 use standfast_stores::redis::{RedisConnectError, RedisOptions, RedisStore};
 use standfast_tests::ports::free_port;
+use standfast_tests::private_redis::PrivateRedis;
 use standfast_tests::wait;
 use tempfile::TempDir;
 
@@ -360,15 +363,40 @@ async fn foreign_data_is_reported_as_corrupt_without_partial_writes() {
 }
 
 #[tokio::test]
-async fn an_erased_task_leaves_only_the_clock() {
+async fn an_erased_task_leaves_only_the_clock_and_the_index_version() {
     let place = StoreUnderTest::redis();
     let store = place.open().await;
     let made = commit(&task()).put("header", "h").put("a", "1").events(0, &["x"]).add("i", "m");
     assert!(applied(&*store, &made).await);
-    assert_eq!(place.keys().len(), 4);
+    assert_eq!(place.keys().len(), 5);
     assert!(applied(&*store, &commit(&task()).take("i", "m")).await);
     while store.erase(&task_id(1), 1).await.unwrap() {}
-    assert_eq!(place.keys(), [format!("{{{}:sys}}:clock", options(&place).prefix)]);
+    let key = |name| format!("{{{}:sys}}:{name}", options(&place).prefix);
+    assert_eq!(BTreeSet::from_iter(place.keys()), ["clock", "index-version"].map(key).into());
+}
+
+#[tokio::test]
+async fn an_idle_poll_reads_no_index_and_sees_the_next_change_of_another_process() {
+    let redis = PrivateRedis::start(&[]).await;
+    let [reader, writer] =
+        [(); 2].map(|()| RedisStore::open(&RedisOptions::new(redis.url())).unwrap());
+    let poll = async |before: &str| {
+        let range =
+            |it| IndexRange { before: Some(before.into()), ..IndexRange::first_page(it, "i") };
+        reader.poll_ranges(&Vec::from_iter(Partition::all().map(range))).await.unwrap().concat()
+    };
+    assert!(applied(&writer, &commit(&task()).add("i", "m")).await);
+    for _ in 0..3 {
+        redis.command(&["CONFIG", "RESETSTAT"]).await;
+        assert!(poll("m").await.is_empty());
+    }
+    let commands = redis.command(&["INFO", "commandstats"]).await;
+    assert!(commands.contains("get:calls=1,") && !commands.contains("zrange"), "{commands}");
+    assert_eq!(poll("n").await, ["m"]);
+    assert!(applied(&writer, &commit(&task()).add("i", "a")).await);
+    for _ in 0..3 {
+        assert_eq!(poll("m").await, ["a"]);
+    }
 }
 
 #[tokio::test]

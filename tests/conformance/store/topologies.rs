@@ -2,15 +2,14 @@
 
 use std::path::Path;
 
-use standfast_domain::commit::CommitId;
-use standfast_engine::ports::{HistoryMark, Store, StoreError};
+use standfast_engine::ports::{Replication, Store, StoreError, Timeline};
 use standfast_stores::redis::{RedisOptions, RedisStartupError, RedisStore};
 use standfast_tests::private_redis::SYSTEM_REDIS;
 use standfast_tests::redis_topologies::{RedisCluster, SentinelGroup};
 use standfast_tests::{tools, wait};
 
 use super::run_all_cases;
-use super::support::{CommitBuilder, applied, commit, task, task_id};
+use super::support::{CommitBuilder, applied, commit, task};
 
 fn open(url: &str, replicas: u32) -> RedisStore {
     RedisStore::open(&RedisOptions { replicas: Some(replicas), ..RedisOptions::new(url) }).unwrap()
@@ -23,42 +22,37 @@ async fn assert_rejected_at_startup(url: &str, replicas: u32, cause: &str) {
     assert!(is_named, "{url}: {checked:?}");
 }
 
-/// Appends an event and returns the task's new position.
-async fn append(store: &RedisStore, number: u64) -> HistoryMark {
-    let next = commit(&task()).put("header", "h").events(number, &["e"]);
-    assert!(applied(store, &next).await);
-    HistoryMark { task: task_id(1), version: next.id, events: number + 1 }
-}
-
-async fn assert_unreplicated(store: &RedisStore, mark: &HistoryMark, cause: &str) {
-    let confirmed = store.confirm(task().index_scope(), Some(mark)).await;
-    let is_named =
-        matches!(&confirmed, Err(StoreError::Unreplicated(text)) if text.contains(cause));
-    assert!(is_named, "{confirmed:?}");
+/// Appends an event, and returns the timeline on which it can be confirmed.
+async fn append(store: &RedisStore, number: u64) -> Timeline {
+    let timeline = store.timeline().await.unwrap();
+    assert!(applied(store, &commit(&task()).put("header", "h").events(number, &["e"])).await);
+    timeline
 }
 
 async fn check_sentinel(program: &Path) {
     let mut group = SentinelGroup::start(program).await;
     run_all_cases(&group.url()).await;
-    assert_rejected_at_startup(&group.url(), 0, "--redis-replicas 1").await;
+    let undeclared = open(&group.url(), 0).health().await.unwrap().durability_risks;
+    assert!(undeclared[0].contains("--redis-replicas 1"), "{undeclared:?}");
     assert_rejected_at_startup(&group.url().replace("main", "other"), 1, "monitors main").await;
     assert_rejected_at_startup(&group.sentinel.url(), 1, "is a Sentinel").await;
     let not_sentinel = group.primary.url().replace("redis:", "redis+sentinel:") + "/main";
     assert_rejected_at_startup(&not_sentinel, 1, "use redis://").await;
 
-    let (store, home) = (open(&group.url(), 1), task().index_scope());
+    let store = open(&group.url(), 1);
     store.check_startup().await.unwrap();
     assert!(store.health().await.unwrap().durability_risks.is_empty());
-    let (kept, later) = (append(&store, 0).await, append(&store, 1).await);
-    store.confirm(home, Some(&later)).await.unwrap();
+    assert_eq!(append(&store, 0).await, store.confirm().await.unwrap());
     group.cut_replication().await;
-    let lost = append(&store, 2).await;
-    assert_unreplicated(&store, &lost, "0 of 1 replicas").await;
+    let lost = append(&store, 1).await;
+    let cause = store.confirm().await.unwrap_err();
+    assert!(matches!(&cause, StoreError::Unreplicated(it) if it.contains("0 of 1")), "{cause}");
     assert_eq!(store.health().await.unwrap().replicas_missing, 1);
 
     group.fail_over().await;
-    wait::until_ok("the new primary", async || store.confirm(home, Some(&kept)).await).await;
-    assert_unreplicated(&store, &lost, "has lost the change").await;
+    assert_ne!(wait::until_ok("the new primary", async || store.confirm().await).await, lost);
+    assert_eq!(store.read_events(&task(), 0, 9).await.unwrap().len(), 1);
+    assert_eq!(store.unsafe_promotion().await, Ok(None));
 }
 
 async fn check_cluster(program: &Path) {
@@ -68,10 +62,8 @@ async fn check_cluster(program: &Path) {
 
     let store = open(&cluster.url(), 0);
     store.check_startup().await.unwrap();
-    let mark = append(&store, 0).await;
-    store.confirm(task().index_scope(), Some(&mark)).await.unwrap();
-    let unknown = HistoryMark { version: CommitId(1), ..mark.clone() };
-    assert_unreplicated(&store, &unknown, "has lost the change").await;
+    assert_eq!(append(&store, 0).await, store.confirm().await.unwrap());
+    super::transfer::check_snapshot(&store).await;
 
     for node in &cluster.nodes {
         node.command(&["CONFIG", "SET", "maxmemory", "1"]).await;
@@ -80,7 +72,7 @@ async fn check_cluster(program: &Path) {
     assert!(matches!(store.commit(&[ending.clone()]).await, Err(StoreError::ReadOnly(_))));
     ending.may_exceed_limit = true;
     assert!(applied(&store, &ending).await);
-    store.confirm(task().index_scope(), Some(&mark)).await.unwrap();
+    store.confirm().await.unwrap();
     assert_eq!(store.memory_used_percent().await, Some(100));
 }
 

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::task::Poll;
 
-use standfast_domain::commit::Scope;
+use standfast_domain::commit::{Guard, Scope};
 use standfast_engine::installation::transfer::{Transfer, TransferError};
 use standfast_engine::ports::{Inventory, ListableStore, Store};
 use standfast_stores::redb::RedbStore;
@@ -19,7 +19,7 @@ async fn copy(
     source: &dyn ListableStore,
     target: &dyn ListableStore,
 ) -> Result<usize, TransferError> {
-    Transfer::begin(source, target).await?.finish().await
+    Transfer::begin(source, target, false).await?.finish().await
 }
 
 /// Drops a future after that many polls. Returns its output if it finishes first.
@@ -87,9 +87,46 @@ async fn an_interrupted_copy_is_unusable_until_it_is_repeated() {
 async fn a_repeated_copy_removes_what_the_source_no_longer_has() {
     let (directory, place) = (tempfile::tempdir().unwrap(), StoreUnderTest::redis());
     let (source, target) = (source(&directory).await, redis(&place).await);
-    drop(Transfer::begin(&source, &target).await.unwrap());
+    drop(Transfer::begin(&source, &target, false).await.unwrap());
     assert!(applied(&target, &commit(&task()).put("stale", "1").add("i", "stale")).await);
     copy(&source, &target).await.unwrap();
     assert_eq!(text(&target, &task(), "stale").await, None);
     assert_eq!(members(&target, range(task().index_scope(), "i")).await, ["m"]);
+}
+
+/// Changes records, events and indexes in every way during a copy, which must show none of it.
+pub(super) async fn check_snapshot(store: &RedisStore) {
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [before, during] = [0, 1].map(|it| RedbStore::open(directories[it].path()).unwrap());
+    let [changed, erased, replaced, new] = [11, 12, 13, 14].map(|it| Scope::Task(task_id(it)));
+    assert!(applied(store, &commit(&Scope::Installation).put("installation", IDENTITY)).await);
+    for scope in [&changed, &erased, &replaced] {
+        let first = commit(scope).put("header", "h").put("a", "1").events(0, &["e"]);
+        assert!(applied(store, &first.add("i", "old")).await);
+    }
+    copy(store, &before).await.unwrap();
+    let busy_copy = async {
+        for (number, scope) in [(1, &changed), (2, &changed), (0, &new)] {
+            let change = commit(scope).put("header", "x").remove("a").events(number, &["f"]);
+            assert!(applied(store, &change.take("i", "old").add("i", "new").add("j", "m")).await);
+        }
+        while store.erase(&task_id(12), 1).await.unwrap() {}
+        assert!(store.replace(&replaced, &Guard::new("", None), &<_>::default()).await.unwrap());
+        copy(store, &during).await.map(drop)
+    };
+    store.snapshot(&during, busy_copy).await.unwrap();
+    let inventory = before.inventory().await.unwrap();
+    assert_eq!(during.inventory().await.unwrap(), inventory);
+    for scope in &inventory.scopes {
+        assert_eq!(during.read_records(scope).await, before.read_records(scope).await);
+        assert_eq!(during.read_events(scope, 0, 9).await, before.read_events(scope, 0, 9).await);
+    }
+    for all in inventory.indexes.iter().map(|(home, index)| range(*home, index)) {
+        assert_eq!(members(&during, all.clone()).await, members(&before, all).await);
+    }
+}
+
+#[tokio::test]
+async fn a_snapshot_has_none_of_the_writes_that_overlap_it() {
+    check_snapshot(&redis(&StoreUnderTest::redis()).await).await;
 }

@@ -568,3 +568,30 @@ fn mailboxes_continue_from_a_data_directory_in_format_16() {
     assert!(run(&["run", order.to_str().unwrap(), "--wait-for-people"]).contains("800"));
     assert_eq!(read(&["signals", "--json"]), json!([]));
 }
+
+#[test]
+fn a_tenants_task_continues_from_a_data_directory_in_format_17() {
+    let run = runner("format-17/embedded");
+    let listed = run(&["list", "--tenant", "acme", "--label", "stage=paid", "--json"]);
+    let page: Value = serde_json::from_str(&listed).unwrap();
+    let task = page["tasks"][0]["id"].as_str().unwrap();
+    assert!(!run(&["list", "--tenant", "globex"]).contains(task));
+    assert!(run(&["tenant", "budget", "acme"]).contains("of 50"));
+    assert!(run(&["events", task]).contains("user:u-17 via"));
+    assert!(!run(&["explain", task]).contains("4242-4242"));
+    assert!(run(&["explain", task, "--reveal"]).contains("4242-4242"));
+    run(&["rewind", &format!("{task}/charge-1"), "--yes"]);
+    assert!(!run(&["list", "--label", "stage=paid"]).contains(task));
+    assert!(run(&["verify", task]).contains("the hash chain is intact"));
+}
+
+#[test]
+fn a_recovery_continues_from_a_data_directory_in_format_18() {
+    let (run, task) = (runner("format-18/embedded"), "t1a-6kbxhhsm8gvd9");
+    assert!(run(&["list", "--waiting", "store"]).contains(task));
+    assert!(run(&["recovery"]).contains("Sent: 1 effect"));
+    run(&["recovery", "finish", "--yes"]);
+    // The step prints the time, so this is the logged receipt.
+    assert!(run(&["run", "--resume", task]).contains("1798509406"));
+    assert!(run(&["verify", task]).contains("the hash chain is intact"));
+}

@@ -116,7 +116,11 @@ async fn archiving_and_purging_work_at_the_memory_limit() {
     assert!(cli(&own, &["purge", "--kind", "kept", "--yes"], 0).contains("2 tasks purged"));
     assert_eq!(count_keys(&own, "r").await, "1");
     let blobs = own.path().join("blobs").read_dir().unwrap();
-    assert!(blobs.map(|entry| entry.unwrap().path()).all(|path| path.is_file()));
+    assert!(
+        blobs
+            .map(|entry| entry.unwrap().path())
+            .all(|path| path.is_file() || path.ends_with("recovery"))
+    );
 }
 
 fn scheduler_signal(process: &standfast_tests::binary::ChildProcess, name: &str) {

@@ -70,11 +70,12 @@ fn no_settled_step_starts_again_however_often_the_run_is_killed() {
         let file = plan(directory);
         let mut kept: BTreeMap<String, usize> = BTreeMap::new();
         let mut arguments = vec!["run".to_owned(), file.display().to_string()];
-        loop {
+        for round in 0.. {
             let mut command = binary::command(directory);
             command.args(&arguments);
             let mut run = ChildProcess::start(command, &directory.join("log"));
-            let moment = Duration::from_millis(draw.below(1_500));
+            // Later rounds last longer, so that a busy machine makes progress too.
+            let moment = Duration::from_millis(draw.below(1_500 + 300 * round));
             let ended = wait_or(&mut run, moment);
             run.kill();
             let known = match directory.join(".standfast/standfast.redb").exists() {

@@ -210,3 +210,30 @@ async fn orphans_under_three_schedulers_that_act_on_old_lists_start_once_each() 
     }
     place.clean(&["default"]).await;
 }
+
+/// Delays every poll of the claims by several poll intervals.
+struct SlowPolls;
+
+#[async_trait]
+impl StoreHook for SlowPolls {
+    async fn after_ranges(&self, ranges: &[IndexRange], _: &mut Vec<Vec<String>>) {
+        if ranges.first().is_some_and(|range| range.index == "expiries") {
+            wait::elapse(CLAIM.to_std() / 3).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scheduler_whose_polls_are_always_late_still_expires_claims() {
+    let redis = PrivateRedis::start(&DURABLE).await;
+    let directory = tempfile::tempdir().unwrap();
+    let slow = HookedStore::new(Arc::new(store(&redis).await), SlowPolls);
+    let broker = Arc::new(InProcessBroker::new());
+    let mut world = TestInstallation::open_with(slow, broker, directory.path()).await;
+    world.claim_length = CLAIM;
+    let tasks = orphans(&world, 1, 1).await;
+    world.start_worker(&["default"], 2);
+    world.start_scheduler();
+    once_each(&world, &tasks, 1).await;
+    world.shut_down().await;
+}

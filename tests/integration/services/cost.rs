@@ -122,6 +122,7 @@ async fn a_step_costs_the_same_in_a_task_of_twelve_and_of_five_thousand() {
         ("evalsha", 20),
         ("get", 20),
         ("hdel", 10),
+        ("hget", 20), // whether a backup is running
         ("hmget", 20),
         ("hset", 20),
         ("rpush", 10),

@@ -54,6 +54,7 @@ impl Endpoint {
                 access: AuthMode::Tokens { open_if_none: false },
                 plan_dir_allowed: false,
                 public_hosts: Vec::new(),
+                web: Default::default(),
                 retention: RETENTION_DEFAULT,
                 claim_length: parts.process.world.claim_length,
                 deployment: DeploymentMode::Processes,
@@ -161,12 +162,18 @@ impl Client {
         body: &Value,
     ) -> (u16, Value) {
         let json = if body.is_null() { String::new() } else { body.to_string() };
+        // `USER/TENANT` acts for an end user of that tenant. An unknown user is a scoped token.
+        let (name, tenant) = user.split_once('/').unwrap_or((user, ""));
+        let (token, user) = self.tokens.get(name).map_or((name, "outside"), |it| (it, user));
         let mut request = Request::builder()
             .method(method)
             .uri(path)
             .header("host", "localhost")
             .header("content-type", "application/json")
-            .header("authorization", format!("Bearer {}", self.token(user)));
+            .header("authorization", format!("Bearer {token}"));
+        if !tenant.is_empty() {
+            request = request.header("standfast-tenant", tenant).header("standfast-user", "u-1");
+        }
         if !key.is_empty() {
             request = request.header("idempotency-key", key);
         }

@@ -21,18 +21,20 @@ pub struct Row<T: 'static> {
 }
 
 macro_rules! table {
-    ($name:ident: $covered:ident => $generator:ident;
+    ($name:ident: $covered:ident => $generator:ident $(, except $other:ident)?;
      $($variant:ident: [$($drawn:ident),*] $evidence:literal,)*) => {
         pub const $name: &[Row<$generator>] =
             &[$(Row { drawn: &[$($generator::$drawn),*], evidence: $evidence }),*];
         const _: fn(&$covered) = |value| match value {
             $($covered::$variant { .. } => {})*
+            $($covered::$other { .. } => {})?
         };
     };
 }
 
+// These histories only grow. `lost_writes` requires the evidence of `Recovery`.
 table! {
-    COMMANDS: Command => Action;
+    COMMANDS: Command => Action, except Recovery;
     Submit: [] "key reused",
     OpenRoots: [] "event roots_opened",
     ResumeTimers: [PauseTimer, PauseTimer, PauseTimer, PauseTimer] "event timers_resumed",
@@ -61,6 +63,7 @@ table! {
     DecideApproval: [Answer] "answer approve",
     Signal: [Signal, Signal] "event signal_received",
     DeliverMessage: [] "mail SignalArrivesOnce",
+    Callback: [] "mail ValuesFollowTheJournal",
     StopTurn: [] "mail StoppedTurnStaysStopped",
     Stop: [Stop, StopChild] "action Stop",
     StopAsPlanned: [StopAsPreviewed] "action StopAsPreviewed",
@@ -156,6 +159,7 @@ const COMBINATIONS: &[&str] = &[
     "mail steered",
     "mail discarded",
     "mail busy",
+    "mail budget renewed",
     "mail BudgetIsShared",
     "mail MessageIsPaidOnce",
 ];

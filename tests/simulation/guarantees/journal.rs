@@ -20,6 +20,8 @@ pub const CALL_PREFIX: &str = "call-";
 pub struct Journal {
     /// Whether it has the tasks of [`super::mail`] instead of those of jobs.
     pub is_mail: bool,
+    /// The ends of the periods that a tenant's budget has had.
+    pub budget_periods: std::collections::BTreeSet<i64>,
     pub jobs: Vec<Job>,
     /// In order of creation. An ID occurs again when its idempotency key is reused.
     pub tasks: Vec<Task>,
@@ -246,6 +248,9 @@ impl Journal {
     pub fn record_commit(&mut self, process: &SimulatedProcess, commit: &Commit) {
         let Scope::Task(id) = &commit.scope else { return };
         let trace = &process.world.trace;
+        let periods = commit.writes.iter().filter(|(name, _)| name == "period");
+        let ends = periods.filter_map(|(_, bytes)| parse(bytes.as_ref()?)["resets_at"].as_i64());
+        self.budget_periods.extend(ends);
         if commit.first_event == 0 && !commit.events.is_empty() {
             let contents = process.world.store.contents();
             match contents.record(&commit.scope, "meta") {

@@ -13,6 +13,7 @@ pub mod coverage;
 mod function;
 mod handlers;
 mod journal;
+pub mod lost_writes;
 mod mail;
 mod oracle;
 mod plans;
@@ -125,7 +126,8 @@ async fn run(seed: u64) -> SimulationResult {
     let client = Client::new(world.clone(), installation.clone(), data.clone()).await;
     start_processes(&world);
     let application = OptionFuture::from(entry.map(|entry| app::run(&client, entry, seed)));
-    let mail = OptionFuture::from(mail::applies_to(seed).then(|| Box::pin(mail::run(&client))));
+    let mail =
+        OptionFuture::from(mail::applies_to(seed).then(|| Box::pin(mail::run(&client, seed))));
     let jobs = async { tokio::join!(biased; sessions::run(&client, seed), application, mail) };
     let users = async {
         tokio::select! {

@@ -62,7 +62,7 @@ pub(crate) mod required {
         };
     }
 
-    need!(View, HandOver, Operate, Stop, Submit, List, Work, Administer, Repair);
+    need!(View, HandOver, Operate, Stop, Submit, List, Work, Administer, Repair, Delegate);
 }
 
 /// The authenticated caller.
@@ -94,7 +94,8 @@ impl Caller {
         match (&self.credential, &api.settings().access) {
             (Some(credential), _) => {
                 let found = api.tokens().refresh(credential).await?.ok_or_else(over)?;
-                Ok(Self { identity: found.identity.clone(), credential: Some(found) })
+                let identity = found.identity.clone().delegated(&self.identity.delegation())?;
+                Ok(Self { identity, credential: Some(found) })
             }
             (None, AuthMode::Tokens { .. }) if api.tokens().any_issued().await? => Err(over()),
             (None, AuthMode::Tokens { .. } | AuthMode::Fixed { .. }) => Ok(self.clone()),
@@ -203,6 +204,19 @@ impl<R: required::RequiredPermission> FromRequestParts<Api> for Authorized<R> {
             caller.identity.principal = Principal::new("worker:local").expect("a valid principal");
         }
         Ok(Self { caller, right: PhantomData })
+    }
+}
+
+/// An admin, or a back end that acts in a tenant.
+pub(crate) struct Purger(pub Caller);
+
+impl FromRequestParts<Api> for Purger {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(head: &mut Head, api: &Api) -> Result<Self, ApiError> {
+        let Authenticated(caller) = Authenticated::from_request_parts(head, api).await?;
+        caller.require(caller.identity.purge_permission())?;
+        Ok(Self(caller))
     }
 }
 

@@ -1,8 +1,8 @@
 //! Checks each request's host, origin and token, and adds security headers to the response.
 //!
-//! There are no CORS headers. While no token is required (a new installation on a loopback
-//! address), `Host` must be a loopback name to prevent DNS rebinding. Changes must come from the
-//! API's own origin.
+//! While no token is required (a new installation on a loopback address), `Host` must be a
+//! loopback name to prevent DNS rebinding. Changes must come from the API's own origin. Only the
+//! routes for scoped tokens, which authenticate their callers themselves, accept other origins.
 
 use std::panic::AssertUnwindSafe;
 
@@ -16,9 +16,10 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::FutureExt;
 use standfast_domain::ids::{Principal, TaskId};
+use standfast_domain::rules::permissions::delegation::Delegation;
 use standfast_engine::installation::refusals::RefusedCommand;
-use standfast_engine::installation::tokens::{Identity, TokenStatus, sha256_hex};
-use standfast_protocol::headers::ACT_AS;
+use standfast_engine::installation::tokens::{Identity, SCOPED_PREFIX, TokenStatus, sha256_hex};
+use standfast_protocol::headers::{ACT_AS, TENANT, USER, USER_GROUPS};
 use standfast_protocol::paths;
 use standfast_protocol::problem::ProblemKind;
 use subtle::ConstantTimeEq;
@@ -35,6 +36,15 @@ pub const READY: &str = "/readyz";
 pub(crate) fn is_open(path: &str) -> bool {
     [paths::HEALTH, READY, paths::OPENAPI].contains(&path)
         || path.starts_with(paths::HOOK.trim_end_matches("{name}"))
+        || is_callback(path)
+}
+
+fn is_callback(path: &str) -> bool {
+    path.starts_with(paths::CALLBACK.trim_end_matches("{name}"))
+}
+
+fn is_scoped(path: &str) -> bool {
+    path.strip_prefix(paths::SCOPE).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// The header in which browsers report a request's origin.
@@ -45,9 +55,9 @@ pub(crate) async fn guard(State(api): State<Api>, request: Request, next: Next) 
     let (mut head, body) = request.into_parts();
     let (method, path) = (head.method.clone(), head.uri.path().to_owned());
     let mut actor = String::from("nobody");
-    let admitted = match is_open(&path) {
+    let admitted = match is_open(&path) || is_scoped(&path) {
         true => Ok(None),
-        false => authenticate(&api, &head).await.map(Some),
+        false => authenticate(&api, &head).await.and_then(|it| delegated(it, &head)).map(Some),
     };
     let mut response = match admitted {
         Ok(caller) => {
@@ -60,7 +70,9 @@ pub(crate) async fn guard(State(api): State<Api>, request: Request, next: Next) 
         Err(fail) => fail.into_response(),
     };
     if let Some(refused) = response.extensions().get::<RefusalDetails>() {
-        note(&api, &actor, &method, &path, response.status(), refused);
+        // The path of a callback is its credential.
+        let path = if is_callback(&path) { paths::CALLBACK } else { &path };
+        note(&api, &actor, &method, path, response.status(), refused);
     }
     harden(response.headers_mut());
     response
@@ -130,6 +142,10 @@ async fn authenticate(api: &Api, head: &Head) -> Result<Caller, ApiError> {
         Some(secret) => Some(secret),
         None => session_token(api, &head.headers, host).await?,
     };
+    if secret.is_some_and(|it| it.starts_with(SCOPED_PREFIX)) {
+        let detail = format!("a scoped token is valid only for the paths below {}", paths::SCOPE);
+        return Err(ApiError::new(ProblemKind::Unauthorized, detail));
+    }
     let another = acting_as(&head.headers)?;
     let caller = match (&api.settings().access, secret) {
         (AuthMode::Fixed { token_sha256, identity }, Some(secret)) => {
@@ -168,6 +184,28 @@ async fn authenticate(api: &Api, head: &Head) -> Result<Caller, ApiError> {
         return Err(ApiError::new(ProblemKind::Forbidden, detail));
     }
     Ok(caller)
+}
+
+/// Applies the tenant and end user that a request names.
+fn delegated(caller: Caller, head: &Head) -> Result<Caller, ApiError> {
+    // Repeated headers are joined, so that a second tenant is an error instead of being ignored.
+    let [tenant, user, groups] = [TENANT, USER, USER_GROUPS].map(|name| {
+        let values = head.headers.get_all(name).iter();
+        let values = values.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+        values.reduce(|all, next| format!("{all},{next}"))
+    });
+    let delegation = Delegation::parse(tenant.as_deref(), user.as_deref(), groups.as_deref())?;
+    Ok(Caller { identity: caller.identity.delegated(&delegation)?, ..caller })
+}
+
+/// Keeps tenants and end users away from the routes that concern the whole installation.
+pub(crate) async fn refuse_delegation(request: Request, next: Next) -> Response {
+    if request.extensions().get::<Caller>().is_some_and(|it| it.principal().is_delegated()) {
+        let detail =
+            "this request concerns the whole installation; send it without a tenant or user";
+        return ApiError::new(ProblemKind::Forbidden, detail).into_response();
+    }
+    next.run(request).await
 }
 
 /// Returns the session cookie's token. A stale cookie is ignored while no token is required.
@@ -245,7 +283,7 @@ fn is_named(host: &str, own: &str) -> bool {
 }
 
 /// Rejects cross-origin requests.
-fn check_origin(headers: &HeaderMap, host: &str) -> Result<(), ApiError> {
+pub(crate) fn check_origin(headers: &HeaderMap, host: &str) -> Result<(), ApiError> {
     let foreign = || {
         let detail = "cross-origin requests cannot make changes";
         ApiError::new(ProblemKind::Forbidden, detail)

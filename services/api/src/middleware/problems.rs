@@ -7,6 +7,7 @@ use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::plan::Fault as PlanFault;
 use standfast_domain::rules::permissions::Permission;
+use standfast_domain::rules::permissions::delegation::DelegationError;
 use standfast_engine::blobs::BlobError;
 use standfast_engine::commands::submission::PlanRejection;
 use standfast_engine::ports::StoreError;
@@ -168,6 +169,15 @@ impl From<EngineError> for ApiError {
     }
 }
 
+impl From<DelegationError> for ApiError {
+    fn from(error: DelegationError) -> Self {
+        match error {
+            DelegationError::Invalid(..) => Self::invalid(error.to_string()),
+            _ => Self::forbidden(Permission::Delegate, error.to_string()),
+        }
+    }
+}
+
 impl From<StoreError> for ApiError {
     fn from(error: StoreError) -> Self {
         match error {
@@ -209,6 +219,7 @@ impl From<CommandRejection> for ApiError {
             CommandRejection::InvalidPlan(faults) => return invalid_plan(faults),
             CommandRejection::InvalidCall(_) => return Self::invalid(refusal.to_string()),
             CommandRejection::IdempotencyKeyReused(_) => ProblemKind::KeyReused,
+            CommandRejection::CallbackClosed(_) => ProblemKind::Gone,
             CommandRejection::Fenced { .. } => ProblemKind::Fenced,
             CommandRejection::AlreadyRunning(task) => {
                 let problem = Problem::new(ProblemKind::AlreadyRunning, detail);

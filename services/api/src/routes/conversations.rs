@@ -2,11 +2,11 @@
 
 pub(crate) mod stream;
 
-use axum::Json;
 use axum::body::Body;
 use axum::extract::{FromRequestParts, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Uri};
+use axum::{Extension, Json};
 use standfast_domain::mailbox::MessageStatus;
 use standfast_engine::commands::purge::Purge;
 use standfast_engine::mailboxes::NewMessage;
@@ -24,9 +24,10 @@ use standfast_protocol::paths;
 use standfast_protocol::schedules::DeleteResponse;
 
 use crate::Api;
-use crate::middleware::auth::{Authorized, required};
+use crate::middleware::auth::{Authorized, Purger, required};
 use crate::middleware::cursor::CursorScope;
 use crate::middleware::extract::{self, PathParams, bad_parameter};
+use crate::middleware::masking::AboutConversation;
 use crate::middleware::problems::ApiError;
 use crate::routes::tasks::commands::signals;
 use crate::routes::tasks::queries::change_listener::ChangeListener;
@@ -90,14 +91,14 @@ pub(crate) async fn get(
 pub(crate) async fn state(
     State(api): State<Api>,
     Addressed(of, _): Addressed,
-) -> Response<ConversationState> {
+) -> Result<(Extension<AboutConversation>, Json<ConversationState>), ApiError> {
     let state = match of.read(api.engine()).await? {
         Some(found) => found.state(api.engine()).await?,
         None => None,
     };
     let mut view = ConversationState::default();
     (view.initial, view.state) = (state.is_none(), state.unwrap_or_default());
-    Ok(Json(view))
+    Ok((Extension(AboutConversation(of.id)), Json(view)))
 }
 
 /// Sends a message. The first one opens the conversation.
@@ -217,7 +218,7 @@ pub(crate) async fn close(
     responses((status = 200, body = DeleteResponse, description = "It does not exist")))]
 pub(crate) async fn purge(
     State(api): State<Api>,
-    _: Authorized<required::Administer>,
+    _: Purger,
     Addressed(of, caller): Addressed,
 ) -> Response<DeleteResponse> {
     let mut response = DeleteResponse::default();

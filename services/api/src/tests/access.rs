@@ -27,7 +27,8 @@ async fn once_there_is_a_token_every_route_needs_one() {
                 world.send(request(&method, &format!("{path}{query}"), &[JSON], "{}")).await;
             let open = ["/healthz", "/readyz", "/openapi.json"].contains(&path.as_str());
             let expected = match path.as_str() {
-                "/v1/hooks/x" => 404, // its trigger would require a signature
+                "/v1/hooks/x" => 404,     // its trigger would require a signature
+                "/v1/callbacks/x" => 404, // the path is the credential
                 _ if open => 200,
                 _ => 401,
             };

@@ -1,6 +1,9 @@
 //! Added steps are ordinary steps for rewinds, corrections, forks and checkpoints.
 
 use serde_json::{Value, json};
+use standfast_domain::ids::{Principal, StepId};
+use standfast_domain::rules::{ChildrenCommand, Command};
+use standfast_domain::state::record::ChildPosition;
 
 use super::scenario::{Scenario, step, with};
 
@@ -130,6 +133,12 @@ async fn a_detached_task_that_is_rewound_before_its_creation_never_runs() {
     task.idle().await;
     task.rewind(json!({ "to": "a" })).await;
     task.idle().await;
+    // A process that began before the rewind must not detach the task either.
+    let step = StepId::new("start").unwrap();
+    let created = vec![ChildPosition { step: step.clone(), index: 0, start: 2 }];
+    let late = Command::Children { step, command: ChildrenCommand::Created(1, created) };
+    let (engine, id) = (task.world.api.engine(), task.id());
+    assert!(!engine.execute(&id, late, Principal::system(), Vec::new()).await.unwrap().changed);
     task.ok("own", "resume", json!({})).await;
     let claim = task.claim("a").await;
     assert!(task.claims_nothing().await);

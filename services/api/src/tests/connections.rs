@@ -12,6 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
+use super::scenario::with;
 use super::{TestApi, chain, request};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -244,6 +245,57 @@ async fn a_reconnect_keeps_running_attempts_and_recovers_undelivered_ones_unchar
     assert_eq!((&recovered["task"], &recovered["attempt"]), (&undelivered["task"], &json!(2)));
     second.complete(&running, true).await;
     second.complete(&recovered, true).await;
+}
+
+#[tokio::test]
+async fn only_harmless_attempts_of_a_worker_that_stays_away_are_retried_early() {
+    let world = TestApi::open().await;
+    let cases = [
+        ("returns", json!({})),
+        ("drains", json!({})),
+        ("effect", json!({"effect": "irreversible"})),
+        ("limited", json!({"concurrency": {"max": 5}})),
+        ("last", json!({"retry": {"max_attempts": 1}})),
+        ("plain", json!({})),
+    ];
+    let (mut paths, mut returned) = (Vec::new(), Vec::new());
+    for (name, options) in cases {
+        let mut worker = TestWorker::connect(&world, hello(name, "echo"), 1).await;
+        let step = with(json!({"id": name, "uses": "echo"}), options);
+        let task = world.submit(&json!({"kind": "test", "steps": [step]})).await;
+        paths.push(format!("/v1/tasks/{task}/steps/{name}"));
+        worker.claim().await;
+        if name == "drains" {
+            worker.send(json!({"type": "drain"})).await;
+            worker.receive("drained").await;
+        }
+        drop(worker);
+        if name == "returns" {
+            let mut again = hello(name, "echo");
+            again["attempts"] = json!([{"task": task, "step": name, "attempt": 1}]);
+            again["body"]["queues"] = json!(["idle"]);
+            returned.push(TestWorker::connect(&world, again, 0).await);
+        }
+    }
+    // No scheduler runs, so no claim expires.
+    let is_running = async |path: &str| world.get(path).await.json()["state"] == "running";
+    let plain = paths.pop().unwrap();
+    until(async || !is_running(&plain).await).await;
+    for path in paths {
+        assert!(is_running(&path).await, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn the_load_of_an_adaptive_worker_refers_to_its_current_limit() {
+    let world = TestApi::open().await;
+    let mut worker = TestWorker::connect(&world, hello("w", "echo"), 1).await;
+    worker.send(json!({"type": "concurrency", "slots": 1})).await;
+    until(async || {
+        let workers = world.api.registry().workers().await.unwrap();
+        workers.iter().filter_map(|it| it.load).any(|it| (it.concurrency, it.running) == (1, 0))
+    })
+    .await;
 }
 
 #[tokio::test]

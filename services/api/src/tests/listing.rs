@@ -325,7 +325,7 @@ async fn what_waits_is_listed_by_reason_the_longest_wait_first_and_once() {
     assert_eq!(count("waiting=failures").await, 4, "a stop ends what holds");
     for query in [
         "waiting=nobody",
-        "owner=a/b",
+        "owner=a%20b",
         "as_of=2020-01-01T00:00:00Z",
         "older_ms=x",
         "older_ms=5&as_of=x",

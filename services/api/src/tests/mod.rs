@@ -53,6 +53,7 @@ mod superseded;
 mod taking;
 mod task_effects;
 mod task_results;
+mod tenants;
 mod trees;
 mod undone_effects;
 mod waits;
@@ -155,6 +156,10 @@ impl TestApi {
             access,
             plan_dir_allowed: true,
             public_hosts,
+            web: crate::WebSettings {
+                allowed_origins: vec![ALLOWED_ORIGIN.to_owned()],
+                public_url: None,
+            },
             retention: RETENTION_DEFAULT,
             claim_length: standfast_engine::dispatch::claims::CLAIM_DURATION,
         };
@@ -251,6 +256,7 @@ pub(crate) fn holder(claim: &Value) -> String {
     format!("worker=w&attempt={}&epoch={}", claim["attempt"], claim["epoch"])
 }
 
+pub(crate) const ALLOWED_ORIGIN: &str = "https://app.example";
 pub(crate) const JSON: (&str, &str) = ("content-type", "application/json");
 
 /// Makes a request to a loopback name.

@@ -115,6 +115,8 @@ fn encode(path: &str, fields: &[Field<'_>], name: &str, value: &Value) -> (Strin
         body.insert("digest".into(), "00000000".into());
     } else if path.ends_with("/stream") {
         query.push("after=x".to_owned()); // otherwise the response never ends
+    } else if path.ends_with("/scoped-tokens") {
+        body.extend(["conversation", "key"].map(|name| (name.into(), "a".into())));
     } else if name == "as_of" {
         query.push("waiting=any".to_owned());
     }
@@ -141,7 +143,11 @@ async fn the_server_enforces_the_documented_limits() {
         let path = path.replace("{id}", &task).replace("{task}", &task).replace("{attempt}", "1");
         let path = path.replace("{step}", "a").replace("{name}", "a");
         let media_type = entries(&operation["requestBody"]["content"]).next();
-        let headers = [(JSON.0, media_type.map_or(JSON.1, |(name, _)| name))];
+        let mut headers = vec![(JSON.0, media_type.map_or(JSON.1, |(name, _)| name))];
+        let scoped =
+            api.post("/v1/scoped-tokens", &json!({ "task": task, "can": ["answer"] })).await;
+        let scoped = format!("Bearer {}", scoped.json()["token"].as_str().unwrap());
+        headers.extend(path.starts_with("/v1/scope/").then_some(("authorization", &*scoped)));
         let fields = fields(&document, operation);
         let cases = fields.iter().flat_map(|field| {
             boundary_values(field.schema).into_iter().map(|(it, valid)| (valid, field.name, it))

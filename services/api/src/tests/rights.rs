@@ -22,24 +22,25 @@ use crate::routes::admin::health::AdminEndpoints;
 /// needed.
 ///
 /// The first five are the people of the task, by name and as members of a group: owner, operator,
-/// approver, viewer, submitter. The last four are nobody to the task, with a token of one role:
-/// admin, publisher, participant, worker.
+/// approver, viewer, submitter. The next four are nobody to the task, with a token of one role:
+/// admin, publisher, participant, worker. The last is an admin who acts in another tenant. A route
+/// for scoped tokens has `401` throughout.
 const TABLE: &str = include_str!("rights.txt");
 
-struct RouteRights {
-    method: &'static str,
-    path: &'static str,
+pub(super) struct RouteRights {
+    pub method: &'static str,
+    pub path: &'static str,
     cells: Vec<(&'static str, &'static str)>,
 }
 
 impl RouteRights {
-    fn cell(&self, person: &TestCaller) -> &'static str {
-        let own = |(column, _): &&(&str, &str)| person.column.starts_with(*column);
+    pub fn column(&self, name: &str) -> &'static str {
+        let own = |(column, _): &&(&str, &str)| name.starts_with(*column);
         self.cells.iter().find(own).expect("everyone has a column").1
     }
 }
 
-fn rows() -> Vec<RouteRights> {
+pub(super) fn rows() -> Vec<RouteRights> {
     let mut lines = TABLE.lines().filter(|line| !line.trim().is_empty());
     let head: Vec<&str> = lines.next().unwrap().split_whitespace().collect();
     let row = |line: &'static str| {
@@ -221,7 +222,7 @@ async fn everyone_gets_from_every_route_what_the_table_says() {
     let mut wrong = Vec::new();
     for row in rows() {
         for person in &cast.people {
-            let cell = row.cell(person);
+            let cell = row.column(person.column);
             let expected = match cell {
                 "*" => "ok",
                 "pub" if person.role == Role::Publisher => "ok",

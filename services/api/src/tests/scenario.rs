@@ -132,11 +132,15 @@ impl Scenario {
 
     /// Runs a step that pays as an SDK handler does. Returns the API's instruction.
     pub async fn pay(&self, step: &str, usd: u32) -> Value {
+        self.request_effect(step, &json!({ "usd": usd })).await
+    }
+
+    pub async fn request_effect(&self, step: &str, request: &Value) -> Value {
         let claim = self.claim(step).await;
-        let intent = json!({ "class": "irreversible", "request": { "usd": usd } });
+        let intent = json!({ "class": "irreversible", "request": request });
         let instruction = self.report(&claim, "effects/pay", intent).await;
         if instruction["do"] == "send" {
-            self.report(&claim, "effects/pay/receipt", json!({ "receipt": usd })).await;
+            self.report(&claim, "effects/pay/receipt", json!({ "receipt": request["usd"] })).await;
         }
         if instruction["do"] == "send" || instruction["do"] == "kept" {
             self.complete(&claim, json!({})).await;

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use standfast_domain::ids::StepId;
 use standfast_domain::state::hold::{Answer, HoldReason};
-use standfast_domain::state::record::{Effect, EffectStatus, MAIN_EFFECT, Payload};
+use standfast_domain::state::record::{Effect, EffectStatus, MAIN_EFFECT, Payload, StopMode};
 use standfast_domain::time::Time;
 use standfast_engine::queries::effects::{EffectPayloads, RecordedEffect, StepEffects};
 use standfast_engine::queries::records::TaskRecords;
@@ -33,10 +33,15 @@ pub(crate) fn answers(
     let digest = source.hold_digest.as_deref();
     let about = hold::AnswerTarget { step: Some(&source.step), effect: named, digest };
     let views = answers.map(|answer| hold::answer_view(base, about, reason, answer));
-    let [happened, mut not_happened] = match source.is_final {
+    let [mut happened, mut not_happened] = match source.is_final {
         true => views.map(hold::without_effect),
         false => views,
     };
+    if base.header.state.is_final()
+        && base.gate.stop.as_ref().is_some_and(|it| it.mode == StopMode::Undo)
+    {
+        happened.effect.push_str("; to undo it, then cancel with `--mode undo` again");
+    }
     if now < effect.settled_by {
         // The request may still be under way.
         let from = clock(effect.settled_by, now);
@@ -91,7 +96,7 @@ pub(crate) fn view(base: &TaskRecords, now: Time, recorded: RecordedEffect) -> E
         name: name.to_owned(),
         class: effect.class.as_str().to_owned(),
         generation: effect.generation,
-        key: effect.key(&base.task, &source.step, name),
+        key: effect.sent_key(&base.task, &source.step, name),
         standing,
         how,
         since: since.rfc3339(),
@@ -127,8 +132,9 @@ pub(crate) fn http_line(request: &Value) -> Option<String> {
     let rest = rest.split(['?', '#']).next().unwrap_or_default();
     let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let host = host.rsplit('@').next().unwrap_or_default();
-    let method = request.get("method").and_then(Value::as_str).unwrap_or("GET").to_uppercase();
-    Some(plain(&format!("{method} {scheme}://{host}{path}")))
+    // A function's argument can also be named `url`, so no method is assumed.
+    let method = request["method"].as_str().unwrap_or_default().to_uppercase();
+    Some(plain(format!("{method} {scheme}://{host}{path}").trim_start()))
 }
 
 #[cfg(test)]
@@ -148,7 +154,7 @@ mod tests {
             let line = http_line(&json!({"method": "post", "url": url}));
             assert_eq!(line.as_deref(), Some(shown), "{url}");
         }
-        assert_eq!(http_line(&json!({"url": "http://h/"})).as_deref(), Some("GET http://h/"));
+        assert_eq!(http_line(&json!({"url": "http://h/"})).as_deref(), Some("http://h/"));
         for other in [json!(null), json!({"command": ["cp"]}), json!({"url": {"secret": "X"}})] {
             assert_eq!(http_line(&other), None, "{other}");
         }

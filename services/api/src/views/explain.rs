@@ -124,6 +124,10 @@ pub(crate) fn view(
         .stands
         .text
         .extend(facts.conversation.iter().flat_map(|it| super::message::explain_turn(base, it)));
+    explanation
+        .landed
+        .text
+        .extend(facts.lost_effects.iter().take(SHOWN_MAX).map(effects::lost_line));
     let corrections = facts.corrections.iter().rev().take(SHOWN_MAX).rev();
     explanation.stands.text.extend(corrections.map(|round| {
         line(&format!("the output of `{}` was corrected: {}", round.step, round.message), 400)

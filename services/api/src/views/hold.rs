@@ -178,6 +178,7 @@ fn is_possible(base: &TaskRecords, hold: &Hold, answer: Answer) -> bool {
     match (hold.reason, answer) {
         (HoldReason::Verification, Answer::Skip) => base.header.effects_unresolved == 0,
         (HoldReason::StaleData, Answer::Retry) => hold.stale.iter().all(|it| it.task.is_none()),
+        (_, Answer::Grant) => hold.limit.as_ref().is_none_or(|limit| !limit.of_tenant),
         (_, Answer::Keep) => !hold.refuses_keep,
         (_, Answer::Stop) => matches!(base.header.phase, Phase::Main | Phase::Closing { .. }),
         _ => true,

@@ -25,6 +25,7 @@ pub(crate) fn response(
 
 pub(crate) fn view(address: &Address, number: u64, message: Message) -> MessageView {
     let mut view = MessageView::default();
+    view.sensitive = message.is_sensitive();
     (view.number, view.id, view.key) = (number, message.id, address.key.clone());
     (view.sent_by, view.sent_at) = (message.sent_by.to_string(), message.sent_at.rfc3339());
     (view.payload, view.status) = (message.payload, message.status.as_str().to_owned());

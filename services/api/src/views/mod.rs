@@ -13,6 +13,7 @@ pub(crate) mod limit;
 pub(crate) mod message;
 pub(crate) mod question;
 pub(crate) mod result;
+pub(crate) mod scoped;
 pub(crate) mod step;
 pub(crate) mod stop;
 pub(crate) mod task;

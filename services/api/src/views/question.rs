@@ -13,6 +13,7 @@ pub(crate) fn view(now: Time, request: PendingApprovalRequest) -> serde_json::Re
         state,
         content,
         confirmed_effects,
+        is_for_caller,
     } = request;
     let expires_at = base.gate.hold_ends_at(hold, now);
     let expires_at = expires_at.filter(|_| !base.gate.is_hold_clock_paused(hold));
@@ -26,6 +27,7 @@ pub(crate) fn view(now: Time, request: PendingApprovalRequest) -> serde_json::Re
         by: super::hold::asked(base, hold),
         quorum: state.quorum,
         approved_by: state.votes.iter().map(|vote| vote.by.to_string()).collect(),
+        for_caller: is_for_caller,
         owner: !state.without_owner,
         undo: plan.undo.as_ref().map(|undo| undo.uses.to_string()),
         confirmed_effects,

@@ -45,6 +45,7 @@ pub(crate) fn view(summary: &TaskSummary) -> TaskView {
         stalled: is_stalled(summary),
         waiting_for: summary.waiting_for.and_then(step::waiting_for),
         owner: meta.owner.to_string(),
+        tenant: meta.submitted_by.tenant().map(Into::into),
         operators: names(&meta.operators),
         approvers: names(&meta.approvers),
         viewers: names(&meta.viewers),

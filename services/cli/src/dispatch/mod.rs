@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::args::{self, CliCommand};
 use crate::commands::admin::{
-    bench, completions, dead, doctor, health, limit, purge, queue, token, transfer, verify, webhook,
+    backup, bench, completions, dead, doctor, health, limit, purge, queue, recovery, tenant, token,
+    transfer, verify, webhook,
 };
 use crate::commands::automate::{conversation, schedule, trigger};
 use crate::commands::control::{
@@ -48,6 +49,7 @@ pub fn refuse(error: &clap::Error) -> Exit {
     Exit::of_parsing(error)
 }
 
+#[expect(clippy::too_many_lines, reason = "one line for each command")]
 async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
     match command {
         CliCommand::Init(args) => init::execute(&args),
@@ -93,9 +95,7 @@ async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
         CliCommand::Attempt(args) => interruptible(attempt::execute(args)).await,
         CliCommand::Pause(args) => interruptible(pause::pause(args)).await,
         CliCommand::Resume(args) => interruptible(pause::resume(args)).await,
-        CliCommand::Cancel(args) | CliCommand::Stop(args) => {
-            interruptible(stop::execute(args)).await
-        }
+        CliCommand::Cancel(it) | CliCommand::Stop(it) => interruptible(stop::execute(it)).await,
         CliCommand::HandOver(args) => interruptible(hand_over::execute(args)).await,
         CliCommand::Verify(args) => interruptible(verify::execute(args)).await,
         CliCommand::Purge(args) => interruptible(purge::execute(args)).await,
@@ -103,10 +103,14 @@ async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
         CliCommand::Webhook(args) => interruptible(webhook::execute(args)).await,
         CliCommand::Schedule(args) => interruptible(schedule::execute(args)).await,
         CliCommand::Trigger(args) => interruptible(trigger::execute(args)).await,
+        CliCommand::Tenant(args) => interruptible(tenant::execute(args)).await,
         CliCommand::Limit(args) => interruptible(limit::execute(args)).await,
         CliCommand::Queue(args) => interruptible(queue::execute(args)).await,
         CliCommand::Dead(args) => interruptible(dead::execute(args)).await,
         CliCommand::Export(args) => interruptible(transfer::export(args)).await,
+        CliCommand::Backup(args) => interruptible(backup::backup(args)).await,
+        CliCommand::Restore(args) => interruptible(backup::restore(args)).await,
+        CliCommand::Recovery(args) => interruptible(recovery::execute(args)).await,
         CliCommand::Import(args) => interruptible(transfer::import(args)).await,
         CliCommand::Doctor(args) => interruptible(doctor::execute(args)).await,
         CliCommand::Dev(args) => dev::execute(args).await,

@@ -135,6 +135,7 @@ mod tests {
 
     fn question() -> Question {
         Question {
+            for_caller: true,
             build: None,
             task: "t07-4k9v2mq8r5x1c".to_owned(),
             step: "publish".to_owned(),

@@ -14,6 +14,7 @@ use standfast_protocol::tasks::{FailureView, StepCounts, TaskState, TaskView};
 /// A task that changed twelve minutes ago.
 pub fn task(id: &str, state: TaskState) -> TaskView {
     TaskView {
+        tenant: None,
         lineage: None,
         key: None,
         conversation: None,

@@ -43,6 +43,7 @@ pub struct ServiceDependencies {
     pub retention: Span,
     /// Allowed `Host` headers besides loopback; empty allows any.
     pub public_hosts: Vec<String>,
+    pub web: standfast_api::WebSettings,
     /// Whether this is an embedded or a multi-process deployment.
     pub deployment: DeploymentMode,
 }
@@ -75,6 +76,7 @@ impl ServiceDependencies {
             }
         };
         let blobs = blobs.map_err(blobs_error)?;
+        engine.start_recovery_log(&blobs).await;
         let handlers = handlers::built_in(&installation.id, allow_private_addresses)?;
         let registry = Arc::new(WorkerRegistry::new(engine.clone()));
         let tokens = Arc::new(TokenService::new(engine.clone()));
@@ -92,6 +94,7 @@ impl ServiceDependencies {
             claim_length: CLAIM_DURATION,
             retention: RETENTION_DEFAULT,
             public_hosts: Vec::new(),
+            web: Default::default(),
             deployment,
         })
     }
@@ -108,6 +111,7 @@ impl ServiceDependencies {
             access,
             plan_dir_allowed,
             public_hosts: self.public_hosts.clone(),
+            web: self.web.clone(),
             retention: self.retention,
             claim_length: self.claim_length,
             deployment: self.deployment,

@@ -59,7 +59,8 @@ pub async fn store(args: &StoreArgs, blobs: Option<&str>, counts: bool) -> Vec<D
         return checks;
     }
     if args.redis.is_some() {
-        checks.push(writes(&engine, args.replicas.redis_replicas).await);
+        checks.push(writes(&engine).await);
+        checks.extend(replication(&engine, args).await);
     }
     checks.push(clock(&engine).await);
     if args.redis.is_some() {
@@ -70,6 +71,7 @@ pub async fn store(args: &StoreArgs, blobs: Option<&str>, counts: bool) -> Vec<D
     if let Some(url) = blobs {
         checks.push(blobs_marker(&engine, url).await);
     }
+    checks.push(recovery(&engine).await);
     if counts {
         checks.extend(entries(&engine).await);
     }
@@ -119,6 +121,8 @@ fn health_checks(health: StoreHealth) -> Vec<DoctorCheck> {
     checks.extend(health.durability_risks.into_iter().map(risk));
     checks.extend(health.faults.into_iter().map(fault));
     checks.extend(health.warnings.into_iter().map(warning));
+    let replicas = |found| problem("replication", Severity::Warning, found, "");
+    checks.extend(health.replication.into_iter().map(replicas));
     checks.extend(health.memory_used_percent.map(memory));
     checks
 }
@@ -133,14 +137,39 @@ fn memory(percent: u8) -> DoctorCheck {
     problem("memory", Severity::Error, format!("{percent}% of the limit: {effect}"), advice)
 }
 
-/// Checks that every partition accepts a write, and that the declared replicas confirm it.
-async fn writes(engine: &Engine, replicas: Option<u32>) -> DoctorCheck {
-    match (engine.probe_writes().await, replicas) {
-        (Err(error), _) => problem("writes", Severity::Error, format!("failed to {error}"), ""),
-        (Ok(()), Some(replicas @ 1..)) => {
-            passed_check("writes", format!("confirmed by {}", count(replicas.into(), "replica")))
+/// Checks that every partition accepts a write.
+async fn writes(engine: &Engine) -> DoctorCheck {
+    match engine.probe_writes().await {
+        Err(error) => problem("writes", Severity::Error, format!("failed to {error}"), ""),
+        Ok(()) => passed_check("writes", "accepted".to_owned()),
+    }
+}
+
+async fn replication(engine: &Engine, args: &StoreArgs) -> Vec<DoctorCheck> {
+    let (Some(url), Some(_)) = (&args.redis, args.replicas.redis_replicas) else {
+        return Vec::new();
+    };
+    let mut checks = vec![match engine.check_replicas().await {
+        Ok(()) => passed_check("replication", "writes are confirmed".to_owned()),
+        Err(error) => problem("replication", Severity::Error, format!("failed to {error}"), ""),
+    }];
+    let Ok(redis) = stores::redis(url, &args.redis_prefix, args.replicas) else { return checks };
+    for replica in redis.volatile_replicas().await.unwrap_or_default() {
+        let found = format!("the replica at {replica} has no append-only file");
+        let advice = "set `appendonly yes` on it, or it loses confirmed writes when it restarts";
+        checks.push(problem("replication", Severity::Warning, found, advice));
+    }
+    checks
+}
+
+async fn recovery(engine: &Engine) -> DoctorCheck {
+    match engine.recovery().await {
+        Ok(Some(it)) if it.is_active() => {
+            let found = format!("side effects and schedules wait, because {}", it.cause);
+            problem("recovery", Severity::Warning, found, "run `standfast recovery`")
         }
-        (Ok(()), _) => passed_check("writes", "accepted".to_owned()),
+        Ok(_) => passed_check("recovery", "off".to_owned()),
+        Err(error) => fault("recovery", stores::failure(error)),
     }
 }
 
@@ -229,7 +258,7 @@ fn schedulers_check(living: usize) -> DoctorCheck {
 
 fn workers_check(workers: &[WorkerInfo]) -> DoctorCheck {
     if workers.is_empty() {
-        let advice = "start one: standfast worker --queue default";
+        let advice = "start your application's worker, or `standfast worker` for `exec` and `http`";
         return problem("workers", Severity::Info, "none online".to_owned(), advice);
     }
     let queues: BTreeSet<&str> =
@@ -240,7 +269,10 @@ fn workers_check(workers: &[WorkerInfo]) -> DoctorCheck {
 
 fn unserved_check(queue: &Queue, steps: u64) -> DoctorCheck {
     let found = format!("{} ready, but no worker is consuming this queue", count(steps, "step"));
-    let advice = format!("start one: standfast worker --queue {queue}");
+    let advice = format!(
+        "start your application's worker for it, or for `exec` and `http` steps: standfast worker \
+         --queue {queue}"
+    );
     problem(&format!("queue {queue}"), Severity::Warning, found, &advice)
 }
 
@@ -269,7 +301,9 @@ async fn blobs_marker(engine: &Engine, url: &str) -> DoctorCheck {
         Ok(installation) => installation,
         Err(error) => return fault("blobs", stores::failure(error)),
     };
-    match BlobStore::check_shared(engine, url, &installation.id).await {
+    let probe =
+        async { BlobStore::check_shared(engine, url, &installation.id).await?.probe().await };
+    match probe.await {
         Ok(()) => {
             passed_check("blobs", format!("{url} is usable by installation {}", installation.id))
         }
@@ -418,7 +452,7 @@ mod tests {
         assert_eq!(schedulers_check(2).found, "2 online");
         for check in [workers_check(&[]), schedulers_check(0)] {
             assert_eq!((check.ok, check.severity), (false, Severity::Info), "{check:?}");
-            assert!(check.advice.starts_with("start one: standfast "), "{check:?}");
+            assert!(check.advice.starts_with("start "), "{check:?}");
         }
         let check = unserved_check(&Queue::new("night").unwrap(), 1);
         assert_eq!((check.name.as_str(), check.severity), ("queue night", Severity::Warning));
@@ -459,6 +493,9 @@ mod tests {
         let checks = store(&args, Some(&blobs), true).await;
         assert!(checks.iter().all(|check| check.ok), "{checks:?}");
         let names: Vec<&str> = checks.iter().map(|check| check.name.as_str()).collect();
-        assert_eq!(names[..5], ["store", "durability", "clock", "blobs", "index tasks"]);
+        assert_eq!(
+            names[..6],
+            ["store", "durability", "clock", "blobs", "recovery", "index tasks"]
+        );
     }
 }

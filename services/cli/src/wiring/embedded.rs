@@ -12,15 +12,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use standfast_api::WebSettings;
 use standfast_api::admin::AdminEndpoints;
 use standfast_api::auth::AuthMode;
-use standfast_api::{DeploymentMode, serve};
+use standfast_api::{DeploymentMode, serve, serve_owner};
 use standfast_brokers::in_process::InProcessBroker;
 use standfast_domain::ids::{Queue, WorkerId};
-use standfast_engine::Engine;
 use standfast_engine::installation::tokens::{Identity, sha256_hex};
 use standfast_engine::ports::RandomSource;
 use standfast_engine::runtime::time::SystemRandom;
+use standfast_engine::{Engine, EngineError};
 use standfast_scheduler::{
     Scheduler, end_all_claims, end_builtin_claims, forget_schedulers, publish_ready,
 };
@@ -105,6 +106,7 @@ impl EmbeddedInstallation {
             // A panic there was reported by the runtime.
             let _ = task.await;
         }
+        self.engine.flush_recovery_log().await;
         drop(self.endpoint_file);
         self.engine.flush_spans().await;
     }
@@ -130,7 +132,7 @@ pub async fn open(data: &Path) -> Result<EmbeddedInstallation, CliError> {
 pub async fn work(
     data: &Path,
     work: EmbeddedArgs,
-    public: Option<TcpListener>,
+    public: Option<(TcpListener, WebSettings)>,
 ) -> Result<EmbeddedInstallation, CliError> {
     let store = open_when_free(data).await?;
     start(data, store, Some(work), public).await
@@ -186,7 +188,7 @@ async fn start(
     data: &Path,
     store: RedbStore,
     work: Option<EmbeddedArgs>,
-    public: Option<TcpListener>,
+    public: Option<(TcpListener, WebSettings)>,
 ) -> Result<EmbeddedInstallation, CliError> {
     let data = std::path::absolute(data)
         .map_err(|error| CliError::new(format!("failed to find {}: {error}", data.display())))?;
@@ -194,8 +196,9 @@ async fn start(
     let allow_private = work.is_some_and(|work| work.allow_private_addresses);
     let broker = Arc::new(InProcessBroker::new());
     let mode = DeploymentMode::Folder { works: work.is_some() };
+    let store = Arc::new(store);
     let mut parts =
-        ServiceDependencies::start(Arc::new(store), broker, &blobs, mode, allow_private).await?;
+        ServiceDependencies::start(store.clone(), broker, &blobs, mode, allow_private).await?;
     if !parts.engine.webhooks().await.map_err(stores::failure)?.is_empty() {
         parts.engine.start_notifications();
     }
@@ -204,17 +207,7 @@ async fn start(
     if let Some(work) = work {
         parts.retention = work.retain.retain;
         parts.claim_length = work.claim.length;
-        reap_orphans(&parts.installation.id);
-        // The lock proves that no earlier built-in worker or scheduler is running. SDK workers can
-        // only come back through the public listener.
-        let ended = match public {
-            Some(_) => end_builtin_claims(&parts.engine).await,
-            None => end_all_claims(&parts.engine).await,
-        };
-        ended.map_err(stores::failure)?;
-        forget_schedulers(&parts.engine).await.map_err(stores::failure)?;
-        // In-memory queues do not survive a restart, so rebuild them from the store.
-        publish_ready(&parts.engine).await.map_err(stores::failure)?;
+        take_over(&parts, public.is_some()).await.map_err(stores::failure)?;
         let mut watched = MetricSources::of(&parts.engine, &parts.tokens);
         tasks.push(start_worker(&data, &parts, work, &shutdown, &force_shutdown, &mut watched)?);
         // `run` is temporary, so only `dev` starts scheduled runs.
@@ -225,9 +218,13 @@ async fn start(
             tasks.push(serve_admin(address, admin.clone(), &shutdown).await?);
         }
     }
-    if let Some(listener) = public {
+    if let Some((listener, web)) = public {
+        parts.web = web;
         let access = AuthMode::Tokens { open_if_none: true };
-        tasks.push(start_api(listener, &parts, access, &admin, &shutdown));
+        tasks.push(spawn_api(serve(
+            listener,
+            parts.api(access, true, admin.clone(), shutdown.clone()),
+        )));
     }
     let listening = |error| CliError::new(format!("failed to listen on 127.0.0.1: {error}"));
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(listening)?;
@@ -239,12 +236,12 @@ async fn start(
     };
     let access =
         AuthMode::Fixed { token_sha256: sha256_hex(&endpoint.token), identity: Identity::local() };
-    tasks.push(start_api(listener, &parts, access, &admin, &shutdown));
-    let written = endpoint::write(&data, &endpoint).map_err(|error| {
+    let api = parts.api(access, true, admin, shutdown.clone());
+    tasks.push(spawn_api(serve_owner(listener, api, super::snapshot::handler(store))));
+    let endpoint_file = endpoint::write(&data, &endpoint).map_err(|error| {
         CliError::new(format!("failed to write {}/endpoint: {error}", data.display()))
     })?;
     let idle_engine = work.is_none().then(|| parts.engine.clone());
-    let endpoint_file = written;
     Ok(EmbeddedInstallation {
         endpoint,
         endpoint_file,
@@ -256,16 +253,25 @@ async fn start(
     })
 }
 
-fn start_api(
-    listener: TcpListener,
-    parts: &ServiceDependencies,
-    access: AuthMode,
-    admin: &AdminEndpoints,
-    shutdown: &CancellationToken,
+/// Cleans up after the directory's previous server.
+async fn take_over(parts: &ServiceDependencies, is_public: bool) -> Result<(), EngineError> {
+    reap_orphans(&parts.installation.id);
+    // The lock proves that no earlier built-in worker or scheduler is running. SDK workers can
+    // only come back through the public listener.
+    match is_public {
+        true => end_builtin_claims(&parts.engine).await?,
+        false => end_all_claims(&parts.engine).await?,
+    };
+    forget_schedulers(&parts.engine).await?;
+    // In-memory queues do not survive a restart, so rebuild them from the store.
+    publish_ready(&parts.engine).await.map(drop)
+}
+
+fn spawn_api(
+    serving: impl Future<Output = std::io::Result<()>> + Send + 'static,
 ) -> JoinHandle<()> {
-    let api = parts.api(access, true, admin.clone(), shutdown.clone());
     tokio::spawn(async move {
-        if let Err(error) = serve(listener, api).await {
+        if let Err(error) = serving.await {
             tracing::error!(%error, "API server failed");
         }
     })

@@ -12,5 +12,7 @@ pub mod monitoring;
 pub mod processes;
 pub mod retention;
 pub mod signals;
+pub mod snapshot;
 pub mod stores;
+pub mod web;
 pub mod worker_process;

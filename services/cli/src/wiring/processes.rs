@@ -72,6 +72,10 @@ pub struct InstallationArgs {
     /// may then be repeated after a crash or failover
     #[arg(long, env = "STANDFAST_ACCEPT_RELAXED_DURABILITY", hide_env_values = true)]
     accept_relaxed_durability: bool,
+    /// Acknowledge submissions, signals and messages before the replicas have them. This is faster,
+    /// but a failover can lose the last ones
+    #[arg(long, env = "STANDFAST_REDIS_UNCONFIRMED_SUBMISSIONS", hide_env_values = true)]
+    redis_unconfirmed_submissions: bool,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
@@ -110,6 +114,9 @@ impl InstallationProcess {
                 return Ok(None);
             }
         };
+        if args.redis_unconfirmed_submissions {
+            parts.engine.skip_confirming_submissions();
+        }
         if args.accept_relaxed_durability {
             parts.engine.accept_relaxed_durability();
         }
@@ -146,6 +153,7 @@ impl InstallationProcess {
             let _ = task.await;
         }
         self.dependencies.engine.close_outbox(OUTBOX_CLOSES).await;
+        self.dependencies.engine.flush_recovery_log().await;
         self.dependencies.engine.flush_spans().await;
         Exit::Completed
     }

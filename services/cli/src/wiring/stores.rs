@@ -10,7 +10,7 @@ use standfast_engine::ports::{ListableStore, Store};
 use standfast_engine::runtime::time::{SystemClock, SystemRandom};
 use standfast_engine::{Engine, EngineError};
 use standfast_stores::redb::{RedbOpenError, RedbStore};
-use standfast_stores::redis::{RedisOptions, RedisStartupError, RedisStore};
+use standfast_stores::redis::{ConfirmMode, RedisOptions, RedisStartupError, RedisStore};
 
 use crate::failure::CliError;
 
@@ -26,10 +26,25 @@ pub const REDIS_HELP: &str = "Redis URL: redis://user:password@host:6379/0, \
 /// The declared replicas.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub struct ReplicaArgs {
-    /// How many replicas each Redis primary has. Side effects, cancellations and approvals then
-    /// wait until all of them have the change
+    /// How many replicas each Redis primary has. Side effects and acknowledgements then wait
+    /// until the replicas have the change
     #[arg(long, env = "STANDFAST_REDIS_REPLICAS", value_name = "COUNT", hide_env_values = true)]
     pub redis_replicas: Option<u32>,
+    /// Wait for all replicas, or for a majority of the nodes. With two replicas, a quorum survives
+    /// the loss of any node
+    #[arg(long, env = "STANDFAST_REDIS_CONFIRM", value_name = "MODE", hide_env_values = true)]
+    #[arg(value_enum, default_value_t)]
+    redis_confirm: ConfirmArg,
+    /// Declare that the service always promotes a replica, so it needs no append-only file
+    #[arg(long, env = "STANDFAST_REDIS_MANAGED", hide_env_values = true)]
+    redis_managed: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
+enum ConfirmArg {
+    #[default]
+    All,
+    Quorum,
 }
 
 /// Store connection options.
@@ -48,6 +63,22 @@ pub struct StoreArgs {
     #[arg(long, env = "STANDFAST_DATA", hide_env_values = true, value_name = "DIR")]
     #[arg(default_value = DATA_DEFAULT)]
     pub data: PathBuf,
+}
+
+impl StoreArgs {
+    /// Returns the blob location: `given` with Redis, and otherwise the data directory's.
+    pub fn blobs(&self, given: Option<&str>) -> Option<String> {
+        match self.redis {
+            Some(_) => given.map(str::to_owned),
+            None => Some(blobs_of(&self.data)),
+        }
+    }
+}
+
+/// Returns the blob location of a data directory.
+pub fn blobs_of(data: &std::path::Path) -> String {
+    let blobs = data.join("blobs");
+    std::path::absolute(&blobs).unwrap_or(blobs).display().to_string()
 }
 
 /// Opens the store.
@@ -72,6 +103,14 @@ pub fn redis(url: &str, prefix: &str, replicas: ReplicaArgs) -> Result<RedisStor
     let options = RedisOptions {
         prefix: prefix.to_owned(),
         replicas: replicas.redis_replicas,
+        confirm: match replicas.redis_confirm {
+            ConfirmArg::All => ConfirmMode::All,
+            ConfirmArg::Quorum if replicas.redis_replicas.is_some() => ConfirmMode::Quorum,
+            ConfirmArg::Quorum => {
+                return Err(CliError::usage("--redis-confirm quorum requires --redis-replicas"));
+            }
+        },
+        is_managed: replicas.redis_managed,
         ..RedisOptions::new(url)
     };
     RedisStore::open(&options).map_err(|error| CliError::new(format!("failed to {error}")))
@@ -106,7 +145,8 @@ pub fn not_opened(error: RedbOpenError) -> CliError {
     }
 }
 
-fn make_folder(data: &std::path::Path) -> std::io::Result<()> {
+/// Creates a directory that only its owner can read.
+pub fn make_folder(data: &std::path::Path) -> std::io::Result<()> {
     let mut builder = std::fs::DirBuilder::new();
     builder.recursive(true);
     #[cfg(unix)]

@@ -63,7 +63,7 @@ export function Hold({ task, hold, question, error, onAnswered }: HoldProps) {
       </h3>
       {question && (
         <div class="request">
-          <Card question={question} />
+          <Card asked={question.asked} reason={question.reason} facts={factsOf(question)} />
           <Diffs question={question} />
         </div>
       )}
@@ -110,11 +110,16 @@ export function Hold({ task, hold, question, error, onAnswered }: HoldProps) {
   );
 }
 
+interface CardProps extends Pick<Schemas["Question"], "asked" | "reason"> {
+  /** Further rows. Those without a value are omitted. */
+  facts: Record<string, unknown>;
+}
+
 /** The approval context and the exact operation that would run. */
-function Card({ question }: { question: Schemas["Question"] }) {
-  const { asked } = question;
+export function Card({ asked, reason, facts }: CardProps) {
   const card = record(asked.card);
   const effect = record(asked.effect);
+  const isQuestionOnly = asked.handler === "approval" && json(asked.input) === "{}";
   const hasDiffs = "workspace" in record(card.artifacts);
   // The diffs are displayed in full below the card.
   const artifacts = Object.entries(record(card.artifacts))
@@ -128,17 +133,15 @@ function Card({ question }: { question: Schemas["Question"] }) {
     ["Evidence", hasDiffs && stated(card.evidence) === "workspace" ? undefined : card.evidence],
     ["Unknowns", card.uncertain],
     ["Consequences", card.consequences],
-    ["Undo", asked.effect && (question.undo ?? "Not available")],
     ["Artifacts", artifacts.length > 0 ? artifacts : undefined],
     ["Reapproval reason", card.reason],
     ["Modified by", card.modified_by],
-    ["Already sent", sentNote(question)],
+    ...Object.entries(facts),
   ];
-  const quorum = `${question.quorum} required; received: ${question.approved_by?.join(", ") || "none"}`;
   return (
     <dl class="card">
       {rows.map(([name, value]) => value != null && <Row key={name} name={name} value={value} />)}
-      {question.reason === "approval" && (
+      {reason === "approval" && !isQuestionOnly && (
         <>
           <dt>Will run</dt>
           <dd>
@@ -146,9 +149,18 @@ function Card({ question }: { question: Schemas["Question"] }) {
           </dd>
         </>
       )}
-      {question.quorum > 1 && <Row name="Approvals" value={quorum} />}
     </dl>
   );
+}
+
+function factsOf(question: Schemas["Question"]): CardProps["facts"] {
+  const { asked, undo, quorum } = question;
+  const received = question.approved_by?.join(", ") || "none";
+  return {
+    Undo: asked.effect && (undo ?? "Not available"),
+    "Already sent": sentNote(question),
+    Approvals: quorum > 1 ? `${quorum} required; received: ${received}` : undefined,
+  };
 }
 
 function sentNote({ confirmed_effects: sent = [] }: Schemas["Question"]): string | undefined {
@@ -174,7 +186,7 @@ function stated(value: unknown): string {
     .join(" · ");
 }
 
-function record(value: unknown): Record<string, unknown> {
+export function record(value: unknown): Record<string, unknown> {
   return typeof value === "object" && value !== null ? (value as Record<string, unknown>) : {};
 }
 
@@ -189,6 +201,39 @@ const DATA: Record<string, { name: "input" | "receipt"; label: string; required:
   },
 };
 
+/** Returns the JSON with which an answer's data field starts. `asked` is the request's input. */
+export function initialData(answer: string, asked: unknown): string {
+  const initial = { modify: asked, respond: record(asked).suggested }[answer];
+  return initial === undefined ? "" : json(initial);
+}
+
+interface AnswerDataProps {
+  answer: string;
+  asked: unknown;
+  text: string;
+  onText: (text: string) => void;
+}
+
+/** The form or JSON field of an answer that accepts data. */
+export function AnswerData({ answer, asked, text, onText }: AnswerDataProps) {
+  const data = DATA[answer];
+  const schema = answer === "respond" ? record(asked).schema : undefined;
+  if (!data) return null;
+  if (fieldsOf(schema)) return <SchemaForm {...{ schema, text, onText }} />;
+  return (
+    <label>
+      {data.label}
+      <textarea
+        rows={Math.min(text.split("\n").length + 1, 16)}
+        required={data.required}
+        value={text}
+        onInput={(event) => onText(event.currentTarget.value)}
+        spellcheck={false}
+      />
+    </label>
+  );
+}
+
 interface AnswerProps extends HoldProps {
   answer: Schemas["AnswerView"];
   onCancel: () => void;
@@ -197,9 +242,7 @@ interface AnswerProps extends HoldProps {
 function Answer({ task, hold, question, answer, onAnswered, onCancel }: AnswerProps) {
   const data = DATA[answer.answer];
   const asked = question?.asked.input;
-  const { schema, suggested } = answer.answer === "respond" ? record(asked) : {};
-  const initial = answer.answer === "modify" ? asked : suggested;
-  const [text, setText] = useState(initial === undefined ? "" : json(initial));
+  const [text, setText] = useState(initialData(answer.answer, asked));
   const [note, setNote] = useState("");
   const [always, setAlways] = useState(false);
   const { busy, error, run } = useChange();
@@ -222,22 +265,7 @@ function Answer({ task, hold, question, answer, onAnswered, onCancel }: AnswerPr
       <p>
         <strong>{sentence(answer.answer)}:</strong> {answer.effect}
       </p>
-      {data && fieldsOf(schema) ? (
-        <SchemaForm schema={schema} text={text} onText={setText} />
-      ) : (
-        data && (
-          <label>
-            {data.label}
-            <textarea
-              rows={Math.min(text.split("\n").length + 1, 16)}
-              required={data.required}
-              value={text}
-              onInput={(event) => setText(event.currentTarget.value)}
-              spellcheck={false}
-            />
-          </label>
-        )
-      )}
+      <AnswerData answer={answer.answer} asked={asked} text={text} onText={setText} />
       {question && answer.answer === "approve" && (
         <StandingOption question={question} checked={always} onChange={setAlways} />
       )}

@@ -28,9 +28,16 @@ export function Brand() {
   );
 }
 
-export function Navigation({ onSignOut }: { onSignOut: () => void }) {
+interface NavigationProps {
+  isRevealed: boolean;
+  onReveal: (isOn: boolean) => void;
+  onSignOut: () => void;
+}
+
+export function Navigation({ isRevealed, onReveal, onSignOut }: NavigationProps) {
   const { path } = useLocation();
   const session = useSession();
+  const canReveal = session?.roles.some((role) => role === "admin" || role === "auditor");
   const { error, run } = useChange();
   const listed = PAGES.find(({ href }) => href === path || path.startsWith(`${href}/`));
   const current = listed?.href ?? (path.startsWith("/tasks/") ? "/" : path);
@@ -52,6 +59,18 @@ export function Navigation({ onSignOut }: { onSignOut: () => void }) {
       <div class="account">
         <Failure error={error} />
         <span class="principal">{session?.principal}</span>
+        {(canReveal || isRevealed) && (
+          <button
+            type="button"
+            role="switch"
+            aria-checked={isRevealed}
+            aria-label="Show sensitive values"
+            title="Show sensitive values"
+            onClick={() => onReveal(!isRevealed)}
+          >
+            <Glyph name={isRevealed ? "shown" : "hidden"} />
+          </button>
+        )}
         {session?.by_token && (
           <button type="button" onClick={signOut}>
             Sign out

@@ -4,6 +4,7 @@ import createClient from "openapi-fetch";
 import { parseExact, stringifyExact } from "../../../../shared/sdks/typescript/src/exact-json";
 import type { components, paths } from "../../../../shared/sdks/typescript/src/schema";
 import { BASE } from "./base";
+import { fetchFromApi } from "./reveal";
 
 export type Schemas = components["schemas"];
 
@@ -15,7 +16,7 @@ export const client = createClient<paths>({
 
 /** Returns a response whose `json` keeps 64-bit integers exact. */
 async function fetchExact(request: Request): Promise<Response> {
-  const response = await fetch(request);
+  const response = await fetchFromApi(request);
   if (!response.ok || response.status === 204) return response;
   const body = await response.arrayBuffer();
   const exact = new Response(body, response);

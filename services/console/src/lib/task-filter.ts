@@ -20,6 +20,7 @@ export const ANSWERABLE_REASONS = [
   "input",
   "failures",
   "worker_died",
+  "store",
   "uncertain_effect",
   "effect_changed",
   "replay_mismatch",

@@ -33,6 +33,7 @@ pub(super) fn refusal_problem(refusal: &CommandRejection) -> IntakeError {
             ProblemKind::NotFound
         }
         CommandRejection::SignalRefused(_)
+        | CommandRejection::CallbackClosed(_)
         | CommandRejection::LeaseRefused(_)
         | CommandRejection::RewindRefused(_)
         | CommandRejection::UndoRefused(_)

@@ -6,6 +6,7 @@ use standfast_engine::ports::{BrokerMessage, Delivery, MessageDestination};
 use standfast_protocol::amqp::{
     PROBLEM_HEADER, REJECTED_AT_HEADER, ROUTING_KEY_HEADER, SENDER_HEADER, TOKEN_HEADER,
 };
+use standfast_protocol::headers::{TENANT, USER, USER_GROUPS};
 use standfast_protocol::problem::Problem;
 
 /// Bytes of the problem beside a rejected message: all headers go into one frame, which RabbitMQ
@@ -19,7 +20,9 @@ const HEADER_BYTES: usize = 8;
 /// The ID of the copy of a message that has none.
 pub(super) const NO_ID: &str = "none";
 
-/// Gives the id that a message has among the rejected ones.
+const DELEGATION_HEADERS: [&str; 3] = [TENANT, USER, USER_GROUPS];
+
+/// Returns the ID of a message's rejected copy.
 pub(super) fn message_id(delivery: &Delivery) -> &str {
     delivery.message_id.as_deref().unwrap_or(NO_ID)
 }
@@ -27,7 +30,13 @@ pub(super) fn message_id(delivery: &Delivery) -> &str {
 /// Names what a signature is for.
 pub(super) fn signed_content(delivery: &Delivery) -> SignedMessage<'_> {
     let routing_key = &delivery.routing_key;
-    SignedMessage { message_id: message_id(delivery), routing_key, body: &delivery.body }
+    let delegation = DELEGATION_HEADERS.map(|name| super::header(delivery, name));
+    SignedMessage {
+        message_id: message_id(delivery),
+        routing_key,
+        delegation,
+        body: &delivery.body,
+    }
 }
 
 /// Makes the rejected copy; tokens are left out, and headers that would leave the problem no
@@ -49,7 +58,10 @@ pub(super) fn signed_copy(delivery: &Delivery, signature: Option<String>) -> Bro
     let own = [TOKEN_HEADER, PROBLEM_HEADER, REJECTED_AT_HEADER, ROUTING_KEY_HEADER, SENDER_HEADER];
     let mut room = COPIED_HEADERS_BYTES_MAX;
     let mut headers = Vec::new();
-    for (name, value) in &delivery.headers {
+    // The signature covers these, so they must not be the ones that are left out.
+    let mut all = Vec::from_iter(&delivery.headers);
+    all.sort_by_key(|(name, _)| !DELEGATION_HEADERS.contains(&name.as_str()));
+    for (name, value) in all {
         let bytes = name.len() + value.len() + HEADER_BYTES;
         if !own.contains(&name.as_str()) && bytes <= room {
             room -= bytes;

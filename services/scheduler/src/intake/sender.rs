@@ -1,6 +1,7 @@
 //! Who has published a message.
 
 use standfast_domain::ids::Principal;
+use standfast_domain::rules::permissions::delegation::{Delegation, DelegationError};
 use standfast_engine::EngineError;
 use standfast_engine::installation::signatures::MessageSender;
 use standfast_engine::installation::tokens::{Identity, Role, TokenStatus};
@@ -14,9 +15,16 @@ use super::triggers::trigger_sender;
 use super::{Intake, IntakeError, header};
 
 impl Intake {
-    /// Finds out who publishes.
+    /// Returns the publisher, with the tenant and end user that its message names.
     pub(super) async fn identify(&self, delivery: &Delivery) -> Result<Identity, IntakeError> {
-        self.sender(delivery).await.map(|(_, identity)| identity)
+        let (_, identity) = self.sender(delivery).await?;
+        let [tenant, user, groups] = signed_content(delivery).delegation;
+        let delegated =
+            Delegation::parse(tenant, user, groups).and_then(|it| identity.delegated(&it));
+        delegated.map_err(|error| match error {
+            DelegationError::Invalid(..) => refused(ProblemKind::InvalidRequest, error.to_string()),
+            _ => refused(ProblemKind::Forbidden, error.to_string()),
+        })
     }
 
     /// Returns the signature that proves the sender of a copy, and the sender's name if known.

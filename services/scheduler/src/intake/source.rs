@@ -13,7 +13,12 @@ use super::{Intake, IntakeAnswer, IntakeError, body};
 
 impl Intake {
     pub(super) async fn announce(&self, delivery: &Delivery) -> Result<IntakeAnswer, IntakeError> {
-        if !self.identify(delivery).await?.has_permission(Permission::Submit) {
+        let by = self.identify(delivery).await?;
+        if by.principal.is_delegated() {
+            let detail = "all tenants share the data sources; announce without a tenant or user";
+            return Err(refused(ProblemKind::Forbidden, detail));
+        }
+        if !by.has_permission(Permission::Submit) {
             let detail =
                 "announcing a source requires a token with the `publisher` or `admin` role";
             return Err(refused(ProblemKind::Forbidden, detail));

@@ -6,6 +6,7 @@ mod results;
 mod signals;
 mod sources;
 mod stops;
+mod tenants;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -22,7 +23,7 @@ use standfast_domain::time::Time;
 use standfast_engine::blobs::BlobStore;
 use standfast_engine::commands::submission::RETENTION_DEFAULT;
 use standfast_engine::installation::Installation;
-use standfast_engine::installation::tokens::TokenGrant;
+use standfast_engine::installation::tokens::{Role, TokenGrant};
 use standfast_engine::ports::{
     Acker, BATCH_MAX, Broker, BrokerHealth, Clock, IndexRange, QueueDepth, StoreError,
     Subscription, Topic,
@@ -36,7 +37,6 @@ use tokio::sync::Notify;
 use super::submit::accepted;
 use super::*;
 use crate::{Scheduler, SchedulerSettings};
-use standfast_engine::installation::tokens::Role;
 use standfast_engine::runtime::outbox::{OutgoingMessage, Recipient};
 use standfast_protocol::amqp::TOKEN_HEADER;
 use standfast_protocol::tasks::TaskState;

@@ -66,7 +66,7 @@ pub trait Evaluator {
             .plan
             .limits
             .iter()
-            .map(|it| it.request(&it.templates()))
+            .map(|it| it.request(&it.templates(), None))
             .collect())
     }
 
@@ -87,6 +87,7 @@ pub struct BatchContext<'a> {
     pub evaluator: &'a dyn Evaluator,
     /// Whether to write notifications to the outbox.
     pub notifies: bool,
+    pub pause: Option<crate::recovery::StorePause>,
 }
 
 impl BatchContext<'_> {
@@ -426,7 +427,12 @@ fn apply_decision(
 ) -> Result<(), DecideError> {
     let header = view.knows(&Key::Header).then(|| view.header().ok()).flatten();
     let now = event_time(header, context.now);
-    let given = DecisionContext { now, actor: actor.clone(), changes_max: context.changes_max };
+    let given = DecisionContext {
+        now,
+        actor: actor.clone(),
+        changes_max: context.changes_max,
+        pause: context.pause,
+    };
     let Decision { changes, payloads } = decide(view, command, &given)?;
     let ahead = matches!(command, Command::Submit(submission) if submission.prewritten);
     for (key, record) in payloads {

@@ -73,6 +73,15 @@ impl Scope {
     }
 }
 
+impl From<IndexScope> for Scope {
+    fn from(home: IndexScope) -> Self {
+        match home {
+            IndexScope::Partition(partition) => Self::Partition(partition),
+            IndexScope::Installation => Self::Installation,
+        }
+    }
+}
+
 /// A record as a store holds it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredRecord {

@@ -17,7 +17,7 @@ use self::conversation::Conversation;
 pub use self::message::{Message, MessageStatus, SignalTerms, Start, TurnStop};
 use self::signals::SignalQueue;
 use crate::error::CommandRejection;
-use crate::ids::{Principal, StepId, TaskId};
+use crate::ids::{Principal, StepId, TaskId, Tenant};
 use crate::rules::TimerKind;
 use crate::state::event::{Change, Event};
 use crate::state::index::{IndexEntry, SEPARATOR, TIMERS, TimerEntry, time_key};
@@ -73,7 +73,11 @@ impl Address {
             Channel::Trigger(name) => ("trigger", name.as_str()),
             Channel::Conversation(name) => ("conversation", name.as_str()),
         };
-        TaskId::child(&key_id(&self.key), [self.owner.as_str(), channel, name, &self.key])
+        let id = TaskId::child(&key_id(&self.key), [self.owner.as_str(), channel, name, &self.key]);
+        match self.channel {
+            Channel::Conversation(_) => id.placed_for(&self.owner), // its turns share the partition
+            Channel::Signals | Channel::Trigger(_) => id,
+        }
     }
 }
 
@@ -129,7 +133,13 @@ impl Listing {
     fn entries(self, address: &Address, at: Time, number: u64) -> Vec<IndexEntry> {
         let member =
             [time_key(at), address.id().to_string(), format!("{number:012}")].join(SEPARATOR);
-        [None, Some(&address.owner)].map(|owner| (self.index(owner), member.clone())).into()
+        let indexes = [self.index(None), self.index(Some(&address.owner))];
+        let of_tenant = address.owner.tenant().map(|it| self.tenant_index(&it));
+        indexes.into_iter().chain(of_tenant).map(|index| (index, member.clone())).collect()
+    }
+
+    pub fn tenant_index(self, tenant: &Tenant) -> String {
+        format!("{}:tenant:{tenant}", self.index(None))
     }
 
     pub fn parse_member(member: &str) -> Option<(TaskId, u64)> {

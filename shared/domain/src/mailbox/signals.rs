@@ -172,7 +172,7 @@ impl WaitingSignal {
     }
 
     /// Both sides must agree: the wait accepts the sender, and the sender has addressed the task's
-    /// submitter. Otherwise any tenant could take a signal by naming its sender in `by`. The error
+    /// submitter. Otherwise any caller could take a signal by naming its sender in `by`. The error
     /// has an explanation if the sender may see the task.
     fn authorize(
         &self,
@@ -185,13 +185,17 @@ impl WaitingSignal {
             groups: self.terms.groups.clone(),
             ..Identity::new(self.sent_by.clone(), role)
         };
+        let addressee = self.terms.to.as_ref().unwrap_or(&self.sent_by);
+        if addressee.tenant() != meta.submitted_by.tenant() || !sender.can_reach(addressee) {
+            return Ok(Err(None));
+        }
         let principals = TaskPrincipals::of(&owner, meta);
         let is_accepted = match senders.is_empty() {
             true => {
                 self.receiver != Receiver::Any
                     || sender.has_task_permission(Permission::Answer, &principals)
             }
-            false => senders.iter().any(|it| sender.matches(it)),
+            false => senders.iter().any(|it| sender.matches(it) || sender.is_addressed_by(it)),
         };
         if !is_accepted {
             let why =
@@ -200,19 +204,21 @@ impl WaitingSignal {
                 .has_task_permission(Permission::View, &principals)
                 .then_some(why)));
         }
-        // Not the current owner: any tenant can hand a task over to the sender.
-        let tenants = [&meta.submitted_by, meta.flow.key_owner(&meta.submitted_by)];
+        // Not the current owner: any caller can hand a task over to the sender.
+        let accounts = [meta.submitted_by.account(), meta.flow.key_owner(&meta.submitted_by)];
         let is_of_trigger = meta.flow.key_scope.as_ref().is_some_and(|it| it.is_trigger);
         let is_addressed = match &self.terms.to {
             _ if self.receiver != Receiver::Any => true,
-            Some(to) => tenants.contains(&to),
+            Some(to) => accounts.contains(to),
             None => {
-                tenants.iter().any(|it| sender.matches(it)) || (is_of_trigger && sender.is_admin())
+                accounts.iter().any(|it| sender.matches(it)) || (is_of_trigger && sender.is_admin())
             }
         };
-        let tenant = tenants[1];
+        let account = &accounts[1];
         let why = || {
-            format!("task {task} waits for it, but belongs to {tenant}; set `to` to that principal")
+            format!(
+                "task {task} waits for it, but belongs to {account}; set `to` to that principal"
+            )
         };
         Ok(if is_addressed { Ok(()) } else { Err(Some(why())) })
     }

@@ -89,6 +89,7 @@ impl HandlerDefinition {
         if own.effect_class() > step.effect_class() {
             step.effect.clone_from(&own.effect);
         }
+        step.sensitive.extend(own.sensitive.iter().cloned());
         step.waives_approval = own.approval.is_some() && step.approval.is_none();
         step.defaults.clone_from(&own.defaults);
     }

@@ -12,7 +12,7 @@ use crate::flow::{
     CONCURRENCY_MAX, Exclusion, LimitId, LimitKind, LimitRequest, PRIORITY_MAX, Rank, RateTerms,
     SingletonKey, Terms, check_key,
 };
-use crate::ids::Principal;
+use crate::ids::{Principal, Tenant};
 use crate::time::{Span, Time};
 
 /// The highest rate limit and weight.
@@ -32,6 +32,9 @@ pub struct LimitPlan {
     /// A number or a template. Null means 1.
     #[serde(default, skip_serializing_if = "Value::is_null")]
     pub weight: Value,
+    /// Whether all tenants share it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_shared: bool,
 }
 
 impl LimitPlan {
@@ -41,7 +44,11 @@ impl LimitPlan {
     }
 
     /// Validates the evaluated [templates](Self::templates).
-    pub fn request(&self, evaluated: &Value) -> Result<LimitRequest, String> {
+    pub fn request(
+        &self,
+        evaluated: &Value,
+        tenant: Option<&Tenant>,
+    ) -> Result<LimitRequest, String> {
         let kind = self.terms.kind();
         let at = |field: &str, message| format!("{}/{field}: {message}", kind.as_str());
         let key = evaluated_key(&evaluated["key"]).map_err(|message| at("key", message))?;
@@ -51,6 +58,7 @@ impl LimitPlan {
             }
             _ => 1,
         };
+        let key = tenant.filter(|_| !self.is_shared).map(|it| it.scoped_key(&key)).unwrap_or(key);
         Ok(LimitRequest { id: LimitId { kind, key }, terms: self.terms, weight })
     }
 }
@@ -127,8 +135,8 @@ impl TaskFlow {
         self.key.as_ref().or(singleton.filter(|key| *key != DEFAULT_KEY))
     }
 
-    pub fn key_owner<'a>(&'a self, submitter: &'a Principal) -> &'a Principal {
-        self.key_scope.as_ref().map_or(submitter, |scope| &scope.owner)
+    pub fn key_owner(&self, submitter: &Principal) -> Principal {
+        self.key_scope.as_ref().map_or(submitter, |scope| &scope.owner).account()
     }
 
     pub(crate) fn needs_mailbox_format(&self) -> bool {
@@ -138,9 +146,10 @@ impl TaskFlow {
             || self.conversation.is_some()
     }
 
-    /// Returns the default rank of its steps.
-    pub fn rank(&self) -> Rank {
-        Rank { priority: self.priority.unwrap_or(0), fairness: self.fairness.clone() }
+    /// Returns the default rank of its steps. Tenants take turns, even without a fairness key.
+    pub fn rank(&self, tenant: Option<&Tenant>) -> Rank {
+        let scoped = tenant.map(|it| it.scoped_key(self.fairness.as_deref().unwrap_or_default()));
+        Rank { priority: self.priority.unwrap_or(0), fairness: scoped.or(self.fairness.clone()) }
     }
 
     /// Returns the options of a child task or fork, which starts at once.
@@ -203,7 +212,8 @@ pub(super) fn limits(
         let at = step.field_pointer("concurrency");
         let fields = ObjectFields::open_or_shorthand(value, at, &CONCURRENCY, "max", errors);
         let (key, terms) = (key(&fields, errors), concurrency_terms(&fields, errors));
-        limits.extend(terms.map(|terms| LimitPlan { key, terms, weight: Value::Null }));
+        let is_shared = fields.read("shared", errors, values::boolean) == Some(true);
+        limits.extend(terms.map(|terms| LimitPlan { key, terms, weight: Value::Null, is_shared }));
     }
     if let Some(value) = step.value("rate") {
         let value = expand_rate(value);
@@ -215,7 +225,8 @@ pub(super) fn limits(
             false => values::integer(value, 0..=most).map(Value::from),
         });
         let weight = weight.unwrap_or_default();
-        limits.extend(terms.map(|terms| LimitPlan { key, terms: Terms::Rate(terms), weight }));
+        let is_shared = fields.read("shared", errors, values::boolean) == Some(true);
+        limits.extend(terms.map(|it| LimitPlan { key, terms: Terms::Rate(it), weight, is_shared }));
     }
     limits
 }

@@ -8,8 +8,8 @@ mod step;
 use serde_json::Value;
 
 pub(super) use self::flow::{
-    CONCURRENCY, CONVERSATION, DEBOUNCE, RATE, SCHEDULE, SINGLETON, START, TRIGGER, TRIGGER_SIGNAL,
-    WEBHOOK,
+    CONCURRENCY, CONVERSATION, DEBOUNCE, RATE, SCHEDULE, SINGLETON, START, TENANT_BUDGET, TRIGGER,
+    TRIGGER_SIGNAL, WEBHOOK,
 };
 pub(super) use self::plan::PLAN;
 pub(super) use self::requests::{

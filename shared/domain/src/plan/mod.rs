@@ -19,7 +19,9 @@ mod overrides;
 pub mod read;
 mod rules;
 pub mod schema;
+pub mod sensitive;
 mod steps;
+pub mod tenant_budget;
 mod timer;
 pub mod trigger;
 mod values;
@@ -246,6 +248,9 @@ pub struct StepPlan {
     /// How an SDK encoded the input. The server only passes it on to the worker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encoding: Option<String>,
+    /// The names of the fields to mask in its arguments and result.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub sensitive: BTreeSet<String>,
     /// The options of a function that its caller has set instead of the definition's. They pass to
     /// its continuations, whose other options follow the deployed code.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -279,6 +284,7 @@ impl StepPlan {
             priority: None,
             workspace: false,
             encoding: None,
+            sensitive: BTreeSet::new(),
             overrides: BTreeSet::new(),
         }
     }

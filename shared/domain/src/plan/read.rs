@@ -367,6 +367,12 @@ fn principals(
     list.into_iter().map(|(_, principal)| principal).collect()
 }
 
+/// Validates a label, and returns its value as a string.
+pub(crate) fn read_label(name: &str, value: &Value) -> Result<String, String> {
+    check_name(name).map_err(|fault| fault.to_string())?;
+    values::label(value)
+}
+
 fn labels(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> BTreeMap<String, String> {
     let mut labels = BTreeMap::new();
     let Some(value) = fields.value("labels") else {
@@ -383,8 +389,7 @@ fn labels(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> BTreeMap<St
         faults.push(fields.field_pointer("labels"), message);
     }
     for (key, value) in map {
-        let name = check_name(key).map_err(|fault| fault.to_string());
-        match name.and_then(|()| values::label(value)) {
+        match read_label(key, value) {
             Ok(text) => {
                 labels.insert(key.clone(), text);
             }

@@ -32,7 +32,7 @@ use crate::time::duration;
 pub const PLAN_SCHEMA_ID: &str = "https://standfast.dev/schema/plan.json";
 /// A principal as written in a plan, where the `user:` prefix is optional.
 const PRINCIPAL_PATTERN: &str =
-    "^((user|service|worker|group):)?[A-Za-z0-9][A-Za-z0-9._@+-]{0,119}$";
+    "^((user|service|worker|group):)?[A-Za-z0-9][A-Za-z0-9._@|+-]{0,119}$";
 
 /// Returns the JSON Schema of a plan, including its shorthands.
 pub fn plan_schema() -> Value {
@@ -182,6 +182,12 @@ pub(super) fn labels() -> Value {
         },
         "examples": [{ "team": "tools" }]
     })
+}
+
+pub(super) fn sensitive() -> Value {
+    let name = json!({ "type": "string", "pattern": "^[^./,]{1,200}$" });
+    let names = json!({ "type": "array", "items": name, "maxItems": super::sensitive::NAMES_MAX });
+    json!({ "anyOf": [{ "type": "boolean" }, name, names] })
 }
 
 pub(super) fn idempotency_key() -> Value {

@@ -163,6 +163,7 @@ pub(super) fn read_options(
         limits: super::flow::limits(fields, step.uses.as_str(), faults),
         priority: super::flow::priority(fields, faults),
         workspace: fields.read("workspace", faults, values::boolean) == Some(true),
+        sensitive: fields.read("sensitive", faults, super::sensitive::read).unwrap_or_default(),
         encoding: fields.read("encoding", faults, plain_name),
         ..step
     };

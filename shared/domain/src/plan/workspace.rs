@@ -32,7 +32,9 @@ pub(super) fn restrict(
         "http" => "an `http` step has no files",
         _ => {
             let (key, terms) = ("workspace".to_owned(), Terms::Max(1));
-            return step.limits.insert(0, LimitPlan { key, terms, weight: Value::Null });
+            return step
+                .limits
+                .insert(0, LimitPlan { key, terms, weight: Value::Null, is_shared: false });
         }
     };
     errors.push(fields.field_pointer("workspace"), error);

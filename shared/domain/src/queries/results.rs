@@ -96,6 +96,7 @@ fn is_failure(hold: &Hold) -> bool {
         HoldReason::Timer
         | HoldReason::LeaseData
         | HoldReason::StaleData
+        | HoldReason::Store
         | HoldReason::Task
         | HoldReason::Approval
         | HoldReason::Input

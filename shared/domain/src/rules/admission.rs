@@ -24,6 +24,7 @@ use crate::rules::decision::{Decision, DecisionContext, digest};
 use crate::rules::effects::holds;
 use crate::rules::steps::transitions;
 use crate::state::event::{Change, JournalChange};
+use crate::state::hold::{Hold, HoldReason};
 use crate::state::lease::call_digest;
 use crate::state::outcome::{Failure, FailureClass};
 use crate::state::record::{
@@ -37,7 +38,7 @@ type Verdict = Result<Option<Decision>, DecideError>;
 
 /// Approvers are asked only about work that the lease allows. Budgets and limits come last, so
 /// that a step reserves nothing unless it starts.
-const CHECKS: [Check; 13] = [
+const CHECKS: [Check; 14] = [
     stop,
     eligibility,
     build,
@@ -49,6 +50,7 @@ const CHECKS: [Check; 13] = [
     new_approval,
     changed_effect,
     outdated_sources,
+    store,
     budget,
     limits,
 ];
@@ -312,6 +314,23 @@ fn outdated_sources(it: &mut Candidate<'_>) -> Verdict {
     }
 }
 
+/// The store must be able to keep the record of an effect, and must not have lost any.
+fn store(it: &mut Candidate<'_>) -> Verdict {
+    let Candidate { view, definition, given, .. } = *it;
+    let class = match it.stage {
+        // An undo changes something outside, whatever it declares.
+        Stage::Claim { .. } if definition.undo_of.is_some() => {
+            definition.plan.effect_class().max(EffectClass::Idempotent)
+        }
+        Stage::Claim { .. } => definition.plan.effect_class(),
+        Stage::Intent(Sending { class, is_new: true, .. }) => class,
+        Stage::Release { .. } | Stage::Intent(_) => return Ok(None),
+    };
+    let Some(pause) = given.pause.filter(|pause| pause.stops(class)) else { return Ok(None) };
+    let hold = Hold::new(HoldReason::Store, pause.message(), given.now);
+    end_attempt::hold(view, &definition.plan.id, hold, given).map(Some)
+}
+
 /// The leases must be in force, and have room for the attempt.
 fn budget(it: &mut Candidate<'_>) -> Verdict {
     if let Stage::Claim { .. } = it.stage {
@@ -457,8 +476,12 @@ fn required_request(
     };
     if let Uses::Signal(plan) = &definition.plan.uses {
         let with = resolved.with.unwrap_or(&definition.plan.with);
-        if let Some(taken) = signal::take_kept(view, definition, state, plan, with)? {
-            return Ok(Some(taken));
+        let settled = match definition.awaited_callback() {
+            Some(_) => super::steps::callback::begin_wait(view, definition, state, given)?,
+            None => signal::take_kept(view, definition, state, plan, with)?,
+        };
+        if settled.is_some() {
+            return Ok(settled);
         }
     }
     let mut renewal = approvals::renewal(view, definition, state, reads)?;

@@ -13,6 +13,7 @@ pub struct DecisionContext {
     pub actor: Principal,
     /// The approximate number of records that fit in one commit.
     pub changes_max: usize,
+    pub pause: Option<crate::recovery::StorePause>,
 }
 
 /// The result of deciding a command.

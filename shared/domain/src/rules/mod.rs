@@ -22,7 +22,7 @@ pub mod leases;
 pub mod lineage;
 pub mod permissions;
 mod policy;
-mod replication;
+mod recovery;
 mod rewind;
 pub mod sources;
 pub(crate) mod steps;
@@ -43,6 +43,7 @@ use crate::error::DecideError;
 use crate::ids::{HandlerName, Principal, StepId, TaskId, WorkerId};
 use crate::plan::definition::HandlerSet;
 use crate::queries::stop_plan::StopPlanBasis;
+use crate::recovery::Restriction;
 use crate::state::ceiling::Ceiling;
 use crate::state::event::Change;
 use crate::state::hold::Answer;
@@ -67,12 +68,14 @@ pub use effects::undo::awaited_children;
 pub use effects::{EffectReporter, Intent};
 pub use leases::shares::child_lease;
 pub use leases::{LeaseAction, LeaseRequest};
+pub use recovery::{LostEffects, RecoveryCommand};
 pub use rewind::failed_steps::FailureFilter;
 pub use rewind::rewound_tasks::TasksSelection;
 pub use rewind::target::RewindTarget;
 pub use rewind::{EffectSelector, RewindRequest, UndoSelection};
 pub use steps::added_steps::AddedStepInfo;
 pub use steps::binding::{DIGEST_CHARS_MIN, hold_digest};
+pub use steps::callback::CallbackId;
 pub use steps::forecast::{Forecast, forecast};
 pub use steps::release::to_resolve;
 pub use steps::signal::{MessageDelivery, Signal, Wait, awaited};
@@ -183,8 +186,8 @@ pub enum Command {
         step: StepId,
         /// The attempt whose heartbeats stopped.
         attempt: u32,
-        /// True if an exclusive lock proves that the worker's process is dead, so the claim can end
-        /// before its expiry.
+        /// True if the claim can end before its expiry, because an exclusive lock proves that its
+        /// worker is dead, or because it has disconnected and a retry is harmless.
         proven: bool,
     },
     /// Fire a timer that is due.
@@ -214,6 +217,8 @@ pub enum Command {
     Signal(Box<Signal>),
     /// Deliver a message from a mailbox to the wait that it was assigned to.
     DeliverMessage(Box<MessageDelivery>),
+    /// Deliver the body that was posted to a callback URL.
+    Callback(CallbackId, serde_json::Value),
     /// Cancel a turn of a conversation.
     StopTurn {
         reason: String,
@@ -283,6 +288,8 @@ pub enum Command {
         /// Whether the actor may revoke the approvals of others.
         may_revoke_all: bool,
     },
+    /// Continue after a problem of the store.
+    Recovery(Box<RecoveryCommand>),
     /// Execute a command on behalf of a caller whose token has a ceiling.
     Restricted { ceiling: Arc<Ceiling>, command: Box<Command> },
 }
@@ -302,6 +309,45 @@ impl Command {
             | Self::ChangeLease(_)
             | Self::RevokeStanding { .. } => true,
             _ => false,
+        }
+    }
+
+    /// Returns what a restore must not take back, if an operator sends this command.
+    pub fn restriction(&self) -> Option<Restriction> {
+        Some(match self {
+            Self::Restricted { command, .. } => return command.restriction(),
+            Self::Stop { mode, .. } | Self::StopAsPlanned { mode, .. } => Restriction::Stop(*mode),
+            Self::Answer { answer: Answer::Stop, .. } => Restriction::Stop(StopMode::Halt),
+            Self::StopTurn { .. } => Restriction::StopTurn,
+            Self::ChangeLease(it) if it.action == LeaseAction::Revoke => Restriction::RevokeLease,
+            Self::RevokeStanding { tool, .. } => Restriction::RevokeStanding(tool.clone()),
+            _ => return None,
+        })
+    }
+
+    /// Returns true if it asks to undo effects.
+    pub fn undoes(&self) -> bool {
+        match self {
+            Self::Restricted { command, .. } => command.undoes(),
+            Self::Rewind(it) => it.undo.all || !it.undo.undo.is_empty(),
+            _ => self.restriction() == Some(Restriction::Stop(StopMode::Undo)),
+        }
+    }
+
+    /// Returns the command that applies a restriction again.
+    pub fn reapplying(restriction: Restriction, reason: String) -> Self {
+        match restriction {
+            Restriction::Stop(mode) => Self::Stop { reason: Some(reason), mode },
+            Restriction::StopTurn => Self::StopTurn { reason, may_defer: false },
+            Restriction::RevokeStanding(tool) => {
+                Self::RevokeStanding { tool, may_revoke_all: true }
+            }
+            Restriction::RevokeLease => Self::ChangeLease(Box::new(LeaseRequest {
+                action: LeaseAction::Revoke,
+                terms: Default::default(),
+                ceiling: Ceiling::default(),
+                reason: Some(reason),
+            })),
         }
     }
 
@@ -351,6 +397,7 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
         | Command::ChangeLease(_)
         | Command::Tree(_)
         | Command::Flow(_)
+        | Command::Recovery(_)
         | Command::RevokeStanding { .. }
         | Command::IndexEntriesCleared
         | Command::ContinueRewind
@@ -360,6 +407,7 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
         Command::HandOver { .. } => keys = vec![Key::Header, Key::Owner],
         Command::Amend(_) => keys = vec![Key::Header, Key::Owner, Key::Meta],
         Command::NoteFork { .. } => keys = vec![Key::Header, Key::Forks],
+        Command::Callback(..) => keys.push(Key::Signals),
         Command::RequestResult(_) => keys = vec![Key::Header, Key::ResultQueues],
         Command::Restricted { command, .. } => keys = prefetch_keys(command),
         Command::Detach => keys = vec![Key::Header, Key::Meta, Key::Owner],
@@ -371,9 +419,7 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
         Command::ClaimStep { step, .. }
         | Command::ExpireClaim { step, .. }
         | Command::StopAttempt { step, .. }
-        | Command::TakeStep { step, .. } => {
-            keys.extend(step_keys(step));
-        }
+        | Command::TakeStep { step, .. } => keys.extend(step_keys(step)),
         Command::RenewClaim { at, .. } => keys = vec![Key::Gate, Key::Claim(at.step.clone())],
         Command::ReserveCost { at, .. } | Command::ReserveHeadroom { at, .. } => {
             keys = vec![Key::Gate, Key::Lease];
@@ -418,6 +464,9 @@ pub fn decide(
     let mut decision = decide_command(view, command, given)?;
     let sent = match command {
         Command::RecordIntent { intent, .. } => intent.request.as_ref(),
+        Command::Recovery(it) if let RecoveryCommand::RecordIntent { intent, .. } = &**it => {
+            intent.request.as_ref()
+        }
         _ => None,
     };
     effects::repeats::finish_holds(view, &mut decision, sent)?;
@@ -477,6 +526,7 @@ fn decide_command(
         }
         Command::DecideApproval(decision) => approvals::ask::decide(view, decision, given),
         Command::Signal(sent) => steps::signal::receive(view, sent, given),
+        Command::Callback(id, body) => steps::callback::receive(view, id, body, given),
         Command::DeliverMessage(it) => steps::signal::deliver(view, it),
         Command::StopTurn { reason, may_defer } => functions::turns::stop(view, reason, *may_defer),
         Command::Stop { reason, mode } => stop::requested(view, reason.clone(), *mode, given),
@@ -497,6 +547,7 @@ fn decide_command(
         Command::RequestResult(queue) => tasks::results::request(view, queue),
         Command::DeclareSource(declared) => sources::declare(view, declared, given),
         Command::RevokeStanding { tool, may_revoke_all: all } => revoke(view, tool, *all, given),
+        Command::Recovery(command) => recovery::decide(view, command, given),
         Command::Detach => children::detach::decide(view),
         Command::Function(request) => functions::decide(view, request, given),
         Command::MatchBuilds(request) => functions::offers::decide(view, request, given),

@@ -18,6 +18,7 @@ mod lifecycle;
 mod lineage;
 mod owner;
 mod policy;
+mod published;
 mod results;
 mod rewind;
 mod roots;
@@ -180,11 +181,14 @@ fn task_submitted(view: &mut View, at: Time, steps: u32) -> Result<(), DecideErr
     });
     let finally_open = u32::try_from(meta.finally.len()).expect("fewer than the limit of steps");
     let (is_child, results) = (meta.was_child(), meta.inherited_results);
-    let (rank, start_at) = (meta.flow.rank(), meta.flow.start_at(at));
+    let tenant = meta.submitted_by.tenant();
+    let (rank, start_at) = (meta.flow.rank(tenant.as_ref()), meta.flow.start_at(at));
     let start_by = meta.flow.expires.map(|expires| start_at.unwrap_or(at).after(expires));
     let new = Header::new(at, steps, finally_open, deadline_at);
     let workspace = meta.workspace.clone();
-    let header = Header { is_child, results, rank, start_at, start_by, workspace, ..new };
+    let tenant_budget = tenant.map(|it| it.id());
+    let header =
+        Header { tenant_budget, is_child, results, rank, start_at, start_by, workspace, ..new };
     view.put(Key::Header, Some(Record::Header(header)))?;
     owner::set_first_owner(view)?;
     lease::begin(view, at)?;

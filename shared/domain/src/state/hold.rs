@@ -47,8 +47,7 @@ pub enum HoldClass {
 pub enum Answer {
     /// Run the step again, or lift the task's hold.
     Retry,
-    /// Continue without it: skip the step, accept the failed check, or treat the effect that was
-    /// not undone as handled manually.
+    /// Skip the step, accept the failed check, or treat a failed undo as handled manually.
     Skip,
     /// The effect has happened; its receipt may come with the answer.
     Happened,
@@ -279,6 +278,15 @@ hold_reasons! {
         ],
         ..BLOCKED_STEP
     },
+    /// A step waits for Redis replicas, or for the end of recovery mode.
+    Store => HoldFacts {
+        word: "store",
+        class: HoldClass::Waiting,
+        ended_by: Some("the store's recovery"),
+        answers: &[Answer::Stop],
+        suggests_first: false,
+        effects: &[],
+    },
     /// A stop could not undo a confirmed effect.
     UndoFailed => HoldFacts {
         word: "undo_failed",
@@ -390,8 +398,7 @@ impl Answer {
         }
     }
 
-    /// Returns whether a held step runs again (`true`) or is settled (`false`) after this answer.
-    /// Returns `None` if the answer ends the task.
+    /// Returns whether a held step runs again or is settled, or `None` if this ends the task.
     pub fn runs_again(self) -> Option<bool> {
         match self {
             Self::Retry
@@ -499,6 +506,9 @@ pub struct HeldLimit {
     /// Whether the limit belongs to the budget of the task's conversation.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub of_conversation: bool,
+    /// Whether the limit is that of the task's tenant, which `grant` cannot raise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub of_tenant: bool,
 }
 
 /// Omits zeros from the stored form.

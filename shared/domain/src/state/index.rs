@@ -3,16 +3,17 @@
 //! Entries are hints: readers must check the record before acting.
 
 mod functions;
+mod lineage;
 
 pub use self::functions::{build_range, function_entry, parse_function_member};
 use crate::canonical::digest_hex;
-use crate::ids::{Principal, Queue, StepId, TaskId};
+use crate::ids::{Principal, Queue, StepId, TaskId, Tenant};
 use crate::rules::TimerKind;
 use crate::state::evolve::header_follow_up;
 use crate::state::hold::{Hold, HoldReason, SignalName};
 use crate::state::record::{
     ChildrenState, ClaimRequestId, Header, Key, Meta, Ownership, Phase, Record, StepState,
-    StepStatus, TaskOutcome,
+    StepStatus,
 };
 use crate::time::{Span, Time};
 
@@ -57,6 +58,8 @@ pub const DEPENDENTS: &str = "dependents";
 pub const RESTRICTED: &str = "restricted";
 /// The index of open functions that have made a call, by build.
 pub const FUNCTIONS: &str = "functions";
+/// The index of tasks with sensitive values, by their conversation, chain or root.
+pub const SENSITIVE: &str = "sensitive";
 /// The index of all tasks by age.
 pub const TASKS: &str = "tasks";
 /// How long prewritten records are kept if their submission never creates the task.
@@ -92,6 +95,11 @@ pub fn owner_index(owner: &Principal) -> String {
 /// Returns the index of the tasks that a principal can see but does not own.
 pub fn viewer_index(principal: &Principal) -> String {
     format!("sees:{principal}")
+}
+
+/// Returns the index of a tenant's tasks.
+pub fn tenant_index(tenant: &Tenant) -> String {
+    format!("tenant:{tenant}")
 }
 
 /// Formats a time so that string order is chronological: 15 digits, with negative times as zero.
@@ -322,17 +330,16 @@ pub fn entries(task: &TaskId, key: &Key, record: &Record) -> Vec<IndexEntry> {
         Record::Step(state) if let Key::Step(step) = key => {
             step_entries(task, step, state, &mut entries);
         }
-        Record::Claim(claim) => {
-            if let Key::Claim(step) = key {
-                if let Some(ClaimRequestId { id, indexed: true }) = &claim.request {
-                    let member = claim_request_member(id, task, step);
-                    entries.push((CLAIM_REQUESTS.to_owned(), member));
-                }
-                let (task, step, expires_at) = (task.clone(), step.clone(), claim.expires_at);
-                let entry = ClaimEntry { task, step, expires_at };
-                entries.push((CLAIMS.to_owned(), entry.member()));
+        Record::Claim(claim) if let Key::Claim(step) = key => {
+            if let Some(ClaimRequestId { id, indexed: true }) = &claim.request {
+                let member = claim_request_member(id, task, step);
+                entries.push((CLAIM_REQUESTS.to_owned(), member));
             }
+            let (task, step, expires_at) = (task.clone(), step.clone(), claim.expires_at);
+            let entry = ClaimEntry { task, step, expires_at };
+            entries.push((CLAIMS.to_owned(), entry.member()));
         }
+
         Record::Value(value) if *key == Key::Prewrite => {
             let at = Time(value["at"].as_i64().unwrap_or(0));
             timer(task, None, TimerKind::Creation, at.after(CREATION_GRACE), &mut entries);
@@ -359,6 +366,7 @@ pub fn entries(task: &TaskId, key: &Key, record: &Record) -> Vec<IndexEntry> {
         }
         Record::Names(_)
         | Record::Step(_)
+        | Record::Claim(_)
         | Record::Definition(_)
         | Record::Dependents(_)
         | Record::Value(_)
@@ -372,6 +380,7 @@ pub fn entries(task: &TaskId, key: &Key, record: &Record) -> Vec<IndexEntry> {
         | Record::Children(_)
         | Record::Inherited(_)
         | Record::Forks(_)
+        | Record::Published(_)
         | Record::Sources(_)
         | Record::Announcement(_)
         | Record::WorkspaceUpload(_)
@@ -410,6 +419,7 @@ pub(crate) fn has_same_entries(before: Option<&Record>, now: Option<&Record>) ->
     before.state == now.state
         && before.is_child == now.is_child
         && before.lineage == now.lineage
+        && before.sensitive_in == now.sensitive_in
         && before.created_at == now.created_at
         && before.remove_at == now.remove_at
         && deadline_due(before) == deadline_due(now)
@@ -442,34 +452,8 @@ fn deadline_due(header: &Header) -> Option<Time> {
     header.deadline_at.filter(|_| !header.paused)
 }
 
-fn lineage_entries(task: &TaskId, header: &Header, entries: &mut Vec<IndexEntry>) {
-    let lineage = header.lineage();
-    if let Some(chain) = &lineage.chain {
-        let member = format!("{}{SEPARATOR}{:020}{SEPARATOR}{task}", chain.first, chain.generation);
-        entries.extend(header.is_current_generation().then(|| (CHAINS.to_owned(), member.clone())));
-        entries.push((GENERATIONS.to_owned(), member));
-    }
-    if let Some(turn) = header.turn() {
-        let member = [turn.mailbox.as_str(), task.as_str()].join(SEPARATOR);
-        entries.push((GENERATIONS.to_owned(), member));
-    }
-    if header.is_child {
-        return; // its root has the same links
-    }
-    let link =
-        |index: &str, other: &TaskId| (index.to_owned(), format!("{other}{SEPARATOR}{task}"));
-    if !header.state.is_final() {
-        entries.extend(lineage.starters.iter().map(|it| link(DETACHED, it)));
-    }
-    let has_failed = matches!(header.phase, Phase::Ended { ending: TaskOutcome::Failed, .. });
-    if has_failed || !header.state.is_final() {
-        let ledgers = lineage.ledgers.iter().filter(|it| !lineage.budgets.contains(it));
-        entries.extend(lineage.budgets.iter().chain(ledgers).map(|it| link(DEPENDENTS, it)));
-    }
-}
-
 fn header_entries(task: &TaskId, header: &Header, entries: &mut Vec<IndexEntry>) {
-    lineage_entries(task, header, entries);
+    lineage::lineage_entries(task, header, entries);
     if !header.is_child && header.is_current_generation() {
         let state = format!("state:{}", header.state);
         entries.push((state, task_member(header.created_at, task)));
@@ -498,6 +482,7 @@ fn meta_entries(task: &TaskId, meta: &Meta, entries: &mut Vec<IndexEntry>) {
     let member = task_member(meta.created_at, task);
     entries.push((TASKS.to_owned(), member.clone()));
     entries.push((format!("kind:{}", meta.kind), member.clone()));
+    entries.extend(meta.submitted_by.tenant().map(|it| (tenant_index(&it), member.clone())));
     for named in meta.operators.iter().chain(&meta.approvers).chain(&meta.viewers) {
         entries.push((viewer_index(named), member.clone()));
     }
@@ -516,6 +501,9 @@ fn owner_entries(task: &TaskId, owner: &Ownership, entries: &mut Vec<IndexEntry>
     entries.push((owner_index(&owner.owner), member.clone()));
     if owner.submitted_by != owner.owner {
         entries.push((viewer_index(&owner.submitted_by), member.clone()));
+    }
+    for (name, value) in &owner.labels {
+        entries.extend(value.iter().map(|value| (format!("label:{name}={value}"), member.clone())));
     }
     entries.extend(owner.asked.iter().map(|named| (viewer_index(named), member.clone())));
 }

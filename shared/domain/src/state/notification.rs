@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::DecideError;
 use crate::ids::TaskId;
 use crate::ids::{Principal, StepId, TaskKind};
+use crate::masking::{MASK, Masker};
 use crate::state::event::{Change, Event};
 use crate::state::hold::{Hold, HoldClass, HoldReason};
 use crate::state::outcome::Payload;
@@ -79,6 +80,11 @@ pub struct Notification {
     pub key: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<crate::ids::Tenant>,
+    /// Whether the task has marked sensitive values.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_sensitive: bool,
     /// The generation that continues a completed one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub continued_as: Option<TaskId>,
@@ -90,6 +96,32 @@ pub struct Notification {
     pub failure: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<NotifiedHold>,
+}
+
+impl Notification {
+    /// Returns true if it may contain arguments or results.
+    pub fn quotes_values(&self) -> bool {
+        self.is_sensitive || self.result.is_some() || self.failure.is_some() || self.hold.is_some()
+    }
+
+    pub fn mask(&mut self, masker: &Masker) {
+        // The task may have been deleted since, and its values with it.
+        let is_unknown = self.is_sensitive && masker.is_empty();
+        for text in self.failure.iter_mut().chain(self.hold.as_mut().map(|it| &mut it.message)) {
+            if !masker.mask_text(text) && is_unknown {
+                *text = MASK.to_owned();
+            }
+        }
+        if let Some(PublishedResult::Value(value)) = &mut self.result
+            && !masker.mask_value("result", value)
+            && is_unknown
+        {
+            *value = MASK.into();
+        }
+        for text in self.labels.values_mut().chain(&mut self.key).chain([&mut self.goal]) {
+            masker.mask_text(text);
+        }
+    }
 }
 
 /// The largest result in an event. Each subscriber and webhook stores a copy.
@@ -158,8 +190,10 @@ pub fn notifications(view: &View, events: &[Event]) -> Result<Vec<Notification>,
             kind: meta.kind.clone(),
             goal: goal(view)?,
             key: meta.flow.task_key().or(meta.idempotency_key.as_ref()).cloned(),
-            labels: meta.labels.clone(),
+            labels: view.labels()?,
+            tenant: meta.submitted_by.tenant(),
             continued_as: view.header()?.continued().map(|it| it.task.clone()),
+            is_sensitive: view.header()?.sensitive_in.is_some(),
             result: None,
             failure: match occurrence {
                 Occurrence::TaskFailed => view.header()?.failure.clone(),

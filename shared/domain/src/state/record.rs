@@ -20,10 +20,12 @@ mod lineage;
 mod lineage_format;
 mod outgoing;
 mod policy;
+mod published;
 mod revision;
 mod signal;
 mod source;
 mod step;
+mod tenant_format;
 mod tree;
 mod turn;
 mod workspace;
@@ -93,11 +95,12 @@ pub use outgoing::ResultDelivery;
 pub use outgoing::ResultQueue;
 pub use outgoing::ResultRecipient;
 pub use policy::{Binds, StepPolicy};
+pub use published::{Publication, Published};
 pub use revision::{AddedStepsReset, Revision, StepVersion};
-pub use signal::KeptSignal;
 pub use signal::SIGNAL_IDS_MAX;
 pub use signal::SIGNALS_KEPT_MAX;
 pub use signal::Signals;
+pub use signal::{CALLBACK_SIGNAL, KeptSignal};
 pub use source::{Announcement, SourceUse, Sources};
 pub use step::GivenInput;
 pub use step::LastAttempt;
@@ -115,7 +118,7 @@ pub use crate::state::outcome::NotAppliedReason;
 pub use crate::state::outcome::Payload;
 
 /// The highest format version that this program reads. A higher one fails with an error naming it.
-pub const FORMAT: u32 = 16;
+pub const FORMAT: u32 = 18;
 /// The format that the first release can read and write back without loss.
 pub const FIRST_FORMAT: u32 = 1;
 /// The format of timers that a pause has suspended: an older program would never resume them.
@@ -156,6 +159,11 @@ pub const BUILDS_FORMAT: u32 = 15;
 /// The format of mailboxes, turns and the keys of tasks. An older program would not continue a
 /// conversation, and would ignore its budget.
 pub const MAILBOX_FORMAT: u32 = 16;
+/// The format of tenants, end users, published values, callbacks and sensitive values. An older
+/// program would ignore a tenant's budget, and show sensitive values.
+pub const TENANT_FORMAT: u32 = 17;
+/// The format of recovery mode, and of steps that wait for the store.
+pub const RECOVERY_FORMAT: u32 = 18;
 /// The maximum number of guards that a step stores. The nearest ones are kept.
 pub const GUARDS_MAX: usize = 16;
 /// The number of dependents stored in a step's definition. The rest are stored in chunks of this

@@ -123,8 +123,13 @@ impl State {
             [BatchCommand { command: &command, actor, wanted_keys: &[], chained_claim: None }];
         self.commits += 1;
         let (now, evaluator) = (Time(self.commits as i64 * 100_000), &SeededEvaluator { seed: 0 });
-        let context =
-            BatchContext { now, changes_max: BATCH_CHANGES_MAX, evaluator, notifies: false };
+        let context = BatchContext {
+            now,
+            changes_max: BATCH_CHANGES_MAX,
+            evaluator,
+            notifies: false,
+            pause: None,
+        };
         let staged = loop {
             let decided = decide_batch(&mut view, &batch, &[], &context);
             match decided

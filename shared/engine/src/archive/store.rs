@@ -14,7 +14,7 @@ use super::cache::ArchiveCache;
 use super::format::{FROZEN, MARKER};
 use crate::blobs::BlobStore;
 use crate::ports::{
-    Clock, HistoryMark, IndexRange, LoadRequest, RandomSource, ScopeContents, Store, StoreError,
+    Clock, IndexRange, LoadRequest, RandomSource, Replication, ScopeContents, Store, StoreError,
     StoreHealth,
 };
 
@@ -114,6 +114,10 @@ impl Store for ArchivingStore {
         self.store.read_ranges(ranges).await
     }
 
+    async fn poll_ranges(&self, ranges: &[IndexRange]) -> Result<Vec<Vec<String>>, StoreError> {
+        self.store.poll_ranges(ranges).await
+    }
+
     async fn count_entries(
         &self,
         indexes: &[(IndexScope, String)],
@@ -143,12 +147,8 @@ impl Store for ArchivingStore {
         self.store.replace(scope, guard, contents).await
     }
 
-    async fn confirm(
-        &self,
-        home: IndexScope,
-        mark: Option<&HistoryMark>,
-    ) -> Result<(), StoreError> {
-        self.store.confirm(home, mark).await
+    fn replication(&self) -> Option<&dyn Replication> {
+        self.store.replication()
     }
 
     fn generation(&self) -> u64 {

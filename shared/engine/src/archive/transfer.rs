@@ -164,7 +164,7 @@ impl ArchivingStore {
         if state.header.is_some() || state.marker.is_some() {
             return Ok(());
         }
-        self.store.confirm(Scope::Task(task.clone()).index_scope(), None).await?;
+        self.store.replicate().await?;
         Ok(self.blobs()?.remove_archive(blob).await?)
     }
 

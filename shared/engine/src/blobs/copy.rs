@@ -50,8 +50,9 @@ impl BlobStore {
 
     async fn copy_one(&self, other: &Self, blob: ObjectMeta) -> Result<CopyOutcome, BlobError> {
         let name = blob.location.as_ref();
-        // The name identifies the content. A directory may hold a truncated file after a crash.
-        if other.store.head(&blob.location).await.is_ok_and(|found| found.size == blob.size) {
+        // The name identifies the content, and a segment of the recovery log only grows. A
+        // directory may hold a truncated file after a crash.
+        if other.store.head(&blob.location).await.is_ok_and(|found| found.size >= blob.size) {
             other.sync(name).await?;
             return Ok(CopyOutcome::Skipped);
         }

@@ -16,7 +16,7 @@ use super::{BlobError, BlobStore, environment, folder};
 use crate::{Engine, EngineError};
 
 pub(super) const INSTALLATION_MARKER: &str = "standfast-installation";
-const LOCATION_MARKER: &str = "standfast-location";
+pub(super) const LOCATION_MARKER: &str = "standfast-location";
 /// The installation's record of the location ID.
 const FIELD: &str = "blob-location";
 
@@ -57,8 +57,9 @@ impl BlobStore {
         engine: &Engine,
         url: &str,
         installation: &str,
-    ) -> Result<(), BlobError> {
-        Self::connect(url, environment()).await?.check_location(engine, installation).await
+    ) -> Result<Self, BlobError> {
+        let blobs = Self::connect(url, environment()).await?;
+        blobs.check_location(engine, installation).await.map(|()| blobs)
     }
 
     async fn check_location(&self, engine: &Engine, installation: &str) -> Result<(), BlobError> {
@@ -105,7 +106,7 @@ impl BlobStore {
         Ok(())
     }
 
-    async fn read_marker(&self, name: &str) -> Result<Option<String>, BlobError> {
+    pub(super) async fn read_marker(&self, name: &str) -> Result<Option<String>, BlobError> {
         match self.get(name).await {
             Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).trim().to_owned())),
             Err(BlobError::Missing(_)) => Ok(None),

@@ -70,6 +70,13 @@ impl BlobStore {
         Self { retry_until: self.is_remote.then_some(give_up), ..self.clone() }
     }
 
+    /// Writes and deletes a small file, to notice a full disk or an outage before a task does.
+    #[async_recursion::async_recursion]
+    pub async fn probe(&self) -> Result<(), BlobError> {
+        let written = self.monitor.probe(&s3::probe_path()).await;
+        written.inspect_err(|cause| self.monitor.report(cause)).map_err(BlobError::Unavailable)
+    }
+
     /// Returns whether the backend has failed and not yet recovered.
     pub fn is_unavailable(&self) -> bool {
         self.monitor.cause.borrow().is_some()
@@ -117,7 +124,7 @@ impl BlobStore {
 
     /// Runs an operation for a caller that other tasks wait for. It fails at once during a known
     /// outage, and within seconds if S3 stops responding. A slow transfer continues.
-    pub(super) async fn unless_unavailable<T>(
+    pub(crate) async fn unless_unavailable<T>(
         &self,
         operation: impl Future<Output = Result<T, BlobError>>,
     ) -> Result<T, BlobError> {

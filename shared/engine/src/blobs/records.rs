@@ -19,7 +19,7 @@ use standfast_domain::time::Time;
 
 use super::{BlobError, BlobStore};
 use crate::ports::{
-    HistoryMark, IndexRange, LoadRequest, ScopeContents, Store, StoreError, StoreHealth,
+    IndexRange, LoadRequest, Replication, ScopeContents, Store, StoreError, StoreHealth,
 };
 
 /// Bytes of an input or result that stays in the store: an inline output and its envelope.
@@ -157,6 +157,10 @@ impl Store for BlobBackedStore {
         self.store.read_ranges(ranges).await
     }
 
+    async fn poll_ranges(&self, ranges: &[IndexRange]) -> Result<Vec<Vec<String>>, StoreError> {
+        self.store.poll_ranges(ranges).await
+    }
+
     async fn count_entries(
         &self,
         indexes: &[(IndexScope, String)],
@@ -185,12 +189,8 @@ impl Store for BlobBackedStore {
         self.store.replace(scope, guard, contents).await
     }
 
-    async fn confirm(
-        &self,
-        home: IndexScope,
-        mark: Option<&HistoryMark>,
-    ) -> Result<(), StoreError> {
-        self.store.confirm(home, mark).await
+    fn replication(&self) -> Option<&dyn Replication> {
+        self.store.replication()
     }
 
     fn generation(&self) -> u64 {

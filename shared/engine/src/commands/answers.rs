@@ -337,7 +337,7 @@ async fn approval_decision(
         },
         digest: request.digest,
         note: request.note,
-        groups: caller.groups.clone(),
+        groups: caller.acting_groups(),
         may_answer: caller.has_task_permission(Permission::Answer, &principals),
     })
 }

@@ -57,13 +57,23 @@ impl Engine {
         task: &TaskId,
         step: &StepId,
     ) -> Result<bool, EngineError> {
-        let Some(_driver) = self.core.drivers.start(task, Some(step)) else { return Ok(true) };
+        let Some(driver) = self.core.drivers.start(task, Some(step)) else { return Ok(true) };
         // The input may hold a long list, so it is read once for each round.
         let (mut planned, mut family, mut moved) = (None, None, false);
         loop {
             let Some(own) = self.read_children_step(task, step).await? else { return Ok(moved) };
-            if !own.children.needs_work() {
-                return Ok(moved);
+            match own.children.join {
+                // The last child task may have ended since this read began.
+                _ if !own.children.needs_work() && driver.is_wanted_again() => continue,
+                _ if !own.children.needs_work() => return Ok(moved),
+                JoinStatus::Reached if own.header.phase == Phase::Main => {
+                    if !self.join_children(task, step, &own).await? {
+                        return Ok(moved);
+                    }
+                    moved = true;
+                    continue;
+                }
+                _ => {}
             }
             if planned.as_ref().is_none_or(|(round, _)| *round != own.round) {
                 let definition =
@@ -77,7 +87,6 @@ impl Engine {
                 (Phase::Main, JoinStatus::Waiting) => {
                     start_children(self, task, definition, &own, &mut family).await?
                 }
-                (Phase::Main, JoinStatus::Reached) => self.join_children(task, step, &own).await?,
                 (Phase::Main, JoinStatus::Left | JoinStatus::Stopping | JoinStatus::Detaching)
                     if own.children.started < own.children.total =>
                 {
@@ -106,7 +115,9 @@ impl Engine {
         command: ChildrenCommand,
     ) -> Result<bool, EngineError> {
         let command = Command::Children { step: step.clone(), command };
-        Ok(self.execute(task, command, Principal::system(), Vec::new()).await?.changed)
+        // Without this hint, a batch for many steps is decided again for each missing record.
+        let wants = vec![Key::Children(step.clone(), 0)];
+        Ok(self.execute(task, command, Principal::system(), wants).await?.changed)
     }
 
     /// Returns true if a rewind or retry may have replaced the child tasks since `own` was read.

@@ -20,13 +20,13 @@ pub(super) async fn authorize_correction(
     step: &StepId,
 ) -> Result<(), EngineError> {
     let (now, actor) = (engine.now().await?, caller.principal.clone());
-    let given = DecisionContext { now, actor, changes_max: 0 };
+    let given = DecisionContext { now, actor, changes_max: 0, pause: None };
     let mut pending: Vec<(TaskId, Option<StepId>)> = vec![(base.task.clone(), Some(step.clone()))];
     while let Some((task, step)) = pending.pop() {
         let check = |view: &View| {
             let result = view.meta()?.parent.as_ref().map(|link| &link.output_step);
             let Some(step) = step.as_ref().or(result) else { return Ok(None) };
-            require_corrector(view, step, &caller.groups, &given)?;
+            require_corrector(view, step, &caller.acting_groups(), &given)?;
             Ok(view.step(step)?.children.as_ref().map(|it| (step.clone(), it.places())))
         };
         match engine.query(&task, check).await {

@@ -69,7 +69,8 @@ impl Engine {
         Ok(all)
     }
 
-    pub(crate) async fn read_header(&self, task: &TaskId) -> Result<Option<Header>, EngineError> {
+    /// Reads the header of a task, without checking permissions.
+    pub async fn read_header(&self, task: &TaskId) -> Result<Option<Header>, EngineError> {
         Ok(match self.read(task, &[Key::Header]).await?.into_values().flatten().next() {
             Some(Record::Header(header)) => Some(header),
             _ => None,

@@ -22,6 +22,7 @@ pub mod stopping;
 pub mod submission;
 pub mod submitter;
 pub mod task_control;
+pub mod tenant_budgets;
 pub(crate) mod trace_context;
 pub mod uploads;
 pub mod workspaces;

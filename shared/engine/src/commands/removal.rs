@@ -127,7 +127,7 @@ impl TaskRemover<'_> {
         let Some(is_archived) = self.engine.is_deleted_stub(task).await? else { return Ok(()) };
         if is_archived {
             // A failover must not bring back a stub whose archive is gone.
-            self.engine.store().confirm(Scope::Task(task.clone()).index_scope(), None).await?;
+            self.engine.store().replicate().await?;
         }
         self.blobs.remove_task(task).await.map_err(StoreError::from)?;
         self.remove_files(task).await.map_err(|error| StoreError::from(BlobError::from(error)))?;

@@ -11,7 +11,7 @@ use standfast_domain::rules::permissions::{Identity, Permission, TaskPrincipals}
 use standfast_domain::rules::{Command, Signal};
 use standfast_domain::state::hold::SignalName;
 use standfast_domain::state::index::{SEPARATOR, SIGNALS, parse_signal_member, signal_prefix};
-use standfast_domain::state::record::Key;
+use standfast_domain::state::record::{Key, Record};
 
 use crate::ports::{BATCH_MAX, IndexRange};
 use crate::queries::records::find_task;
@@ -86,7 +86,7 @@ impl Engine {
             signal: new.signal.clone(),
             id: new.id.clone(),
             payload: new.payload.clone(),
-            groups: by.groups.clone(),
+            groups: by.acting_groups(),
             may_answer: by.has_task_permission(Permission::Answer, &principals),
             keep,
         };
@@ -112,7 +112,15 @@ impl Engine {
         new: &NewSignal,
     ) -> Result<Vec<TaskId>, EngineError> {
         let mut taken = Vec::new();
-        let tasks = self.tasks_waiting_for(&new.signal).await?;
+        let mut tasks = Vec::new();
+        let waiting = self.tasks_waiting_for(&new.signal).await?;
+        let headers = Vec::from_iter(waiting.into_iter().map(|task| (task, Key::Header)));
+        // The same key means something else in another tenant, even to a caller who sees both.
+        let tenant = by.tenant().map(|it| it.id());
+        for (header, (task, _)) in self.read_each(&headers).await?.into_iter().zip(headers) {
+            let is_own = matches!(header, Some(Record::Header(it)) if it.tenant_budget == tenant);
+            tasks.extend(is_own.then_some(task));
+        }
         let send = |task| async move { (self.send_signal(by, &task, new, false).await, task) };
         let mut sent = futures::stream::iter(tasks).map(send).buffered(CONCURRENT_SIGNALS_MAX);
         while let Some((result, task)) = sent.next().await {

@@ -67,9 +67,9 @@ pub async fn add_approver(
         step: step.clone(),
         to,
         reason,
-        groups: caller.groups.clone(),
+        groups: caller.acting_groups(),
         may_answer: caller.has_task_permission(Permission::Answer, &principals),
-        is_admin: caller.is_admin(),
+        is_admin: caller.is_admin() && caller.principal.user().is_none(),
     };
     change_step(engine, caller, base, step, Command::Escalate(Box::new(wanted))).await
 }

@@ -5,7 +5,6 @@
 
 use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::{CommitId, Scope, StoredRecord};
-use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::TaskId;
 use standfast_domain::plan::read::ARTIFACT_BYTES_MAX;
 use standfast_domain::state::outcome::{ARTIFACTS_MAX, Artifact};
@@ -16,6 +15,7 @@ use crate::attempt_log::{append, total};
 use crate::blobs::BlobStore;
 use crate::dispatch::claims::ClaimService;
 use crate::ports::BATCH_MAX;
+use crate::queries::claim_guard::claim_version;
 use crate::queries::records::{read_definition, read_task_records};
 use crate::{Engine, RequestError, retry_on_conflict};
 
@@ -168,19 +168,6 @@ struct AttemptUploads {
     claim: CommitId,
     totals: UploadTotals,
     version: Option<CommitId>,
-}
-
-/// Returns the version of a stored claim, to guard a write with. Fails unless `at` holds it.
-pub(crate) fn claim_version(
-    at: &Attempt,
-    stored: Option<StoredRecord>,
-) -> Result<CommitId, RequestError> {
-    let is_held = |stored: &StoredRecord| {
-        matches!(Record::decode(&Key::Claim(at.step.clone()), &stored.bytes), Ok(Record::Claim(it))
-            if (it.attempt, it.epoch, &it.worker) == (at.attempt, at.epoch, &at.worker))
-    };
-    let fenced = CommandRejection::Fenced { step: at.step.clone(), attempt: at.attempt };
-    Ok(stored.filter(is_held).ok_or(fenced)?.version)
 }
 
 /// Reads an attempt's uploads. Fails if it has lost its claim.

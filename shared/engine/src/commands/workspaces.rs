@@ -13,8 +13,8 @@ pub use standfast_workspace::limits::UPLOAD_BYTES_MAX;
 pub use standfast_workspace::{Applied, Digest};
 use standfast_workspace::{Error, apply, write_changes};
 
-use super::uploads::claim_version;
 use crate::blobs::{BlobError, BlobStore};
+use crate::queries::claim_guard::claim_version;
 use crate::queries::records::read_definition;
 use crate::{Engine, RequestError, retry_on_conflict};
 

@@ -3,6 +3,7 @@
 mod claimed_attempt;
 pub mod effects;
 pub mod functions;
+mod intents;
 mod log;
 mod outcome;
 
@@ -20,6 +21,7 @@ use standfast_domain::ids::{HandlerName, Meter, Partition, Principal, StepId, Ta
 use standfast_domain::plan::LiteralInput;
 use standfast_domain::plan::definition::HandlerSet;
 use standfast_domain::rules::Command;
+use standfast_domain::rules::RecoveryCommand;
 use standfast_domain::rules::leases::headroom::{self, Headroom};
 use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::index::{
@@ -120,6 +122,12 @@ pub struct ClaimedAttempt {
     pub traceparent: Option<String>,
     /// The meters that its leases limit.
     pub limited: Vec<Meter>,
+    /// Whether the step has an approval of its own.
+    pub is_approved: bool,
+    /// The task's submitter, with its tenant and end user.
+    pub submitted_by: Principal,
+    /// The step's sensitive names, if any step of its task has some.
+    pub sensitive: Option<Vec<String>>,
     /// The workspace to start from, if the step has one.
     pub workspace: Option<Box<WorkspaceHead>>,
     /// How an SDK encoded the input.
@@ -191,7 +199,38 @@ impl ClaimService {
     /// start the step twice. Retries with the same request ID return the same claim.
     #[boxed]
     pub async fn claim(&self, request: &StepClaimRequest) -> Result<ClaimedAttempt, EngineError> {
-        self.assemble_attempt(request, self.store_claim(request).await?).await
+        let claimed =
+            async { self.assemble_attempt(request, self.store_claim(request).await?).await };
+        match claimed.await {
+            Ok(claimed) => return Ok(claimed),
+            Err(error) => self.hold_for_lost_blob(&request.task, &request.step, error).await?,
+        }
+        let (step, why) = (request.step.clone(), "has lost a blob");
+        Err(CommandRejection::NotClaimable { step, why }.into())
+    }
+
+    /// Holds a step if an error means that one of its blobs is lost, and otherwise returns the
+    /// error.
+    #[boxed]
+    async fn hold_for_lost_blob(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        error: EngineError,
+    ) -> Result<(), EngineError> {
+        match error {
+            EngineError::Store(StoreError::Corrupt(why)) if why.contains("blob `") => {
+                let command = Command::Recovery(Box::new(RecoveryCommand::HoldUnreadable {
+                    step: step.clone(),
+                    why,
+                }));
+                self.engine()
+                    .execute(task, command, Principal::system(), Vec::new())
+                    .await
+                    .map(drop)
+            }
+            error => Err(error),
+        }
     }
 
     /// Stores a claim, and returns the step's records.

@@ -16,6 +16,7 @@ mod attempts;
 mod backlog;
 pub mod claims;
 mod consumer;
+pub mod disconnects;
 mod feed;
 mod polling;
 mod ranking;

@@ -230,6 +230,11 @@ impl WorkerRegistry {
         Ok(())
     }
 
+    /// Reads the store, and not the cache.
+    pub(super) async fn is_announced(&self, worker: &WorkerId) -> Result<bool, EngineError> {
+        Ok(self.read_announcement(worker).await?.0.is_some())
+    }
+
     /// Reads a worker's announcement and its version.
     async fn read_announcement(
         &self,

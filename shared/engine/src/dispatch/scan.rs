@@ -119,7 +119,7 @@ impl WorkerBacklog {
             ..IndexRange::first_page(*partition, &index)
         };
         let ranges: Vec<IndexRange> = partitions.iter().map(range).collect();
-        let pages = engine.store().read_ranges(&ranges).await?;
+        let pages = engine.store().poll_ranges(&ranges).await?;
         let mut steps = Vec::new();
         for (partition, mut page) in partitions.iter().zip(pages) {
             let entries = page.iter().filter_map(|member| parse_ready_member(member));

@@ -45,6 +45,8 @@ pub struct SignedMessage<'a> {
     pub message_id: &'a str,
     pub routing_key: &'a str,
     pub body: &'a [u8],
+    /// The headers that name a tenant or an end user.
+    pub delegation: [Option<&'a str>; 3],
 }
 
 /// Creates and verifies signatures, and caches the signing key.
@@ -79,7 +81,7 @@ impl SenderSignatures {
 
     /// Reads the installation's signing key, creating it on first use. Processes that create it
     /// concurrently get the same key.
-    async fn key(&self, engine: &Engine) -> Result<Vec<u8>, EngineError> {
+    pub async fn key(&self, engine: &Engine) -> Result<Vec<u8>, EngineError> {
         if let Some(key) = &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
             return Ok(key.clone());
         }
@@ -96,6 +98,9 @@ fn hmac(key: &[u8], name: &str, of: &SignedMessage<'_>) -> [u8; 32] {
     for part in [name.as_bytes(), of.message_id.as_bytes(), of.routing_key.as_bytes(), of.body] {
         data.extend_from_slice(&(part.len() as u64).to_be_bytes());
         data.extend_from_slice(part);
+    }
+    if of.delegation != [None; 3] {
+        data.extend(serde_json::json!(of.delegation).to_string().bytes());
     }
     hmac_sha256(key, &data)
 }
@@ -125,7 +130,12 @@ mod tests {
 
     #[test]
     fn a_signature_covers_every_part_and_its_boundaries() {
-        let of = |message_id, routing_key, body| SignedMessage { message_id, routing_key, body };
+        let of = |message_id, routing_key, body| SignedMessage {
+            message_id,
+            routing_key,
+            body,
+            delegation: [None; 3],
+        };
         let one = hmac(b"k", "user:a", &of("m", "submit", b"{}"));
         for other in [
             hmac(b"l", "user:a", &of("m", "submit", b"{}")),
@@ -133,6 +143,11 @@ mod tests {
             hmac(b"k", "user:a", &of("n", "submit", b"{}")),
             hmac(b"k", "user:a", &of("m", "stop", b"{}")),
             hmac(b"k", "user:a", &of("m", "submit", b"[]")),
+            hmac(
+                b"k",
+                "user:a",
+                &SignedMessage { delegation: [Some("t"); 3], ..of("m", "submit", b"{}") },
+            ),
             hmac(b"k", "user:am", &of("", "submit", b"{}")),
         ] {
             assert_ne!(one, other);

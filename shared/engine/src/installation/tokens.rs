@@ -7,6 +7,7 @@
 
 mod credential;
 mod grant;
+mod signed;
 mod storage;
 
 use std::collections::HashMap;
@@ -28,10 +29,13 @@ use crate::{Engine, EngineError, retry_on_conflict};
 pub use self::credential::Credential;
 pub use self::credential::TokenStatus;
 pub use self::grant::TokenGrant;
+pub use self::signed::SCOPED_PREFIX;
 pub use self::storage::AccessToken;
 pub use standfast_domain::rules::permissions::Identity;
 pub use standfast_domain::rules::permissions::Role;
 
+/// The index of revoked tokens that the recovery log lacks. `token revoke` may have no blob store.
+pub(crate) const PENDING_REVOCATIONS: &str = "revocations";
 /// The prefix of every secret, so that secret scanners can detect a leaked one.
 pub const SECRET_PREFIX: &str = "sf_";
 /// The maximum size of a label.
@@ -246,7 +250,10 @@ impl TokenService {
             let count = TokenCount { alive: count.alive.saturating_sub(1), ..count };
             let removal = self.engine.new_commit(Scope::Installation);
             let removal = removal.remove(field(&token.sha256));
-            let removal = removal.change_indexes([IndexChange::remove(token.index_entry())]);
+            let removal = removal.change_indexes([
+                IndexChange::remove(token.index_entry()),
+                IndexChange::add((PENDING_REVOCATIONS, id)),
+            ]);
             let applied = self.change(removal, count, version).await?;
             if applied {
                 lock(&self.credential_cache).remove(&token.sha256);

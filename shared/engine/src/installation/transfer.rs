@@ -7,7 +7,6 @@ use futures::{StreamExt, TryStreamExt, stream};
 use standfast_domain::commit::{
     Commit, CommitId, Guard, IndexChange, IndexScope, Scope, StoredRecord,
 };
-use standfast_domain::ids::Partition;
 use standfast_domain::time::Span;
 
 use super::{FIELD, INCOMPLETE_COPY, Installation, check, identity};
@@ -61,16 +60,16 @@ impl<'a> Transfer<'a> {
     pub async fn begin(
         source: &'a dyn ListableStore,
         target: &'a dyn ListableStore,
+        may_replace: bool,
     ) -> Result<Self, TransferError> {
-        let record = identity(source).await?.ok_or(TransferError::EmptySource)?;
-        let installation = check(&record.bytes)?;
+        let installation = installation_of(source).await?;
         let lag = source.now().await?.since(target.now().await?);
         if lag > CLOCK_LAG_MAX {
             return Err(TransferError::ClockBehind(lag));
         }
         let (found, leftovers) = (identity(target).await?, target.inventory().await?);
         let is_partial = found.as_ref().is_some_and(|found| found.bytes == INCOMPLETE_COPY);
-        if !is_partial && leftovers != Inventory::default() {
+        if !is_partial && !may_replace && leftovers != Inventory::default() {
             return Err(TransferError::TargetInUse);
         }
         let marker = StoredRecord { version: MARKER_VERSION, bytes: INCOMPLETE_COPY.to_vec() };
@@ -91,11 +90,7 @@ impl<'a> Transfer<'a> {
         let Self { source, target, .. } = self;
         let inventory = source.inventory().await?;
         let own = read_scope(source, &Scope::Installation).await?;
-        for_each(other_scopes(&inventory), |scope| async move {
-            overwrite(target, scope, &read_scope(source, scope).await?).await
-        })
-        .await?;
-        for_each(&inventory.indexes, |index| copy_index(source, target, index, true)).await?;
+        copy_tasks(source, target, &inventory).await?;
 
         for_each(other_scopes(&inventory), |scope| async move {
             require(read_scope(source, scope).await? == read_scope(target, scope).await?)
@@ -107,15 +102,39 @@ impl<'a> Transfer<'a> {
         require(source.inventory().await? == inventory)?;
         require(read_scope(source, &Scope::Installation).await? == own)?;
 
-        for_each(Partition::all(), |partition| async move {
-            Ok(target.confirm(IndexScope::Partition(partition), None).await?)
-        })
-        .await?;
+        target.replicate().await?;
         let marker = Guard::new(FIELD, Some(MARKER_VERSION));
         require(target.replace(&Scope::Installation, &marker, &own).await?)?;
-        target.confirm(IndexScope::Installation, None).await?;
+        target.replicate().await?;
         Ok(inventory.scopes.iter().filter(|scope| matches!(scope, Scope::Task(_))).count())
     }
+}
+
+/// Copies a store that may be in use into an empty one. The copy is not of a single moment.
+pub async fn copy_live(
+    source: &dyn ListableStore,
+    target: &dyn Store,
+) -> Result<(), TransferError> {
+    copy_tasks(source, target, &source.inventory().await?).await?;
+    overwrite(target, &Scope::Installation, &read_scope(source, &Scope::Installation).await?).await
+}
+
+/// Reads the installation of a store, without creating one.
+pub async fn installation_of(store: &dyn Store) -> Result<Installation, TransferError> {
+    Ok(check(&identity(store).await?.ok_or(TransferError::EmptySource)?.bytes)?)
+}
+
+/// Copies everything but the installation's own records.
+async fn copy_tasks(
+    source: &dyn Store,
+    target: &dyn Store,
+    inventory: &Inventory,
+) -> Result<(), TransferError> {
+    for_each(other_scopes(inventory), |scope| async move {
+        overwrite(target, scope, &read_scope(source, scope).await?).await
+    })
+    .await?;
+    for_each(&inventory.indexes, |index| copy_index(source, target, index, true)).await
 }
 
 fn require(is_unchanged: bool) -> Result<(), TransferError> {
@@ -162,10 +181,7 @@ async fn copy_index(
     (index_scope, index): &(IndexScope, String),
     add: bool,
 ) -> Result<(), TransferError> {
-    let scope = match *index_scope {
-        IndexScope::Partition(partition) => Scope::Partition(partition),
-        IndexScope::Installation => Scope::Installation,
-    };
+    let scope = Scope::from(*index_scope);
     let mut range = IndexRange {
         index_scope: *index_scope,
         index: index.clone(),
@@ -177,9 +193,13 @@ async fn copy_index(
     loop {
         let page = source.read_ranges(std::slice::from_ref(&range)).await?.concat();
         let Some(last) = page.last() else { return Ok(()) };
+        let is_last = page.len() < BATCH_MAX;
         range.after.clone_from(last);
         let change = |member| IndexChange { index: index.clone(), member, add };
         let commit = Commit::new(MARKER_VERSION, scope.clone());
         target.commit(&[commit.change_indexes(page.into_iter().map(change))]).await?;
+        if is_last {
+            return Ok(());
+        }
     }
 }

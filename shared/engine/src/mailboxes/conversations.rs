@@ -29,7 +29,6 @@ impl Engine {
         by: &Principal,
     ) -> Result<bool, EngineError> {
         let draft = self.change_mailbox(mailbox, Request::StopTurn(number, by)).await?;
-        self.confirm_mailbox(mailbox).await?;
         Ok(draft.is_some_and(|it| it.subject.is_some()))
     }
 
@@ -41,12 +40,7 @@ impl Engine {
         by: &Principal,
     ) -> Result<(), EngineError> {
         self.change_mailbox(mailbox, Request::Close(through, by)).await?;
-        self.confirm_mailbox(mailbox).await
-    }
-
-    /// Waits for the replicas, because a failover must not lose a cancellation.
-    async fn confirm_mailbox(&self, mailbox: &TaskId) -> Result<(), EngineError> {
-        Ok(self.store().confirm(Scope::Task(mailbox.clone()).index_scope(), None).await?)
+        Ok(())
     }
 }
 

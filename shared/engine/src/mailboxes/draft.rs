@@ -14,7 +14,7 @@ use standfast_domain::state::index::TIMERS;
 use standfast_domain::state::record::{Key, MAILBOX_FORMAT};
 use standfast_domain::time::Time;
 
-use crate::ports::{LoadRequest, READ_RETRY_TIMEOUT, StoreError};
+use crate::ports::{LoadRequest, READ_RETRY_TIMEOUT, StoreError, Timeline};
 use crate::runtime::versioned;
 use crate::{Engine, EngineError};
 
@@ -62,6 +62,7 @@ pub(super) struct Draft<'e> {
     pub fired: Option<String>,
     /// The message that the request is about.
     pub subject: Option<u64>,
+    timeline: Timeline,
     stored: Option<(Mailbox, CommitId)>,
     /// The stored and the current version of each loaded message.
     messages: BTreeMap<u64, [Option<Message>; 2]>,
@@ -106,6 +107,7 @@ impl<'e> Draft<'e> {
         id: &TaskId,
         address: Option<&Address>,
     ) -> Result<Option<Self>, EngineError> {
+        let timeline = engine.timeline().await?;
         let (found, version) =
             engine.load_shared::<Mailbox>(Scope::Task(id.clone()), MAILBOX).await?;
         let now = engine.now().await?;
@@ -119,6 +121,7 @@ impl<'e> Draft<'e> {
             guards: Vec::new(),
             fired: None,
             subject: None,
+            timeline,
             stored: found.zip(version),
             messages: BTreeMap::new(),
         }))
@@ -234,7 +237,7 @@ impl<'e> Draft<'e> {
         for (number, [stored, current]) in self.messages.iter_mut().filter(|(_, [a, b])| a != b) {
             old.extend(stored.iter().flat_map(|it| mailbox.message_entries(*number, it)));
             new.extend(current.iter().flat_map(|it| mailbox.message_entries(*number, it)));
-            let bytes = current.as_ref().map(|it| versioned::encode(MAILBOX_FORMAT, it));
+            let bytes = current.as_ref().map(|it| versioned::encode(it.format(), it));
             commit.writes.push((message_field(*number), bytes));
             stored.clone_from(current);
         }
@@ -244,12 +247,22 @@ impl<'e> Draft<'e> {
         commit.indexes.extend(new.into_iter().filter(|it| !old.contains(it)).map(IndexChange::add));
         self.messages.retain(|_, [stored, _]| stored.is_some());
         self.stored = Some((mailbox.clone(), commit.id));
+        // The receiver of a signal may be in another partition.
+        let order = || async {
+            match mailbox.conversation() {
+                None => self.engine.order_partitions(self.timeline).await,
+                Some(_) => Ok(()),
+            }
+        };
+        order().await?;
         if !self.engine.commit_raw(commit).await? {
             return Err(DraftError::Conflict);
         }
+        order().await?;
         if mailbox.conversation().is_some() {
             self.engine.core.notify_changed(&self.id);
             self.engine.core.result_notices.notify(&self.id);
+            self.engine.core.live_notices.notify(&self.id);
         }
         crate::ports::crash::point("mailbox.stored");
         Ok(())

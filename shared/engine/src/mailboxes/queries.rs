@@ -5,7 +5,7 @@ use serde_json::Value;
 use standfast_domain::commit::Scope;
 use standfast_domain::ids::{Partition, Principal, TaskId};
 use standfast_domain::mailbox::{Address, Channel, Listing, Mailbox, Message, MessageStatus};
-use standfast_domain::rules::permissions::Identity;
+use standfast_domain::rules::permissions::{Identity, Role};
 use standfast_domain::state::lease::LeaseState;
 use standfast_domain::state::record::{Header, Key};
 
@@ -40,17 +40,14 @@ impl ConversationRef {
         key: &str,
         owner: Option<&str>,
     ) -> Result<Self, RequestError> {
-        let owner = owner.map(Principal::from_input).transpose();
+        let owner = owner.map(Principal::from_owner_input).transpose();
         let owner = owner.map_err(|error| RequestError::invalid("?owner", error.to_string()))?;
-        let owner = owner.unwrap_or_else(|| caller.principal.clone());
+        let owner =
+            owner.unwrap_or_else(|| caller.principal.account()).in_tenant_of(&caller.principal);
         let address =
             Address { owner, channel: Channel::Conversation(name.to_owned()), key: key.to_owned() };
         let found = Self { id: address.id(), address };
-        if caller.is_admin() || caller.matches(&found.address.owner) {
-            Ok(found)
-        } else {
-            Err(found.not_found())
-        }
+        if caller.can_act_as(&found.address.owner) { Ok(found) } else { Err(found.not_found()) }
     }
 
     pub fn not_found(&self) -> RequestError {
@@ -172,14 +169,19 @@ async fn list(
     listing: Listing,
     before: Option<String>,
 ) -> Result<Page<(TaskId, u64)>, EngineError> {
-    let owners = caller.names().filter(|_| !caller.is_admin());
+    let owners = caller.names().filter(|_| !caller.roles.contains(&Role::Admin));
+    let indexes = match (owners, caller.tenant()) {
+        (Some(owners), _) => owners.iter().map(|it| listing.index(Some(it))).collect(),
+        (None, Some(tenant)) => vec![listing.tenant_index(&tenant)],
+        (None, None) => vec![listing.index(None)],
+    };
     let (mut members, limit) = (Vec::new(), PAGE_MAX as usize);
-    for owner in owners.map_or(vec![None], |names| names.into_iter().map(Some).collect()) {
+    for index in indexes {
         let range = |partition| IndexRange {
             before: before.clone(),
             limit: limit + 1,
             reverse: true,
-            ..IndexRange::first_page(partition, &listing.index(owner))
+            ..IndexRange::first_page(partition, &index)
         };
         members.extend(
             engine

@@ -11,7 +11,7 @@ use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
 use standfast_domain::mailbox::{Address, Channel, Message, SignalTerms};
 use standfast_domain::plan::flow::KeyScope;
 use standfast_domain::rules::Submission;
-use standfast_domain::rules::permissions::{Groups, Permission};
+use standfast_domain::rules::permissions::{Groups, Permission, Role};
 use standfast_domain::state::hold::SignalName;
 use standfast_domain::time::Span;
 use standfast_expressions::json_bytes;
@@ -87,11 +87,17 @@ impl Submitter<'_> {
         trigger: Option<(&str, &Principal)>,
     ) -> Result<PreparedMessage, RequestError> {
         let (key, caller) = (check_sizes(&new)?, self.caller);
-        let to = new.to.as_ref().map(Principal::from_input).transpose();
+        let to = new.to.as_ref().map(Principal::from_owner_input).transpose();
         let to = to.map_err(|error| RequestError::invalid("/to", error.to_string()))?;
+        let to = to.map(|it| it.in_tenant_of(&caller.principal));
+        if to.as_ref().is_some_and(|it| !caller.can_reach(it)) {
+            return Err(
+                CommandRejection::Forbidden("in the tenant of the principal in `to`").into()
+            );
+        }
         let keep = new.keep.as_ref().map(standfast_domain::plan::read::read_duration).transpose();
         let keep = keep.map_err(|why| RequestError::invalid("/keep", why))?;
-        let sender = trigger.map_or(&caller.principal, |(_, owner)| owner).clone();
+        let sender = trigger.map_or(&caller.principal, |(_, owner)| owner).account();
         let scope = KeyScope {
             owner: to.clone().unwrap_or_else(|| sender.clone()),
             is_trigger: trigger.is_some(),
@@ -101,12 +107,15 @@ impl Submitter<'_> {
             None => None,
         };
         let id = new.id.unwrap_or_else(|| hex::encode(self.engine.random()));
-        let mut message =
-            Message::new(id, caller.principal.clone(), self.engine.now().await?, new.payload);
+        // The task that it starts belongs to its receiver's tenant.
+        let sent_by = caller.principal.in_tenant_of(&scope.owner);
+        let mut message = Message::new(id, sent_by, self.engine.now().await?, new.payload);
         let (owner, channel) = match (new.name, &start) {
             (Some(name), _) => {
                 let mut groups = caller.groups.clone();
-                if let (Groups::Named(names), true) = (&mut groups, sender != caller.principal) {
+                if let (Groups::Named(names), true) =
+                    (&mut groups, sender != caller.principal.account())
+                {
                     names.insert(sender.clone());
                 }
                 let expires_at = message.sent_at.after(keep.unwrap_or(KEEP_DEFAULT));
@@ -114,7 +123,7 @@ impl Submitter<'_> {
                     name,
                     expires_at,
                     to,
-                    is_from_admin: caller.is_admin(),
+                    is_from_admin: caller.roles.contains(&Role::Admin),
                     groups,
                 });
                 (
@@ -157,7 +166,7 @@ impl Submitter<'_> {
         if !caller.has_permission(Permission::Submit) {
             return forbidden("a publisher or an admin to start a task");
         }
-        if !caller.is_admin() && !caller.matches(&scope.owner) {
+        if !caller.can_act_as(&scope.owner) {
             return forbidden("an admin, the principal in `to` or a member of that group");
         }
         check_key(key).map_err(|why| RequestError::invalid("/key", why))?;
@@ -206,7 +215,7 @@ impl Submitter<'_> {
             plan.viewers.push(scope.owner.clone());
         }
         plan.flow.key_scope =
-            Some(scope).filter(|it| it.is_trigger || it.owner != caller.principal);
+            Some(scope).filter(|it| it.is_trigger || it.owner != caller.principal.account());
         Ok(submission)
     }
 

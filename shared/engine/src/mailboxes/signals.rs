@@ -147,7 +147,7 @@ impl Draft<'_> {
             _ if let Some(holder) = engine.key_holder(&submission).await? => {
                 return Ok(Receiver::Joined(holder));
             }
-            _ => engine.new_task(submission.key_owner(), key.as_deref()),
+            _ => engine.new_task(&submission.key_owner(), key.as_deref()),
         };
         if key.is_none() || engine.read_header(&task).await?.is_none() {
             // Without this, a stalled process could start a task for a signal that is long

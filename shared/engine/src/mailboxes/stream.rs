@@ -32,6 +32,21 @@ pub enum ConversationItem {
     Closed,
 }
 
+impl ConversationItem {
+    /// Returns the type of its event.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Message(_) => "message",
+            Self::Turn(StreamItem::Chunk(..)) => "chunk",
+            Self::Turn(StreamItem::Retry(..)) => "retry",
+            Self::Turn(StreamItem::End(_)) => "end",
+            Self::Turn(StreamItem::Gap) => "gap",
+            Self::Rewind => "rewind",
+            Self::Closed => "closed",
+        }
+    }
+}
+
 /// Some events, each with its message's number and the cursor after it.
 #[derive(Debug, Default)]
 pub struct Progress {
@@ -53,6 +68,13 @@ impl Cursor {
 
     pub fn at(number: u64) -> Self {
         Self { number, ..Self::default() }
+    }
+
+    /// Reads the turn that has just begun from its first chunk, even if it was rewound.
+    pub(crate) fn restart_turn(&mut self) {
+        if self.event != Self::ENDED {
+            self.event = Some(0);
+        }
     }
 
     pub fn parse(text: &str) -> Option<Self> {

@@ -9,6 +9,7 @@ use standfast_domain::state::hold::{Hold, HoldReason};
 use standfast_domain::state::record::{
     ApprovalRequestState, Definition, Key, Record, StepState, StepStatus, WORKSPACE_DIFF,
 };
+use standfast_domain::state::view::View;
 
 use crate::blobs::BlobStore;
 use crate::queries::access::may_see;
@@ -32,6 +33,28 @@ pub struct PendingApprovalRequest {
     pub content: Value,
     /// The keys of the step's side effects that an earlier run has confirmed.
     pub confirmed_effects: Vec<String>,
+    /// Whether it addresses the caller, who may then see its sensitive values.
+    pub is_for_caller: bool,
+}
+
+impl PendingApprovalRequest {
+    /// Identifies the request. Its digest alone is also that of an equal request in another task.
+    pub fn id(&self) -> String {
+        let TaskRecords { task, header, .. } = &self.records;
+        let parts = (task, header.created_at, &self.definition.plan.id, &self.state.digest);
+        standfast_domain::canonical::digest_of(&parts)
+    }
+
+    /// Returns true if the caller has yet to answer it, and may.
+    pub async fn awaits(&self, engine: &Engine, caller: &Identity) -> Result<bool, RequestError> {
+        let is_owner = |view: &View| {
+            Ok(view.owner()?.all_owners(view.meta()?).any(|it| caller.is_addressed_by(it)))
+        };
+        Ok(self.is_for_caller
+            && self.records.header.phase.allows(self.definition.step_group())
+            && !self.state.has_vote_of(&caller.principal)
+            && !(self.state.without_owner && engine.query(&self.records.task, is_owner).await?))
+    }
 }
 
 /// A hold that the caller can answer.
@@ -56,7 +79,7 @@ pub async fn step_approval_request(
         Some(Record::Step(state)) => state,
         _ => StepState::pending(0),
     };
-    let found = match own_approval_request(engine, base, &definition, &state).await? {
+    let found = match own_approval_request(engine, caller, base, &definition, &state).await? {
         None if state.children.is_some() => {
             let blocked = blocked_descendants(engine, &base.task, step).await?;
             descendant_approval_request(engine, caller, &blocked).await?
@@ -155,7 +178,7 @@ async fn inbox_entries(
         let approval_request = match live.state.ask {
             Some(_) => {
                 let definition = read_definition(engine, &base.task, &live.step).await?;
-                own_approval_request(engine, base, &definition, &live.state).await?
+                own_approval_request(engine, caller, base, &definition, &live.state).await?
             }
             None => None,
         };
@@ -176,12 +199,13 @@ pub(crate) async fn descendant_approval_request(
         return Ok(None);
     };
     let definition = read_definition(engine, &first.records.task, &first.step).await?;
-    own_approval_request(engine, &first.records, &definition, &first.state).await
+    own_approval_request(engine, caller, &first.records, &definition, &first.state).await
 }
 
 /// Reads a step's own pending request, if any.
 pub(crate) async fn own_approval_request(
     engine: &Engine,
+    caller: &Identity,
     base: &TaskRecords,
 
     definition: &Definition,
@@ -239,6 +263,7 @@ pub(crate) async fn own_approval_request(
         state.input_modified_by(),
     );
     Ok(Some(PendingApprovalRequest {
+        is_for_caller: may_see(caller, &base.meta) && is_for(caller, base, hold),
         records: base.clone(),
         definition: definition.clone(),
         hold: Hold::clone(hold),

@@ -8,6 +8,7 @@ use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::results::ResultStatus;
 use standfast_domain::queries::stop_plan::Settlement;
+use standfast_domain::recovery::LoggedEffect;
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::state::outcome::Artifact;
 use standfast_domain::state::record::{
@@ -87,6 +88,8 @@ pub struct Explanation {
     pub result: Option<ResultStatus>,
     /// Why the store's replicas cannot confirm its history, if they cannot.
     pub unreplicated: Option<String>,
+    /// The effects of its job that only the recovery log has.
+    pub lost_effects: Vec<LoggedEffect>,
     /// Whether the store is at its memory limit, so that no task makes progress.
     pub is_store_full: bool,
     /// The conversation of which it is a turn.
@@ -132,12 +135,16 @@ pub async fn explain_task(
     let mut pending = first_pending(engine, &summary).await?;
     pending.truncate(STAGED_AMONG_MAX);
     let (pending_effects, confirmed_effects) = pending_and_confirmed(engine, base).await?;
-    let mut approval_requests = open_approval_requests(engine, &summary, &definitions).await?;
+    let mut approval_requests =
+        open_approval_requests(engine, caller, &summary, &definitions).await?;
     for (step, blocked) in summary.blocked_children.iter().take(APPROVAL_REQUESTS_MAX) {
         let found = descendant_approval_request(engine, caller, blocked).await?;
         approval_requests.extend(found.map(|found| (step.clone(), found)));
     }
     let limits = summary.active_steps.iter().filter_map(|live| live.state.throttled_by());
+    // The usage of a limit that tenants share would reveal the load of the others.
+    let own = caller.tenant().map(|it| it.scoped_key("")).unwrap_or_default();
+    let limits = limits.filter(|it| it.key.starts_with(&own));
     let limits = Vec::from_iter(BTreeSet::from_iter(limits.cloned()));
     let limits = engine.read_limits(&limits).await?;
     Ok(Explanation {
@@ -159,7 +166,8 @@ pub async fn explain_task(
         stop: stop_status(engine, &summary).await?,
         descendants: descendant_totals(engine, base).await?,
         result: final_result(engine, base).await?,
-        unreplicated: unreplicated(engine, base).await,
+        unreplicated: unreplicated(engine).await,
+        lost_effects: engine.lost_effects_around(&base.task).await?,
         conversation: match base.header.turn() {
             Some(turn) => details(engine, &turn.mailbox).await?,
             None => None,
@@ -206,8 +214,8 @@ async fn corrections(
 }
 
 /// Runs the check that side effects and decisions wait for.
-async fn unreplicated(engine: &Engine, base: &TaskRecords) -> Option<String> {
-    match engine.confirm_task(&base.task).await {
+async fn unreplicated(engine: &Engine) -> Option<String> {
+    match engine.check_replicas().await {
         Err(EngineError::Store(StoreError::Unreplicated(reason))) => Some(reason),
         Ok(()) | Err(_) => None,
     }
@@ -228,6 +236,7 @@ async fn final_result(
 
 async fn open_approval_requests(
     engine: &Engine,
+    caller: &Identity,
     summary: &TaskSummary,
     definitions: &BTreeMap<StepId, Definition>,
 ) -> Result<Vec<(StepId, PendingApprovalRequest)>, RequestError> {
@@ -238,7 +247,7 @@ async fn open_approval_requests(
         }
         let Some(definition) = definitions.get(&live.step) else { continue };
         let pending =
-            own_approval_request(engine, &summary.records, definition, &live.state).await?;
+            own_approval_request(engine, caller, &summary.records, definition, &live.state).await?;
         found.extend(pending.map(|pending| (live.step.clone(), pending)));
     }
     Ok(found)

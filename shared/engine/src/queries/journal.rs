@@ -7,7 +7,7 @@ use standfast_domain::queries::journal::{CallIdentity, JournalEntry, open_calls,
 use standfast_domain::state::record::{Payload, Record, Runtime};
 use standfast_domain::state::view::View;
 
-use crate::blobs::BlobStore;
+use crate::blobs::{BlobError, BlobStore};
 use crate::ports::StoreError;
 use crate::{Engine, EngineError};
 
@@ -84,7 +84,12 @@ pub(crate) async fn load_outputs(
     for entry in stored {
         let result = match entry.result {
             Ok(Some(Payload::Blob { name, .. })) => {
-                let json = blobs.get(&name).await.map_err(StoreError::from)?;
+                let json = blobs.get(&name).await.map_err(|error| match error {
+                    BlobError::Missing(_) => {
+                        StoreError::Corrupt(format!("blob `{name}` is missing"))
+                    }
+                    error => error.into(),
+                })?;
                 let damaged = |error| StoreError::Corrupt(format!("blob `{name}`: {error}"));
                 Ok(serde_json::from_slice(&json).map_err(damaged)?)
             }

@@ -19,7 +19,7 @@ use standfast_domain::commit::IndexScope;
 use standfast_domain::ids::{Partition, TaskId};
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::state::index::{
-    TASKS, owner_index, parse_task_member, time_key, viewer_index,
+    TASKS, owner_index, parse_task_member, tenant_index, time_key, viewer_index,
 };
 use standfast_domain::state::record::TaskState;
 use standfast_domain::time::Time;
@@ -107,6 +107,10 @@ async fn smallest_indexes(
     caller: &Identity,
     query: &TaskFilter,
 ) -> Result<Vec<String>, RequestError> {
+    // A cursor in any other index could name another tenant's task.
+    if let Some(tenant) = caller.tenant() {
+        return Ok(vec![tenant_index(&tenant)]);
+    }
     let mut ways: Vec<Vec<String>> = Vec::new();
     ways.extend(query.state.map(|state| vec![state_index(state)]));
     ways.extend(query.kind.as_ref().map(|kind| vec![format!("kind:{kind}")]));
@@ -137,7 +141,7 @@ fn visible_indexes(caller: &Identity) -> Option<Vec<String>> {
         return None;
     }
     let names = caller.names()?;
-    Some(names.into_iter().flat_map(|name| [owner_index(name), viewer_index(name)]).collect())
+    Some(names.iter().flat_map(|name| [owner_index(name), viewer_index(name)]).collect())
 }
 
 /// Counts the entries of some indexes over all partitions.

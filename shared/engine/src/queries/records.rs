@@ -121,6 +121,7 @@ pub(crate) fn take_task_records(task: TaskId, records: &mut RecordMap) -> Option
 fn take_meta(records: &mut RecordMap) -> Option<Meta> {
     let Some(Record::Meta(mut meta)) = records.remove(&Key::Meta) else { return None };
     if let Some(Record::Owner(now)) = records.remove(&Key::Owner) {
+        meta.labels = now.labels(&meta);
         meta.owner = now.owner;
         meta.viewers.extend(now.asked);
         meta.goal = now.goal.unwrap_or(meta.goal);

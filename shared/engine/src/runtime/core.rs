@@ -14,9 +14,10 @@ use standfast_domain::commit::stage::{CancelNotice, Wake};
 use standfast_domain::commit::{Commit, CommitId, CommitResult, StoredRecord};
 use standfast_domain::flow::{LimitId, Ticket, Upkeep};
 use standfast_domain::ids::{Queue, StepId, TaskId};
+use standfast_domain::masking::Masker;
 use standfast_domain::queries::results::may_have_result;
 use standfast_domain::rules::TreeCommand;
-use standfast_domain::state::event::Event;
+use standfast_domain::state::event::{Change, Event};
 use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
 use tokio::sync::{broadcast, mpsc, watch};
@@ -32,11 +33,12 @@ use crate::ports::{
     Broker, BrokerMessage, Clock, LoadRequest, MessageDestination, RandomSource, Store, StoreError,
     Topic,
 };
+use crate::recovery::RecoveryState;
 use crate::runtime::cancel_notices;
 use crate::runtime::labeled_counter::LabeledCounter;
 use crate::runtime::observation::{Latency, Observers};
 use crate::runtime::outbox::{Outbox, OutboxSummary};
-use crate::runtime::result_notices::ResultNotices;
+use crate::runtime::result_notices::{NoticeKind, ResultNotices};
 use crate::runtime::statistics::AttemptStatistics;
 use crate::runtime::store_monitor::{MonitoredStore, StoreMonitor};
 use crate::runtime::time::StoreClock;
@@ -144,6 +146,9 @@ pub(crate) struct EngineCore {
     pub pending_work: watch::Sender<usize>,
     changed_tasks: broadcast::Sender<TaskId>,
     pub result_notices: ResultNotices,
+    pub live_notices: ResultNotices,
+    /// The sensitive values of recently read tasks, by the hash of their last event.
+    pub maskers: std::sync::Mutex<std::collections::BTreeMap<(TaskId, String), Arc<Masker>>>,
     pub outbox: Outbox,
     pub limiter: Limiter,
     pub counters: EngineCounters,
@@ -151,6 +156,7 @@ pub(crate) struct EngineCore {
     /// The outcomes of the attempts that this process has stored.
     pub statistics: AttemptStatistics,
     pub durability: DurabilityCache,
+    pub recovery: RecoveryState,
     pub drivers: ActiveDrivers,
     /// True if commits emit notifications for webhooks and event subscribers.
     pub notifies: AtomicBool,
@@ -179,7 +185,9 @@ impl EngineCore {
             large_records,
             archives,
             store_monitor: standing,
-            result_notices: ResultNotices::start(broker.clone(), ids.clone()),
+            result_notices: ResultNotices::start(NoticeKind::RESULTS, broker.clone(), ids.clone()),
+            live_notices: ResultNotices::start(NoticeKind::LIVE, broker.clone(), ids.clone()),
+            maskers: Default::default(),
             broker,
             clock,
             ids,
@@ -194,6 +202,7 @@ impl EngineCore {
             observers: Observers::default(),
             statistics: AttemptStatistics::default(),
             durability,
+            recovery: RecoveryState::default(),
             drivers: ActiveDrivers::default(),
             notifies: AtomicBool::new(false),
             webhooks: Mutex::default(),
@@ -241,6 +250,31 @@ impl EngineCore {
     pub fn commit_applied(&self, view: &mut View, id: CommitId, events: &[Event]) {
         self.observers.committed(view, events);
         view.commit_applied(id);
+        if !events.is_empty() {
+            self.notify_live(view, events);
+            self.recovery.committed(view, events);
+        }
+    }
+
+    /// Notifies the live streams of a task, and those of its ancestors if a request has changed.
+    fn notify_live(&self, view: &View, events: &[Event]) {
+        self.live_notices.notify(view.task());
+        let is_of_request = |event: &Event| {
+            matches!(
+                event.change,
+                Change::StepHeld { .. }
+                    | Change::HoldAnswered { .. }
+                    | Change::Escalated(_)
+                    | Change::StepFailed { .. }
+                    | Change::StepSkipped { .. }
+                    | Change::TaskRewound(_)
+            )
+        };
+        if events.iter().any(is_of_request)
+            && let Some(link) = view.meta().ok().and_then(|meta| meta.parent.as_ref())
+        {
+            link.ancestors.iter().for_each(|task| self.live_notices.notify(task));
+        }
     }
 
     /// Notifies waiters after a commit to a task.

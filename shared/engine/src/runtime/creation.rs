@@ -70,6 +70,7 @@ async fn plan_records(
         now: engine.now().await?,
         actor: submission.submitted_by.clone(),
         changes_max: BATCH_MAX,
+        pause: None,
     };
     // Whether a child's ancestors are open is checked later, when it is created.
     let submission = Submission { parent: None, ..submission.clone() };

@@ -67,14 +67,14 @@ struct EngineState {
 }
 
 /// A weak handle for background tasks, so that they end when the last [`Engine`] is dropped.
-struct WeakEngine {
+pub(crate) struct WeakEngine {
     core: Weak<EngineCore>,
     shared: Arc<EngineState>,
     lanes: Weak<Vec<mpsc::UnboundedSender<LaneMessage>>>,
 }
 
 impl WeakEngine {
-    fn upgrade(&self) -> Option<Engine> {
+    pub(crate) fn upgrade(&self) -> Option<Engine> {
         let (core, lanes) = (self.core.upgrade()?, self.lanes.upgrade()?);
         Some(Engine { core, shared: self.shared.clone(), lanes })
     }
@@ -107,16 +107,21 @@ impl Engine {
         actor: Principal,
         mut wants: Vec<Key>,
     ) -> Result<ExecutionResult, EngineError> {
-        let needs_replication = command.needs_replication(&actor);
-        if needs_replication && !wants.contains(&Key::Header) {
+        if command.undoes() && actor != Principal::system() {
+            self.check_undo(task).await?;
+        }
+        // The system derives its commands from stored state, and repeats them if they are lost.
+        let restriction = command.restriction().filter(|_| actor != Principal::system());
+        let restriction = restriction.map(|it| (it, actor.clone()));
+        if restriction.is_some() && !wants.contains(&Key::Header) {
             wants.push(Key::Header);
         }
         let result = match command.follows_continuations() {
             true => Box::pin(self.execute_on_latest(task, command, actor, wants)).await,
             false => self.execute_with_chained_claim(task, command, actor, wants, None).await,
         };
-        if needs_replication {
-            Box::pin(self.confirm_result(task, &result)).await?;
+        if let (Ok(done), Some((restriction, by))) = (&result, restriction) {
+            self.log_restriction(&done.records, restriction, by).await;
         }
         match result {
             Err(EngineError::Refused(CommandRejection::BudgetExhausted(shortfall))) => {
@@ -174,7 +179,7 @@ impl Engine {
         answer.await.map_err(|_| gone())?
     }
 
-    fn downgrade(&self) -> WeakEngine {
+    pub(crate) fn downgrade(&self) -> WeakEngine {
         let (core, lanes) = (Arc::downgrade(&self.core), Arc::downgrade(&self.lanes));
         WeakEngine { core, shared: self.shared.clone(), lanes }
     }
@@ -210,7 +215,7 @@ impl Engine {
         }
         self.prepare(&submission).await?;
         let by = submission.submitted_by.clone();
-        let task = self.new_task(submission.key_owner(), submission.idempotency_key.as_deref());
+        let task = self.new_task(&submission.key_owner(), submission.idempotency_key.as_deref());
         if submission.plan.flow.singleton.is_some() {
             return Box::pin(self.submit_singleton(&task, submission, wants)).await;
         }
@@ -223,7 +228,7 @@ impl Engine {
     pub fn new_task(&self, by: &Principal, key: Option<&str>) -> TaskId {
         match key {
             Some(key) => TaskId::keyed(by, key),
-            None => TaskId::random(self.core.random()),
+            None => TaskId::random(self.core.random()).placed_for(by),
         }
     }
 
@@ -245,6 +250,14 @@ impl Engine {
         actor: Principal,
         wants: Vec<Key>,
     ) -> Result<ExecutionResult, EngineError> {
+        // Another message can have the number, and so the ID, of a lost turn.
+        let is_turn = submission.plan.flow.conversation.is_some();
+        let may_be_lost = || !is_turn && self.core.recovery.may_have_lost_work(self.store());
+        if may_be_lost()
+            && let Some(reason) = self.lost_cancellation(task).await?
+        {
+            submission.inherited.get_or_insert_default().cancelled = Some(reason);
+        }
         let steps = submission.plan.steps.len() + submission.plan.finally.len();
         let inherited = submission.inherited.as_ref().map_or(0, |inherited| inherited.len());
         if 3 * steps + inherited > CREATION_RECORDS_MAX && !submission.prewritten {
@@ -252,7 +265,11 @@ impl Engine {
             submission.prewritten = true;
         }
         let command = Command::Submit(Box::new(submission));
-        self.execute(task, command, actor, wants).await
+        let done = self.execute(task, command, actor, wants).await?;
+        if may_be_lost() {
+            self.keep_cancelled(task).await?;
+        }
+        Ok(done)
     }
 
     /// Returns the store's time. It queries the store only if no time has been observed yet.
@@ -291,6 +308,11 @@ impl Engine {
     /// Returns the store's health as this process has observed it.
     pub fn store_monitor(&self) -> &StoreMonitor {
         &self.core.store_monitor
+    }
+
+    /// Returns the blob store, once it has been opened.
+    pub fn blobs(&self) -> Option<&crate::blobs::BlobStore> {
+        self.core.large_records.blobs().ok()
     }
 
     pub fn broker(&self) -> &dyn Broker {

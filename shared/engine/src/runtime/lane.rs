@@ -265,6 +265,7 @@ impl Lane {
         let mut open = batches;
         let mut pending = PendingLeases::default();
         while !open.is_empty() {
+            self.core.recovery.checked(&*self.core.store, self.core.clock()).await;
             let mut missing = Vec::new();
             for group in shared_leases::groups(open) {
                 let mut decided = Vec::with_capacity(group.len());
@@ -310,7 +311,9 @@ impl Lane {
             .collect();
         let evaluator = &BatchEvaluator::default();
         let notifies = self.core.notifies.load(Ordering::Relaxed);
-        let context = BatchContext { now, changes_max: batch.changes_max, evaluator, notifies };
+        let pause = self.core.recovery.pause(batch.generation);
+        let context =
+            BatchContext { now, changes_max: batch.changes_max, evaluator, notifies, pause };
         let decided = decide_batch(&mut batch.view, &commands, &batch.remaining, &context)?;
         let doubtful = decided.changed.iter().any(|acted| !acted);
         if doubtful && !batch.is_fresh {
@@ -450,15 +453,13 @@ impl Lane {
             if let Some(staged) = staged {
                 shared_leases::wake_overflow(&self.core, &batch.view);
                 self.core.commit_applied(&mut batch.view, staged.commit.id, &decided.events);
-                load_returned_records(
-                    &mut batch,
-                    std::mem::take(&mut decided.returned_keys),
-                    answer.records,
-                );
+                let keys = std::mem::take(&mut decided.returned_keys);
+                load_returned_records(&mut batch, keys, answer.records);
                 for (id, _) in &staged.outgoing {
                     batch.view.forget(&Key::Outgoing(id.clone())); // the outbox sender clears it
                 }
-                self.core.queue_outgoing(&batch.task, staged.commit.id, staged.outgoing);
+                let id = staged.commit.id;
+                self.core.queue_outgoing(&batch.task, id, batch.generation, staged.outgoing);
                 self.core.send_cancel_notices(&staged.cancel_notices);
                 wakes.extend(staged.wakes.into_iter().filter(|it| !batch.will_claim(&it.step)));
                 for (limit, ticket) in staged.freed_slots {

@@ -5,6 +5,8 @@ use standfast_domain::ids::TaskId;
 use standfast_domain::state::notification::{Notification, PublishedResult};
 use standfast_domain::time::Time;
 
+use crate::callback_urls;
+
 /// The prefix of every event's `type`.
 const TYPE_PREFIX: &str = "dev.standfast";
 
@@ -26,6 +28,7 @@ pub(crate) fn cloud_event(task: &TaskId, notification: &Notification) -> Value {
         ("goal".to_owned(), json!(notification.goal)),
     ]);
     data.extend(notification.key.as_ref().map(|key| ("key".to_owned(), json!(key))));
+    data.extend(notification.tenant.as_ref().map(|it| ("tenant".to_owned(), json!(it))));
     data.insert("labels".to_owned(), json!(notification.labels));
     data.extend(
         notification.continued_as.as_ref().map(|it| ("continued_as".to_owned(), json!(it))),
@@ -47,6 +50,11 @@ pub(crate) fn cloud_event(task: &TaskId, notification: &Notification) -> Value {
         if let Some(at) = hold.expires_at {
             data.insert("expires_at".to_owned(), json!(at.rfc3339()));
         }
+    }
+    let json = json!(data).to_string();
+    if json.contains(callback_urls::CALLBACK_PREFIX) {
+        let masked = callback_urls::mask(&json, &callback_urls::tasks_in(&json));
+        data = serde_json::from_str(&masked).expect("a mask keeps JSON valid");
     }
     json!({
         "specversion": "1.0",

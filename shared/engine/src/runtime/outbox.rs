@@ -65,9 +65,10 @@ impl StoredOutgoing {
     }
 
     /// Returns the message for the broker, or `None` if the entry is done without one.
+    /// Masks the sensitive values in a notification.
     #[boxed]
     pub async fn message(
-        &self,
+        &mut self,
         task: &TaskId,
         outbox: &Outbox,
     ) -> Result<Option<BrokerMessage>, EngineError> {
@@ -79,6 +80,9 @@ impl StoredOutgoing {
             }
             Self::Notification { notification } => notification,
         };
+        if notification.quotes_values() {
+            notification.mask(&outbox.engine()?.masker(&[task.clone()].into(), None).await?);
+        }
         Ok(Some(BrokerMessage {
             destination: MessageDestination::Events(notifications::routing_key(notification)),
             message_id: notifications::id(task, notification),
@@ -131,6 +135,8 @@ pub(crate) struct OutboxEntry {
     pub id: String,
     /// The commit that wrote the entry. Clearing it is guarded by this version.
     pub version: CommitId,
+    /// The store's generation before it was written or read.
+    pub generation: u64,
     pub outgoing: Outgoing,
 }
 

@@ -1,4 +1,4 @@
-//! Notifies waiters, in this process and in others, that a task may have a result.
+//! Notifies waiters, in this process and in others, that a task may have a result or has changed.
 //!
 //! A notice is a hint: the waiter reads the store. Notices are lost when the broker is unavailable
 //! or a process dies right after its commit, so waiters also poll periodically.
@@ -16,12 +16,31 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::ports::{Broker, RandomSource, Topic};
 use crate::runtime::broadcasts;
 
-/// The minimum time between two broadcasts of a process. The first one is sent immediately.
-const BROADCAST_INTERVAL: Duration = Duration::from_millis(10);
 /// Task IDs in one broadcast, about 100 kB.
 const BROADCAST_TASKS_MAX: usize = 4_096;
-/// How often a waiter checks for results whose notice was lost.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// One kind of notice. All kinds share a topic.
+#[derive(Clone, Copy)]
+pub(crate) struct NoticeKind {
+    /// Starts the body of its broadcasts.
+    prefix: &'static [u8],
+    /// The minimum time between two broadcasts of a process. The first one is sent immediately.
+    interval: Duration,
+    /// How often a waiter checks for changes whose notice was lost.
+    recheck: Duration,
+}
+
+impl NoticeKind {
+    /// A task may have a result.
+    pub const RESULTS: Self =
+        Self { prefix: b"", interval: Duration::from_millis(10), recheck: Duration::from_secs(5) };
+    /// A task or conversation has changed. Thousands of browsers may be waiting.
+    pub const LIVE: Self = Self {
+        prefix: b"live ",
+        interval: Duration::from_millis(50),
+        recheck: Duration::from_secs(30),
+    };
+}
 
 /// The watches of each task, by watch number.
 #[derive(Default)]
@@ -40,12 +59,13 @@ impl Watchers {
         }
     }
 
-    fn receive(&self, body: &[u8]) {
+    fn receive(&self, kind: NoticeKind, body: &[u8]) {
         if body.is_empty() {
             for ((task, _), watch) in self.lock().iter() {
                 let _ = watch.send(task.clone()); // the watch may be closing
             }
         }
+        let body = body.strip_prefix(kind.prefix).unwrap_or_default();
         let tasks: Vec<TaskId> = serde_json::from_slice(body).unwrap_or_default();
         tasks.iter().for_each(|task| self.notify(task));
     }
@@ -53,6 +73,7 @@ impl Watchers {
 
 /// Sends and receives the result notices of one process.
 pub(crate) struct ResultNotices {
+    kind: NoticeKind,
     broker: Arc<dyn Broker>,
     random: Arc<dyn RandomSource>,
     watchers: Arc<Watchers>,
@@ -62,11 +83,11 @@ pub(crate) struct ResultNotices {
 }
 
 impl ResultNotices {
-    pub fn start(broker: Arc<dyn Broker>, random: Arc<dyn RandomSource>) -> Self {
+    pub fn start(kind: NoticeKind, broker: Arc<dyn Broker>, random: Arc<dyn RandomSource>) -> Self {
         let (outgoing, receiver) = mpsc::unbounded_channel();
-        tokio::spawn(broadcast(broker.clone(), receiver));
+        tokio::spawn(broadcast(kind, broker.clone(), receiver));
         let (watchers, watches, listener) = Default::default();
-        Self { broker, random, watchers, watches, outgoing, listener }
+        Self { kind, broker, random, watchers, watches, outgoing, listener }
     }
 
     /// Notifies the waiters of a task in every process.
@@ -76,27 +97,43 @@ impl ResultNotices {
     }
 
     pub fn watch(&self, tasks: BTreeSet<TaskId>) -> ResultWatch {
+        let kind = self.kind;
         self.listener.get_or_init(|| {
             let (name, watchers) = (hex::encode(self.random.random()), self.watchers.clone());
-            let receive = move |body: &[u8]| watchers.receive(body);
+            let receive = move |body: &[u8]| watchers.receive(kind, body);
             broadcasts::listen(&self.broker, Topic::Results, &name, receive)
         });
         let number = self.watches.fetch_add(1, Ordering::Relaxed);
         let (sender, notices) = mpsc::unbounded_channel();
         let entries = tasks.iter().map(|task| ((task.clone(), number), sender.clone()));
         self.watchers.lock().extend(entries);
-        let recheck_at = Instant::now() + RECHECK_INTERVAL;
-        ResultWatch { watchers: self.watchers.clone(), number, tasks, sender, notices, recheck_at }
+        let recheck = kind.recheck;
+        let recheck_at = Instant::now() + recheck;
+        ResultWatch {
+            watchers: self.watchers.clone(),
+            number,
+            tasks,
+            sender,
+            notices,
+            recheck,
+            recheck_at,
+        }
     }
 }
 
-async fn broadcast(broker: Arc<dyn Broker>, mut outgoing: mpsc::UnboundedReceiver<TaskId>) {
+async fn broadcast(
+    kind: NoticeKind,
+    broker: Arc<dyn Broker>,
+    mut outgoing: mpsc::UnboundedReceiver<TaskId>,
+) {
     let mut tasks = Vec::new();
     while outgoing.recv_many(&mut tasks, BROADCAST_TASKS_MAX).await > 0 {
-        let body = serde_json::to_vec(&tasks).expect("IDs are JSON");
+        tasks.sort();
+        tasks.dedup();
+        let body = [kind.prefix, &serde_json::to_vec(&tasks).expect("IDs are JSON")].concat();
         broker.notify_listeners(Topic::Results, body.into());
         tasks.clear();
-        tokio::time::sleep(BROADCAST_INTERVAL).await;
+        tokio::time::sleep(kind.interval).await;
     }
 }
 
@@ -107,6 +144,7 @@ pub struct ResultWatch {
     tasks: BTreeSet<TaskId>,
     sender: mpsc::UnboundedSender<TaskId>,
     notices: mpsc::UnboundedReceiver<TaskId>,
+    recheck: Duration,
     recheck_at: Instant,
 }
 
@@ -115,6 +153,14 @@ impl ResultWatch {
     pub fn add(&mut self, task: TaskId) {
         self.watchers.lock().insert((task.clone(), self.number), self.sender.clone());
         self.tasks.insert(task);
+    }
+
+    /// Watches exactly these tasks. Returns true if one is new, and so has to be read again.
+    pub fn set(&mut self, tasks: BTreeSet<TaskId>) -> bool {
+        let has_new = !tasks.is_subset(&self.tasks);
+        (&self.tasks - &tasks).iter().for_each(|task| self.remove(task));
+        (&tasks - &self.tasks).into_iter().for_each(|task| self.add(task));
+        has_new
     }
 
     /// Returns the tasks that are still watched.
@@ -134,7 +180,7 @@ impl ResultWatch {
         tokio::select! {
             biased;
             () = tokio::time::sleep_until(self.recheck_at) => {
-                self.recheck_at = Instant::now() + RECHECK_INTERVAL;
+                self.recheck_at = Instant::now() + self.recheck;
                 self.tasks.clone()
             }
             1.. = self.notices.recv_many(&mut notified, usize::MAX) => {

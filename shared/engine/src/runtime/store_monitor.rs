@@ -13,7 +13,7 @@ use standfast_domain::ids::TaskId;
 use standfast_domain::time::Time;
 
 use crate::ports::{
-    Clock, HistoryMark, IndexRange, LoadRequest, ScopeContents, Store, StoreError, StoreHealth,
+    Clock, IndexRange, LoadRequest, Replication, ScopeContents, Store, StoreError, StoreHealth,
 };
 
 /// A read that fails within this time did not time out, so it is retried once.
@@ -209,6 +209,10 @@ impl Store for MonitoredStore {
         self.read(|| self.store.read_ranges(ranges)).await
     }
 
+    async fn poll_ranges(&self, ranges: &[IndexRange]) -> Result<Vec<Vec<String>>, StoreError> {
+        self.read(|| self.store.poll_ranges(ranges)).await
+    }
+
     async fn count_entries(
         &self,
         indexes: &[(IndexScope, String)],
@@ -238,12 +242,8 @@ impl Store for MonitoredStore {
     }
 
     /// A missing replica is not an outage of the store, so failures are not recorded.
-    async fn confirm(
-        &self,
-        home: IndexScope,
-        mark: Option<&HistoryMark>,
-    ) -> Result<(), StoreError> {
-        self.store.confirm(home, mark).await
+    fn replication(&self) -> Option<&dyn Replication> {
+        self.store.replication()
     }
 
     fn generation(&self) -> u64 {

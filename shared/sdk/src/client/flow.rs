@@ -10,6 +10,7 @@ use standfast_protocol::queues::{QueueChange, QueueView};
 use standfast_protocol::schedules::{
     BackfillRequest, BackfillResponse, DeleteResponse, ScheduleList, ScheduleView, ScheduledRun,
 };
+use standfast_protocol::tenants::{TenantBudgetRequest, TenantBudgetView};
 use standfast_protocol::triggers::{TriggerEvent, TriggerEventResponse, TriggerList, TriggerView};
 
 use super::Client;
@@ -20,6 +21,20 @@ impl Client {
     /// Lists the concurrency and rate limits that are in use or overridden.
     pub async fn limits(&self) -> Result<LimitList, Error> {
         self.read(paths::LIMITS).await
+    }
+
+    /// Returns a tenant's budget and its usage.
+    pub async fn tenant_budget(&self, tenant: &str) -> Result<TenantBudgetView, Error> {
+        self.read(&fill(paths::TENANT_BUDGET, &[tenant])).await
+    }
+
+    /// Sets or removes a tenant's budget.
+    pub async fn set_tenant_budget(
+        &self,
+        tenant: &str,
+        budget: &TenantBudgetRequest,
+    ) -> Result<TenantBudgetView, Error> {
+        self.send_idempotent(Method::PUT, &fill(paths::TENANT_BUDGET, &[tenant]), budget).await
     }
 
     /// Overrides or resets the limits of a key.

@@ -9,6 +9,7 @@ mod handle;
 mod journal;
 mod messages;
 mod purges;
+mod recovery;
 mod result_streams;
 mod start;
 
@@ -31,6 +32,7 @@ use standfast_protocol::events::{EventPage, EventQuery};
 use standfast_protocol::explain::TaskExplanation;
 use standfast_protocol::forks::{ForkPlan, ForkRequest};
 use standfast_protocol::headers::IDEMPOTENCY_KEY;
+use standfast_protocol::headers::{ACT_AS, REVEAL, TENANT};
 use standfast_protocol::holds::{AnswerRequest, AnswerResponse};
 use standfast_protocol::leases::{ChangeLeaseRequest, LeaseView};
 use standfast_protocol::logs::{LogPage, LogQuery};
@@ -99,7 +101,20 @@ impl Client {
 
     /// Acts as another principal. Only the local token of an embedded installation may do this.
     pub fn acting_as(mut self, principal: &str) -> Result<Self, Error> {
-        self.http.act_as(principal)?;
+        self.http.set_header(ACT_AS, principal)?;
+        Ok(Self::with_http(self.http))
+    }
+
+    /// Acts in a tenant. The token needs the role `delegate`.
+    pub fn in_tenant(mut self, tenant: &str) -> Result<Self, Error> {
+        self.http.set_header(TENANT, tenant)?;
+        Ok(Self::with_http(self.http))
+    }
+
+    /// Chooses between sensitive values and their masks. By default, only results have the values.
+    /// To read them, the token needs the role `auditor`.
+    pub fn reveal(mut self, reveals: bool) -> Result<Self, Error> {
+        self.http.set_header(REVEAL, &reveals.to_string())?;
         Ok(Self::with_http(self.http))
     }
 

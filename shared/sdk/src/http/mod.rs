@@ -13,7 +13,7 @@ use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, Header
 use reqwest::{Method, Response, StatusCode, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use standfast_protocol::headers::{ACT_AS, JSON};
+use standfast_protocol::headers::JSON;
 
 pub(crate) use self::endpoint::trim_token;
 use self::endpoint::{bearer, new_pool, parse_url};
@@ -108,7 +108,8 @@ pub(crate) struct HttpClient {
     client: reqwest::Client,
     retry_timeout: Duration,
     /// The principal to act as.
-    acting_as: Option<HeaderValue>,
+    /// Added to every request.
+    headers: Box<reqwest::header::HeaderMap>,
     /// Whether the API has ever responded to this client or a clone.
     reached_api: Arc<AtomicBool>,
 }
@@ -132,7 +133,7 @@ impl HttpClient {
             client: new_pool(&base_url)?,
             base_url,
             retry_timeout: RETRY_TIMEOUT,
-            acting_as: None,
+            headers: Default::default(),
             reached_api: Arc::default(),
         })
     }
@@ -147,10 +148,10 @@ impl HttpClient {
         self.retry_timeout = timeout;
     }
 
-    pub(crate) fn act_as(&mut self, principal: &str) -> Result<(), Error> {
-        let value = HeaderValue::from_str(principal)
-            .map_err(|_| Error::Setup(format!("act as `{principal}`: expected printable ASCII")))?;
-        self.acting_as = Some(value);
+    pub(crate) fn set_header(&mut self, name: &'static str, text: &str) -> Result<(), Error> {
+        let value = HeaderValue::from_str(text)
+            .map_err(|_| Error::Setup(format!("send `{text}`: expected printable ASCII")))?;
+        self.headers.insert(name, value);
         Ok(())
     }
 
@@ -213,9 +214,7 @@ impl HttpClient {
         if let Some(token) = &self.token {
             request = request.header(AUTHORIZATION, token.clone());
         }
-        if let Some(principal) = &self.acting_as {
-            request = request.header(ACT_AS, principal.clone());
-        }
+        request = request.headers(*self.headers.clone());
         if let Some(body) = &call.body {
             request = request.body(body.clone());
         }

@@ -12,6 +12,7 @@
 
 mod file;
 mod read;
+mod snapshot;
 mod tables;
 mod writer;
 
@@ -121,6 +122,12 @@ impl RedbStore {
         let latest = Arc::new(MonotonicTime { given: AtomicI64::new(stored.0), system });
         let writer = WriterThread::start(Arc::clone(&file), Arc::clone(&latest)).map_err(io)?;
         Ok(Self { path, file, latest, writer })
+    }
+
+    /// Copies everything into an empty store, while writes continue.
+    pub async fn snapshot(&self, target: &Self) -> Result<(), StoreError> {
+        let target = Arc::clone(&target.file);
+        self.read(move |source| Ok(target.run(|target| snapshot::copy(source, target)))).await?
     }
 
     async fn read<T: Send + 'static>(

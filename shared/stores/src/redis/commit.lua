@@ -2,9 +2,10 @@
 -- or event only the first 16 characters, the id of the commit that wrote it, are compared.
 --
 -- KEYS: the clock, then for each commit: records (hash), events (list), the records of another task
---       for each guard over one, one key for each run of index changes.
--- ARGV: the caller's latest time, the number of commits, flags (1: use this server's clock; 2: write
---       even at the memory limit), then for each commit
+--       for each guard over one, one key for each run of index changes. Then the index version,
+--       if it has to change, and the snapshot.
+-- ARGV: the caller's latest time, the number of commits, flags (1: use this server's clock; 2:
+--       write even at the memory limit), then for each commit
 --         id, seven 16-bit numbers in one text (how many guards, guards over other tasks, puts,
 --         removes, events, runs and returns), guard fields, guard versions ('' demands absence),
 --         field, version and replacement ('' for none) of each guard over another task, put fields
@@ -12,8 +13,8 @@
 --         its signed size (+n adds, -n removes) and members (adds: with the score before each), and
 --         fields to return.
 --       Each part lies in one piece, so that `unpack(ARGV, from, to)` needs no table of its own.
--- Returns {time, {outcome, records...}, ...}; an absent record is nil. The outcome is 0 if the commit
--- was rejected, 1 if it was applied, and 2 if an earlier call had applied it.
+-- Returns {time, {outcome, records...}, ...}; an absent record is nil. The outcome is 0 if the
+-- commit was rejected, 1 if it was applied, and 2 if an earlier call had applied it.
 --
 -- Within a commit, what can fail for a key of the wrong type comes first, so that nothing is
 -- written by halves: events where the guards have read the records, else records after the log's
@@ -90,6 +91,9 @@ local function apply()
     holds = holds and (found and piece(found, 1, ID) or '') == ARGV[i + 1]
     key = key + 1
   end
+  if backup and holds then
+    save_scope(records)
+  end
   local appended = events == 0
   if not appended then
     local first = tonumber(ARGV[event])
@@ -113,6 +117,7 @@ local function apply()
     for i = 1, others do
       local other = put - 3 * i
       if ARGV[other + 2] ~= '' then
+        save_scope(KEYS[key - i])
         call('HSET', KEYS[key - i], ARGV[other], ARGV[other + 2])
       end
     end
@@ -124,6 +129,11 @@ local function apply()
     local size = tonumber(ARGV[arg])
     local width = size > 0 and 2 * size or -size
     if writing then
+      if backup then
+        for i = arg + width, arg + 1, size > 0 and -2 or -1 do
+          save_member(KEYS[key], ARGV[i])
+        end
+      end
       chunked(size > 0 and 'ZADD' or 'ZREM', KEYS[key], arg + 1, arg + width)
     end
     key, arg = key + 1, arg + 1 + width
@@ -151,6 +161,9 @@ local last = tonumber(call('GET', KEYS[1]) or 0) or 0
 local now = math.max(time[1] * 1000 + math.floor(time[2] / 1000), tonumber(ARGV[1]), last)
 if now > last then
   redis.pcall('SET', KEYS[1], string.format('%.0f', now))
+end
+if key < #KEYS then
+  redis.pcall('SET', KEYS[key], ARGV[4] .. now)
 end
 answers[1] = now
 return answers

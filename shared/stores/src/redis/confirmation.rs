@@ -1,161 +1,271 @@
-//! Waits until the declared replicas have a write.
+//! Waits until enough replicas have all writes so far.
 //!
-//! `WAIT` and `WAITAOF` block their connection and cover only its writes. Each primary therefore
-//! has a task with a connection of its own, which serves all waiting callers in one round: a write,
-//! then one wait. The round also checks that the server has what each caller saw, because a
-//! failover may have happened since the caller's commit.
+//! `WAIT` and `WAITAOF` block their connection and cover only its writes. One round therefore
+//! serves all waiting callers: on a separate connection to each primary, it writes and then waits.
+//! It also reads the primaries' replication IDs, which tell whether a failover came in between.
 
-use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ::redis::{Cmd, ErrorKind, Pipeline, RedisResult, RedisWrite, ServerErrorKind};
+use ::redis::{ErrorKind, FromRedisValue, RedisResult, ServerErrorKind};
+use async_trait::async_trait;
 use deadpool_redis::Connection;
-use standfast_domain::commit::{IndexScope, Scope};
-use standfast_ports::{BATCH_MAX, HistoryMark, StoreError};
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
+use futures::future::try_join_all;
+use standfast_domain::commit::IndexScope;
+use standfast_ports::{Replication, StoreError, Timeline};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
 
-use super::keys::RedisKeyPrefix;
+use super::RedisStore;
 use super::primaries::Primary;
 use super::reply_parser::store_error;
+use super::server_history::ServerHistory;
 
-const SCRIPT: &str = include_str!("confirm.lua");
-/// How long a round waits. `appendfsync everysec` needs up to a second.
+/// Starts with a deletion, so that it may write at the memory limit.
+const WRITE_SCRIPT: &str =
+    "redis.call('DEL', KEYS[1]) redis.call('SET', KEYS[1], 1) redis.call('DEL', KEYS[1])";
+/// With a key, a cluster redirects it like a commit.
+const INFO_SCRIPT: &str = "return redis.call('INFO', 'replication')";
+/// How long a round waits for replicas. `appendfsync everysec` needs up to a second.
 const WAIT_MS: u64 = 2_000;
+/// How long a round may take, so that an unreachable primary does not delay its successor's.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a server without `WAITAOF` is not asked for it again.
 const UNSUPPORTED_TTL: Duration = Duration::from_secs(10);
-/// How long the task of a primary outlives its last request.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Why a round confirmed nothing.
-#[derive(Clone)]
-pub(super) enum Unconfirmed {
-    /// The server is unreachable or no longer the primary.
-    Server(StoreError),
-    /// It responded, but the write is not safe.
-    Unsafe(String),
+/// The replicas that must confirm a write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ConfirmMode {
+    #[default]
+    All,
+    /// Enough for a majority of the nodes, including the primary.
+    Quorum,
 }
 
-struct Request {
-    primary: Primary,
-    script: Cmd,
-    reply: oneshot::Sender<Result<(), Unconfirmed>>,
+impl ConfirmMode {
+    pub(super) fn required(self, replicas: u32) -> u32 {
+        match self {
+            Self::All => replicas,
+            Self::Quorum => replicas.div_ceil(2),
+        }
+    }
 }
 
-/// The confirmation tasks, by the address of their primary.
+type RoundResult = Result<Timeline, StoreError>;
+
+#[derive(Default)]
 pub(super) struct Confirmations {
-    replicas: u32,
-    tasks: Mutex<HashMap<String, mpsc::UnboundedSender<Request>>>,
+    /// Held by the caller that runs a round.
+    leader: tokio::sync::Mutex<()>,
+    rounds_started: AtomicU64,
+    /// The last round's result, and the highest round number that it answers.
+    last: watch::Sender<Option<(u64, RoundResult)>>,
+    seen: Mutex<SeenServers>,
 }
 
-impl Confirmations {
-    pub(super) fn new(replicas: u32) -> Self {
-        Self { replicas, tasks: Mutex::default() }
-    }
-
-    /// The declared number of replicas of each primary.
-    pub(super) fn replicas(&self) -> u32 {
-        self.replicas
-    }
-
-    pub(super) async fn confirm(&self, primary: Primary, script: Cmd) -> Result<(), Unconfirmed> {
-        let (reply, result) = oneshot::channel();
-        {
-            let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
-            tasks.retain(|_, task| !task.is_closed());
-            let task = tasks.entry(primary.address.clone()).or_insert_with(|| {
-                let (sender, receiver) = mpsc::unbounded_channel();
-                tokio::spawn(serve(self.replicas, receiver));
-                sender
-            });
-            let _ = task.send(Request { primary, script, reply }); // reported below
-        }
-        let ended = StoreError::Unavailable("the confirmation was interrupted".to_owned());
-        result.await.unwrap_or(Err(Unconfirmed::Server(ended)))
-    }
-}
-
-/// Builds the script call of one confirmation.
-pub(super) fn script(prefix: &RedisKeyPrefix, home: IndexScope, mark: Option<&HistoryMark>) -> Cmd {
-    let mut cmd = ::redis::cmd("EVAL");
-    cmd.arg(SCRIPT).arg(if mark.is_some() { 3 } else { 1 });
-    cmd.write_arg_fmt(prefix.scratch(home, "confirm"));
-    if let Some(mark) = mark {
-        let scope = Scope::Task(mark.task.clone());
-        cmd.write_arg_fmt(prefix.records(&scope));
-        cmd.write_arg_fmt(prefix.events(&scope));
-        cmd.write_arg_fmt(mark.version);
-        cmd.arg(mark.events.saturating_sub(1));
-    }
-    cmd
-}
-
-async fn serve(replicas: u32, mut requests: mpsc::UnboundedReceiver<Request>) {
-    let (mut round, mut waiter) = (Vec::new(), Waiter { replicas, lacked_waitaof_at: None });
-    while let Ok(1..) =
-        tokio::time::timeout(IDLE_TIMEOUT, requests.recv_many(&mut round, BATCH_MAX)).await
-    {
-        let outcome = waiter.run(&round).await;
-        for (position, request) in round.drain(..).enumerate() {
-            let lost = "a Redis failover has lost the change";
-            let result = match &outcome {
-                Ok(contained) if contained[position] => Ok(()),
-                Ok(_) => Err(Unconfirmed::Unsafe(lost.to_owned())),
-                Err(error) => Err(error.clone()),
-            };
-            let _ = request.reply.send(result); // the caller may have gone
-        }
-    }
-}
-
-struct Waiter {
-    replicas: u32,
+#[derive(Default)]
+pub(super) struct SeenServers {
+    pub timeline: Timeline,
+    /// The replication IDs of the primaries.
+    ids: BTreeSet<String>,
+    /// The number of reconnects when they were read.
+    reconnects: Option<u64>,
+    /// The offset that this process has confirmed, by replication ID.
+    pub confirmed: BTreeMap<String, u64>,
     lacked_waitaof_at: Option<Instant>,
 }
 
-impl Waiter {
-    /// Returns whether the server, and now each replica, has each request's mark.
-    async fn run(&mut self, round: &[Request]) -> Result<Vec<bool>, Unconfirmed> {
-        let failed = |error| Unconfirmed::Server(store_error(error));
-        let primary = &round[round.len() - 1].primary;
-        let mut connection = primary.connection().await.map_err(failed)?;
-        let mut pipeline = Pipeline::with_capacity(round.len());
-        for request in round {
-            pipeline.add_command(request.script.clone());
+#[async_trait]
+impl Replication for RedisStore {
+    async fn timeline(&self) -> RoundResult {
+        if self.seen().reconnects != Some(self.reconnects()) {
+            self.read_histories().await?;
         }
-        let contained = pipeline.query_async(&mut connection).await.map_err(failed)?;
-        match self.wait(&mut connection).await.map_err(failed)? {
-            Some(problem) => {
-                Err(Unconfirmed::Unsafe(format!("Redis at {}: {problem}", primary.address)))
+        Ok(self.seen().timeline)
+    }
+
+    async fn confirm(&self) -> RoundResult {
+        let Confirmations { leader, rounds_started, last, .. } = &self.confirmations;
+        let (next, mut results) = (rounds_started.load(Ordering::SeqCst) + 1, last.subscribe());
+        let answered = async {
+            let found = results.wait_for(|it| it.as_ref().is_some_and(|it| it.0 >= next)).await;
+            found.ok()?.clone()
+        };
+        let _leading = tokio::select! {
+            biased;
+            Some((_, result)) = answered => return result,
+            guard = leader.lock() => guard,
+        };
+        let mut number = rounds_started.fetch_add(1, Ordering::SeqCst) + 1;
+        let round = async {
+            match self.run_round(number).await {
+                Err(StoreError::Unavailable(_) | StoreError::ReadOnly(_)) => {
+                    self.primaries.forget();
+                    self.run_round(number + 1).await
+                }
+                result => result,
             }
-            None => Ok(contained),
+        };
+        let result = timeout(ROUND_TIMEOUT, round).await.unwrap_or_else(|_| {
+            self.primaries.forget();
+            Err(StoreError::Unavailable("a Redis primary did not respond".to_owned()))
+        });
+        if result.is_err() {
+            // The callers that have queued meanwhile would only wait as long again.
+            number = rounds_started.fetch_add(1, Ordering::SeqCst) + 1;
+        }
+        last.send_replace(Some((number, result.clone())));
+        result
+    }
+
+    fn is_sharded(&self) -> bool {
+        self.is_cluster()
+    }
+
+    async fn unsafe_promotion(&self) -> Result<Option<String>, StoreError> {
+        self.check_promotions().await
+    }
+
+    async fn leave(&self) -> Result<(), StoreError> {
+        self.withdraw_report().await
+    }
+
+    async fn accept_promotion(&self) -> Result<(), StoreError> {
+        self.accept_histories().await
+    }
+}
+
+impl RedisStore {
+    pub(super) fn seen(&self) -> MutexGuard<'_, SeenServers> {
+        self.confirmations.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reads the histories of the servers that commits currently reach, and updates the timeline.
+    pub(super) async fn read_histories(&self) -> Result<Vec<(Primary, ServerHistory)>, StoreError> {
+        let shards = self.primaries.shards(&self.shared, &self.prefix).await?;
+        let histories =
+            try_join_all(shards.iter().map(|(_, homes)| self.history(homes[0]))).await?;
+        self.observe(&histories);
+        Ok(shards.into_iter().map(|(primary, _)| primary).zip(histories).collect())
+    }
+
+    fn observe(&self, histories: &[ServerHistory]) -> Timeline {
+        let (mut seen, reconnects) = (self.seen(), Some(self.reconnects()));
+        let ids = BTreeSet::from_iter(histories.iter().map(|it| it.id.clone()));
+        // If a service hides the ID, any new connection may lead to another server.
+        if ids != seen.ids || (ids.contains("") && reconnects != seen.reconnects) {
+            seen.timeline.0 += 1;
+        }
+        (seen.ids, seen.reconnects) = (ids, reconnects);
+        seen.timeline
+    }
+
+    async fn history(&self, home: IndexScope) -> Result<ServerHistory, StoreError> {
+        let mut cmd = ::redis::Cmd::new();
+        match self.is_cluster() {
+            true => {
+                cmd.arg("EVAL").arg(INFO_SCRIPT).arg(1).arg(self.prefix.clock(home).to_string())
+            }
+            false => cmd.arg("INFO").arg("replication"),
+        };
+        let info = String::from_redis_value(self.send(home, cmd).await?);
+        Ok(ServerHistory::parse(&info.unwrap_or_default()))
+    }
+
+    async fn run_round(&self, number: u64) -> RoundResult {
+        let before = self.seen().timeline;
+        let shards = self.primaries.shards(&self.shared, &self.prefix).await?;
+        // The slot of one scope may be moving, so each round uses another.
+        let each = shards
+            .iter()
+            .map(|(primary, homes)| self.confirm_on(primary, homes[number as usize % homes.len()]));
+        let (histories, ()) =
+            tokio::try_join!(try_join_all(each), self.require_no_failover(&shards))?;
+        let timeline = self.observe(&histories);
+        if timeline == before {
+            self.seen().confirmed.extend(histories.into_iter().map(|it| (it.id, it.offset)));
+        }
+        Ok(timeline)
+    }
+
+    /// A primary that Sentinel is replacing can still form a quorum with the other replica.
+    async fn require_no_failover(
+        &self,
+        shards: &[(Primary, Vec<IndexScope>)],
+    ) -> Result<(), StoreError> {
+        match (&self.shared.connector.sentinels, self.options.confirm) {
+            (Some(sentinels), ConfirmMode::Quorum)
+                if sentinels.is_replacing(&shards[0].0.address).await =>
+            {
+                Err(StoreError::Unreplicated("Sentinel is promoting another primary".to_owned()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn confirm_on(
+        &self,
+        primary: &Primary,
+        home: IndexScope,
+    ) -> Result<ServerHistory, StoreError> {
+        let wait = async {
+            let mut connection = primary.connection().await?;
+            let mut pipeline = ::redis::pipe();
+            pipeline.cmd("INFO").arg("replication").cmd("EVAL").arg(WRITE_SCRIPT).arg(1);
+            pipeline.arg(self.prefix.scratch(home, "confirm").to_string()).ignore();
+            let (info,): (String,) = pipeline.query_async(&mut connection).await?;
+            let history = ServerHistory::parse(&info);
+            // An undeclared replica can be promoted too.
+            let replicas = self.options.replicas.unwrap_or(0).max(history.replicas.len() as u32);
+            let problem =
+                self.wait(&mut connection, self.options.confirm.required(replicas)).await?;
+            RedisResult::Ok((history, problem))
+        };
+        let (waited, written) = tokio::join!(wait, self.history(home));
+        let (history, problem) = waited.map_err(store_error)?;
+        if written?.id != history.id {
+            self.shared.forget_if_old();
+            return Err(StoreError::Unavailable("the Redis primary has changed".to_owned()));
+        }
+        match problem {
+            Some(it) => {
+                Err(StoreError::Unreplicated(format!("Redis at {}: {it}", primary.address)))
+            }
+            None => Ok(history),
         }
     }
 
     /// Returns what is missing after the wait, if anything.
-    async fn wait(&mut self, connection: &mut Connection) -> RedisResult<Option<String>> {
-        let declared = self.replicas;
+    async fn wait(
+        &self,
+        connection: &mut Connection,
+        required: u32,
+    ) -> RedisResult<Option<String>> {
         let shortfall = |confirmed: u32, what: &str| {
             let seconds = WAIT_MS / 1_000;
-            (confirmed < declared)
-                .then(|| format!("{confirmed} of {declared} replicas {what} within {seconds} s"))
+            (confirmed < required)
+                .then(|| format!("{confirmed} of {required} replicas {what} within {seconds} s"))
         };
-        if self.lacked_waitaof_at.is_none_or(|at| at.elapsed() > UNSUPPORTED_TTL) {
+        if self.seen().lacked_waitaof_at.is_none_or(|at| at.elapsed() > UNSUPPORTED_TTL) {
             let mut cmd = ::redis::cmd("WAITAOF");
-            match cmd.arg(1).arg(declared).arg(WAIT_MS).query_async::<(u32, u32)>(connection).await
+            match cmd.arg(1).arg(required).arg(WAIT_MS).query_async::<(u32, u32)>(connection).await
             {
                 Ok((0, _)) => return Ok(Some("the primary has not synced to disk".to_owned())),
                 Ok((_, confirmed)) => return Ok(shortfall(confirmed, "synced to disk")),
                 // Redis is older than 7.2, has no append-only file, or forbids the command.
                 Err(error) if is_unsupported(&error) => {
-                    self.lacked_waitaof_at = Some(Instant::now())
+                    self.seen().lacked_waitaof_at = Some(Instant::now());
                 }
                 Err(error) => return Err(error),
             }
         }
+        if required == 0 {
+            return Ok(None);
+        }
         let mut cmd = ::redis::cmd("WAIT");
-        Ok(shortfall(cmd.arg(declared).arg(WAIT_MS).query_async(connection).await?, "responded"))
+        Ok(shortfall(cmd.arg(required).arg(WAIT_MS).query_async(connection).await?, "responded"))
     }
 }
 

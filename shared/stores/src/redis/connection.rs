@@ -22,16 +22,16 @@ use standfast_ports::StoreError;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::link::{Connector, Link, SentinelLookup};
+use super::link::{Connector, Link};
 use super::reply_parser::classify_error;
-use super::topology::{SentinelGroup, Topology};
+use super::sentinels::Sentinels;
 
 /// The pause after the first failed attempt to connect.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// The longest pause between attempts: how late a Redis that came back may be noticed.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How often the Sentinels are asked whether the primary has changed.
-const SENTINEL_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const SENTINEL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A connection, and which one it is.
 #[derive(Clone)]
@@ -102,6 +102,11 @@ impl SharedRedisConnection {
         }
     }
 
+    /// Forgets a connection that may lead to a former primary, unless it was only just made.
+    pub(super) fn forget_if_old(&self) {
+        self.current().filter(|live| !live.is_fresh()).inspect(|live| self.forget(live));
+    }
+
     pub(super) fn connections_made(&self) -> u64 {
         self.made.load(Ordering::Acquire)
     }
@@ -131,8 +136,8 @@ impl SharedRedisConnection {
         match made {
             Ok(link) => {
                 let number = self.made.fetch_add(1, Ordering::AcqRel) + 1;
-                if let (1, Topology::Sentinel(group)) = (number, &self.connector.topology) {
-                    tokio::spawn(follow_sentinel(Arc::downgrade(self), group.clone()));
+                if let (1, Some(sentinels)) = (number, &self.connector.sentinels) {
+                    tokio::spawn(follow_sentinel(Arc::downgrade(self), sentinels.clone()));
                 }
                 attempts.failure = None;
                 attempts.pauses = pauses();
@@ -152,14 +157,13 @@ impl SharedRedisConnection {
 
 /// Drops the connection to a former primary. One that is cut off from its Sentinels keeps accepting
 /// writes, so no error would prompt a reconnect.
-async fn follow_sentinel(shared: Weak<SharedRedisConnection>, group: SentinelGroup) {
-    let Ok(mut lookup) = SentinelLookup::new(&group) else { return };
+async fn follow_sentinel(shared: Weak<SharedRedisConnection>, sentinels: Arc<Sentinels>) {
     loop {
         tokio::time::sleep(SENTINEL_POLL_INTERVAL).await;
         let Some(shared) = shared.upgrade() else { return };
         if let Some(live) = shared.current()
             && let Link::Server(_, server) = &live.link
-            && let Ok(primary) = lookup.primary().await
+            && let Ok(primary) = sentinels.primary().await
             && primary.addr() != server.addr()
         {
             tracing::info!(primary = %primary.addr(), "Sentinel has promoted another Redis server");

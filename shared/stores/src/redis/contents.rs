@@ -11,7 +11,8 @@ use standfast_ports::{BATCH_MAX, Inventory, ListableStore, ScopeContents, StoreE
 use super::keys::StoredKey;
 use super::{RedisStore, key_command, reply_parser};
 
-const REPLACE_SCRIPT: &str = include_str!("replace.lua");
+const REPLACE_SCRIPT: &str = concat!(include_str!("snapshot.lua"), include_str!("replace.lua"));
+const ERASE_SCRIPT: &str = concat!(include_str!("snapshot.lua"), include_str!("erase.lua"));
 /// The most keys or fields that one step of a scan examines.
 const SCAN_COUNT: usize = 500;
 
@@ -71,6 +72,19 @@ impl RedisStore {
         }
     }
 
+    pub(super) async fn erase_scope(
+        &self,
+        scope: &Scope,
+        keeps_task: bool,
+    ) -> Result<(), StoreError> {
+        let snapshot = self.prefix.snapshot(self.snapshot_home(scope.index_scope()));
+        let keys = [self.prefix.records(scope), self.prefix.events(scope), snapshot];
+        let mut cmd = ::redis::cmd("EVAL");
+        cmd.arg(ERASE_SCRIPT).arg(keys.len()).arg(&keys.map(|key| key.to_string()));
+        cmd.arg(u8::from(keeps_task));
+        self.send(scope.index_scope(), cmd).await.map(drop)
+    }
+
     /// Stages the contents in bounded parts, so that no script blocks Redis for long.
     pub(super) async fn replace_in_parts(
         &self,
@@ -84,11 +98,12 @@ impl RedisStore {
         let parts = records.len().max(events.len()).max(1);
         for part in 0..parts {
             let mut cmd = ::redis::cmd("EVAL");
-            cmd.arg(REPLACE_SCRIPT).arg(4);
+            cmd.arg(REPLACE_SCRIPT).arg(5);
             cmd.write_arg_fmt(self.prefix.records(scope));
             cmd.write_arg_fmt(self.prefix.events(scope));
             cmd.write_arg_fmt(self.prefix.scratch(home, &format!("{nonce}:r")));
             cmd.write_arg_fmt(self.prefix.scratch(home, &format!("{nonce}:e")));
+            cmd.write_arg_fmt(self.prefix.snapshot(self.snapshot_home(home)));
             cmd.arg(&guard.field).arg(guard.version.map(|it| it.to_string()).unwrap_or_default());
             cmd.arg(contents.records.len()).arg(contents.events.len());
             let records = records.next().unwrap_or_default();

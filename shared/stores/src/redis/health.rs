@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use standfast_domain::time::{Span, Time};
 use standfast_ports::{MEMORY_PERCENT_MAX, StoreHealth};
 
+use super::ConfirmMode;
+
 /// The oldest Redis with all commands and guarantees used here.
 const VERSION_MIN: (u32, u32) = (6, 2);
 /// The settings that are asked for: a pattern, since Redis 6.2 takes no second name.
@@ -27,8 +29,10 @@ pub(super) struct RedisHealthInput<'a> {
     pub(super) latest: Time,
     /// The marker's key, if a replica has been seen.
     pub(super) replica_marker: Option<String>,
-    /// The declared number of replicas. With it, critical writes are confirmed.
+    /// The declared number of replicas. With it, writes are confirmed.
     pub(super) replicas: Option<u32>,
+    pub(super) confirm: ConfirmMode,
+    pub(super) is_managed: bool,
     /// Whether confirmations can wait for the disk.
     pub(super) has_waitaof: bool,
 }
@@ -65,6 +69,7 @@ pub(super) fn of_cluster<'a>(
         all.durability_risks.extend(one.durability_risks.into_iter().map(located));
         all.faults.extend(one.faults.into_iter().map(located));
         all.warnings.extend(one.warnings.into_iter().map(located));
+        all.replication.extend(one.replication.into_iter().map(located));
         all.replicas_missing += one.replicas_missing;
         all.memory_used_percent = all.memory_used_percent.max(one.memory_used_percent);
     }
@@ -85,7 +90,7 @@ pub(super) fn memory_used_percent(info: &str) -> Option<u8> {
     u8::try_from(percent.min(100)).ok()
 }
 
-fn fields(info: &str) -> BTreeMap<&str, &str> {
+pub(super) fn fields(info: &str) -> BTreeMap<&str, &str> {
     info.lines().filter_map(|line| line.trim_end().split_once(':')).collect()
 }
 
@@ -149,15 +154,18 @@ fn judge_persistence(
     let syncs = findings.settings.get("appendfsync").is_none_or(|setting| setting != "no");
     if findings.has_waitaof && syncs && info.get("aof_enabled") == Some(&"1") {
         judge_file(info, health);
-    } else if findings.settings.is_empty() && findings.replicas.is_some_and(|count| count > 0) {
-        health.warnings.push(
-            "Redis hides its persistence settings, so durability relies on the replicas: the \
-             service must promote one, and never restart the primary with older data"
-                .into(),
-        );
-    } else {
+    } else if !findings.is_managed || findings.replicas.unwrap_or(0) == 0 {
         judge_file(info, health);
         judge_syncing(&findings.settings, health);
+        if findings.settings.is_empty() && findings.replicas.is_some_and(|count| count > 0) {
+            // Earlier versions ran on such a service, and must still become ready.
+            health.faults.retain(|fault| !fault.starts_with("appendonly is off"));
+            health.durability_risks.push(
+                "if this service always promotes a replica, and never restarts its primary with \
+                 older data, declare that with `--redis-managed`"
+                    .into(),
+            );
+        }
     }
 }
 
@@ -238,17 +246,6 @@ fn count_replicas(info: &BTreeMap<&str, &str>, property: &str) -> u32 {
     info.iter().map(has).map(u32::from).sum()
 }
 
-/// Describes replicas that could be promoted without having confirmed a write.
-pub(super) fn undeclared_replicas(info: &str, declared: u32) -> Option<String> {
-    let connected = connected_replicas(&fields(info));
-    (connected > declared).then(|| {
-        format!(
-            "Redis has a replica that is not declared, and a failover could lose acknowledged \
-             writes: start all processes with `--redis-replicas {connected}`"
-        )
-    })
-}
-
 /// Replicas receive a write after it was acknowledged, and a disconnected one not at all.
 fn judge_replicas(
     findings: &RedisHealthInput<'_>,
@@ -258,14 +255,26 @@ fn judge_replicas(
     let declared = findings.replicas.unwrap_or(0);
     let online = count_replicas(info, ",state=online,");
     health.replicas_missing = declared.saturating_sub(online);
-    if health.replicas_missing > 0 {
-        health.warnings.push(format!(
-            "{online} of {declared} declared replicas are online, so side effects wait, and \
-             cancellations and approvals are not acknowledged: restore the replicas"
+    let consequence = match online {
+        _ if online < findings.confirm.required(declared) => {
+            Some("side effects wait, and writes are not acknowledged: restore the replicas")
+        }
+        _ if online < declared => Some("another failure may stop all writes: restore the replicas"),
+        _ if online > declared && findings.replicas.is_some() => {
+            Some("the extra ones count only while they are: raise `--redis-replicas` if they stay")
+        }
+        _ => None,
+    };
+    health.replication.extend(
+        consequence
+            .map(|it| format!("{online} of {declared} declared replicas are online, so {it}")),
+    );
+    let connected = connected_replicas(info);
+    if declared == 0 && connected > 0 {
+        health.durability_risks.push(format!(
+            "Redis has a replica that is not declared, and a failover could lose acknowledged \
+             writes: start all processes with `--redis-replicas {connected}`"
         ));
-    }
-    if let Some(problem) = undeclared_replicas(findings.info, declared) {
-        health.durability_risks.push(problem);
     } else if let (0, Some(marker)) = (declared, &findings.replica_marker) {
         health.durability_risks.push(format!(
             "Redis has a replica that is disconnected, and a failover would lose all writes since \
@@ -305,6 +314,8 @@ mod tests {
             replica_marker: None,
             replicas: None,
             has_waitaof: false,
+            confirm: ConfirmMode::All,
+            is_managed: false,
         })
     }
 
@@ -374,7 +385,8 @@ mod tests {
             (&replicated, settings("everysec"), 1, false, false),
             (&replicated, settings("no"), 1, true, false),
             (&volatile, settings("always"), 1, true, false),
-            (&volatile, BTreeMap::new(), 1, false, true),
+            (&volatile, BTreeMap::new(), 1, false, false),
+            (&volatile, BTreeMap::new(), 3, false, true), // declared as managed
             (&replicated, settings("always"), 2, false, true),
         ] {
             let health = evaluate_health(&RedisHealthInput {
@@ -385,6 +397,8 @@ mod tests {
                 replica_marker: Some("marker".to_owned()),
                 replicas: Some(replicas),
                 has_waitaof,
+                confirm: ConfirmMode::All,
+                is_managed: replicas == 3,
             });
             assert_eq!(health.durability_risks.is_empty(), is_safe, "{health:?}");
             assert_eq!(health.replicas_missing, replicas.saturating_sub(1), "{health:?}");
@@ -429,6 +443,8 @@ mod tests {
             replica_marker: None,
             replicas: None,
             has_waitaof: false,
+            confirm: ConfirmMode::All,
+            is_managed: false,
         };
         assert!(!evaluate_health(&findings).warnings.iter().any(|text| text.contains("clock")));
         findings.latest = Time(65_000);

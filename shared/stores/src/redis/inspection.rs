@@ -5,7 +5,7 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use ::redis::{RedisResult, Value};
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use standfast_domain::commit::IndexScope;
 use standfast_ports::{Store, StoreError, StoreHealth};
 use tokio::time::Instant;
@@ -13,12 +13,17 @@ use tokio::time::Instant;
 use super::health::{self, RedisHealthInput};
 use super::primaries::Primary;
 use super::reply_parser::{self, store_error};
+use super::server_history::ServerHistory;
+use super::topology::at_address;
 use super::{RedisStore, key_command};
 
 /// How long a reading of the memory use is reused.
 const MEMORY_TTL: Duration = Duration::from_millis(250);
 /// How long a submission may wait for a new reading.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a replica may take to report. One that hangs must not delay the others.
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What one primary reports.
 struct ServerReport {
@@ -40,7 +45,7 @@ impl RedisStore {
     }
 
     async fn inspect_one(&self, primary: &Primary) -> Result<StoreHealth, StoreError> {
-        let replicas = self.confirmations.as_ref().map(|it| it.replicas());
+        let replicas = self.options.replicas;
         let report = read_report(primary, replicas.is_some()).await.map_err(store_error)?;
         if !health::is_primary(&report.info) {
             self.primaries.forget();
@@ -53,8 +58,38 @@ impl RedisStore {
             latest: self.now().await?,
             replica_marker: self.replica_marker(&report.info).await?,
             replicas,
+            confirm: self.options.confirm,
+            is_managed: self.options.is_managed,
             has_waitaof: report.has_waitaof,
         }))
+    }
+
+    /// Returns the addresses of the reachable replicas that have no append-only file.
+    #[async_recursion::async_recursion]
+    pub async fn volatile_replicas(&self) -> Result<Vec<String>, StoreError> {
+        let mut replicas = Vec::new();
+        for (primary, history) in self.read_histories().await? {
+            replicas.extend(self.replica_info(&primary, &history).await);
+        }
+        replicas.retain(|(_, info)| info.contains("aof_enabled:0") && !self.options.is_managed);
+        Ok(replicas.into_iter().map(|(address, _)| address).collect())
+    }
+
+    /// Returns the address and `INFO` of each replica that responds.
+    pub(super) async fn replica_info(
+        &self,
+        primary: &Primary,
+        history: &ServerHistory,
+    ) -> Vec<(String, String)> {
+        let each = history.replicas.iter().map(|(host, port)| {
+            tokio::time::timeout(REPLICA_TIMEOUT, async move {
+                let server = at_address(&primary.settings, host, *port);
+                let mut connection = self.shared.connector.connect_to(&server).await.ok()?;
+                let info = ::redis::cmd("INFO").query_async(&mut connection).await.ok()?;
+                Some((server.addr().to_string(), info))
+            })
+        });
+        join_all(Vec::from_iter(each)).await.into_iter().flatten().flatten().collect()
     }
 
     /// Returns the marker's key if any process has seen a replica. The marker is stored because

@@ -59,6 +59,26 @@ impl RedisKeyPrefix {
         RedisKey { prefix: self, home: IndexScope::Installation, kind: "replicated", name: None }
     }
 
+    /// Names the string that changes with every index of a partition.
+    pub(super) fn index_version(&self) -> RedisKey<'_> {
+        RedisKey { prefix: self, home: IndexScope::Installation, kind: "index-version", name: None }
+    }
+
+    /// Names a key with evidence about the promotions of replicas.
+    pub(super) fn promotions<'a>(&'a self, name: &'a str) -> RedisKey<'a> {
+        RedisKey {
+            prefix: self,
+            home: IndexScope::Installation,
+            kind: "promotions",
+            name: Some(name),
+        }
+    }
+
+    /// Names the hash that exists while a backup runs.
+    pub(super) fn snapshot(&self, home: IndexScope) -> RedisKey<'_> {
+        self.scratch(home, "snapshot")
+    }
+
     /// Names the string that holds the latest time.
     pub(super) fn clock(&self, home: IndexScope) -> RedisKey<'_> {
         RedisKey { prefix: self, home, kind: "clock", name: None }
@@ -88,6 +108,11 @@ impl RedisKeyPrefix {
         };
         Some((home, stored))
     }
+}
+
+/// Returns the scope of each hash tag.
+pub(super) fn all_homes() -> impl Iterator<Item = IndexScope> {
+    Partition::all().map(IndexScope::Partition).chain([IndexScope::Installation])
 }
 
 /// What a key holds.

@@ -8,16 +8,13 @@ use ::redis::aio::MultiplexedConnection;
 use ::redis::cluster::ClusterClient;
 use ::redis::cluster_async::ClusterConnection;
 use ::redis::cluster_routing::{Route, RoutingInfo, SingleNodeRoutingInfo, SlotAddr};
-use ::redis::sentinel::{Sentinel, SentinelNodeConnectionInfo};
-use ::redis::{
-    AsyncConnectionConfig, Client, Cmd, ConnectionAddr, ConnectionInfo, Pipeline, RedisResult,
-    TlsMode, Value,
-};
+use ::redis::{AsyncConnectionConfig, Client, Cmd, ConnectionInfo, Pipeline, RedisResult, Value};
 use futures::future::try_join_all;
 use standfast_domain::commit::IndexScope;
 
 use super::keys::RedisKeyPrefix;
-use super::topology::{SentinelGroup, Topology};
+use super::sentinels::Sentinels;
+use super::topology::Topology;
 
 /// Redirects and retries of one cluster request. The engine retries for longer.
 const CLUSTER_RETRIES: u32 = 6;
@@ -28,6 +25,7 @@ const CLUSTER_RETRY_MS: (u64, u64) = (10, 200);
 #[derive(Clone)]
 pub(super) struct Connector {
     pub(super) topology: Topology,
+    pub(super) sentinels: Option<Arc<Sentinels>>,
     pub(super) response_timeout: Duration,
     pub(super) connect_timeout: Duration,
 }
@@ -53,7 +51,9 @@ impl Connector {
     pub(super) async fn connect(&self) -> RedisResult<Link> {
         let server = match &self.topology {
             Topology::Single(server) => server.clone(),
-            Topology::Sentinel(group) => SentinelLookup::new(group)?.primary().await?,
+            Topology::Sentinel(_) => {
+                self.sentinels.as_ref().expect("set for this topology").primary().await?
+            }
             Topology::Cluster(nodes) => {
                 let client = ClusterClient::builder(nodes.clone())
                     .retries(CLUSTER_RETRIES)
@@ -67,31 +67,6 @@ impl Connector {
             }
         };
         Ok(Link::Server(self.connect_to(&server).await?, Arc::new(server)))
-    }
-}
-
-/// Asks the Sentinels for the primary.
-pub(super) struct SentinelLookup {
-    sentinel: Sentinel,
-    name: String,
-    settings: SentinelNodeConnectionInfo,
-}
-
-impl SentinelLookup {
-    pub(super) fn new(group: &SentinelGroup) -> RedisResult<Self> {
-        let mut settings = SentinelNodeConnectionInfo::default()
-            .set_redis_connection_info(group.primary.redis_settings().clone())
-            .set_tcp_settings(group.primary.tcp_settings().clone());
-        if matches!(group.primary.addr(), ConnectionAddr::TcpTls { .. }) {
-            settings = settings.set_tls_mode(TlsMode::Secure);
-        }
-        let sentinel = Sentinel::build(group.sentinels.clone())?;
-        Ok(Self { sentinel, name: group.name.clone(), settings })
-    }
-
-    pub(super) async fn primary(&mut self) -> RedisResult<ConnectionInfo> {
-        let client = self.sentinel.async_master_for(&self.name, Some(&self.settings)).await?;
-        Ok(client.get_connection_info().clone())
     }
 }
 

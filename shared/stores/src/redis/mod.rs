@@ -20,9 +20,14 @@ mod health;
 mod inspection;
 mod keys;
 mod link;
+mod polls;
 mod primaries;
+mod promotions;
 mod reply_parser;
 mod script;
+mod sentinels;
+mod server_history;
+mod snapshot;
 mod startup_check;
 mod topology;
 
@@ -39,18 +44,21 @@ use standfast_domain::commit::{Commit, CommitResult, Guard, IndexScope, Scope, S
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::Time;
 use standfast_ports::{
-    HistoryMark, IndexRange, LoadRequest, ScopeContents, Store, StoreError, StoreHealth,
+    IndexRange, LoadRequest, Replication, ScopeContents, Store, StoreError, StoreHealth,
 };
 use tokio::time::Instant;
 
 use self::cluster_clock::ClusterClock;
-use self::confirmation::{Confirmations, Unconfirmed};
+pub use self::confirmation::ConfirmMode;
+use self::confirmation::Confirmations;
 use self::connection::{RedisConnection, SharedRedisConnection};
 use self::keys::{RedisKey, RedisKeyPrefix};
 use self::link::{Commands, Connector};
 use self::primaries::Primaries;
+use self::promotions::Promotions;
 use self::reply_parser::ReconnectPolicy;
 use self::script::{ScriptClock, ScriptReference};
+use self::sentinels::Sentinels;
 pub use self::startup_check::RedisStartupError;
 use self::topology::Topology;
 use crate::limits;
@@ -69,8 +77,11 @@ pub struct RedisOptions {
     pub response_timeout: Duration,
     /// The longest one attempt to connect takes, with its handshake.
     pub connect_timeout: Duration,
-    /// How many replicas each primary has. If set, [`Store::confirm`] waits for all of them.
+    /// How many replicas each primary has. If set, writes can be confirmed.
     pub replicas: Option<u32>,
+    pub confirm: ConfirmMode,
+    /// Whether the service always promotes a replica, and never restarts a primary with older data.
+    pub is_managed: bool,
 }
 
 impl RedisOptions {
@@ -82,6 +93,8 @@ impl RedisOptions {
             response_timeout: Duration::from_secs(10),
             connect_timeout: Duration::from_secs(5),
             replicas: None,
+            confirm: ConfirmMode::All,
+            is_managed: false,
         }
     }
 }
@@ -105,8 +118,10 @@ pub struct RedisStore {
     prefix: RedisKeyPrefix,
     shared: Arc<SharedRedisConnection>,
     primaries: Primaries,
-    /// Present if the operator has declared the replicas.
-    confirmations: Option<Confirmations>,
+    options: RedisOptions,
+    confirmations: Confirmations,
+    promotions: Promotions,
+    polls: Mutex<polls::PollCache>,
     /// Present in a cluster.
     cluster_clock: Option<ClusterClock>,
     /// When the memory use was last read, and its percentage.
@@ -122,8 +137,13 @@ impl RedisStore {
     pub fn open(options: &RedisOptions) -> Result<Self, RedisConnectError> {
         let prefix = RedisKeyPrefix::new(&options.prefix)
             .ok_or_else(|| RedisConnectError::Prefix(options.prefix.clone()))?;
+        let topology = Topology::parse(&options.url).map_err(RedisConnectError::Url)?;
         let connector = Connector {
-            topology: Topology::parse(&options.url).map_err(RedisConnectError::Url)?,
+            sentinels: match &topology {
+                Topology::Sentinel(group) => Some(Arc::new(Sentinels::new(group.clone()))),
+                Topology::Single(_) | Topology::Cluster(_) => None,
+            },
+            topology,
             response_timeout: options.response_timeout,
             connect_timeout: options.connect_timeout,
         };
@@ -133,7 +153,10 @@ impl RedisStore {
                 .then(ClusterClock::default),
             shared: Arc::new(SharedRedisConnection::new(connector)),
             primaries: Primaries::default(),
-            confirmations: options.replicas.map(Confirmations::new),
+            options: options.clone(),
+            confirmations: Confirmations::default(),
+            promotions: Promotions::default(),
+            polls: Mutex::default(),
             memory: Mutex::default(),
             digest: ::redis::Script::new(script::SOURCE).get_hash().to_owned(),
             latest: AtomicI64::new(0),
@@ -150,6 +173,11 @@ impl RedisStore {
 
     fn is_cluster(&self) -> bool {
         self.cluster_clock.is_some()
+    }
+
+    /// Counts new connections. Each may lead to another server, or to one that has restarted.
+    fn reconnects(&self) -> u64 {
+        self.shared.connections_made() + self.primaries.changes()
     }
 
     /// Gives the later of a time and the latest given.
@@ -383,6 +411,10 @@ impl Store for RedisStore {
             .collect()
     }
 
+    async fn poll_ranges(&self, ranges: &[IndexRange]) -> Result<Vec<Vec<String>>, StoreError> {
+        self.read_unless_empty(ranges).await
+    }
+
     async fn count_entries(
         &self,
         indexes: &[(IndexScope, String)],
@@ -398,21 +430,12 @@ impl Store for RedisStore {
     /// same for any size, since a thread of its own frees the memory.
     async fn erase(&self, task: &TaskId, limit: usize) -> Result<bool, StoreError> {
         limits::check_size("records and events erased", limit);
-        let scope = Scope::Task(task.clone());
-        let mut cmd = key_command("UNLINK", &self.prefix.records(&scope));
-        cmd.write_arg_fmt(self.prefix.events(&scope));
-        self.send(scope.index_scope(), cmd).await?;
+        self.erase_scope(&Scope::Task(task.clone()), false).await?;
         Ok(false)
     }
 
     async fn erase_remains(&self, task: &TaskId) -> Result<(), StoreError> {
-        const SCRIPT: &str = "if redis.call('HEXISTS', KEYS[1], 'header') == 0 then \
-                              redis.call('UNLINK', KEYS[1], KEYS[2]) end";
-        let scope = Scope::Task(task.clone());
-        let keys = [self.prefix.records(&scope), self.prefix.events(&scope)];
-        let mut cmd = ::redis::cmd("EVAL");
-        cmd.arg(SCRIPT).arg(keys.len()).arg(&keys.map(|key| key.to_string()));
-        self.send(scope.index_scope(), cmd).await.map(drop)
+        self.erase_scope(&Scope::Task(task.clone()), true).await
     }
 
     async fn read_records(&self, scope: &Scope) -> Result<Vec<(String, StoredRecord)>, StoreError> {
@@ -428,29 +451,12 @@ impl Store for RedisStore {
         self.replace_in_parts(scope, guard, contents).await
     }
 
-    async fn confirm(
-        &self,
-        home: IndexScope,
-        mark: Option<&HistoryMark>,
-    ) -> Result<(), StoreError> {
-        let Some(confirmations) = &self.confirmations else { return Ok(()) };
-        let mut retries = 1;
-        loop {
-            let primary = self.primaries.of(&self.shared, &self.prefix, home).await?;
-            let script = confirmation::script(&self.prefix, home, mark);
-            match confirmations.confirm(primary, script).await {
-                Ok(()) => return Ok(()),
-                Err(Unconfirmed::Unsafe(reason)) => return Err(StoreError::Unreplicated(reason)),
-                Err(Unconfirmed::Server(error)) if retries == 0 => return Err(error),
-                Err(Unconfirmed::Server(_)) => self.primaries.forget(),
-            }
-            retries -= 1;
-        }
+    fn replication(&self) -> Option<&dyn Replication> {
+        (self.options.replicas.is_some() || self.is_cluster()).then_some(self)
     }
 
-    /// A new connection may lead to another server, or to one that has restarted.
     fn generation(&self) -> u64 {
-        self.shared.connections_made() + self.primaries.changes()
+        self.reconnects() + self.seen().timeline.0
     }
 
     async fn memory_used_percent(&self) -> Option<u8> {

@@ -12,12 +12,11 @@ use ::redis::{
 };
 use deadpool_redis::{Connection, Manager, Pool, PoolError, Runtime};
 use standfast_domain::commit::IndexScope;
-use standfast_domain::ids::Partition;
 use standfast_ports::StoreError;
 use tokio::time::Instant;
 
 use super::connection::SharedRedisConnection;
-use super::keys::RedisKeyPrefix;
+use super::keys::{RedisKeyPrefix, all_homes};
 use super::link::{Connector, Link};
 use super::reply_parser::store_error;
 use super::topology::{Topology, at_address};
@@ -32,6 +31,7 @@ const SLOT_MAP_TTL: Duration = Duration::from_secs(1);
 pub(super) struct Primary {
     /// Its host and port.
     pub(super) address: String,
+    pub(super) settings: ConnectionInfo,
     pool: Pool,
 }
 
@@ -46,7 +46,7 @@ impl Primary {
             .runtime(Runtime::Tokio1)
             .build()
             .map_err(|error| StoreError::Unavailable(error.to_string()))?;
-        Ok(Self { address: server.addr().to_string(), pool })
+        Ok(Self { address: server.addr().to_string(), settings: server.clone(), pool })
     }
 
     /// Returns a connection that no other caller uses and that never reconnects.
@@ -74,7 +74,7 @@ type SlotRange = (std::ops::RangeInclusive<u16>, Primary);
 #[derive(Default)]
 pub(super) struct Primaries {
     known: Mutex<Option<(Instant, Arc<[SlotRange]>)>>,
-    slots: OnceLock<HashMap<IndexScope, u16>>,
+    slots: OnceLock<Vec<(IndexScope, u16)>>,
     changes: AtomicU64,
 }
 
@@ -89,21 +89,28 @@ impl Primaries {
         Ok(by_address.into_values().cloned().collect())
     }
 
-    /// Returns the primary that holds a scope.
-    pub(super) async fn of(
+    /// Returns the primaries that hold any scope, each with its scopes.
+    pub(super) async fn shards(
         &self,
         shared: &Arc<SharedRedisConnection>,
         prefix: &RedisKeyPrefix,
-        home: IndexScope,
-    ) -> Result<Primary, StoreError> {
-        let slot = match shared.connector.topology {
-            Topology::Cluster(_) => self.slots.get_or_init(|| slot_numbers(prefix))[&home],
-            Topology::Single(_) | Topology::Sentinel(_) => 0,
-        };
+    ) -> Result<Vec<(Primary, Vec<IndexScope>)>, StoreError> {
         let ranges = self.ranges(shared).await?;
-        let owner = ranges.iter().find(|(slots, _)| slots.contains(&slot));
-        let missing = || StoreError::Unavailable(format!("no Redis node serves hash slot {slot}"));
-        owner.map(|(_, primary)| primary.clone()).ok_or_else(missing)
+        if !matches!(shared.connector.topology, Topology::Cluster(_)) {
+            return Ok(vec![(ranges[0].1.clone(), vec![IndexScope::Installation])]);
+        }
+        let mut shards = BTreeMap::new();
+        for (home, slot) in self.slots.get_or_init(|| slot_numbers(prefix)) {
+            let missing =
+                || StoreError::Unavailable(format!("no Redis node serves hash slot {slot}"));
+            let (_, owner) = ranges.iter().find(|(it, _)| it.contains(slot)).ok_or_else(missing)?;
+            shards
+                .entry(&owner.address)
+                .or_insert_with(|| (owner.clone(), Vec::new()))
+                .1
+                .push(*home);
+        }
+        Ok(shards.into_values().collect())
     }
 
     /// Counts how often a primary was first seen. A cluster connection follows failovers silently.
@@ -190,8 +197,9 @@ fn host_of(server: &ConnectionInfo) -> String {
 }
 
 /// The `redis` crate computes slots, but does not expose their numbers.
-fn slot_numbers(prefix: &RedisKeyPrefix) -> HashMap<IndexScope, u16> {
+fn slot_numbers(prefix: &RedisKeyPrefix) -> Vec<(IndexScope, u16)> {
     let numbers = HashMap::<_, _>::from_iter((0..).map_while(|n| Some((Slot::new(n)?, n))));
-    let homes = Partition::all().map(IndexScope::Partition).chain([IndexScope::Installation]);
-    homes.map(|home| (home, numbers[&Slot::for_key(prefix.clock(home).to_string())])).collect()
+    all_homes()
+        .map(|home| (home, numbers[&Slot::for_key(prefix.clock(home).to_string())]))
+        .collect()
 }

@@ -1,7 +1,7 @@
 -- Stages one part of a scope's new contents, and swaps them in after the last part. Idempotent.
 -- Returns 1 if the guard holds, and 0 otherwise.
 --
--- KEYS: records, events, staged records, staged events.
+-- KEYS: records, events, staged records, staged events, the snapshot.
 -- ARGV: guarded field, its version ('' for absent), the total numbers of records and events,
 --       '1' for the last part, the number of events before this part, the number of records in it,
 --       their fields and values, and its events.
@@ -36,6 +36,7 @@ end
 if redis.call('HLEN', KEYS[3]) ~= records or redis.call('LLEN', KEYS[4]) ~= events then
   return redis.error_reply('TRYLATER staged records were lost')
 end
+save_scope(KEYS[1])
 redis.call('UNLINK', KEYS[1], KEYS[2])
 for i, count in ipairs({ records, events }) do
   if count > 0 then

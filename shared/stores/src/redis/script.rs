@@ -13,7 +13,7 @@ use super::keys::RedisKeyPrefix;
 use super::reply_parser::{array, integer, records};
 
 /// The source; see there for the layout of keys and arguments.
-pub(super) const SOURCE: &str = include_str!("commit.lua");
+pub(super) const SOURCE: &str = concat!(include_str!("snapshot.lua"), include_str!("commit.lua"));
 /// Outcomes of a commit in the script's reply.
 const REJECTED: i64 = 0;
 const REPEATED: i64 = 2;
@@ -85,7 +85,9 @@ pub(super) fn command(
     };
     let keys = |commit: &Commit| 2 + other_guards(commit).count() + index_runs(commit).count();
     let keys: usize = commits().map(keys).sum();
-    cmd.arg(1 + keys);
+    let changes_version = clock.home == IndexScope::Installation
+        && commits().any(|it| !it.indexes.is_empty() && it.scope != Scope::Installation);
+    cmd.arg(2 + keys + usize::from(changes_version));
     cmd.write_arg_fmt(prefix.clock(clock.home));
     for commit in unit {
         cmd.write_arg_fmt(prefix.records(&commit.scope));
@@ -97,6 +99,10 @@ pub(super) fn command(
             cmd.write_arg_fmt(prefix.index(commit.scope.index_scope(), &run[0].index));
         }
     }
+    if changes_version {
+        cmd.write_arg_fmt(prefix.index_version());
+    }
+    cmd.write_arg_fmt(prefix.snapshot(clock.home));
     let may_exceed_limit = commits().all(|commit| commit.may_exceed_limit || only_removes(commit));
     let flags = u8::from(clock.trusts_server) + 2 * u8::from(may_exceed_limit);
     cmd.arg(clock.latest.0).arg(unit.len()).arg(flags);

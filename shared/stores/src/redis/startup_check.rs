@@ -8,7 +8,7 @@ use standfast_ports::StoreError;
 
 use super::link::Connector;
 use super::topology::{SentinelGroup, Topology, at_address};
-use super::{RedisStore, health, reply_parser};
+use super::{RedisStore, reply_parser};
 
 /// Why a process cannot start on a Redis.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -30,7 +30,7 @@ enum ServerMode {
 }
 
 impl RedisStore {
-    /// Checks the credentials, and that the servers match the URL and the declared replicas.
+    /// Checks the credentials, and that the servers match the URL.
     #[boxed]
     pub async fn check_startup(&self) -> Result<(), RedisStartupError> {
         let connector = &self.shared.connector;
@@ -44,15 +44,6 @@ impl RedisStore {
             Topology::Sentinel(group) => {
                 let primary = monitored_primary(connector, group).await?;
                 check_mode(connector, &primary, ServerMode::Standalone).await?;
-            }
-        }
-        let Some(declared) = self.confirmations.as_ref().map(|it| it.replicas()) else {
-            return Ok(());
-        };
-        for primary in self.primaries.all(&self.shared).await? {
-            let info: String = primary.query(::redis::cmd("INFO").arg("replication")).await?;
-            if let Some(problem) = health::undeclared_replicas(&info, declared) {
-                return Err(RedisStartupError::Unusable(problem));
             }
         }
         Ok(())
@@ -118,20 +109,19 @@ async fn monitored_primary(
     let failed = |error| classify_startup_error(&error, ServerMode::Sentinel);
     let mut connection = connector.connect_to(sentinel).await.map_err(failed)?;
     let mut cmd = ::redis::cmd("SENTINEL");
-    let primaries: Vec<HashMap<String, String>> =
-        cmd.arg("MASTERS").query_async(&mut connection).await.map_err(failed)?;
-    let address = |primary: &HashMap<String, String>| {
-        let (host, port) = (primary.get("ip")?, primary.get("port")?.parse().ok()?);
-        (primary.get("name")? == &group.name).then(|| at_address(&group.primary, host, port))
-    };
-    primaries.iter().find_map(address).ok_or_else(|| {
-        let names = Vec::from_iter(primaries.iter().filter_map(|it| it.get("name").cloned()));
-        let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-        let name = &group.name;
-        RedisStartupError::Unusable(format!(
-            "Sentinel has no primary named `{name}`; it monitors {names}"
-        ))
-    })
+    cmd.arg("GET-MASTER-ADDR-BY-NAME").arg(&group.name);
+    let found: Option<(String, u16)> = cmd.query_async(&mut connection).await.map_err(failed)?;
+    if let Some((host, port)) = found {
+        let latest = connector.sentinels.as_ref().expect("set for this topology").primary().await;
+        return Ok(latest.unwrap_or_else(|_| at_address(&group.primary, &host, port)));
+    }
+    // A restricted user cannot list them.
+    let listed = ::redis::cmd("SENTINEL").arg("MASTERS").query_async(&mut connection).await;
+    let primaries: Vec<HashMap<String, String>> = listed.unwrap_or_default();
+    let names = Vec::from_iter(primaries.into_iter().filter_map(|mut it| it.remove("name")));
+    let hint = if names.is_empty() { "" } else { "; it monitors " };
+    let (name, names) = (&group.name, names.join(", "));
+    Err(RedisStartupError::Unusable(format!("Sentinel has no primary named `{name}`{hint}{names}")))
 }
 
 /// Separates outages from rejections. A process keeps its URL, so the latter are permanent.

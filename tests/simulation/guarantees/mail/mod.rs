@@ -1,8 +1,10 @@
-//! A conversation and kept signals, which a share of the seeds runs beside their plans.
+//! A conversation and kept signals, or a tenant's orders, which a share of the seeds runs beside
+//! their plans.
 
 mod conversation;
 mod requests;
 mod signals;
+mod tenants;
 mod worker;
 
 use serde_json::Value;
@@ -12,11 +14,15 @@ use super::journal::{Journal, Task};
 use super::plans::ADMIN;
 
 pub fn applies_to(seed: u64) -> bool {
-    [4, 7].contains(&(seed % 8))
+    [2, 4, 7].contains(&(seed % 8))
 }
 
-pub async fn run(client: &Client) {
-    tokio::join!(biased; conversation::run(client), signals::run(client));
+pub async fn run(client: &Client, seed: u64) {
+    if seed % 8 == 2 {
+        Box::pin(tenants::run(client)).await;
+    } else {
+        tokio::join!(biased; conversation::run(client), signals::run(client));
+    }
     let tasks = Vec::from_iter(client.mail().tasks.iter().map(|task| task.id.clone()));
     for task in tasks {
         let (status, report) =
@@ -27,7 +33,9 @@ pub async fn run(client: &Client) {
 
 /// Checks after each commit that only one turn has running attempts.
 pub fn check_overlap(mail: &mut Journal) {
-    let runs = |task: &&Task| task.records("claim/").next().is_some();
+    let runs = |task: &&Task| {
+        task.records("claim/").next().is_some() && task.records["header"]["tenant_budget"].is_null()
+    };
     if let [one, other, ..] = Vec::from_iter(mail.tasks.iter().filter(runs))[..] {
         mail.violations.push(format!("TurnsDoNotOverlap: {} and {}", one.id, other.id));
     }

@@ -1,4 +1,5 @@
-//! The worker of the conversation `chat`, whose state lists the messages that it has consumed.
+//! The worker of the conversation `chat`, whose state lists the messages that it has consumed,
+//! and of the function `order`.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,12 +53,14 @@ pub async fn serve(client: &Client, payments: &Payments) {
 }
 
 async fn claim_and_run(client: &Client, step: Value, payments: &Payments) -> Option<Value> {
-    let handlers = ["chat", "credit", "reply"];
+    let handlers = ["chat", "order", "credit", "reply"];
     let body = json!({ "worker": "chat", "queue": "chat", "handlers": handlers, "step": step });
     let (200, claim) = client.request(WORKER, "/v1/claims", "", &body).await else { return None };
     let mut work = Work { client, claim, entries: Vec::new() };
     if work.claim["handler"] == "chat" {
         work.turn().await?;
+    } else if work.claim["handler"] == "order" {
+        work.order().await?;
     } else {
         if let Some(key) = work.claim["effect"]["key"].as_str() {
             payments
@@ -107,6 +110,29 @@ impl Work<'_> {
             self.output("state-1")?["state"].as_array().map(|it| json!({ "count": it.len() })),
         );
         self.call("save", json!({ "id": save, "args": { "value": ids, "copies": copies } })).await
+    }
+
+    async fn order(&mut self) -> Option<()> {
+        if self.sync(json!({})).await?["cleanup"].is_object() {
+            return Some(());
+        }
+        self.call("callback", json!({ "id": "callback-1" })).await?;
+        let callback = self.output("callback-1")?.clone();
+        let usd = |amount| json!({ "estimate": { "usd": amount } });
+        let credit = json!({ "id": "credit-1", "uses": "credit", "effect": "idempotent",
+            "approval": { "by": "u-1" }, "args": { "id": callback["path"] }, "cost": usd(0) });
+        self.call("step", credit).await?;
+        self.publish("publish-1", json!({ "path": callback["path"] })).await?;
+        self.call("step", json!({ "id": "reply-1", "uses": "reply", "cost": usd(1) })).await?;
+        let wait = json!({ "id": "callback-1.wait", "uses": "signal", "with": callback["signal"] });
+        self.call("step", wait).await?;
+        let values = json!({ "path": null, "body": self.output("callback-1.wait") });
+        self.publish("publish-2", values).await
+    }
+
+    async fn publish(&mut self, id: &str, values: Value) -> Option<()> {
+        let args = json!({ "values": values, "labels": { "last": id } });
+        self.call("publish", json!({ "id": id, "args": args })).await
     }
 
     fn output(&self, id: &str) -> Option<&Value> {

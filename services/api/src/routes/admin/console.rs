@@ -18,7 +18,7 @@ use standfast_engine::installation::tokens::sha256_hex;
 use tower_http::compression::CompressionLayer;
 
 /// The paths of pages. All return the same document, whose script does the routing.
-const PAGES: [&str; 5] = ["/", "/inbox", "/submit", "/workers", "/tasks/{*page}"];
+const PAGES: [&str; 6] = ["/", "/approve", "/inbox", "/submit", "/workers", "/tasks/{*page}"];
 const DOCUMENT: &str = include_str!("../../../../console/dist/index.html");
 /// Scripts and styles of its own, and no inline ones: text from tasks can never run.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \

@@ -5,6 +5,7 @@ pub mod health;
 pub(crate) mod limits;
 pub(crate) mod openapi;
 pub(crate) mod queues;
+pub(crate) mod recovery;
 pub(crate) mod repairs;
 pub(crate) mod reports;
 pub(crate) mod session;

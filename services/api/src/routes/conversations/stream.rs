@@ -16,6 +16,7 @@ use standfast_protocol::paths;
 use crate::Api;
 use crate::middleware::auth::{Authorized, required};
 use crate::middleware::extract::{self, PathParams};
+use crate::middleware::masking::AboutConversation;
 use crate::middleware::problems::ApiError;
 use crate::routes::tasks::queries::change_listener::ChangeListener;
 use crate::routes::tasks::queries::sse;
@@ -47,13 +48,16 @@ pub(crate) async fn stream(
         None => Cursor::at(query.from.unwrap_or(0)),
     };
     let wait = ChangeListener::of_mailbox(&api, &of.id, None)?;
+    let subject = AboutConversation(of.id.clone());
     let mut reader = Reader { api, caller, of, cursor, wait };
     let hello = Event::default().comment("the turns of one conversation, in order");
     let first = reader.read().await?;
     let first = [vec![hello], reader.render(first)].concat();
     let later =
         stream::unfold(reader, |mut it| async { Some((stream::iter(it.next().await?), it)) });
-    Ok(sse::respond(stream::iter(first).chain(later.flatten())))
+    let mut response = sse::respond(stream::iter(first).chain(later.flatten()));
+    response.extensions_mut().insert(subject);
+    Ok(response)
 }
 
 struct Reader {
@@ -88,28 +92,25 @@ impl Reader {
     fn render(&self, progress: Progress) -> Vec<Event> {
         let each = progress.events.into_iter().map(|(number, item, cursor)| {
             let mut view = ConversationEvent::default();
-            let kind = match item {
+            let kind = item.name();
+            match item {
                 ConversationItem::Message(it) => {
                     view.message = Some(message::view(&self.of.address, number, *it));
-                    "message"
                 }
                 ConversationItem::Turn(StreamItem::Chunk(step, attempt, data)) => {
                     (view.step, view.attempt, view.data) =
                         (Some(step.to_string()), Some(attempt), Some(data));
-                    "chunk"
                 }
                 ConversationItem::Turn(StreamItem::Retry(step, attempt)) => {
                     (view.step, view.attempt) = (Some(step.to_string()), Some(attempt));
-                    "retry"
                 }
                 ConversationItem::Turn(StreamItem::End(state)) => {
                     view.state = Some(state.to_string());
-                    "end"
                 }
-                ConversationItem::Turn(StreamItem::Gap) => "gap",
-                ConversationItem::Rewind => "rewind",
-                ConversationItem::Closed => "closed",
-            };
+                ConversationItem::Turn(StreamItem::Gap)
+                | ConversationItem::Rewind
+                | ConversationItem::Closed => {}
+            }
             (view.kind, view.id, view.turn) = (kind.to_owned(), cursor.to_string(), number);
             Event::default()
                 .id(&view.id)

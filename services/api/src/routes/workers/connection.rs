@@ -15,6 +15,7 @@ use axum::extract::ws::{WebSocket, WebSocketUpgrade};
 use axum::response::Response;
 use futures::StreamExt;
 use standfast_engine::dispatch::Feed;
+use standfast_engine::dispatch::disconnects::retry_unless_reconnected;
 use standfast_protocol::connection::{Hello, ServerMessage, WorkerMessage};
 use standfast_protocol::limits::FRAME_BYTES_MAX;
 use standfast_protocol::paths;
@@ -86,12 +87,24 @@ async fn run(session: Arc<Session>, caller: Authorized<required::Work>, reader: 
         error = upkeep::run(&session, caller) => Some(error),
         () = api.shutdown().cancelled() => Some(ApiError::unavailable("the API is shutting down")),
     };
+    // A worker that is shutting down does not reconnect, and reports over HTTP instead.
+    let may_have_died = error.is_none() && session.is_serving();
     session.drain();
     requests.finish().await;
+    let attempts = if may_have_died { session.open_attempts() } else { Vec::new() };
     session.close(error);
     // At a shutdown, the worker is about to reconnect to another process.
     if !api.shutdown().is_cancelled() {
         session.withdraw().await;
+    }
+    if !attempts.is_empty() {
+        let (api, worker) = (api.clone(), session.registration.worker.clone());
+        tokio::spawn(api.shutdown().clone().run_until_cancelled_owned(async move {
+            let retried = retry_unless_reconnected(api.engine(), api.registry(), &worker, attempts);
+            if let Err(error) = retried.await {
+                tracing::debug!(%worker, %error, "failed to end attempts; they will expire");
+            }
+        }));
     }
     feed.stopped().await;
     feed.drained().await;
@@ -117,6 +130,7 @@ async fn receive(
         };
         match message {
             WorkerMessage::Credit { slots } => session.add_credit(slots),
+            WorkerMessage::Concurrency { slots } => session.set_limit(slots),
             WorkerMessage::Pong { clock_ms } => session.note_pong(clock_ms),
             WorkerMessage::Heartbeat(request) => requests.start(Action::Heartbeat, request).await,
             WorkerMessage::Complete(request) => requests.start(Action::Complete, request).await,

@@ -10,7 +10,7 @@ use standfast_domain::ids::{HandlerName, StepId, TaskId};
 use standfast_domain::plan::definition::{Definitions, HandlerSet};
 use standfast_domain::queries::journal::{CallIdentity, open_calls};
 use standfast_domain::rules::functions::{
-    CALLS_MAX, ChangedCalls, Cleanup, FunctionAction, FunctionRequest, SdkSupport,
+    CALLS_MAX, ChangedCalls, Cleanup, FunctionAction, FunctionRequest, SdkSupport, read_publication,
 };
 use standfast_domain::state::record::{Call, CallKind as Kind, ContinueOptions, Runtime, TurnCall};
 use standfast_domain::state::view::Attempt;
@@ -30,6 +30,7 @@ use super::fence::{ClaimHolder, fence, found_or_fenced};
 use crate::middleware::auth::{Authorized, Caller, required};
 use crate::middleware::extract::{self, PathParams, bad_parameter};
 use crate::middleware::problems::ApiError;
+use crate::routes::callbacks;
 use crate::{Api, views};
 
 /// The maximum number of cleanup steps in an app. Each function stores their names.
@@ -80,7 +81,10 @@ pub(crate) async fn execute(
     let sdk = sdk_support(&request)?;
     let SyncRequest { from, recorded, calls: sent, start, describe, unread, .. } = request;
     let mut calls = Vec::with_capacity(sent.len());
-    for call in sent {
+    for mut call in sent {
+        if call.kind == CallKind::Callback {
+            callbacks::add_url(api, &task, context.created_at, &mut call.step).await?;
+        }
         calls.push(claims.prepare_call(&task, context, raw_call(call)?).await?);
     }
     let request = FunctionRequest {
@@ -221,7 +225,11 @@ pub(super) fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
         CallKind::Save => Some(TurnCall::Save),
         _ => None,
     };
+    let publishes = (kind == CallKind::Publish).then(|| read_publication(&step["args"]));
+    let publishes = publishes.transpose().map_err(|why| bad_parameter("/calls/step/args", why))?;
+    let is_callback = kind == CallKind::Callback;
     let kind = match kind {
+        CallKind::Publish | CallKind::Callback => Kind::Value,
         CallKind::Inline => Kind::Inline,
         CallKind::Value | CallKind::State | CallKind::Messages | CallKind::Save => Kind::Value,
         CallKind::Continue => Kind::Continue,
@@ -249,6 +257,8 @@ pub(super) fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
         next_action,
         continuation,
         turn,
+        publishes: publishes.map(Box::new),
+        is_callback,
         ..Call::default()
     };
     Ok(RawCall { step, call, extends })

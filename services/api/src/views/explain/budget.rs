@@ -9,6 +9,9 @@ use super::ExplainContext;
 /// no upcoming step declares a cost.
 pub(super) fn unmetered_lines(facts: &ExplainContext<'_>) -> Vec<String> {
     let summary = facts.summary;
+    if summary.records.meta.forked_from.is_some() {
+        return Vec::new(); // it may have inherited the results of the steps that spend
+    }
     let Some(lease) = summary.lease.as_ref().filter(|_| summary.records.header.attempts > 0) else {
         return Vec::new();
     };

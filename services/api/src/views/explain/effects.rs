@@ -1,6 +1,7 @@
 //! The sections on confirmed and pending side effects.
 
 use standfast_domain::plan::Uses;
+use standfast_domain::recovery::LoggedEffect;
 use standfast_domain::state::hold::ComparedRequests;
 use standfast_domain::state::outcome::FailureClass;
 use standfast_domain::state::record::HANDLER_EFFECT;
@@ -78,7 +79,7 @@ pub(super) fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Option<
         return Some(lines);
     }
     let seen = facts.effects.held_effect(hold)?;
-    let key = &hold.effect.as_ref()?.key;
+    let key = seen.effect.lost_key().unwrap_or(&hold.effect.as_ref()?.key);
     let by = hold.ends_by.join(" or ");
     let (mut lines, answers) = match seen.is_uncertain() {
         true => {
@@ -169,6 +170,13 @@ fn requests(view: &HoldView) -> Option<String> {
 /// Describes an uncertain request and how its attempt ended.
 fn uncertain_lines(facts: &ExplainContext<'_>, seen: &EffectDetails) -> Vec<String> {
     let (now, effect) = (facts.now(), &seen.effect);
+    if let Some((key, says)) = effect.lost_key().zip(effect.says.as_ref()) {
+        return vec![
+            format!("{} is held, because {says}.", seen.request_text()),
+            "Answer `happened` only if that was the same effect.".to_owned(),
+            format!("It holds similar steps until you run: standfast recovery dismiss {key}"),
+        ];
+    }
     let state = facts
         .summary
         .active_steps
@@ -207,6 +215,12 @@ fn uncertain_lines(facts: &ExplainContext<'_>, seen: &EffectDetails) -> Vec<Stri
     ]
 }
 
+pub(super) fn lost_line(LoggedEffect { id, handler, receipt, .. }: &LoggedEffect) -> String {
+    let (at, verb) =
+        (id.intended_at.rfc3339(), if receipt.is_some() { "sent" } else { "may have sent" });
+    format!("only in the recovery log: `{handler}` {verb} key {} at {at}", id.key)
+}
+
 fn command_lines(answers: &[AnswerView]) -> Vec<String> {
     let width = answers.iter().map(|answer| answer.command.chars().count()).max().unwrap_or(0);
     let each = answers.iter();
@@ -242,6 +256,7 @@ fn confirmed_line(facts: &ExplainContext<'_>, seen: &EffectDetails, now: Time) -
     let receipt = match &seen.payloads.receipt {
         Some(Payload::Inline(receipt)) if receipt.is_null() => "no receipt".to_owned(),
         Some(Payload::Inline(receipt)) => {
+            let receipt = receipt.get("$value").unwrap_or(receipt);
             format!("receipt {}", line(&receipt.to_string(), DESCRIPTION_CHARS_MAX))
         }
         Some(Payload::Blob { bytes: size, .. }) => format!("receipt of {}", bytes(*size)),
@@ -363,7 +378,7 @@ fn unresolved_lines(facts: &ExplainContext<'_>, holds: &[HoldView]) -> Vec<Strin
         .take(NAMED_MAX)
     {
         let task = &facts.summary.records.task;
-        let key = seen.effect.key(task, &seen.step, &seen.name);
+        let key = seen.effect.sent_key(task, &seen.step, &seen.name);
         lines.push(format!(
             "{}: {}; look up key {key}, then run one of:",
             seen.label(),

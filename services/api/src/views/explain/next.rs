@@ -24,7 +24,9 @@ pub(super) fn next(facts: &ExplainContext<'_>, view: &TaskView) -> UpcomingSteps
             StepStatus::Held { hold } if word == StepState::Held => Some(hold),
             _ => None,
         };
-        match held.filter(|hold| !matches!(hold.reason, HoldReason::Timer | HoldReason::Task)) {
+        match held.filter(|hold| {
+            !matches!(hold.reason, HoldReason::Timer | HoldReason::Task | HoldReason::Store)
+        }) {
             None => {
                 moving.extend(
                     after.into_iter().filter(|step| !moving.contains(step)).collect::<Vec<_>>(),
@@ -33,6 +35,7 @@ pub(super) fn next(facts: &ExplainContext<'_>, view: &TaskView) -> UpcomingSteps
             Some(hold) => text.push(after_answers(facts, live, hold, &mut steps)),
         }
     }
+    text.retain(|line| !line.is_empty());
     if !moving.is_empty() {
         text.insert(0, run_text(&moving, facts.reapprovals.after(None)));
         let by_itself = |step: &StepId| NextStep { step: step.to_string(), after: None };

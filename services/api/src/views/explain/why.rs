@@ -224,6 +224,13 @@ fn worker_lines(
             own => format!("start a worker with handler `{own}` on queue `{queue}`"),
         });
     }
+    if reason == WaitingFor::Concurrency {
+        let remedy = match handler {
+            "exec" | "http" => "raise `--concurrency`",
+            _ => "set `concurrency` to \"auto\" or a higher number",
+        };
+        lines.push(format!("worker slots are the bottleneck: start more workers, or {remedy}"));
+    }
     if reason == WaitingFor::Unsubscribed {
         let hint = "workers are online but not subscribed to the queue; check their /readyz";
         lines.push(hint.to_owned());

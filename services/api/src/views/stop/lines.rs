@@ -493,6 +493,7 @@ fn settled_line(settled: &SettledItem, now: Time) -> String {
         ItemOutcome::Waiting => "not started".to_owned(),
     };
     let late = if settled.reported_late { "; the worker reported its result too late" } else { "" };
-    let since = if settled.since_stop { " (after cancellation was requested)" } else { "" };
+    let is_unsaid = settled.since_stop && settled.outcome != ItemOutcome::ConfirmedLate;
+    let since = if is_unsaid { " (after cancellation was requested)" } else { "" };
     format!("{what}: {outcome}{late}{since}")
 }

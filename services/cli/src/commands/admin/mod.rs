@@ -1,5 +1,6 @@
 //! Commands for operators.
 
+pub mod backup;
 pub mod bench;
 pub(crate) mod ceiling;
 pub mod completions;
@@ -9,6 +10,8 @@ pub mod health;
 pub mod limit;
 pub mod purge;
 pub mod queue;
+pub mod recovery;
+pub mod tenant;
 pub mod token;
 pub mod transfer;
 pub mod verify;

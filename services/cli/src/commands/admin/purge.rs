@@ -23,7 +23,7 @@ Idempotency keys become free, so submitting one again runs its side effects agai
 Examples:
   standfast purge t07-4k9v2mq8r5x1c
   standfast purge --state completed --ended-by 2026-01-01 --preview
-  standfast purge --label customer=acme --yes
+  standfast purge --tenant acme --yes
 
 Purging is permanent and requires an admin token. It deletes history, results, artifacts and child
 tasks, and frees idempotency keys. Unfinished tasks are never deleted. The command shows what
@@ -66,11 +66,11 @@ pub async fn execute(args: PurgeArgs) -> Result<Exit, CliError> {
     }
     match (&args.task, filter.is_empty() && args.ended_by.is_none()) {
         (Some(_), false) => return Err(CliError::usage("specify a task ID or filters, not both")),
-        (None, true) => {
+        (None, true) if args.server.tenant.is_none() => {
             let message = "specify a task ID, or filters such as --state, --label or --ended-by";
             return Err(CliError::usage(message));
         }
-        (Some(_), true) | (None, false) => {}
+        (Some(_), true) | (None, _) => {}
     }
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let done = match &args.task {

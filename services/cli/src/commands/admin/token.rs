@@ -4,6 +4,9 @@ use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 use standfast_domain::ids::Principal;
 use standfast_domain::time::Span;
+use standfast_engine::Engine;
+use standfast_engine::blobs::{BlobError, BlobStore};
+use standfast_engine::installation::Installation;
 use standfast_engine::installation::tokens::{AccessToken, Role, TokenGrant, TokenService};
 
 use crate::commands::admin::ceiling::CeilingArgs;
@@ -85,6 +88,9 @@ struct TokenListArgs {
 struct RevokeArgs {
     /// Token ID, as shown by `token list`
     id: String,
+    /// The installation's blob storage, to log the revocation even if no server is running
+    #[arg(long, env = "STANDFAST_BLOBS", hide_env_values = true, value_name = "URL")]
+    blobs: Option<String>,
     #[command(flatten)]
     store: StoreArgs,
 }
@@ -96,6 +102,8 @@ enum RoleArg {
     Publisher,
     Participant,
     Worker,
+    Delegate,
+    Auditor,
 }
 
 impl From<RoleArg> for Role {
@@ -105,6 +113,8 @@ impl From<RoleArg> for Role {
             RoleArg::Publisher => Self::Publisher,
             RoleArg::Participant => Self::Participant,
             RoleArg::Worker => Self::Worker,
+            RoleArg::Delegate => Self::Delegate,
+            RoleArg::Auditor => Self::Auditor,
         }
     }
 }
@@ -149,10 +159,10 @@ async fn create(args: CreateArgs) -> Result<(), CliError> {
         }
         return grant_user(user, grant, &args.store).await;
     }
-    let tokens = TokenService::new(stores::engine(&args.store).await?);
+    let (engine, tokens) = open(&args.store).await?;
     let issued = match args.if_none {
-        true => tokens.issue_first(grant).await,
-        false => tokens.issue(grant).await.map(Some),
+        true => engine.confirmed(tokens.issue_first(grant)).await,
+        false => engine.confirmed(tokens.issue(grant)).await.map(Some),
     };
     match issued.map_err(stores::failure)? {
         Some(issued) => {
@@ -174,8 +184,8 @@ async fn grant_user(user: &str, grant: TokenGrant, store: &StoreArgs) -> Result<
         return Err(CliError::usage(message).and("use only letters, digits and ._@+-"));
     }
     let who = grant.principal.clone();
-    let tokens = TokenService::new(stores::engine(store).await?);
-    match tokens.register_amqp_user(user, grant).await.map_err(stores::failure)? {
+    let (engine, tokens) = open(store).await?;
+    match engine.confirmed(tokens.register_amqp_user(user, grant)).await.map_err(stores::failure)? {
         Some(id) => {
             output::line(&format!("{id}: AMQP user `{user}` now acts as {who}"))?;
             Ok(())
@@ -188,15 +198,23 @@ async fn grant_user(user: &str, grant: TokenGrant, store: &StoreArgs) -> Result<
 }
 
 /// Opens the store without creating a data directory.
-async fn existing(store: &StoreArgs) -> Result<TokenService, CliError> {
+async fn existing(store: &StoreArgs) -> Result<(Engine, TokenService), CliError> {
     if store.redis.is_none() {
         require_state(&store.data, "--redis")?;
     }
-    Ok(TokenService::new(stores::engine(store).await?))
+    open(store).await
+}
+
+/// Without declared replicas, changes wait for those that are online.
+async fn open(store: &StoreArgs) -> Result<(Engine, TokenService), CliError> {
+    let mut store = store.clone();
+    store.replicas.redis_replicas.get_or_insert(0);
+    let engine = stores::engine(&store).await?;
+    Ok((engine.clone(), TokenService::new(engine)))
 }
 
 async fn list(args: TokenListArgs) -> Result<(), CliError> {
-    let tokens = existing(&args.store).await?;
+    let (_, tokens) = existing(&args.store).await?;
     let tokens = tokens.list().await.map_err(stores::failure)?;
     if args.json {
         return output::json(
@@ -249,10 +267,23 @@ fn token_json(token: &AccessToken) -> Value {
 }
 
 async fn revoke(args: RevokeArgs) -> Result<Exit, CliError> {
-    let tokens = existing(&args.store).await?;
-    if tokens.revoke(&args.id).await.map_err(stores::failure)? {
+    let (engine, tokens) = existing(&args.store).await?;
+    if engine.confirmed(tokens.revoke(&args.id)).await.map_err(stores::failure)? {
+        if let Some(url) = args.store.blobs(args.blobs.as_deref())
+            && let Err(error) = log_revocation(&engine, &url).await
+        {
+            output::note(&format!("a server will add this to the recovery log: failed to {error}"));
+        }
         output::line(&format!("revoked token {}", args.id))?;
         return Ok(Exit::Completed);
     }
     Err(CliError::new(format!("token `{}` not found", args.id)).and("see: standfast token list"))
+}
+
+async fn log_revocation(engine: &Engine, url: &str) -> Result<(), BlobError> {
+    let blobs = BlobStore::check_shared(engine, url, &Installation::open(engine).await?.id).await?;
+    engine.start_recovery_log(&blobs).await;
+    let logged = engine.log_revocations().await;
+    engine.flush_recovery_log().await;
+    Ok(logged?)
 }

@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
+use standfast_domain::ids::Principal;
 use standfast_engine::blobs::BlobStore;
+use standfast_engine::installation::tokens::TokenService;
 use standfast_engine::installation::transfer::{Transfer, TransferError};
 use standfast_engine::ports::ListableStore;
 
@@ -15,10 +17,10 @@ use crate::failure::CliError;
 use crate::output;
 use crate::show::quantities::count;
 use crate::wiring::dependencies::blobs_error;
-use crate::wiring::stores::{self, StoreArgs};
+use crate::wiring::stores::{self, StoreArgs, blobs_of};
 use crate::wiring::{embedded, monitoring};
 
-const STOP_FIRST: &str = "stop all API, scheduler and worker processes, then try again";
+pub(super) const STOP_FIRST: &str = "stop all API, scheduler and worker processes, then try again";
 
 /// The arguments of `standfast export`.
 #[derive(Args, Debug)]
@@ -64,6 +66,9 @@ pub struct ImportArgs {
     /// Blob storage of the new installation
     #[arg(long, env = "STANDFAST_BLOBS", hide_env_values = true, value_name = "URL")]
     blobs: String,
+    /// Give the tasks, keys and conversations of `user:local` to this principal's tokens
+    #[arg(long, value_name = "PRINCIPAL", value_parser = crate::connect::principal)]
+    owner: Option<Principal>,
 }
 
 /// Copies an installation into a data directory.
@@ -93,7 +98,7 @@ pub async fn export(args: ExportArgs) -> Result<Exit, CliError> {
         return Err(CliError::new("failed to export: the installation is running").and(STOP_FIRST));
     }
     let target = stores::folder(args.directory.clone()).await?;
-    let transfer = Transfer::begin(&*source, &target).await.map_err(failure)?;
+    let transfer = Transfer::begin(&*source, &target, false).await.map_err(failure)?;
     if let Some(url) = blobs {
         let id = &transfer.installation.id;
         if args.store.redis.is_some() {
@@ -112,23 +117,23 @@ pub async fn import(args: ImportArgs) -> Result<Exit, CliError> {
     let target = stores::redis(&args.redis, &args.redis_prefix, args.replicas)?;
     target.check_startup().await.map_err(|error| CliError::new(format!("failed to {error}")))?;
     let source: Arc<dyn ListableStore> = Arc::new(stores::folder(args.directory.clone()).await?);
-    let transfer = Transfer::begin(&*source, &target).await.map_err(failure)?;
+    let transfer = Transfer::begin(&*source, &target, false).await.map_err(failure)?;
     let id = &transfer.installation.id;
     copy_blobs(&blobs_of(&args.directory), &args.blobs, id).await?;
     let engine = stores::start(source.clone());
     BlobStore::check_shared(&engine, &args.blobs, id).await.map_err(blobs_error)?;
     let tasks = count(transfer.finish().await.map_err(failure)? as u64, "task");
+    if let Some(owner) = &args.owner {
+        let engine = stores::start(Arc::new(target));
+        let tokens = TokenService::new(engine.clone());
+        engine.confirmed(tokens.map_local_owner(owner)).await.map_err(stores::failure)?;
+    }
     output::line(&format!("Imported {tasks}"))?;
     output::note("Do not start the old installation again: both would run the open tasks.");
     Ok(Exit::Completed)
 }
 
-fn blobs_of(data: &Path) -> String {
-    let blobs = data.join("blobs");
-    std::path::absolute(&blobs).unwrap_or(blobs).display().to_string()
-}
-
-fn require_data(data: &Path) -> Result<(), CliError> {
+pub(super) fn require_data(data: &Path) -> Result<(), CliError> {
     match embedded::exists(data) {
         true => Ok(()),
         false => Err(CliError::new(format!("no Standfast data in {}", data.display()))),
@@ -141,7 +146,7 @@ async fn copy_blobs(from: &str, to: &str, installation: &str) -> Result<(), CliE
     from.copy_to(&to).await.map(drop).map_err(blobs_error)
 }
 
-fn failure(error: TransferError) -> CliError {
+pub(super) fn failure(error: TransferError) -> CliError {
     let advice = match &error {
         TransferError::EmptySource => "check the URL and --redis-prefix",
         TransferError::TargetInUse => {

@@ -101,6 +101,12 @@ pub async fn follow(
     let mut digest = wanted.digest.clone();
     if digest.is_empty() {
         let plan = connection.client.rewind_preview(task, &wanted).await?;
+        if wanted.undo_all && plan.tasks.iter().any(|it| it.effects > 0) {
+            output::note(
+                "warning     --undo does not reach child tasks, continuations or later turns; to \
+                 undo their side effects, first cancel with `--mode undo`",
+            );
+        }
         if args.preview {
             connection.close().await;
             match args.json {

@@ -64,7 +64,9 @@ pub struct CheckArgs {
 
 /// Runs the check and prints its report.
 pub async fn execute(args: CheckArgs) -> Result<Exit, CliError> {
-    let connection = connect(&args.server, IfMissing::Refuse).await?;
+    // The code has to replay the real values.
+    let server = ServerArgs { reveal: true, ..args.server.clone() };
+    let connection = connect(&server, IfMissing::Refuse).await?;
     connection.index_functions().await?;
     let report = check(&connection.client, &args).await;
     connection.close().await;

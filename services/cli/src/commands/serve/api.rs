@@ -12,6 +12,7 @@ use crate::wiring::claims::ClaimArgs;
 use crate::wiring::processes::{InstallationArgs, InstallationProcess, listen};
 use crate::wiring::retention::RetainArgs;
 use crate::wiring::stores;
+use crate::wiring::web::WebArgs;
 
 /// The arguments of `standfast api`.
 #[derive(Args, Debug)]
@@ -32,6 +33,8 @@ pub struct ApiArgs {
     #[arg(hide_env_values = true, value_delimiter = ',')]
     public_hosts: Vec<String>,
     #[command(flatten)]
+    web: WebArgs,
+    #[command(flatten)]
     retain: RetainArgs,
     #[command(flatten)]
     claim: ClaimArgs,
@@ -47,6 +50,7 @@ pub async fn execute(args: ApiArgs) -> Result<Exit, CliError> {
     process.dependencies.claim_length = args.claim.length;
     process.dependencies.retention = args.retain.retain;
     process.dependencies.public_hosts = args.public_hosts;
+    process.dependencies.web = args.web.into();
     let loopback = args.listen.ip().is_loopback();
     if !loopback && !process.dependencies.tokens.any_issued().await.map_err(stores::failure)? {
         let message =

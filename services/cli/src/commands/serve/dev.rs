@@ -25,6 +25,7 @@ use crate::wiring::logging::{self, LogArgs};
 use crate::wiring::processes::listen;
 use crate::wiring::signals::Interrupts;
 use crate::wiring::stores::DATA_DEFAULT;
+use crate::wiring::web::WebArgs;
 
 /// Wrappers such as `npx` forward Ctrl-C, so one key press can arrive as two signals.
 const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_millis(250);
@@ -55,6 +56,8 @@ pub struct DevArgs {
     #[command(flatten)]
     work: EmbeddedArgs,
     #[command(flatten)]
+    web: WebArgs,
+    #[command(flatten)]
     log: LogArgs,
     #[command(flatten)]
     worker: SupervisorArgs,
@@ -72,7 +75,9 @@ pub async fn execute(args: DevArgs) -> Result<Exit, CliError> {
     let mut interrupts = Interrupts::listen()?;
     let listener: TcpListener = listen(args.listen).await?;
     let address = listener.local_addr().unwrap_or(args.listen); // port 0 is any that is free
-    let embedded = embedded::work(&args.data, args.work, Some(listener)).await?;
+    let mut web = standfast_api::WebSettings::from(args.web);
+    web.public_url.get_or_insert_with(|| format!("http://{address}"));
+    let embedded = embedded::work(&args.data, args.work, Some((listener, web))).await?;
     let data = args.data.display();
     output::note(&format!(
         "console and API at http://{address} · data in {data} · press Ctrl-C to stop"

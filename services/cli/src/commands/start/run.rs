@@ -151,7 +151,14 @@ struct RunCommand<'a> {
 impl RunCommand<'_> {
     fn server_arguments(&self) -> String {
         let acting_as = self.args.acting_as.clone();
-        ServerArgs { data: self.args.data.clone(), url: None, acting_as }.arguments()
+        ServerArgs {
+            data: self.args.data.clone(),
+            url: None,
+            acting_as,
+            tenant: None,
+            reveal: false,
+        }
+        .arguments()
     }
 
     fn resume_command(&self, task: &str) -> String {

@@ -95,7 +95,10 @@ async fn reconnect(server: &ServerArgs) -> Option<Result<Client, CliError>> {
         }
     };
     let endpoint = tokio::time::timeout(WAIT_RETRY_TIMEOUT, restarted).await.ok()?;
-    Some(connect_to(&endpoint, server.acting_as.as_ref(), None).map(|it| it.client))
+    Some(
+        connect_to(&endpoint, server.acting_as.as_ref(), None)
+            .and_then(|it| server.configure(it.client)),
+    )
 }
 
 async fn follow_on(

@@ -18,6 +18,8 @@ const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
 const WRITE_AGE_MAX: Duration = Duration::from_secs(15);
 /// How long a polling loop may be inactive before it counts as stuck.
 const LOOP_SILENT_MAX: Duration = Duration::from_secs(20);
+/// The intervals between two probes of the blob store, which S3 bills.
+const BLOB_PROBE_ROUNDS: u32 = 6;
 /// The record that the probe writes.
 const FIELD: &str = "pulse";
 
@@ -32,6 +34,7 @@ impl ReadinessCheck for StoreCheck {
 
     async fn check(&self) -> Result<(), String> {
         let health = self.0.store().health().await.map_err(|error| error.to_string())?;
+        self.0.require_data().await.map_err(|error| error.to_string())?;
         match health.faults.is_empty() {
             true => Ok(()),
             false => Err(health.faults.join("; ")),
@@ -43,6 +46,7 @@ impl ReadinessCheck for StoreCheck {
 pub struct WriteProbe {
     last: Arc<Mutex<LastWrite>>,
     _writing: AbortOnDropHandle<()>,
+    _probing: AbortOnDropHandle<()>,
 }
 
 /// The store's latest health report, for metrics.
@@ -59,6 +63,7 @@ impl WriteProbe {
     /// Starts the probe.
     pub fn start(engine: &Engine, health: LastHealth) -> Self {
         let last = Arc::new(Mutex::new(LastWrite::default()));
+        let _probing = AbortOnDropHandle::new(tokio::spawn(probe_others(engine.clone())));
         let (engine, noted) = (engine.clone(), last.clone());
         let writing = tokio::spawn(async move {
             loop {
@@ -68,7 +73,19 @@ impl WriteProbe {
                 tokio::time::sleep(if failed { WRITE_RETRY_DELAY } else { WRITE_INTERVAL }).await;
             }
         });
-        Self { last, _writing: AbortOnDropHandle::new(writing) }
+        Self { last, _probing, _writing: AbortOnDropHandle::new(writing) }
+    }
+}
+
+/// Keeps the metrics of the replicas and the blob store current while nothing uses them.
+async fn probe_others(engine: Engine) {
+    for round in (0..BLOB_PROBE_ROUNDS).cycle() {
+        tokio::time::sleep(WRITE_INTERVAL).await;
+        // Each logs its own failure.
+        let _ = engine.check_replicas().await;
+        if let Some(blobs) = engine.blobs().filter(|_| round == 0) {
+            let _ = blobs.probe().await;
+        }
     }
 }
 
@@ -103,10 +120,7 @@ async fn check_settings(engine: &Engine, last: &Mutex<StoreHealth>) {
         false => tracing::warn!(faults = health.faults.join("; "), "the store may lose data"),
     }
     if health.replicas_missing > last.replicas_missing {
-        tracing::warn!(
-            missing = health.replicas_missing,
-            "side effects are waiting for Redis replicas"
-        );
+        tracing::warn!(missing = health.replicas_missing, "Redis replicas are offline");
     }
     *last = health;
 }

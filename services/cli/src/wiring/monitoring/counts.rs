@@ -66,6 +66,7 @@ impl Collector for MetricsCollector {
         )?;
         let help = "Trace spans, by outcome: exported or dropped";
         page.tally("standfast_spans", help, "outcome", watched.engine.span_counts())?;
+        of_safety(&mut page, &watched.engine, &lock(&self.health))?;
         of_store(&mut page, watched.engine.store_monitor(), &lock(&self.health))?;
         if let Some(scheduler) = &watched.scheduler {
             of_scheduler(&mut page, scheduler)?;
@@ -78,6 +79,29 @@ impl Collector for MetricsCollector {
             None => Ok(()),
         }
     }
+}
+
+fn of_safety(
+    page: &mut MetricsEncoder<'_>,
+    engine: &standfast_engine::Engine,
+    health: &StoreHealth,
+) -> fmt::Result {
+    let status = engine.store_status();
+    let mut flag = |name, help, is_set: bool| page.gauge(name, help, &[], is_set.into());
+    let help = "1 if the store can lose acknowledged writes";
+    flag("standfast_store_durability_relaxed", help, !health.durability_risks.is_empty())?;
+    let help = "1 if too few Redis replicas confirm writes";
+    flag("standfast_store_unreplicated", help, status.unreplicated.is_some())?;
+    let help = "1 if the store no longer contains this installation";
+    flag("standfast_store_data_lost", help, status.is_data_lost)?;
+    let help = "1 if the blob store is unavailable or full";
+    flag("standfast_blobs_failing", help, engine.blobs().is_some_and(|it| it.is_unavailable()))?;
+    let help = "1 if side effects wait because the store has gone back in time";
+    flag(
+        "standfast_recovery_mode",
+        help,
+        status.recovery.is_some() && status.recovered_at.is_none(),
+    )
 }
 
 fn of_store(

@@ -3,6 +3,7 @@
 import { useEffect, useState } from "preact/hooks";
 import type { Schemas } from "../../lib/api";
 import { withBase } from "../../lib/base";
+import { fetchFromApi } from "../../lib/reveal";
 import { bytes } from "../../lib/text";
 import { Diff } from "../diff";
 import { Failure } from "../parts";
@@ -35,7 +36,7 @@ export function FileContent({ artifact: { name, url } }: { artifact: Schemas["Ar
   const [error, setError] = useState<Error>();
   useEffect(() => {
     const load = async () => {
-      const response = await fetch(withBase(url));
+      const response = await fetchFromApi(withBase(url));
       if (!response.ok) throw new Error(`The API responded with ${response.status}`);
       const text = await response.text();
       if (name === WORKSPACE_DIFF) return <Diff text={text} />;

@@ -3,7 +3,7 @@
 import { useState } from "preact/hooks";
 import { CorrectButton } from "../../dialogs/correct";
 import { stepsBack } from "../../dialogs/rewind";
-import type { Schemas } from "../../lib/api";
+import { client, type Schemas, unwrap } from "../../lib/api";
 import { useChunks } from "../../lib/task/chunks";
 import { needsOperator, readInput } from "../../lib/task/follow";
 import { type Step, stateOf } from "../../lib/task/history";
@@ -54,6 +54,7 @@ export function Attention(props: TaskProps) {
         )}
         {error && !isInHold && <TaskError task={task} error={error} />}
         {!task.ended_at && holds.length === 0 && !error && <Activity {...props} />}
+        <Published {...props} />
       </div>
       <Input {...props} />
     </div>
@@ -247,6 +248,20 @@ function Input({ summary: { task }, trace, onChange }: TaskProps) {
       <h2>Input</h2>
       {stepsBack(task, trace.steps).length > 0 && <CorrectButton id={task.id} onDone={onChange} />}
       <Arguments input={value.input} />
+    </section>
+  );
+}
+
+function Published({ summary }: TaskProps) {
+  const { id } = summary.task;
+  const read = () => unwrap(client.GET("/v1/tasks/{id}/published", { params: { path: { id } } }));
+  const { value, error } = useRead(`${id} published`, read, [summary]);
+  if (!value) return <Failure error={error} />;
+  if (Object.keys(value.values).length === 0) return null;
+  return (
+    <section class="box surface" aria-label="Published values">
+      <h2>Published values</h2>
+      <Arguments input={value.values} />
     </section>
   );
 }

@@ -135,6 +135,7 @@ function Facts({ summary, now }: Pick<TaskProps, "summary" | "now">) {
       <Fact name="Submitted">{second(task.created_at)}</Fact>
       {deadline && <Fact name="Deadline">{minute(deadline)}</Fact>}
       <Fact name="Owner">{task.owner}</Fact>
+      {task.tenant && <Fact name="Tenant">{task.tenant}</Fact>}
       {task.key && <Fact name="Key">{task.key}</Fact>}
       {conversation && (
         <Fact name="Conversation">

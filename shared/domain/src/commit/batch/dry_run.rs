@@ -19,7 +19,8 @@ pub(super) fn apply(
     now: Time,
     evaluator: &dyn Evaluator,
 ) -> Result<(), DecideError> {
-    let context = BatchContext { now, changes_max: CHANGES_MAX, evaluator, notifies: false };
+    let context =
+        BatchContext { now, changes_max: CHANGES_MAX, evaluator, notifies: false, pause: None };
     apply_command(view, command, &Principal::system(), &context, &mut Vec::new())
 }
 

@@ -27,6 +27,7 @@ pub fn claim_keys(step: &StepId) -> Vec<Key> {
         Key::Resolution(step.clone(), 1),
         Key::Needs(step.clone(), 0),
         Key::Meta,
+        Key::Header,
     ]
 }
 

@@ -157,7 +157,12 @@ impl<'a> ScratchAttempt<'a> {
     }
 
     fn mismatch(&self, command: &Command) -> Result<Option<TrialVerdict>, DecideError> {
-        let given = DecisionContext { now: self.now, actor: Principal::system(), changes_max: 0 };
+        let given = DecisionContext {
+            now: self.now,
+            actor: Principal::system(),
+            changes_max: 0,
+            pause: None,
+        };
         let changes = decide(&self.view, command, &given)?.changes;
         Ok(changes.into_iter().find_map(|change| match change {
             Change::JournalChanged(JournalChange::Mismatch { call, incompatibility, .. }) => {

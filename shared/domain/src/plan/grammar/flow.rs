@@ -4,6 +4,7 @@ use super::{ObjectSpec, field, form};
 
 const LIMIT_KEY: &str = "The key that steps share, across all tasks. Templates can read the \
     step's input as `args`. Defaults to the handler's name.";
+const LIMIT_SHARED: &str = "Applies one limit to all tenants together, instead of one to each.";
 const TASK_KEY: &str = "The key, which may contain templates. It is scoped to the submitter and \
     the task's `kind`. By default, all tasks of the kind share one.";
 
@@ -11,6 +12,7 @@ pub(in crate::plan) const CONCURRENCY: ObjectSpec = ObjectSpec {
     what: "a concurrency limit",
     fields: &[
         field("key", LIMIT_KEY, form::key),
+        field("shared", LIMIT_SHARED, form::boolean),
         field(
             "max",
             "The maximum number of running attempts with this key.",
@@ -24,6 +26,7 @@ pub(in crate::plan) const RATE: ObjectSpec = ObjectSpec {
     what: "a rate limit",
     fields: &[
         field("key", LIMIT_KEY, form::key),
+        field("shared", LIMIT_SHARED, form::boolean),
         field("limit", "The total weight that may start within any period.", form::rate_limit),
         field("per", "The period, such as `1m`.", form::period),
         field("burst", "The weight that may start at once. Defaults to `limit`.", form::rate_limit),
@@ -97,7 +100,7 @@ pub(in crate::plan) const TRIGGER: ObjectSpec = ObjectSpec {
         field("plan", "The plan to start.", form::any_object),
         field("input", "The task's input. Defaults to the message body.", form::any_object),
         field("queue", "An existing RabbitMQ queue.", form::text),
-        field("webhook", "Gives the trigger a URL.", form::any_object),
+        field("webhook", "Receives events at a URL.", form::any_object),
         field("unwrap", "The envelope's format, or a template for its content.", form::text),
         field("id", "A template for the event's ID.", form::key),
         field("signal", "The signal to send.", form::any_object),
@@ -136,4 +139,13 @@ pub(in crate::plan) const CONVERSATION: ObjectSpec = ObjectSpec {
         field("expires", "How long it may be idle before it closes.", form::span),
     ],
     required: &[],
+};
+
+pub(in crate::plan) const TENANT_BUDGET: ObjectSpec = ObjectSpec {
+    what: "a tenant's budget",
+    fields: &[
+        field("limits", "The limits that all of the tenant's tasks share.", form::any_object),
+        field("per", "The period after which spending starts from zero.", form::name),
+    ],
+    required: &["limits", "per"],
 };

@@ -123,6 +123,13 @@ pub(in crate::plan) const STEP: ObjectSpec = ObjectSpec {
         )
         .announced(AnnouncedBy::Steps, |step, it| step.workspace = it.workspace)
         .only_in(StepKind::Handler),
+        field(
+            "sensitive",
+            "Masks fields with these names in the arguments and result. `args` and `result` stand \
+             for all of either, and `true` for both.",
+            form::sensitive,
+        )
+        .announced(AnnouncedBy::All, |_, _| { /* the definition's names are always added */ }),
         field("encoding", "Set by SDKs, to tell a worker how the input is encoded.", form::name)
             .announced(AnnouncedBy::Functions, |step, it| step.encoding.clone_from(&it.encoding)),
     ],

@@ -69,9 +69,5 @@ pub(crate) fn is_approver(
 
 /// Returns true if `named` is the actor or one of the actor's groups.
 pub(crate) fn matches_actor(named: &Principal, groups: &Groups, given: &DecisionContext) -> bool {
-    *named == given.actor
-        || match groups {
-            Groups::All => named.is_group(),
-            Groups::Named(groups) => groups.contains(named),
-        }
+    named.is_same_person(&given.actor) || groups.contains(&named.person())
 }

@@ -57,7 +57,7 @@ pub(super) fn grant(
     if !named.is_empty() && !named.iter().any(|it| audience::matches_actor(it, groups, given)) {
         return Err(refuse("an escalation covers only this request".to_owned()));
     }
-    if votes_for(&standing, &tool, &approvers).any(|vote| vote.by == given.actor) {
+    if votes_for(&standing, &tool, &approvers).any(|vote| vote.by.is_same_person(&given.actor)) {
         return Ok(None);
     }
     if standing.len() >= STANDING_MAX {
@@ -91,7 +91,8 @@ pub(super) fn approve(
     let ApprovalGuard { quorum, without_owner, .. } = approvers;
     if without_owner {
         let (ownership, meta) = (view.owner()?, view.meta()?);
-        votes.retain(|vote| ownership.all_owners(meta).all(|owner| *owner != vote.by));
+        votes
+            .retain(|vote| ownership.all_owners(meta).all(|owner| !owner.is_same_person(&vote.by)));
     }
     let approved =
         ApprovalRequestState { votes, quorum, without_owner, is_standing: true, ..request.clone() };
@@ -113,7 +114,7 @@ pub(crate) fn revoke(
         return Ok(Decision::unchanged());
     }
     let of = (!may_revoke_all).then(|| given.actor.clone());
-    if of.as_ref().is_some_and(|own| standing.iter().all(|it| it.vote.by != *own)) {
+    if of.as_ref().is_some_and(|own| standing.iter().all(|it| !it.vote.by.is_same_person(own))) {
         let who = "the approver who granted it, the task's owner or an operator";
         return Err(CommandRejection::Forbidden(who).into());
     }

@@ -37,6 +37,26 @@ pub(crate) fn hand_back(
     end_without_charge(view, &at.step, claim, &failure, &Amounts::default(), given)
 }
 
+/// Holds a ready step, and ends its attempt without charging it. A hold for an effect of that
+/// attempt takes precedence.
+pub(crate) fn hold(
+    view: &View,
+    step: &StepId,
+    hold: crate::state::hold::Hold,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let failure = Failure::new(FailureClass::Cancelled, hold.message.clone());
+    let held = Change::StepHeld { step: step.clone(), hold };
+    let Some(claim) = view.claim(step)? else { return Ok(held.into()) };
+    let mut decision = end_without_charge(view, step, claim, &failure, &Amounts::default(), given)?;
+    if let Some(last @ (Change::StepReady { .. } | Change::RetryScheduled { .. })) =
+        decision.changes.last_mut()
+    {
+        *last = held;
+    }
+    Ok(decision)
+}
+
 /// Ends an attempt without charging it. Unless the task is ending, the step is ready again
 /// immediately. It waits if an effect may still be in flight, if an operator must resolve one, or
 /// if the failure has a `retry_after`.

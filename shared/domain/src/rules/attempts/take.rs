@@ -46,7 +46,7 @@ pub(crate) fn decide(
     match &state.status {
         StepStatus::Ready { .. } | StepStatus::Retrying { .. } => {}
         StepStatus::Held { hold } => match hold.reason {
-            HoldReason::Taken if hold.asked.contains(&given.actor) => {
+            HoldReason::Taken if hold.asked.contains(&given.actor.person()) => {
                 return Ok(Decision::unchanged());
             }
             HoldReason::Taken | HoldReason::Failures | HoldReason::WorkerDied => {}
@@ -61,7 +61,7 @@ pub(crate) fn decide(
     let message = truncate(&format!("taken by {}{why}", given.actor), MESSAGE_BYTES_MAX);
     let (mut changes, mut payloads) = (Vec::new(), Vec::new());
     let mut hold = Hold::new(HoldReason::Taken, message.clone(), given.now);
-    hold.asked = vec![given.actor.clone()];
+    hold.asked = vec![given.actor.person()];
     if let Some(claim) = view.claim(step)? {
         let failure = Failure::new(FailureClass::Cancelled, message);
         let cost = running::assumed_cost(definition, claim);

@@ -253,6 +253,13 @@ fn created(
     tasks: &[ChildPosition],
 ) -> Result<Decision, DecideError> {
     let Some(children) = children(view, step)? else { return Ok(Decision::unchanged()) };
+    let plan = view.definition_at(step, view.step(step)?.children_round())?.plan.uses.children();
+    if view.header()?.phase == Phase::Main
+        && plan.is_some_and(|plan| children.is_withdrawn_start(plan.join))
+    {
+        // The step was rewound meanwhile, so the tasks must be cancelled before they are detached.
+        return Ok(Decision::unchanged());
+    }
     for index in children.started..through.min(children.total) {
         let (outcomes, place) = (view.child_outcomes(step, index)?, index % CHILDREN_CHUNK);
         let current = (index, outcomes.start(place));

@@ -44,6 +44,8 @@ pub enum TreeCommand {
     ReportShortfall(Box<Shortfall>),
     /// A descendant's step has succeeded without the budget that it requested.
     WithdrawShortfall(TaskId, StepId),
+    /// The budget of the task's tenant was renewed or changed.
+    FollowTenantBudget,
     /// A command about continuations, detached tasks or replaced tasks.
     Lineage(LineageCommand),
 }
@@ -58,6 +60,7 @@ pub(crate) fn decide(
         TreeCommand::FollowOwner { from, to } => follow_owner(view, from, to)?,
         TreeCommand::FinishCascade { number, owner } => finish_cascade(view, *number, owner)?,
         TreeCommand::Lineage(command) => return lineage::decide(view, command),
+        TreeCommand::FollowTenantBudget => leases::tenants::release(view)?,
         TreeCommand::Undo => return reopen_for_undo(view, given).map(Decision::from),
         TreeCommand::ChildrenUndone(after) => return children_undone(view, *after, given),
         TreeCommand::ReportShortfall(shortfall) => {

@@ -3,12 +3,14 @@
 //! The fork restores the calls one at a time before it releases the function. They therefore settle
 //! in their original order, and a journal of any length needs only bounded commits.
 
+use std::collections::BTreeSet;
+
 use super::Inheritance;
-use crate::error::DecideError;
+use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::plan::Plan;
 use crate::rules::rewind::failed_steps::causes;
-use crate::state::record::{Definition, InheritedJournal};
+use crate::state::record::{CallKind, Definition, InheritedJournal, StepStatus};
 use crate::state::view::View;
 
 impl Inheritance {
@@ -41,6 +43,9 @@ impl Inheritance {
             journal
                 .retain(|call| !causes.contains(*call) && seen(call).is_some_and(|it| it <= first));
         }
+        if !matches!(task.step(function)?.status, StepStatus::Succeeded { .. }) {
+            self.drop_open_callbacks(task, &mut journal)?;
+        }
         // Forking with a new input means keeping the results that the old input produced.
         let kept_until = if *task.input()? == plan.input { state.kept_until } else { state.length };
         let calls = journal.iter().copied().cloned().collect();
@@ -57,5 +62,38 @@ impl Inheritance {
             definitions.push(definition);
         }
         Ok(definitions)
+    }
+
+    /// Drops the callbacks that still have to be awaited, and the calls that had seen them. Their
+    /// URLs name the source, so the new task needs its own.
+    fn drop_open_callbacks(
+        &self,
+        task: &View,
+        journal: &mut Vec<&StepId>,
+    ) -> Result<(), DecideError> {
+        let mut calls =
+            journal.iter().map(|it| task.definition(it)).collect::<Result<Vec<_>, _>>()?;
+        loop {
+            let awaited = BTreeSet::from_iter(calls.iter().filter_map(|it| it.awaited_callback()));
+            let is_open =
+                |it: &&Definition| it.creates_callback() && !awaited.contains(&it.plan.id);
+            let Some(first) = calls.iter().position(is_open) else { break };
+            let callback = &calls.remove(first).plan.id;
+            let has_seen =
+                |it: &Definition| it.call.as_ref().is_some_and(|it| it.seen as usize > first);
+            let has_run =
+                |it: &Definition| it.call.as_ref().is_some_and(|it| it.kind != CallKind::Value);
+            if !self.retries_failures && calls.iter().any(|it| has_seen(it) && has_run(it)) {
+                let why = format!(
+                    "the URL of `{callback}` can only complete the original task; fork from \
+                     `{callback}` to get a new URL, or from `{callback}.wait` to keep its result"
+                );
+                return Err(CommandRejection::ForkRefused(why).into());
+            }
+            calls.retain(|it| !has_seen(it));
+        }
+        let kept = BTreeSet::from_iter(calls.iter().map(|it| &it.plan.id));
+        journal.retain(|call| kept.contains(call));
+        Ok(())
     }
 }

@@ -22,9 +22,9 @@ use crate::state::event::{Change, LineageChange};
 use crate::state::lease::Lease;
 use crate::state::outcome::{Artifact, ArtifactSummary, Payload};
 use crate::state::record::{
-    CarriedState, Definition, Dependent, Effects, ForkOrigin, GivenInput, InheritedDefinition,
-    InheritedResult, InheritedStep, Key, Lineage, Meta, Record, SkipReason, StepState, StepStatus,
-    WorkspaceHead,
+    CHILDREN_CHUNK, CarriedState, Definition, Dependent, Effects, ForkOrigin, GivenInput,
+    InheritedDefinition, InheritedResult, InheritedStep, Key, Lineage, Meta, Record, SkipReason,
+    StepState, StepStatus, WorkspaceHead,
 };
 use crate::state::superseded::Superseded;
 use crate::state::view::View;
@@ -73,6 +73,12 @@ impl Inheritance {
     pub fn of_lineage(lineage: Lineage, records: Vec<(Key, Record)>) -> Self {
         let (lineage, records) = (Some(Box::new(lineage)), BTreeMap::from_iter(records));
         Self { lineage, records, ..Self::default() }
+    }
+
+    pub(crate) fn carry_published(&mut self, values: BTreeMap<String, serde_json::Value>) {
+        if !values.is_empty() {
+            self.carried.get_or_insert_default().published = values;
+        }
     }
 
     /// Returns one of the records to store with the new task.
@@ -284,6 +290,7 @@ impl Inheritance {
             return Err(CommandRejection::ForkRefused(why).into());
         }
         self.workspace.clone_from(&task.header()?.workspace);
+        self.carry_published(task.published()?.carried);
         let planned: BTreeSet<&StepId> = plan.steps.iter().map(|step| &step.id).collect();
         let definitions = definitions(task)?;
         task.require(definitions.iter().map(|it| Key::Step(it.plan.id.clone())))?;
@@ -367,6 +374,7 @@ impl Inheritance {
             added: Vec::new(),
             workspace: state.workspace.clone(),
             sources: task.sources_read_by(state)?,
+            child_starts: child_starts(task, definition, state)?,
         };
         self.step(step, task.task()).result = Some(Box::new(result));
         Ok(())
@@ -450,4 +458,27 @@ pub fn require_root(source: &Meta) -> Result<(), CommandRejection> {
     let Some(link) = &source.parent else { return Ok(()) };
     let why = format!("this is a child task of {}; fork that task", link.parent());
     Err(CommandRejection::ForkRefused(why))
+}
+
+/// Returns [`InheritedResult::child_starts`].
+fn child_starts(
+    task: &View,
+    definition: &Definition,
+    state: &StepState,
+) -> Result<Option<Vec<(u32, u32)>>, DecideError> {
+    let step = &definition.plan.id;
+    let Some(children) = &state.children else {
+        let has_source = state.has_inherited && definition.plan.uses.children().is_some();
+        let inherited = if has_source { task.inherited(step)? } else { None };
+        return Ok(inherited.and_then(|it| it.result.as_ref()?.child_starts.clone()));
+    };
+    let mut starts = Vec::new();
+    for chunk in 0..children.places().div_ceil(CHILDREN_CHUNK) {
+        if let Some(Record::Children(it)) = task.get(&Key::Children(step.clone(), chunk))? {
+            starts
+                .extend(it.starts.iter().map(|(at, start)| (chunk * CHILDREN_CHUNK + at, *start)));
+        }
+    }
+    starts.push((children.places(), 0));
+    Ok(Some(starts))
 }

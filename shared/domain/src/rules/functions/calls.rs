@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::adoption::{self, Progress};
 use super::sdk::{SdkSupport, invalid};
 use super::turns;
-use super::{cleanup, mismatch};
+use super::{cleanup, mismatch, publications};
 use crate::error::DecideError;
 use crate::plan::definition::{HandlerDefinition, HandlerSet};
 use crate::plan::read::STEPS_MAX;
@@ -261,7 +261,8 @@ fn check_limits(view: &View, function: &Definition, new: &[&NewCall]) -> Result<
         };
         return Err(invalid(format!("`{}`: {error}", plan.id)));
     }
-    Ok(())
+    let published = new.iter().filter_map(|it| it.call.publishes.as_deref());
+    publications::check_limits(view, &Vec::from_iter(published))
 }
 
 fn may_continue(view: &View, function: &Definition, call: &StepPlan) -> Result<bool, DecideError> {

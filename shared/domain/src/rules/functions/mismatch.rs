@@ -28,6 +28,9 @@ pub(super) fn changed(
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let found = difference("args", Some(&*view.defined_input(view.definition(id)?)?), Some(input));
+    // The new arguments are not stored, so readers could not mask them.
+    let is_sensitive = view.header()?.sensitive_in.is_some();
+    let found = found.map(|it| if is_sensitive { "its arguments differ".to_owned() } else { it });
     let found = found.unwrap_or_else(|| "its target or prompt differs".to_owned());
     let problem = format!("changed on replay: {found}");
     hand_back(view, function, claim, id, incompatibility(claim, problem), given)

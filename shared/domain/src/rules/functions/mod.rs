@@ -18,6 +18,7 @@ mod local_claims;
 mod mismatch;
 pub mod offers;
 pub mod parent_builds;
+mod publications;
 mod sdk;
 pub(super) mod turns;
 
@@ -28,6 +29,7 @@ pub use self::calls::{CALLS_MAX, NewCall};
 pub use self::changed_calls::ChangedCalls;
 pub use self::cleanup::Cleanup;
 use self::connected::ConnectedBuilds;
+pub use self::publications::read_publication;
 pub use self::sdk::SdkSupport;
 use self::sdk::invalid;
 use super::attempts::{claim, end_attempt};

@@ -5,6 +5,7 @@
 pub mod headroom;
 pub(crate) mod restricted;
 pub(crate) mod shares;
+pub(crate) mod tenants;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -155,7 +156,7 @@ pub(super) fn exhausted(
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let Shortfall { budget, task, step, excess, is_running } = shortfall;
-    if view.header()?.lineage().other_budgets().any(|it| it == budget) {
+    if view.header()?.other_budgets().any(|it| it == budget) {
         return exhausted_elsewhere(view, shortfall, given);
     }
     if budget != view.task() {
@@ -194,10 +195,17 @@ fn exhausted_elsewhere(
         true => format!("step `{step}` has used up the budget of its conversation"),
         false => format!("step `{step}` has used up the budget that it shares with task {budget}"),
     };
-    let mut changes = at_limit(view, excess, excess.message(&what), given)?;
+    let tenant = view.meta()?.submitted_by.tenant().filter(|tenant| tenant.id() == *budget);
+    let message = match &tenant {
+        Some(tenant) => tenants::message(tenant, step, excess),
+        None => excess.message(&what),
+    };
+    let mut changes = at_limit(view, excess, message, given)?;
     if let [Change::TaskHeld { hold: Hold { limit: Some(limit), .. } }] = changes.as_mut_slice() {
         limit.of_conversation = of_conversation;
-        limit.asked_by = (of_conversation && shortfall.is_running).then(|| step.clone());
+        limit.of_tenant = tenant.is_some();
+        let is_shared = of_conversation || limit.of_tenant;
+        limit.asked_by = (is_shared && shortfall.is_running).then(|| step.clone());
     }
     Ok(changes.into())
 }
@@ -329,6 +337,7 @@ fn at_limit(
         asked_by: None,
         asked_in: None,
         of_conversation: false,
+        of_tenant: false,
     };
     let hold = Hold { limit: Some(limit), ..Hold::new(HoldReason::Limit, message, given.now) };
     Ok(match excess.limit.then.unwrap_or_default() {
@@ -383,9 +392,11 @@ pub(super) fn grant(
     let mut terms = view.lease()?.map(|lease| lease.terms.clone()).unwrap_or_default();
     let above = view.ancestor_leases()?;
     match (&hold.limit, step) {
+        (Some(held), _) if held.of_tenant => return refuse(&hold.message),
         (Some(held), _) if held.of_conversation => {
-            let budget =
-                view.shared_budgets()?.pop().and_then(|(_, it)| it.terms.limits.get(&held.meter));
+            let mailbox = view.header()?.lineage().conversation_budget.as_ref();
+            let budget = view.shared_budgets()?.into_iter().find(|(it, _)| Some(*it) == mailbox);
+            let budget = budget.and_then(|(_, it)| it.terms.limits.get(&held.meter));
             let limit = budget.copied().unwrap_or_default().granted(held.needed);
             return Ok(LineageChange::ConversationBudgetRaised {
                 meter: held.meter.clone(),

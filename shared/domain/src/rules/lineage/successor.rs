@@ -13,8 +13,8 @@ use crate::rules::steps::signal::awaited;
 use crate::rules::tasks::submit::Submission;
 use crate::state::lease::{Lease, LeaseState};
 use crate::state::record::{
-    CarriedState, Chain, ContinuationStage, ContinueOptions, Definition, KeptSignal, Key, Lineage,
-    Payload, Record, Restart, Signals, StepStatus, TaskState,
+    CALLBACK_SIGNAL, CarriedState, Chain, ContinuationStage, ContinueOptions, Definition,
+    KeptSignal, Key, Lineage, Payload, Record, Restart, Signals, StepStatus, TaskState,
 };
 use crate::state::record::{Header, WorkspaceHead};
 use crate::state::view::View;
@@ -83,7 +83,8 @@ pub fn successor(
         || is_needed(&lineage.ledgers);
     let (signals, payloads) = unread_signals(view, call, &options)?;
     let mut inherited = Inheritance::of_lineage(lineage, payloads);
-    inherited.carried = Some(Box::new(CarriedState { signals, ..carried(view)? }));
+    let published = view.published()?.values();
+    inherited.carried = Some(Box::new(CarriedState { signals, published, ..carried(view)? }));
     inherited.workspace = carried_workspace(header);
     let submission = Submission {
         plan: plan(view, call, children, &options)?,
@@ -112,11 +113,13 @@ fn carried_workspace(header: &Header) -> Option<Box<WorkspaceHead>> {
     })
 }
 
-/// Returns what a turn inherits from the previous one: its workspace and its outstanding effects.
+/// Returns what a turn inherits from the previous one: its workspace, published values and
+/// outstanding effects.
 pub fn after_turn(previous: &View, lineage: Lineage) -> Result<Inheritance, DecideError> {
     let lineage = Lineage { ledgers: open_ledgers(previous)?, ..lineage };
     let mut inherited = Inheritance::of_lineage(lineage, Vec::new());
     inherited.workspace = carried_workspace(previous.header()?);
+    inherited.carry_published(previous.published()?.values());
     Ok(inherited)
 }
 
@@ -162,7 +165,7 @@ fn plan(
         viewers: meta.viewers.clone(),
         operators: meta.operators.clone(),
         approvers: meta.approvers.clone(),
-        labels: meta.labels.clone(),
+        labels: view.labels()?,
         deadline: deadline,
         retention: Some(meta.retention),
         complete_when: meta.complete_when.clone(),
@@ -237,6 +240,7 @@ fn unread_signals(
         }
     }
     unread.extend(buffer.kept.iter().map(|it| (it.clone(), Key::Signal(it.number))));
+    unread.retain(|(kept, _)| kept.signal.name != CALLBACK_SIGNAL); // only this task knows them
     let (kept, payloads) = numbered(view, unread)?;
     let last_number = kept.last().map_or(0, |it| it.number);
     let signals = Signals { waits: Vec::new(), kept, last_number, ids: buffer.ids };

@@ -1,7 +1,8 @@
 //! Authorization.
 //!
 //! A token's roles limit its actions in the installation, and a task lists the principals with
-//! access to it. Both must allow an action, except that admins can access every task.
+//! access to it. Both must allow an action, except that admins can access every task. A caller
+//! who acts in a tenant can access only the tasks of that tenant.
 //!
 //! ```text
 //!             view  answer  operate  stop  hand over      (permissions on one task)
@@ -13,13 +14,16 @@
 //! admin         x     x       x       x       x
 //! ```
 
+pub mod delegation;
+pub mod scoped;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::Principal;
+use crate::ids::{Principal, Tenant};
 use crate::plan::{Fault, Plan};
 use crate::state::ceiling::Ceiling;
 use crate::state::record::Meta;
@@ -36,10 +40,21 @@ pub enum Role {
     Participant,
     /// Announces handlers and claims attempts.
     Worker,
+    /// An application's back end. It can act for tenants and end users, and create scoped tokens.
+    Delegate,
+    /// Can read sensitive values in the tasks that its other roles let it see.
+    Auditor,
 }
 
 impl Role {
-    pub const ALL: [Self; 4] = [Self::Admin, Self::Publisher, Self::Participant, Self::Worker];
+    pub const ALL: [Self; 6] = [
+        Self::Admin,
+        Self::Publisher,
+        Self::Participant,
+        Self::Worker,
+        Self::Delegate,
+        Self::Auditor,
+    ];
 
     /// Returns the wire name.
     pub fn as_str(self) -> &'static str {
@@ -48,6 +63,8 @@ impl Role {
             Self::Publisher => "publisher",
             Self::Participant => "participant",
             Self::Worker => "worker",
+            Self::Delegate => "delegate",
+            Self::Auditor => "auditor",
         }
     }
 }
@@ -81,10 +98,14 @@ pub enum Permission {
     Administer,
     /// Restore damaged records of a task.
     Repair,
+    /// Act for tenants and end users, set the budgets of tenants, and create scoped tokens.
+    Delegate,
+    /// Read sensitive values.
+    Reveal,
 }
 
 impl Permission {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::View,
         Self::Answer,
         Self::Operate,
@@ -95,6 +116,8 @@ impl Permission {
         Self::Work,
         Self::Administer,
         Self::Repair,
+        Self::Delegate,
+        Self::Reveal,
     ];
 
     /// Returns the wire name.
@@ -110,6 +133,8 @@ impl Permission {
             Self::Work => "work",
             Self::Administer => "administer",
             Self::Repair => "repair",
+            Self::Delegate => "delegate",
+            Self::Reveal => "reveal",
         }
     }
 
@@ -119,7 +144,13 @@ impl Permission {
             Self::View => &TaskRole::ALL,
             Self::Answer | Self::Operate | Self::Stop => &[TaskRole::Owner, TaskRole::Operator],
             Self::HandOver => &[TaskRole::Owner],
-            Self::Submit | Self::List | Self::Work | Self::Administer | Self::Repair => &[],
+            Self::Submit
+            | Self::List
+            | Self::Work
+            | Self::Administer
+            | Self::Repair
+            | Self::Delegate
+            | Self::Reveal => &[],
         }
     }
 
@@ -130,6 +161,8 @@ impl Permission {
             Self::Submit => &[Role::Publisher, Role::Admin],
             Self::Work => &[Role::Worker, Role::Admin],
             Self::Administer | Self::Repair => &[Role::Admin],
+            Self::Delegate => &[Role::Delegate, Role::Admin],
+            Self::Reveal => &[Role::Auditor, Role::Admin],
             Self::View
             | Self::Answer
             | Self::Operate
@@ -184,12 +217,23 @@ pub enum Groups {
     Named(BTreeSet<Principal>),
 }
 
+impl Groups {
+    pub fn contains(&self, group: &Principal) -> bool {
+        match self {
+            Self::All => group.is_group(),
+            Self::Named(groups) => groups.contains(group),
+        }
+    }
+}
+
 /// An authenticated caller, as described by its token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub principal: Principal,
     pub roles: BTreeSet<Role>,
     pub groups: Groups,
+    /// The groups of the end user, if `principal` has one.
+    pub user_groups: BTreeSet<Principal>,
     /// Restricts its plans, its claims and the owners that it may assign.
     pub ceiling: Arc<Ceiling>,
 }
@@ -201,6 +245,7 @@ impl Identity {
             principal,
             roles: BTreeSet::from([role]),
             groups: Groups::Named(BTreeSet::new()),
+            user_groups: BTreeSet::new(),
             ceiling: Arc::default(),
         }
     }
@@ -210,36 +255,75 @@ impl Identity {
         Self { groups: Groups::All, ..Self::new(Principal::local(), Role::Admin) }
     }
 
+    pub fn tenant(&self) -> Option<Tenant> {
+        self.principal.tenant()
+    }
+
+    /// Returns true for an admin of the whole installation, who is not acting in a tenant.
     pub fn is_admin(&self) -> bool {
-        self.roles.contains(&Role::Admin)
+        self.roles.contains(&Role::Admin) && self.tenant().is_none()
     }
 
-    /// Returns true if `named` is this principal or one of its groups.
-    pub fn matches(&self, named: &Principal) -> bool {
-        *named == self.principal
-            || match &self.groups {
-                Groups::All => named.is_group(),
-                Groups::Named(groups) => groups.contains(named),
+    /// Returns false if a tenant boundary separates the caller from `owner`.
+    pub fn can_reach(&self, owner: &Principal) -> bool {
+        match self.tenant() {
+            Some(own) => owner.tenant() == Some(own),
+            // A back end that forgets the tenant must not reach every tenant through its groups.
+            None => {
+                owner.tenant().is_none() || self.is_admin() || !self.roles.contains(&Role::Delegate)
             }
+        }
     }
 
-    /// Returns this principal and its groups, or `None` if it is a member of every group.
-    pub fn names(&self) -> Option<Vec<&Principal>> {
-        match &self.groups {
-            Groups::All => None,
-            Groups::Named(groups) => Some([&self.principal].into_iter().chain(groups).collect()),
+    /// Returns true if the caller may use the keys and conversations of `owner`.
+    pub fn can_act_as(&self, owner: &Principal) -> bool {
+        self.can_reach(owner) && (self.roles.contains(&Role::Admin) || self.matches(owner))
+    }
+
+    /// Returns true if `named` is the caller's account or one of its groups.
+    pub fn matches(&self, named: &Principal) -> bool {
+        let name = named.account().person();
+        named.tenant().is_none_or(|tenant| self.tenant() == Some(tenant))
+            && (name == self.principal.account().person() || self.groups.contains(&name))
+    }
+
+    /// Returns its account and groups in its tenant, or `None` if it is a member of every group.
+    pub fn names(&self) -> Option<Vec<Principal>> {
+        let Groups::Named(groups) = &self.groups else { return None };
+        let groups = groups.iter().map(|group| group.in_tenant_of(&self.principal));
+        Some([self.principal.account()].into_iter().chain(groups).collect())
+    }
+
+    /// Returns the groups to which approver rules apply: those of the end user, if there is one.
+    pub fn acting_groups(&self) -> Groups {
+        match self.principal.user() {
+            Some(_) => Groups::Named(self.user_groups.clone()),
+            None => self.groups.clone(),
         }
+    }
+
+    /// Returns true if `named`, as an approver, is the acting person or one of their groups.
+    pub fn is_addressed_by(&self, named: &Principal) -> bool {
+        named.is_same_person(&self.principal) || self.acting_groups().contains(&named.person())
     }
 
     /// Returns true if one of the token's roles allows the permission.
     pub fn has_permission(&self, right: Permission) -> bool {
+        let is_global = matches!(right, Permission::Work | Permission::Administer);
         right.roles().iter().any(|role| self.roles.contains(role))
+            && !(is_global && self.tenant().is_some())
+    }
+
+    /// Returns the permission that the caller needs to purge the tasks that it can see.
+    pub fn purge_permission(&self) -> Permission {
+        self.tenant().map_or(Permission::Administer, |_| Permission::Delegate)
     }
 
     /// Returns true if the caller has a permission on the task with these principals.
     pub fn has_task_permission(&self, right: Permission, principals: &TaskPrincipals<'_>) -> bool {
         self.has_permission(right)
-            && (self.is_admin()
+            && self.can_reach(&principals.meta.submitted_by)
+            && (self.roles.contains(&Role::Admin)
                 || right.task_roles().iter().any(|part| principals.has_role(*part, self)))
     }
 
@@ -252,7 +336,7 @@ impl Identity {
             Some(owners) => {
                 self.matches(owner) || owners.iter().any(|naming| naming.matches(owner))
             }
-            None => self.is_admin() || self.matches(owner),
+            None => self.roles.contains(&Role::Admin) || self.matches(owner),
         }
     }
 

@@ -87,6 +87,7 @@ fn task_permissions_follow_the_table() {
         let own: Vec<&str> = of_task
             .split(' ')
             .filter(|right| !["submit", "list", "work", "administer", "repair"].contains(right))
+            .filter(|right| !["delegate", "reveal"].contains(right))
             .collect();
         assert_eq!(own.join(" "), expected, "{principal} {role} {groups:?}");
     }
@@ -95,7 +96,7 @@ fn task_permissions_follow_the_table() {
 #[test]
 fn roles_grant_installation_permissions() {
     for (role, expected) in [
-        (Role::Admin, "submit list work administer repair"),
+        (Role::Admin, "submit list work administer repair delegate reveal"),
         (Role::Publisher, "submit list"),
         (Role::Participant, "list"),
         (Role::Worker, "work"),

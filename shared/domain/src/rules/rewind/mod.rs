@@ -299,6 +299,7 @@ fn finished_waits(view: &View, scope: &RewindScope) -> Result<Vec<StepId>, Decid
     let mut waits = Vec::new();
     for step in scope.affected() {
         if matches!(view.definition(step)?.plan.uses, Uses::Signal(_))
+            && view.definition(step)?.awaited_callback().is_none()
             && matches!(view.step(step)?.status, StepStatus::Succeeded { .. })
         {
             waits.push(step.clone());
@@ -348,6 +349,10 @@ fn corrected(view: &View, target: &RewindTarget) -> Result<Option<CorrectedValue
     Ok(match target {
         RewindTarget::Failed | RewindTarget::Step(_) | RewindTarget::Steps(_) => None,
         RewindTarget::Output(step, output) => {
+            if view.definition(step)?.call.as_ref().is_some_and(|it| it.publishes.is_some()) {
+                let why = format!("`{step}` only publishes a value; correct the step that made it");
+                return Err(CommandRejection::RewindRefused(why).into());
+            }
             Some(CorrectedValue::Output { step: step.clone(), output_sha256: digest(output) })
         }
         RewindTarget::Input(fields, _) => {

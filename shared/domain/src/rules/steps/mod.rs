@@ -3,6 +3,7 @@
 pub(crate) mod added_steps;
 pub(crate) mod answer;
 pub(crate) mod binding;
+pub(crate) mod callback;
 pub(crate) mod forecast;
 pub(crate) mod release;
 pub(crate) mod repeated_steps;

@@ -17,10 +17,14 @@ use crate::state::hold::{Hold, SignalName};
 use crate::state::outcome::Payload;
 use crate::state::record::MessageRef;
 use crate::state::record::{
-    Definition, KeptSignal, Key, Meta, Phase, Record, SIGNALS_KEPT_MAX, StepState, StepStatus,
+    CALLBACK_SIGNAL, Definition, KeptSignal, Key, Meta, Phase, Record, SIGNALS_KEPT_MAX, StepState,
+    StepStatus,
 };
 use crate::state::view::View;
 use crate::time::Time;
+
+/// The callbacks that can arrive before their waits: as many as a function can wait for at once.
+const CALLBACKS_KEPT_MAX: usize = 1_000;
 
 /// A signal and its sender's permissions.
 #[derive(Clone, Debug, PartialEq)]
@@ -61,7 +65,15 @@ pub(crate) fn take_kept(
     let (wanted, signals) = (awaited(with), view.signals()?);
     let senders = audience::step_approvers(view, plan)?;
     let fits = |kept: &&KeptSignal| kept.signal == wanted && kept.is_from(&senders);
-    let Some(kept) = signals.kept.iter().find(fits) else { return Ok(None) };
+    signals.kept.iter().find(fits).map(|kept| take(view, definition, state, kept)).transpose()
+}
+
+pub(super) fn take(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+    kept: &KeptSignal,
+) -> Result<Decision, DecideError> {
     let output = match view.get(&Key::Signal(kept.number))? {
         Some(Record::Payload(payload)) => payload.clone(),
         _ => Payload::Inline(Value::Null),
@@ -70,7 +82,7 @@ pub(crate) fn take_kept(
     let taken =
         Change::SignalTaken(TakenSignal { step: definition.plan.id.clone(), number: kept.number });
     decision.changes.insert(0, taken);
-    Ok(Some(decision))
+    Ok(decision)
 }
 
 /// Delivers or buffers an incoming signal.
@@ -125,9 +137,7 @@ pub(crate) fn receive(
     if !sent.keep {
         return refuse("no step is waiting for it".to_owned());
     }
-    if signals.kept.len() >= SIGNALS_KEPT_MAX {
-        return refuse(format!("the task already has {SIGNALS_KEPT_MAX} buffered signals"));
-    }
+    require_capacity(&signals.kept, &sent.signal)?;
     let from = names(view.meta()?, sent, given);
     if !sent.may_answer && from.is_empty() {
         let who = "signals are only buffered from the task's owner, operators and senders listed \
@@ -147,6 +157,17 @@ pub(crate) fn receive(
         changes: vec![received(Some(Box::new(kept)), None)],
         payloads: vec![(Key::Signal(number), payload)],
     })
+}
+
+fn require_capacity(kept: &[KeptSignal], new: &SignalName) -> Result<(), DecideError> {
+    let is_callback = |signal: &SignalName| signal.name == CALLBACK_SIGNAL;
+    let alike = kept.iter().filter(|it| is_callback(&it.signal) == is_callback(new));
+    let most = if is_callback(new) { CALLBACKS_KEPT_MAX } else { SIGNALS_KEPT_MAX };
+    if alike.count() >= most {
+        let why = format!("the task already has {most} buffered signals");
+        return Err(CommandRejection::SignalRefused(why).into());
+    }
+    Ok(())
 }
 
 /// One wait of a step. Once it has ended, no later one is equal to it.

@@ -44,10 +44,12 @@ pub enum TimerKind {
     MailCheck,
     /// Continue the work of a mailbox, whose ID stands in place of a task's.
     Mailbox,
+    /// Renew the budget of a tenant, whose ID stands in place of a task's.
+    TenantBudget,
 }
 
 impl TimerKind {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Retry,
         Self::Hold,
         Self::Remind,
@@ -61,6 +63,7 @@ impl TimerKind {
         Self::Expiry,
         Self::MailCheck,
         Self::Mailbox,
+        Self::TenantBudget,
     ];
 
     /// Returns the name that is stored in index entries.
@@ -79,6 +82,7 @@ impl TimerKind {
             Self::Expiry => "expiry",
             Self::MailCheck => "mail",
             Self::Mailbox => "mailbox",
+            Self::TenantBudget => "budget",
         }
     }
 }
@@ -166,7 +170,8 @@ fn fire_step(
             | TimerKind::Start
             | TimerKind::Expiry
             | TimerKind::MailCheck
-            | TimerKind::Mailbox,
+            | TimerKind::Mailbox
+            | TimerKind::TenantBudget,
             _,
         ) => Ok(Decision::unchanged()),
     }

@@ -12,7 +12,7 @@ use crate::rules::approvals::guards;
 use crate::rules::decision::{Decision, DecisionContext, digest};
 use crate::rules::fork::Inheritance;
 use crate::state::ceiling::Ceiling;
-use crate::state::event::{Change, EffectsSuperseded};
+use crate::state::event::{Change, EffectsSuperseded, LineageChange};
 use crate::state::record::{
     DEPENDENTS_CHUNK, Definition, Dependent, Key, LIST_CHUNK, Meta, Outgoing, ParentLink, Record,
     ResultQueue, StopMode,
@@ -61,7 +61,7 @@ pub struct Submission {
 
 impl Submission {
     /// Returns the principal within whose keys its idempotency and singleton keys are unique.
-    pub fn key_owner(&self) -> &Principal {
+    pub fn key_owner(&self) -> Principal {
         self.plan.flow.key_owner(&self.submitted_by)
     }
 }
@@ -119,11 +119,13 @@ pub(crate) fn decide(
     payloads.extend(submission.inherited.iter().flat_map(|inherited| inherited.records()));
     let mut changes = vec![Change::TaskSubmitted {
         kind: plan.kind.clone(),
-        owner: plan.owner.clone().unwrap_or_else(|| submission.submitted_by.clone()),
+        owner: plan.owner.clone().unwrap_or_else(|| submission.submitted_by.account()),
         steps: u32::try_from(plan.steps.len()).expect("the step count is limited"),
         plan_sha256: submission.sha256.clone(),
         records_sha256,
     }];
+    let is_sensitive = plan.steps.iter().chain(&plan.finally).any(StepPlan::is_sensitive);
+    changes.extend(is_sensitive.then(|| LineageChange::MarkedSensitive.into()));
     changes.extend(submission.result_to.clone().map(Change::ResultRequested));
     changes.extend(submission.inherited.iter().flat_map(|it| it.lineage_changes()));
     changes.extend(inherited_work(submission).map(|work| {
@@ -174,7 +176,7 @@ fn meta(submission: &Submission, given: &DecisionContext) -> Meta {
         kind: plan.kind.clone(),
         goal: plan.goal.clone(),
         input: plan.input.clone(),
-        owner: plan.owner.clone().unwrap_or_else(|| submission.submitted_by.clone()),
+        owner: plan.owner.clone().unwrap_or_else(|| submission.submitted_by.account()),
         submitted_by: submission.submitted_by.clone(),
         viewers: viewers(plan),
         operators: plan.operators.clone(),

@@ -14,9 +14,30 @@ use crate::state::outcome::FailureClass;
 use crate::state::record::{
     AGENTS_FORMAT, APPROVALS_FORMAT, BUILDS_FORMAT, CHILDREN_FORMAT, CLEANUP_FORMAT, DecodeError,
     FIRST_FORMAT, FIRST_HASH, FLOW_FORMAT, FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT, GUARDS_FORMAT,
-    LEASE_FORMAT, LINEAGE_FORMAT, MAILBOX_FORMAT, RESULTS_FORMAT, SUSPENDED_TIMERS_FORMAT,
-    SkipReason,
+    LEASE_FORMAT, LINEAGE_FORMAT, MAILBOX_FORMAT, RECOVERY_FORMAT, RESULTS_FORMAT,
+    SUSPENDED_TIMERS_FORMAT, SkipReason, TENANT_FORMAT,
 };
+
+impl Event {
+    fn format(&self) -> u32 {
+        let is_new = match &self.change {
+            Change::StepHeld { hold: crate::state::hold::Hold { reason, .. }, .. }
+            | Change::HoldAnswered { reason, .. }
+                if *reason == HoldReason::Store =>
+            {
+                return RECOVERY_FORMAT;
+            }
+            Change::TaskSubmitted { owner, .. } => owner.is_delegated(),
+            Change::TreeChanged(TreeChange::Lineage(change)) => match change {
+                LineageChange::StateCarried(state) => !state.published.is_empty(),
+                LineageChange::MarkedSensitive => true,
+                _ => false,
+            },
+            _ => false,
+        };
+        if is_new || self.actor.is_delegated() { TENANT_FORMAT } else { self.change.format() }
+    }
+}
 
 impl Change {
     fn needs_agents_format(&self) -> bool {
@@ -201,7 +222,7 @@ pub fn encode_event(event: &Event, commit: CommitId, before: &str) -> (Vec<u8>, 
     let mut bytes = Vec::with_capacity(ENCODED_BYTES);
     bytes.extend_from_slice(&commit.text());
     bytes.extend_from_slice(FIRST_HASH.as_bytes()); // placeholder for the hash
-    write!(bytes, "{} ", event.change.format()).expect("writing to a Vec cannot fail");
+    write!(bytes, "{} ", event.format()).expect("writing to a Vec cannot fail");
     let json = bytes.len();
     serde_json::to_writer(&mut bytes, event).expect("events are plain data");
     let hash = chain_hash(before, commit, &bytes[json..]);

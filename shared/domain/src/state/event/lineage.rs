@@ -53,6 +53,8 @@ pub enum LineageChange {
     TurnAbandoned,
     /// An operator has raised a limit of the conversation's budget.
     ConversationBudgetRaised { meter: crate::ids::Meter, limit: crate::state::lease::Limit },
+    /// A step has sensitive values, which are masked in all tasks of the job.
+    MarkedSensitive,
     /// Other tasks still need its records.
     RetentionExtended { until: Time },
     /// The child tasks of a step have read these versions of data sources, since these times.

@@ -1,6 +1,6 @@
 //! Applies the changes that add, withdraw, revise and repeat steps.
 
-use super::{decrement, effects, enter_status, functions, reopen, superseded};
+use super::{decrement, effects, enter_status, functions, lineage, reopen, superseded};
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::state::record::{
@@ -47,6 +47,9 @@ fn define(view: &mut View, version: &StepVersion) -> Result<(), DecideError> {
 fn count_as_open(view: &mut View, step: &StepId) -> Result<(), DecideError> {
     superseded::children_replaced(view, step)?;
     functions::call_added(view, step)?;
+    if view.definition(step)?.plan.is_sensitive() {
+        lineage::mark_sensitive(view)?;
+    }
     let Some(waiter) = view.definition(step)?.waiter().cloned() else { return Ok(()) };
     if let Some(by) = &view.definition(step)?.added_by {
         let guards = view.step(by)?.upstream_guards.clone();

@@ -108,7 +108,7 @@ pub(super) fn standing(
             view.edit_step(&step, |state| state.ask = Some(request))
         }
         StandingChange::Revoked { tool, of } => view.edit_gate(|gate| {
-            let is_of = |vote: &Vote| of.as_ref().is_none_or(|of| *of == vote.by);
+            let is_of = |vote: &Vote| of.as_ref().is_none_or(|of| of.is_same_person(&vote.by));
             gate.standing.retain(|it| it.tool != tool || !is_of(&it.vote));
         }),
     }

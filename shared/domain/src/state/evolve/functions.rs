@@ -3,7 +3,7 @@
 //! A call is journaled, and its function woken, by the same event that settles it. No wake-up can
 //! be lost between two commits.
 
-use super::{builds, enter_status, leave_status, timers};
+use super::{builds, enter_status, leave_status, published, timers};
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::Uses;
@@ -99,6 +99,14 @@ pub(super) fn call_settled(view: &mut View, step: &StepId, at: Time) -> Result<(
     let position = view.function(&function)?.length;
     view.edit_step(step, |state| state.position = Some(position))?;
     append(view, &function, step)?;
+    published::call_settled(view, &function, step)?;
+    if view.definition(step)?.awaited_callback().is_some() {
+        view.edit_step(step, |state| {
+            if let StepStatus::Succeeded { .. } = state.status {
+                state.called_back = Some((state.round, at));
+            }
+        })?;
+    }
     match view.definition(step)?.turn_call() {
         Some(TurnCall::Messages { after, through }) if after == through => {}
         Some(call) => view.edit_turn(|turn| turn.calls.push((step.clone(), call)))?,
@@ -185,7 +193,8 @@ pub(super) fn journal_changed(
                 (function.delivered, function.fired_timer) =
                     (function.delivered.min(*length), None);
             })?;
-            kept.iter().try_for_each(|call| append(view, step, call))
+            kept.iter().try_for_each(|call| append(view, step, call))?;
+            published::journal_cut(view)
         }
         JournalChange::Mismatch { step, call, incompatibility } => edit(view, step, |function| {
             function.mismatch = Some(call.clone());

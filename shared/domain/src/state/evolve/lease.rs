@@ -105,6 +105,14 @@ fn edit_budgets_above(view: &mut View, edit: impl Fn(&mut LeaseState)) -> Result
     budgets_above(view)?.iter().try_for_each(|task| view.edit_ancestor_lease(task, &edit))
 }
 
+/// Like [`edit_budgets_above`], without the tenant's. Child tasks draw on that directly, even if
+/// they have a fixed share.
+fn edit_share_budgets(view: &mut View, edit: impl Fn(&mut LeaseState)) -> Result<(), DecideError> {
+    let tenant = view.header()?.tenant_budget.clone();
+    let mut budgets = budgets_above(view)?.into_iter().filter(|it| Some(it) != tenant.as_ref());
+    budgets.try_for_each(|task| view.edit_ancestor_lease(&task, &edit))
+}
+
 /// Returns true if a step's attempt must end because an ancestor's lease has expired.
 pub(super) fn has_ended_above(view: &View, step: &StepId) -> Result<bool, DecideError> {
     let has_ended = view.leased_ancestors()?.iter().any(|it| it.1.lease_expired_since().is_some());
@@ -229,7 +237,7 @@ pub(super) fn allocate_shares(
 ) -> Result<(), DecideError> {
     let all = share.times(tasks);
     if !all.is_empty() {
-        edit_budgets_above(view, |lease| lease.below.reserved.add(&all))?;
+        edit_share_budgets(view, |lease| lease.below.reserved.add(&all))?;
         edit_leases_above(view, |lease| lease.below.shares.add(&all))?;
     }
     view.edit_lease(|lease| lease.reserved_below.add(&all))
@@ -276,7 +284,7 @@ pub(super) fn charge_shares_above(view: &mut View) -> Result<(), DecideError> {
 
 fn settle_shares_above(view: &mut View, all: &Amounts, spent: &Amounts) -> Result<(), DecideError> {
     edit_leases_above(view, |lease| lease.below.shares.subtract(all))?;
-    edit_budgets_above(view, |lease| {
+    edit_share_budgets(view, |lease| {
         lease.below.settle(all, spent);
         lease.wake_next();
     })

@@ -1,6 +1,6 @@
 //! Applies the changes that link a task to the other tasks of its job.
 
-use super::{lease, sources, superseded};
+use super::{lease, published, sources, superseded};
 use crate::error::DecideError;
 use crate::state::event::LineageChange;
 use crate::state::record::{
@@ -22,6 +22,7 @@ pub(super) fn changed(view: &mut View, change: &LineageChange) -> Result<(), Dec
                 is_pinned: false,
             });
         }),
+        LineageChange::MarkedSensitive => mark_sensitive(view),
         LineageChange::Sealed => sealed(view),
         LineageChange::Continued { is_pinned } => view.edit_lineage(|it| {
             if let Some(continuation) = &mut it.continuation {
@@ -73,6 +74,11 @@ pub(super) fn changed(view: &mut View, change: &LineageChange) -> Result<(), Dec
     }
 }
 
+pub(super) fn mark_sensitive(view: &mut View) -> Result<(), DecideError> {
+    let root = view.meta()?.parent.as_ref().map_or(view.task(), |it| &it.ancestors[0]).clone();
+    view.edit_header(|header| header.sensitive_in = Some(root))
+}
+
 fn edit_chain(view: &mut View, edit: impl FnOnce(&mut Chain)) -> Result<(), DecideError> {
     view.edit_lineage(|it: &mut Lineage| it.chain.as_mut().map_or((), edit))
 }
@@ -120,6 +126,7 @@ fn carried(view: &mut View, state: &CarriedState) -> Result<(), DecideError> {
         chain.cost_usd_micros += state.cost_usd_micros;
         chain.replaced.extend(state.replaced.clone());
     })?;
+    published::carried(view, &state.published)?;
     if let Some(carried) = &state.signals {
         let mut signals = view.signals()?;
         // A signal that returns from a successor may be older than those that stayed here.

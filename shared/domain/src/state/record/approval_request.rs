@@ -124,6 +124,6 @@ impl ApprovalRequestState {
 
     /// True if the principal has approved.
     pub fn has_vote_of(&self, principal: &Principal) -> bool {
-        self.votes.iter().any(|vote| vote.by == *principal)
+        self.votes.iter().any(|vote| vote.by.is_same_person(principal))
     }
 }

@@ -61,6 +61,7 @@ pub enum Record {
     Forks(Vec<Fork>),
     ResultQueues(Vec<ResultQueue>),
     Sources(Sources),
+    Published(Box<super::Published>),
     Announcement(Announcement),
     WorkspaceUpload(Box<WorkspaceUpload>),
 }
@@ -91,6 +92,15 @@ impl Record {
     /// Returns the lowest format version that can represent the record, so that older programs can
     /// read as much as possible.
     fn format(&self) -> u32 {
+        if let Self::Step(state) = self
+            && let StepStatus::Held { hold } = &state.status
+            && hold.reason == HoldReason::Store
+        {
+            return super::RECOVERY_FORMAT;
+        }
+        if self.needs_tenant_format() {
+            return super::TENANT_FORMAT;
+        }
         if self.needs_mailbox_format() {
             return super::MAILBOX_FORMAT;
         }
@@ -319,6 +329,7 @@ impl Record {
             Self::Matched(record) => serde_json::to_writer(out, record),
             Self::Revision(record) => serde_json::to_writer(out, record),
             Self::Forks(record) => serde_json::to_writer(out, record),
+            Self::Published(record) => serde_json::to_writer(out, record),
             Self::Sources(record) => serde_json::to_writer(out, record),
             Self::Announcement(record) => serde_json::to_writer(out, record),
             Self::WorkspaceUpload(record) => serde_json::to_writer(out, record),
@@ -393,6 +404,7 @@ impl Record {
             Key::Matched(_) => serde_json::from_slice(json).map(Self::Matched),
             Key::Foreign(_, key) => Self::from_json(key, json),
             Key::Revision(_) => serde_json::from_slice(json).map(Self::Revision),
+            Key::Published => serde_json::from_slice(json).map(Self::Published),
             Key::Forks => serde_json::from_slice(json).map(Self::Forks),
             Key::Sources | Key::AncestorSources(_) => {
                 serde_json::from_slice(json).map(Self::Sources)

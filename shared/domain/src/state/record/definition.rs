@@ -126,6 +126,9 @@ pub struct Ownership {
     /// The owners between the first and the current one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former: Vec<Principal>,
+    /// The labels that differ from the submitted ones. `None` removes one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, Option<String>>,
 }
 
 impl Ownership {
@@ -133,19 +136,28 @@ impl Ownership {
     pub fn initial(meta: &Meta) -> Self {
         Self {
             owner: meta.owner.clone(),
-            submitted_by: meta.submitted_by.clone(),
+            submitted_by: meta.submitted_by.account(),
             created_at: meta.created_at,
             asked: Vec::new(),
             is_unlisted: false,
             goal: None,
             former: Vec::new(),
+            labels: BTreeMap::new(),
         }
     }
 
-    /// Returns the current owner and all former ones.
+    /// Returns the current owner, all former ones, and the end user who started the task.
     pub fn all_owners<'a>(&'a self, meta: &'a Meta) -> impl Iterator<Item = &'a Principal> {
         let above = meta.parent.iter().flat_map(|parent| &parent.former_owners);
-        [&self.owner, &meta.owner].into_iter().chain(&self.former).chain(above)
+        let user = Some(&meta.submitted_by).filter(|it| it.user().is_some());
+        [&self.owner, &meta.owner].into_iter().chain(&self.former).chain(above).chain(user)
+    }
+
+    /// Returns the current labels.
+    pub fn labels(&self, meta: &Meta) -> BTreeMap<String, String> {
+        let kept = meta.labels.iter().filter(|(name, _)| !self.labels.contains_key(*name));
+        let set = self.labels.iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
+        kept.chain(set).map(|(name, value)| (name.clone(), value.clone())).collect()
     }
 
     /// Returns the current goal.

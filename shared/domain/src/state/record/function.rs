@@ -196,6 +196,12 @@ pub struct Call {
     /// What a [`CallKind::Value`] does in a conversation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub turn: Option<super::TurnCall>,
+    /// What a [`CallKind::Value`] publishes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub publishes: Option<Box<super::Publication>>,
+    /// Whether a [`CallKind::Value`] records the URL of a callback.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_callback: bool,
 }
 
 /// Arguments without the parts that an earlier call already has.

@@ -8,7 +8,7 @@ use super::{
     Cascade, LIST_CHUNK, Lineage, StepGroup, WorkspaceHead, is_one, is_zero, is_zero_u64, one,
 };
 use crate::flow::Rank;
-use crate::ids::StepId;
+use crate::ids::{StepId, TaskId};
 use crate::time::Time;
 
 /// The hash that the first event's hash is chained to.
@@ -341,6 +341,15 @@ pub struct Header {
     /// Its links to the other tasks of its job, if there are any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Box<Lineage>>,
+    /// The [ID](crate::ids::Tenant::id) of its tenant, whose budget it draws on if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant_budget: Option<TaskId>,
+    /// Whether it has a [`Published`](super::Published) record.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_published: bool,
+    /// The root of its tree, if one of its steps has sensitive values.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sensitive_in: Option<TaskId>,
     /// The sequence number of the next event.
     pub next_event: u64,
     /// The hash of the last event, in base64url.
@@ -413,6 +422,9 @@ impl Header {
             start_by: None,
             workspace: None,
             lineage: None,
+            tenant_budget: None,
+            has_published: false,
+            sensitive_in: None,
             next_event: 0,
             hash: FIRST_HASH.to_owned(),
         }

@@ -108,6 +108,10 @@ pub struct InheritedResult {
     /// By name, the version of each data source that it had read, and since when.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sources: BTreeMap<String, (String, Time)>,
+    /// The index and start number of each restarted child task. The last entry has the first
+    /// unused index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub child_starts: Option<Vec<(u32, u32)>>,
 }
 
 /// The definition of a step that was added in the source task.
@@ -140,5 +144,17 @@ impl Effect {
             origin: self.origin.or_else(|| Some(from.clone())).filter(|_| may_be_sent),
             ..self
         }
+    }
+}
+
+impl InheritedResult {
+    /// Returns true if the step had started a child task by then. Records that predate
+    /// `child_starts` can only compare times.
+    pub fn had_started(&self, child: &super::ChildPosition, created_at: Time) -> bool {
+        let Some([restarted @ .., (end, _)]) = self.child_starts.as_deref() else {
+            return self.status.settled_at().is_some_and(|at| created_at <= at);
+        };
+        let last = restarted.iter().find(|(index, _)| *index == child.index);
+        child.index < *end && child.start <= last.map_or(1, |(_, start)| *start)
     }
 }

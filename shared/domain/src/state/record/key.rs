@@ -109,6 +109,8 @@ pub enum Key {
     UploadTotals(StepId, u32),
     /// The snapshot that an attempt has uploaded.
     WorkspaceUpload(StepId, u32),
+    /// The values that the task has published.
+    Published,
     /// The data sources that the task has read.
     Sources,
     /// An ancestor's data sources, which this task only reads.
@@ -184,6 +186,7 @@ impl Key {
             | Self::ArtifactUpload(..)
             | Self::UploadTotals(..)
             | Self::WorkspaceUpload(..)
+            | Self::Published
             | Self::Sources
             | Self::AncestorSources(_)
             | Self::Announcement(_)
@@ -277,6 +280,7 @@ impl Key {
             Self::Foreign(_, key) => key.field(),
             Self::Revision(round) => format!("revision/{round}"),
             Self::State(number) => format!("state/{number}"),
+            Self::Published => "published".to_owned(),
             Self::Forks => "forks".to_owned(),
             Self::Signals => "signals".to_owned(),
             Self::Signal(number) => format!("signal/{number}"),

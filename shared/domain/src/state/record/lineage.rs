@@ -66,10 +66,17 @@ pub struct Lineage {
     pub conversation_budget: Option<TaskId>,
 }
 
-impl Lineage {
+impl Header {
+    /// Returns the mailbox of its conversation, or the first generation of its chain.
+    pub fn series(&self) -> Option<&TaskId> {
+        let first = self.lineage().chain.as_ref().map(|chain| &chain.first);
+        self.turn().map(|turn| &turn.mailbox).or(first)
+    }
+
     /// Returns the owners of the budgets that it shares, other than its ancestors, nearest first.
     pub fn other_budgets(&self) -> impl Iterator<Item = &TaskId> + Clone {
-        self.budgets.iter().rev().chain(&self.conversation_budget)
+        let Lineage { budgets, conversation_budget, .. } = self.lineage();
+        budgets.iter().rev().chain(conversation_budget).chain(&self.tenant_budget)
     }
 }
 
@@ -195,6 +202,9 @@ pub struct CarriedState {
     /// Former owners, who cannot approve where the owner may not.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub former_owners: Vec<Principal>,
+    /// The values that earlier generations or turns have published.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub published: BTreeMap<String, serde_json::Value>,
     /// An addition to [`Chain::replaced`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaced: Option<TaskId>,

@@ -12,6 +12,23 @@ pub const SIGNALS_KEPT_MAX: usize = 100;
 /// The number of recent signal IDs kept for deduplication.
 pub const SIGNAL_IDS_MAX: usize = 200;
 
+/// The name of the signals that callback URLs send.
+pub const CALLBACK_SIGNAL: &str = "standfast.callback";
+
+impl super::Definition {
+    /// Returns true if this call records a callback's URL.
+    pub fn creates_callback(&self) -> bool {
+        self.call.as_ref().is_some_and(|call| call.is_callback)
+    }
+
+    /// Returns the call that created a callback's URL, if this call waits for that callback.
+    pub fn awaited_callback(&self) -> Option<StepId> {
+        let call = self.plan.id.as_str().strip_suffix(".wait")?;
+        let is_signal = matches!(self.plan.uses, crate::plan::Uses::Signal(_));
+        StepId::new(call).ok().filter(|_| is_signal && self.plan.with["name"] == CALLBACK_SIGNAL)
+    }
+}
+
 /// A task's signal state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signals {

@@ -175,6 +175,9 @@ pub struct StepState {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "earlier")]
     pub previous_result: Option<Box<RoundResult>>,
+    /// The round and time in which it last received a callback. A rewind keeps this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub called_back: Option<(u32, Time)>,
     /// Needs not settled.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub remaining: u32,
@@ -327,6 +330,7 @@ impl StepState {
             status: StepStatus::Pending,
             round: 1,
             previous_result: None,
+            called_back: None,
             remaining,
             need_skipped: false,
             attempt: 1,
@@ -389,6 +393,16 @@ impl StepState {
             }
             Some(_) | None => self.resolved.then(|| Key::Resolution(step.clone(), self.round)),
         }
+    }
+
+    /// Returns false if a later attempt or a rewind has replaced the chunks of an attempt.
+    pub fn shows_chunks_of(&self, attempt: u32) -> bool {
+        let is_last = |it: &LastAttempt| {
+            let is_rewound = self.previous_result.is_some()
+                && self.first_ready_at.is_none_or(|ready| it.started_at < ready);
+            it.attempt == attempt && !is_rewound
+        };
+        !self.is_withdrawn() && (attempt >= self.attempt || self.last.as_ref().is_some_and(is_last))
     }
 
     /// Returns the number of the latest replacement input, or 0.

@@ -50,10 +50,9 @@ impl View {
     }
 
     /// Returns the leases of other tasks whose limits this task draws on: those of its ancestors,
-    /// of the tasks that it was detached from, and of its conversation.
+    /// of the tasks that it was detached from, and of its conversation and tenant.
     pub fn shared_budgets(&self) -> Result<Vec<(&TaskId, &LeaseState)>, DecideError> {
-        let (mut found, others) =
-            (self.ancestor_leases()?, self.header()?.lineage().other_budgets());
+        let (mut found, others) = (self.ancestor_leases()?, self.header()?.other_budgets());
         self.require(others.clone().cloned().map(Key::AncestorLease))?;
         for task in others {
             if let Some(Record::Lease(lease)) = self.get(&Key::AncestorLease(task.clone()))? {
@@ -104,7 +103,7 @@ impl View {
         let keys = |it: &TaskId| [Key::AncestorGate(it.clone()), Key::AncestorLease(it.clone())];
         let ancestors = link.into_iter().flat_map(|link| &link.ancestors);
         let header = self.knows(&Key::Header).then(|| self.header().ok()).flatten();
-        let others = header.into_iter().flat_map(|header| header.lineage().other_budgets());
+        let others = header.into_iter().flat_map(|header| header.other_budgets());
         let others = others.cloned().map(Key::AncestorLease);
         ancestors.flat_map(keys).chain(others).filter(|key| self.knows(key)).collect()
     }

@@ -109,6 +109,7 @@ fn slot_position(key: &Key) -> SlotPosition<'_> {
         | Key::Foreign(..)
         | Key::Revision(_)
         | Key::Forks
+        | Key::Published
         | Key::Sources
         | Key::AncestorSources(_)
         | Key::Announcement(_)

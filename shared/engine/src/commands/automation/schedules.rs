@@ -9,6 +9,7 @@ use standfast_domain::commit::{CommitId, IndexChange, IndexScope, Scope};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::plan::automation::read_schedule;
 use standfast_domain::plan::flow::KeyScope;
+use standfast_domain::recovery::StorePause;
 use standfast_domain::rules::Submission;
 use standfast_domain::rules::permissions::{Identity, Permission};
 use standfast_domain::schedule::{Calendar, Creator, RunOutcome, Schedule};
@@ -222,8 +223,12 @@ impl Automation<'_> {
     /// Handles a schedule's next due slot, and returns the outcome of the run.
     #[boxed]
     pub async fn run_schedule(&self, name: &str) -> Result<Option<RunOutcome>, RequestError> {
+        let timeline = self.engine.timeline().await?;
         let stored = self.read_schedule(name).await?;
         let Some(mut schedule) = stored.0.clone() else { return Ok(None) };
+        if self.engine.store_pause().await > Some(StorePause::Unreplicated) {
+            return Ok(None);
+        }
         let calendar = calendar(&schedule)?;
         if let Some(slot) = schedule.catch_up(&calendar, self.engine.now().await?) {
             match self.start_run(&schedule, slot, Some(schedule.run_key(slot)), true).await {
@@ -235,6 +240,7 @@ impl Automation<'_> {
                 Err(error) => return Err(error),
             }
             crash::point("schedule.submitted");
+            self.engine.order_partitions(timeline).await?;
         }
         if stored.0.as_ref() == Some(&schedule)
             || !self.write_schedule(name, &stored, Some(&schedule)).await?

@@ -81,7 +81,11 @@ pub(super) async fn start_children(
         return Ok(true);
     }
     let places: Vec<_> = places.into_iter().filter(|it| it.index < through).collect();
-    let command = own.fence(ChildrenCommand::Created(through, places.clone()));
+    let is_withdrawn = own.children.is_withdrawn_start(family.plan.join);
+    let command = own.fence(match is_withdrawn {
+        true => ChildrenCommand::Start(through),
+        false => ChildrenCommand::Created(through, places.clone()),
+    });
     let creations = places.into_iter().map(|position| {
         let child = position.task(task);
         let mut submission = family.submission(position.clone());
@@ -100,10 +104,8 @@ pub(super) async fn start_children(
             let cancelled = family.cancelled.as_ref();
             let actor =
                 inherit(engine, &child, &mut submission, &before, cancelled, restart).await?;
-            if own.children.is_withdrawn_start(family.plan.join) {
-                let inherited = submission.inherited.get_or_insert_default();
-                inherited.cancelled.get_or_insert(format!("task {task} no longer needs it"));
-                submission.plan.flow.singleton = None;
+            if is_withdrawn {
+                return create_cancelled(engine, task, &child, submission, actor, family).await;
             }
             if submission.plan.flow.singleton.is_some() {
                 evaluate_key(&mut submission, engine.now().await?);
@@ -127,12 +129,37 @@ pub(super) async fn start_children(
             Err(error) => return Err(error),
         }
     }
-    // A concurrent ownership transfer may have missed these tasks.
+    // A concurrent ownership transfer may have missed these tasks. The owner is read first, because
+    // a command that changes nothing makes the lane reload the task.
+    let owner = engine.query(task, |view| Ok(view.owner()?.owner)).await?;
     let created = TreeCommand::FinishCascade { number: None, owner: family.owner.clone() };
-    if engine.command_tree(task, created).await?.changed {
+    if owner != family.owner && engine.command_tree(task, created).await?.changed {
         *cached = None;
     }
     engine.command_children(task, step, command).await
+}
+
+/// Creates a detached task as cancelled, or cancels it if another process has created it. Returns
+/// false if its ID is not free yet.
+async fn create_cancelled(
+    engine: &Engine,
+    parent: &TaskId,
+    child: &TaskId,
+    mut submission: Submission,
+    actor: Principal,
+    family: &Family,
+) -> Result<bool, EngineError> {
+    let reason = format!("task {parent} no longer needs it");
+    submission.inherited.get_or_insert_default().cancelled.get_or_insert(reason.clone());
+    submission.plan.flow.singleton = None;
+    if engine.create(child, submission, actor, Vec::new()).await?.changed {
+        return Ok(true);
+    }
+    let is_own = claim_id(engine, child, family.meta.created_at).await?;
+    if is_own {
+        engine.cancel_as_system(child, reason).await?;
+    }
+    Ok(is_own)
 }
 
 /// Evaluates a task's singleton key. If that fails, the task is created as cancelled, with the
@@ -174,6 +201,10 @@ async fn read_family(
     view.load(Key::Header, Some(Record::Header(own.header.clone())), None);
     view.load(Key::Gate, Some(Record::Gate(own.gate.clone())), None);
     view.load(Key::Meta, Some(Record::Meta(meta.clone())), None);
+    if own.header.revised == 0 {
+        let record = Record::Definition(definition.clone().into());
+        view.load(Key::Definition(step.clone()), Some(record), None);
+    }
     let lease = |view: &View| child_lease(view, plan, &own.children.share);
     let (lease, leases_from) = engine.query_view(&mut view, lease).await?;
     let lineage = engine.query_view(&mut view, |view| child_lineage(view, step)).await?;

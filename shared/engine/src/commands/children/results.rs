@@ -47,14 +47,20 @@ impl Engine {
         from: u32,
         limit: usize,
     ) -> Result<Vec<ChildPosition>, EngineError> {
-        let state = self.read(task, &[Key::Step(step.clone())]).await?.into_values().flatten();
-        let total = state.last().map_or(0, |record| match record {
-            Record::Step(state) => state.children.map_or(0, |children| children.total),
-            _ => 0,
-        });
+        let keys = [Key::Step(step.clone()), Key::Children(step.clone(), from / CHILDREN_CHUNK)];
+        let (mut total, mut outcomes) = (0, ChildOutcomes::default());
+        for record in self.read(task, &keys).await?.into_values().flatten() {
+            match record {
+                Record::Step(state) => total = state.children.map_or(0, |children| children.total),
+                Record::Children(first) => outcomes = first,
+                _ => {}
+            }
+        }
         let (mut open, mut index) = (Vec::new(), from);
         while index < total && open.len() < limit {
-            let outcomes = self.child_outcomes(task, step, index).await?;
+            if index > from {
+                outcomes = self.child_outcomes(task, step, index).await?;
+            }
             let end = total.min((index / CHILDREN_CHUNK + 1) * CHILDREN_CHUNK);
             let places = (index..end).filter(|at| outcomes.get(at % CHILDREN_CHUNK).is_none());
             open.extend(places.take(limit - open.len()).map(|at| position(step, at, &outcomes)));
@@ -106,12 +112,22 @@ impl Engine {
         step: &StepId,
         places: std::ops::Range<u32>,
     ) -> Result<Vec<TaskId>, EngineError> {
+        let positions = self.positions_ever_started(task, step, places).await?;
+        Ok(positions.iter().map(|position| position.task(task)).collect())
+    }
+
+    pub(crate) async fn positions_ever_started(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        places: std::ops::Range<u32>,
+    ) -> Result<Vec<ChildPosition>, EngineError> {
         let named = self.child_places(task, step, places).await?;
         let starts = |child: ChildResult| {
             let last = child.position.start;
             (1..=last).map(move |start| ChildPosition { start, ..child.position.clone() })
         };
-        Ok(named.into_iter().flat_map(starts).map(|position| position.task(task)).collect())
+        Ok(named.into_iter().flat_map(starts).collect())
     }
 
     /// Reads a step's child tasks in an index range, in order, including any not yet created.

@@ -7,7 +7,7 @@ use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::TaskId;
 use standfast_domain::rules::fork::PlanOfTask;
 use standfast_domain::rules::fork::eligibility::{require_known_effects, require_no_pending_undo};
-use standfast_domain::rules::permissions::Identity;
+use standfast_domain::rules::permissions::{Identity, Permission};
 use standfast_domain::rules::{Command, Submission};
 use standfast_domain::state::record::{ForkOrigin, Key};
 
@@ -83,6 +83,13 @@ pub async fn prepare_fork(
         Some(_) => None,
     };
     let of = latest.as_ref().unwrap_or(of);
+    if plan.is_some()
+        && !caller.has_permission(Permission::Reveal)
+        && !engine.masker(&[of.task.clone()].into(), None).await?.is_empty()
+    {
+        let why = "missing permission `reveal`: another plan could read the sensitive values";
+        return Err(RequestError::Forbidden(Permission::Reveal, of.task.clone(), why.to_owned()));
+    }
     require_known_effects(&of.header, plan.is_some()).map_err(EngineError::Refused)?;
     let (current, _) = engine.latest_generation(&of.task, &of.header).await?;
     engine.query(&current, require_no_pending_undo).await?;
@@ -103,7 +110,14 @@ pub async fn prepare_fork(
     if let Some(fields) = input {
         replace_fields(&mut submission.plan.input, fields)?;
     }
-    let new = engine.new_task(&caller.principal, key.as_deref());
+    // A fork has its source's data, so it stays in that tenant.
+    submission.plan.owner.get_or_insert_with(|| caller.principal.account());
+    submission.submitted_by = caller.principal.in_tenant_of(&of.meta.submitted_by);
+    if of.meta.submitted_by.tenant() != caller.tenant() {
+        // Its back end has to be able to purge it.
+        submission.plan.viewers.push(of.meta.submitted_by.account());
+    }
+    let new = engine.new_task(&submission.submitted_by, key.as_deref());
     let inherited = point.inheritance(&new, &submission.plan, &submission.ceiling).await?;
     let replaced = inherited.superseded().map(|it| it.replaced.as_slice()).unwrap_or_default();
     if let Some(gap) = engine.find_gap(&of.header.lineage().ledgers, replaced).await? {

@@ -112,15 +112,12 @@ impl Engine {
         replaced: &ReplacedTasks,
     ) -> Result<BTreeSet<String>, EngineError> {
         let step = &replaced.parent.step;
-        let read = |view: &View| {
-            Ok(view.inherited(step)?.and_then(|it| it.result.as_ref()?.status.settled_at()))
-        };
+        let read = |view: &View| Ok(view.inherited(step)?.and_then(|it| it.result.clone()));
         let mut kept = Vec::new();
         if replaced.parent.task != *task
-            && let Some(settled_at) = self.query(task, read).await?
+            && let Some(result) = self.query(task, read).await?
         {
-            kept = self.members_in_source(task, step).await?.tasks;
-            kept.retain(|(_, header)| header.created_at <= settled_at);
+            kept = self.members_in_source(task, step, Some(&result)).await?.tasks;
         }
         self.effect_keys(&kept, replaced).await
     }

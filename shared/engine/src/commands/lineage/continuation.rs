@@ -90,7 +90,7 @@ impl Engine {
     }
 
     /// A chain has two entries while it continues or is rewound. The earlier generation decides.
-    pub(super) async fn indexed_generations(
+    pub(crate) async fn indexed_generations(
         &self,
         first: &TaskId,
     ) -> Result<Vec<TaskId>, EngineError> {

@@ -21,8 +21,12 @@ impl Engine {
         completion: &Command,
         actor: &Principal,
     ) -> Result<(), EngineError> {
-        let given =
-            DecisionContext { now: self.now().await?, actor: actor.clone(), changes_max: 0 };
+        let given = DecisionContext {
+            now: self.now().await?,
+            actor: actor.clone(),
+            changes_max: 0,
+            pause: None,
+        };
         for parent in
             self.query(task, |view| steps_covered_by(view, completion, step, &given)).await?
         {

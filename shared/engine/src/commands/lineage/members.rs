@@ -6,7 +6,7 @@ use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::queries::rewind_plan::{RewindPlan, RewoundTasks, TasksChoice};
 use standfast_domain::rules::lineage::{count_collected_effects, replaced_tasks};
 use standfast_domain::state::index::DETACHED;
-use standfast_domain::state::record::{Header, Key, Record};
+use standfast_domain::state::record::{Header, InheritedResult, Key, Record};
 use standfast_domain::state::superseded::{ParentStep, ReplacedTasks};
 
 use crate::{Engine, EngineError};
@@ -107,18 +107,19 @@ impl Engine {
             tasks = self.with_started(vec![earlier], header.lineage().superseded.clone()).await?;
         }
         if tasks.is_empty() && state.children.is_none() && replaced.round == 0 {
-            return self.members_in_source(parent, step).await;
+            return self.members_in_source(parent, step, None).await;
         }
         let child = tasks.first().filter(|_| places <= 1).map(|(task, _)| task.clone());
         Ok(Members { child, tasks, first_run: None })
     }
 
     /// Reads the tasks of a call whose result was inherited. They belong to the source, which may
-    /// have replaced them since.
+    /// have replaced them since. `until` omits those that were started after that result.
     pub(super) async fn members_in_source(
         &self,
         task: &TaskId,
         step: &StepId,
+        until: Option<&InheritedResult>,
     ) -> Result<Members, EngineError> {
         let keys = [Key::Step(step.clone()), Key::Inherited(step.clone())];
         let (mut source, mut members) = (task.clone(), Members::default());
@@ -136,8 +137,12 @@ impl Engine {
                 _ => return Ok(members),
             }
         };
-        for child in self.tasks_ever_started(&source, step, 0..places).await? {
+        for position in self.positions_ever_started(&source, step, 0..places).await? {
+            let child = position.task(&source);
             let Some(header) = self.read_header(&child).await? else { continue };
+            if until.is_some_and(|result| !result.had_started(&position, header.created_at)) {
+                continue;
+            }
             let mark = header.lineage().superseded.clone();
             if places == 1 && !members.tasks.is_empty() {
                 members.first_run.get_or_insert(members.tasks.len());

@@ -42,7 +42,10 @@ impl AddedStepsContext {
             wait_for_handlers: meta.wait_for_handlers,
             ceiling: meta.ceiling.clone(),
             approve: meta.approve.clone(),
-            principals: named.chain([&meta.owner, &meta.submitted_by]).cloned().collect(),
+            principals: named
+                .chain([&meta.owner, &meta.submitted_by])
+                .map(Principal::person)
+                .collect(),
         }
     }
 

@@ -3,14 +3,16 @@
 use standfast_domain::error::{CommandRejection, DecideError};
 use standfast_domain::ids::StepId;
 use standfast_domain::plan::Uses;
+use standfast_domain::queries::sensitive;
 use standfast_domain::state::outcome::Artifact;
 use standfast_domain::state::record::{Key, LIST_CHUNK, Record};
-use standfast_domain::state::view::View;
+use standfast_domain::state::view::{Attempt, View};
 
 use super::{ClaimService, ClaimedAttempt, StepClaimRequest, view_error};
 use crate::EngineError;
 use crate::runtime::observation::trace::SpanKey;
 use crate::runtime::resolve;
+use crate::streams::append_chunks;
 
 impl ClaimService {
     /// Assembles a claimed attempt with its full input.
@@ -52,6 +54,24 @@ impl ClaimService {
             // A claim does not guard the header, so the view's may predate the last snapshot.
             let head = |view: &View| Ok(view.header()?.workspace.clone().unwrap_or_default());
             claimed.workspace = Some(Box::pin(self.engine.query(&request.task, head)).await?);
+        }
+        if definition.plan.is_sensitive() || view.header().is_ok_and(|it| it.sensitive_in.is_some())
+        {
+            let names = |view: &View| {
+                let names = sensitive::names(view, view.definition(&request.step)?)?;
+                Ok(Vec::from_iter(names.into_iter().map(str::to_owned)))
+            };
+            claimed.sensitive = Some(Box::pin(self.engine.query(&request.task, names)).await?);
+        }
+        if claimed.attempt > 1 && !definition.plan.function {
+            let at = Attempt {
+                step: claimed.step.clone(),
+                attempt: claimed.attempt,
+                epoch: claimed.epoch,
+                worker: request.worker.clone(),
+            };
+            // The attempt may emit nothing. If this fails, its first chunk marks the retry.
+            let _ = append_chunks(&self.engine, &request.task, &at, 0, &[]).await;
         }
         if definition.plan.effect.is_some() {
             let declared = self.declared_effect(&request.task, definition, round);
@@ -155,6 +175,9 @@ fn build_claimed_attempt(
         effect: None,
         traceparent: None,
         limited: claim.limited,
+        submitted_by: view.meta()?.submitted_by.clone(),
+        sensitive: None,
+        is_approved: state.ask.is_some(),
         workspace: None,
         encoding: definition.plan.encoding.clone(),
     })

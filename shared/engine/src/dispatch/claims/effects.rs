@@ -18,7 +18,7 @@ use standfast_domain::state::record::{
 use standfast_domain::state::view::Attempt;
 use standfast_domain::time::Span;
 
-use super::{ClaimService, view_error};
+use super::ClaimService;
 use crate::ports::StoreError;
 use crate::{Engine, EngineError};
 
@@ -145,17 +145,10 @@ impl ClaimService {
             target: intended.target,
             says: intended.says,
         };
-        let attempt = at.attempt;
-        let command = Command::RecordIntent { at, intent: Box::new(intent) };
-        let wants = vec![Key::Effects(step.clone()), Key::Claim(step.clone())];
-        let done = self.engine().execute(task, command, actor, wants).await?;
-        let claim = done.records.claim(&step).map_err(view_error)?;
-        if claim.is_none_or(|claim| claim.attempt != attempt) {
-            return Ok(EffectInstruction::AttemptEnded);
+        match self.store_intent(task, &at, &intent, &actor).await? {
+            Some(effect) => self.effect_instruction(task, &step, &name, &effect, at.attempt).await,
+            None => Ok(EffectInstruction::AttemptEnded),
         }
-        let effect = done.records.effects(&step).map_err(view_error)?.remove(&name);
-        let Some(effect) = effect else { return Ok(EffectInstruction::AttemptEnded) };
-        self.effect_instruction(task, &step, &name, &effect, attempt).await
     }
 
     async fn effect_instruction(
@@ -195,8 +188,9 @@ impl ClaimService {
     ) -> Result<(), EngineError> {
         let receipt = store_effect_payload(self, task, &by.step, &by.name, receipt).await?;
         let command = Command::ConfirmEffect { by, receipt };
+        let timeline = self.engine().timeline().await?;
         self.engine().execute(task, command, actor, Vec::new()).await?;
-        Ok(())
+        self.engine().confirm_receipt(timeline).await
     }
 
     /// Records that an effect was not applied.
@@ -209,8 +203,9 @@ impl ClaimService {
         actor: Principal,
     ) -> Result<(), EngineError> {
         let command = Command::RetractEffect { by, how };
+        let timeline = self.engine().timeline().await?;
         self.engine().execute(task, command, actor, Vec::new()).await?;
-        Ok(())
+        self.engine().confirm_receipt(timeline).await
     }
 
     pub(crate) async fn effect_end(

@@ -169,7 +169,13 @@ impl ClaimService {
         if from < synced.length && synced.status == AttemptStatus::Running {
             let entries =
                 journal::entries(&self.engine, &self.blobs, task, &at.step, from, synced.length);
-            synced.entries = Box::pin(entries).await?;
+            match Box::pin(entries).await {
+                Ok(entries) => synced.entries = entries,
+                Err(error) => {
+                    self.hold_for_lost_blob(task, &at.step, error).await?;
+                    synced.status = AttemptStatus::Ended;
+                }
+            }
         }
         Ok(synced)
     }

@@ -150,12 +150,17 @@ impl ClaimService {
         let (step, attempt, worker) = (at.step.clone(), at.attempt, at.worker.clone());
         let command = Command::CompleteAttempt { at, outcome, added, cost };
         let wants = vec![Key::Step(step.clone())];
+        let timeline = self.engine.timeline().await?;
         let done = self
             .engine
             .execute_with_chained_claim(task, command, actor, wants, chained_claim)
             .await?;
         if done.changed {
             self.engine.counters().count_cost(usd_micros);
+        }
+        // It may carry a receipt. Other results are computed again if a failover loses them.
+        if done.records.step(&step).is_ok_and(|state| state.effects > 0) {
+            self.engine.confirm_receipt(timeline).await?;
         }
         let last = match done.records.get(&Key::Step(step.clone())) {
             Ok(Some(Record::Step(state))) => state.last.clone(),

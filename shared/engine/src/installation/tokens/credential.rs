@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
+use standfast_domain::commit::Scope;
+use standfast_domain::ids::Principal;
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::time::Time;
 use subtle::ConstantTimeEq;
@@ -11,6 +13,8 @@ use super::storage::{AMQP_PREFIX, AccessToken, field};
 use super::{TokenService, lock, sha256_hex};
 use crate::EngineError;
 
+/// The record of the principal that has taken over an imported data directory.
+const LOCAL_OWNER: &str = "local-owner";
 /// How long a valid token is cached, and so how long a revoked one may still work.
 const CACHE_TTL: Duration = Duration::from_secs(5);
 /// The cache's capacity. The cache is cleared when it is full.
@@ -61,6 +65,10 @@ impl TokenService {
     /// Looks up a token by its ID.
     #[boxed]
     pub async fn status_by_id(&self, id: &str) -> Result<TokenStatus, EngineError> {
+        let cached = lock(&self.credential_cache).values().find(|(_, it)| it.token == id).cloned();
+        if let Some((_, credential)) = cached {
+            return self.read_status(&credential.record_name).await;
+        }
         let tokens = self.read_tokens(&format!("{id}|")).await?;
         match tokens.into_iter().find(|token| token.id == id) {
             Some(token) => self.read_status(&token.sha256).await,
@@ -88,12 +96,13 @@ impl TokenService {
             Some(_) | None => {
                 let Some((token, _)) = self.load::<AccessToken>(&field(sha256)).await? else {
                     lock(&self.credential_cache).remove(sha256);
+                    self.engine.require_data().await?;
                     return Ok(TokenStatus::Unknown);
                 };
                 if !bool::from(token.sha256.as_bytes().ct_eq(sha256.as_bytes())) {
                     return Ok(TokenStatus::Unknown);
                 }
-                let (identity, expires_at) = (token.identity(), token.expires_at);
+                let (identity, expires_at) = (self.identity_of(&token).await?, token.expires_at);
                 let (token, place) = (token.id, sha256.to_owned());
                 let known = Credential { token, identity, expires_at, record_name: place };
                 self.cache_credential(sha256, monotonic, known.clone());
@@ -105,6 +114,27 @@ impl TokenService {
             Some(at) if at <= now => TokenStatus::Expired,
             Some(_) | None => TokenStatus::Valid(credential),
         })
+    }
+
+    /// Lets the tokens of `owner` act as `user:local`. Task IDs are derived from that principal and
+    /// its keys, so an import cannot rename it.
+    #[boxed]
+    pub async fn map_local_owner(&self, owner: &Principal) -> Result<(), EngineError> {
+        let record = serde_json::to_vec(owner).expect("a string");
+        let commit = self.engine.new_commit(Scope::Installation).put(LOCAL_OWNER, record);
+        self.engine.commit_raw(commit).await.map(drop)
+    }
+
+    async fn identity_of(&self, token: &AccessToken) -> Result<Identity, EngineError> {
+        let mut token = token.clone();
+        let [mapped] =
+            self.engine.load_stored(Scope::Installation, [LOCAL_OWNER.to_owned()]).await?;
+        if mapped.is_some_and(|it| {
+            serde_json::from_slice(&it.bytes).is_ok_and(|it: Principal| it == token.principal)
+        }) {
+            token.groups.insert(std::mem::replace(&mut token.principal, Principal::local()));
+        }
+        Ok(token.identity())
     }
 
     fn cache_credential(&self, sha256: &str, monotonic: Duration, credential: Credential) {

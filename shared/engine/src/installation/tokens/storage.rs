@@ -61,6 +61,7 @@ impl AccessToken {
         Identity {
             principal: self.principal.clone(),
             roles: self.roles.clone(),
+            user_groups: BTreeSet::new(),
             groups: Groups::Named(self.groups.clone()),
             ceiling: Arc::new(self.ceiling.clone()),
         }

@@ -74,7 +74,7 @@ impl TaskFilter {
         (self.all_generations || base.header.is_current_generation())
             && self.state.is_none_or(|state| state == base.header.state)
             && self.kind.as_ref().is_none_or(|kind| kind == meta.kind.as_str())
-            && self.owner.as_ref().is_none_or(|owner| *owner == meta.owner)
+            && self.owner.as_ref().is_none_or(|owner| owner.in_tenant_of(&meta.owner) == meta.owner)
             && self.labels.iter().all(|(name, value)| meta.labels.get(name) == Some(value))
             && self.created_after.is_none_or(|time| meta.created_at >= time)
             && self.created_before.is_none_or(|time| meta.created_at < time)

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use standfast_domain::commit::IndexScope;
 use standfast_domain::ids::{Partition, TaskId};
-use standfast_domain::rules::permissions::Identity;
+use standfast_domain::rules::permissions::{Groups, Identity};
 use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::index::{
     ANSWERABLE_HOLDS, CHILDREN, GROUP_HOLDS, OPERATOR_HOLDS, approver_index, held_index,
@@ -44,10 +44,11 @@ pub(crate) async fn by_addressee(
     caller: &Identity,
     reasons: &[HoldReason],
 ) -> Result<Vec<HoldSource>, StoreError> {
-    let own: Vec<String> = match caller.names() {
-        Some(names) => names.into_iter().map(approver_index).collect(),
-        None => vec![approver_index(&caller.principal), GROUP_HOLDS.to_owned()],
-    };
+    let mut own = vec![approver_index(&caller.principal.person())];
+    match caller.acting_groups() {
+        Groups::Named(groups) => own.extend(groups.iter().map(approver_index)),
+        Groups::All => own.push(GROUP_HOLDS.to_owned()),
+    }
     let answerable = HoldReason::ALL.iter().filter(|reason| reason.facts().ended_by.is_none());
     let held: Vec<String> = answerable.copied().map(held_index).collect();
     let wanted: Vec<String> = reasons.iter().copied().map(held_index).collect();
@@ -103,7 +104,10 @@ async fn restrict_to_visible(
 ) -> Result<(), StoreError> {
     /// Entries read from each index of visible tasks. A longer index is not used as a filter.
     const VISIBLE_MAX: usize = 100;
-    let Some(names) = caller.names().filter(|_| !caller.is_admin()) else { return Ok(()) };
+    let Some(names) = caller.names().filter(|_| !caller.is_admin() && caller.tenant().is_none())
+    else {
+        return Ok(());
+    };
     let indexes: Vec<String> =
         names.iter().flat_map(|it| [owner_index(it), viewer_index(it)]).collect();
     for part in sources.chunks_mut(BATCH_MAX.div_ceil(indexes.len())) {

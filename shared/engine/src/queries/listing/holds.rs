@@ -47,7 +47,7 @@ pub(crate) async fn held_page(
     limit: usize,
 ) -> Result<(Vec<TaskSummary>, Option<String>), RequestError> {
     let wanted = hold_matcher(engine, holds, None).await?;
-    matching_page(engine, caller, filter, &wanted, position, limit).await
+    matching_page(engine, caller, filter, wanted, position, limit).await
 }
 
 /// Like [`held_page`], for the holds that the caller can answer.
@@ -60,7 +60,7 @@ pub(crate) async fn inbox_page(
     limit: usize,
 ) -> Result<(Vec<TaskSummary>, Option<String>), RequestError> {
     let wanted = hold_matcher(engine, holds, Some(caller)).await?;
-    matching_page(engine, caller, filter, &wanted, position, limit).await
+    matching_page(engine, caller, filter, wanted, position, limit).await
 }
 
 /// Returns whether a hold needs an answer that the caller can provide.
@@ -73,7 +73,7 @@ pub(crate) fn is_for(caller: &Identity, base: &TaskRecords, hold: &Hold) -> bool
             let principals = TaskPrincipals::of(&base.meta.owner, &base.meta);
             caller.has_task_permission(Permission::Answer, &principals)
         }
-        false => hold.asked.iter().any(|one| caller.matches(one)),
+        false => hold.asked.iter().any(|one| caller.is_addressed_by(one)),
     }
 }
 
@@ -81,22 +81,26 @@ async fn matching_page(
     engine: &Engine,
     caller: &Identity,
     filter: &TaskFilter,
-    wanted: &HoldMatcher<'_>,
+    mut wanted: HoldMatcher<'_>,
     position: String,
     limit: usize,
 ) -> Result<(Vec<TaskSummary>, Option<String>), RequestError> {
     if !position.is_empty() {
         parse_held_member(&position).ok_or(RequestError::BadCursor)?;
     }
+    // A tenant's page must end at one of its own holds, so the scan of its partition has no limit.
+    let partition = caller.tenant().map(|it| it.id().partition());
+    wanted.sources.retain(|source| partition.is_none_or(|it| it == source.partition));
     let mut page = HeldTaskPage {
         limit,
-        remaining: CANDIDATES_MAX,
+        remaining: partition.map_or(CANDIDATES_MAX, |_| usize::MAX),
         last_read: position,
         ..HeldTaskPage::default()
     };
     let mut each = first_round_size(limit);
     let more = loop {
-        let (members, threshold) = read_next_entries(engine, wanted, &page.last_read, each).await?;
+        let (members, threshold) =
+            read_next_entries(engine, &wanted, &page.last_read, each).await?;
         if page.fill(engine, caller, filter, &members).await? {
             break true;
         }
@@ -111,7 +115,8 @@ async fn matching_page(
         .filter_map(|summary| Some((wanted.oldest(&summary)?, summary)))
         .collect();
     let given = page.members.iter().filter_map(|member| oldest.remove(member)).collect();
-    Ok((given, Some(page.last_read).filter(|_| more)))
+    let last = if partition.is_some() { page.members.pop() } else { Some(page.last_read) };
+    Ok((given, last.filter(|_| more)))
 }
 
 async fn hold_matcher<'a>(

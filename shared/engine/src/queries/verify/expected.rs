@@ -26,6 +26,7 @@ pub(super) fn is_folded(key: &Key) -> bool {
             | Key::Notice
             | Key::ResultQueues
             | Key::Sources
+            | Key::Published
             | Key::Lease
     )
 }

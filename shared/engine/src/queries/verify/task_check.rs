@@ -147,6 +147,7 @@ impl<'e> TaskCheck<'e> {
     pub async fn check_readable(&mut self) -> Result<(), EngineError> {
         let mut keys = vec![Key::Header, Key::Gate, Key::Meta, Key::Owner, Key::Listing];
         keys.extend([Key::Signals, Key::Notice, Key::Lease, Key::ResultQueues, Key::Sources]);
+        keys.push(Key::Published);
         for chunk in 0.. {
             let order = read_one(self.engine, &self.task, &Key::Order(chunk)).await?;
             let Some(Record::Names(names)) = order.record() else { break };

@@ -41,22 +41,25 @@ impl EngineCore {
         &self,
         task: &TaskId,
         version: CommitId,
+        generation: u64,
         promised: Vec<(String, Outgoing)>,
     ) {
         for (id, outgoing) in promised {
             self.outbox.in_flight.send_modify(|count| *count += 1);
-            let entry = OutboxEntry { task: task.clone(), id, version, outgoing };
+            let entry = OutboxEntry { task: task.clone(), id, version, generation, outgoing };
             let _ = self.outbox.sending.send(entry); // the process is ending; the entry remains
         }
     }
 
     /// Publishes entries, and queues clears for those that need not be sent again.
-    async fn send(&self, entries: &[OutboxEntry]) -> OutboxSummary {
-        let mut sent = OutboxSummary::default();
+    async fn send(&self, all: &[OutboxEntry]) -> OutboxSummary {
+        let entries = self.replicated(all).await;
+        let mut sent =
+            OutboxSummary { unconfirmed: all.len() - entries.len(), ..Default::default() };
         let mut messages = Vec::new();
         let mut of = Vec::new();
         let prepared = join_all(entries.iter().map(|entry| self.prepare_entry(entry))).await;
-        for (entry, prepared) in entries.iter().zip(prepared) {
+        for (entry, prepared) in entries.into_iter().zip(prepared) {
             match prepared {
                 Ok((stored, Some(message))) => {
                     messages.push(message);
@@ -101,6 +104,16 @@ impl EngineCore {
         sent
     }
 
+    /// Returns the entries that a failover cannot lose, because a reply acknowledges its request.
+    /// The sweep sends the others, if they are still stored.
+    async fn replicated<'e>(&self, entries: &'e [OutboxEntry]) -> Vec<&'e OutboxEntry> {
+        if self.store.replication().is_none() || !self.recovery.confirms_submissions() {
+            return entries.iter().collect();
+        }
+        let confirmed = self.store.replicate().await.ok().map(|()| self.store.generation());
+        entries.iter().filter(|it| Some(it.generation) == confirmed).collect()
+    }
+
     /// Queues the clearing of entries, once the deliveries of their notifications are stored.
     async fn clear_published(&self, mut published: Vec<(&OutboxEntry, Option<&Notification>)>) {
         let notifications = published.iter().filter_map(|(entry, it)| Some((&entry.task, (*it)?)));
@@ -123,7 +136,7 @@ impl EngineCore {
         &self,
         entry: &OutboxEntry,
     ) -> Result<(StoredOutgoing, Option<BrokerMessage>), EngineError> {
-        let stored = StoredOutgoing::deserialize(&entry.outgoing.message)
+        let mut stored = StoredOutgoing::deserialize(&entry.outgoing.message)
             .map_err(|error| StoreError::Corrupt(error.to_string()))?;
         let message = stored.message(&entry.task, &self.outbox).await?;
         Ok((stored, message))
@@ -179,12 +192,13 @@ impl EngineCore {
             fields: vec![Key::Outgoing(id.clone()).field()],
         };
         let loads: Vec<LoadRequest> = of.iter().map(load).collect();
+        let generation = self.store.generation();
         let loaded = self.load(&loads, STORE_RETRY_TIMEOUT).await?;
         let stored = loaded.into_iter().map(|records| records.into_iter().flatten().next());
         Ok(of
             .iter()
             .zip(stored)
-            .map(|((task, id), stored)| decode_entry(task, id, stored))
+            .map(|((task, id), stored)| decode_entry(task, id, stored, generation))
             .collect())
     }
 }
@@ -196,13 +210,22 @@ enum OutboxLookup {
     Entry(OutboxEntry),
 }
 
-fn decode_entry(task: &TaskId, id: &str, stored: Option<StoredRecord>) -> OutboxLookup {
+fn decode_entry(
+    task: &TaskId,
+    id: &str,
+    stored: Option<StoredRecord>,
+    generation: u64,
+) -> OutboxLookup {
     let Some(stored) = stored else { return OutboxLookup::Missing };
     let (task, version) = (task.clone(), stored.version);
     match Record::decode(&Key::Outgoing(id.to_owned()), &stored.bytes) {
-        Ok(Record::Outgoing(outgoing)) => {
-            OutboxLookup::Entry(OutboxEntry { task, id: id.to_owned(), version, outgoing })
-        }
+        Ok(Record::Outgoing(outgoing)) => OutboxLookup::Entry(OutboxEntry {
+            task,
+            id: id.to_owned(),
+            version,
+            generation,
+            outgoing,
+        }),
         Ok(_) => OutboxLookup::Unreadable,
         Err(error) => {
             tracing::error!(%task, %error, "skipped an outbox entry that needs manual inspection");
@@ -259,7 +282,12 @@ impl Engine {
             stored.to == message.to && stored.correlation_id == message.correlation_id
         });
         if same {
-            self.core.queue_outgoing(task, entry.version, vec![(entry.id, entry.outgoing)]);
+            self.core.queue_outgoing(
+                task,
+                entry.version,
+                entry.generation,
+                vec![(entry.id, entry.outgoing)],
+            );
         }
         Ok(same)
     }

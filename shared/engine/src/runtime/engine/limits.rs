@@ -188,7 +188,7 @@ impl Engine {
             before: before.clone(),
             ..IndexRange::first_page(*partition, LIMITS)
         };
-        let pages = self.store().read_ranges(&Vec::from_iter(partitions.iter().map(due))).await?;
+        let pages = self.store().poll_ranges(&Vec::from_iter(partitions.iter().map(due))).await?;
         let ids = pages.iter().flatten().filter_map(|member| parse_member(member));
         let checks: Vec<_> =
             ids.map(|id| self.core.limiter.call(id, LimitOperation::Check)).collect();

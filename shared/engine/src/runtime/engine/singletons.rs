@@ -38,7 +38,7 @@ impl KeyRecord {
     }
 
     fn of(meta: &Meta, key: &SingletonKey) -> Self {
-        Self::new(meta.flow.key_owner(&meta.submitted_by), &meta.kind, key)
+        Self::new(&meta.flow.key_owner(&meta.submitted_by), &meta.kind, key)
     }
 
     fn scope(&self) -> Scope {
@@ -69,7 +69,7 @@ impl Engine {
     ) -> Result<ExecutionResult, EngineError> {
         let (by, plan) = (submission.submitted_by.clone(), &submission.plan);
         let key = plan.flow.singleton.as_ref().expect("the caller has checked it");
-        let key = KeyRecord::new(submission.key_owner(), &plan.kind, key);
+        let key = KeyRecord::new(&submission.key_owner(), &plan.kind, key);
         let partition = usize::from(partition_of(&key.field).number());
         let _lock = self.shared.key_locks.0[partition].lock().await;
         let (status, now) = (self.read_key(&key).await?, self.now().await?);
@@ -97,7 +97,7 @@ impl Engine {
     ) -> Result<Option<TaskId>, EngineError> {
         let Some(key) = &submission.plan.flow.singleton else { return Ok(None) };
         let status = self
-            .read_key(&KeyRecord::new(submission.key_owner(), &submission.plan.kind, key))
+            .read_key(&KeyRecord::new(&submission.key_owner(), &submission.plan.kind, key))
             .await?;
         let open = status.state.as_ref().filter(|it| status.liveness(&it.owner) == Liveness::Open);
         Ok(open.map(|it| it.owner.task.clone()))
@@ -186,6 +186,7 @@ impl Engine {
         own: &Contender,
     ) -> Result<Admission, EngineError> {
         retry_on_conflict(|| async {
+            let timeline = self.timeline().await?;
             let status = self.read_key(key).await?;
             let liveness = |task: &Contender| status.liveness(task);
             let admission =
@@ -198,6 +199,7 @@ impl Engine {
                 }
                 Admission::Owns(_) | Admission::Lost(_) => true,
             };
+            self.order_partitions(timeline).await?;
             Ok(is_stored.then_some(admission))
         })
         .await

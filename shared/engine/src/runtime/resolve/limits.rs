@@ -17,9 +17,14 @@ pub(super) fn evaluate(
     step: &StepId,
 ) -> Result<Result<Vec<LimitRequest>, String>, DecideError> {
     let limits = &view.definition(step)?.plan.limits;
+    let tenant = match view.header()?.tenant_budget {
+        Some(_) => view.meta()?.submitted_by.tenant(),
+        None => None,
+    };
+    let tenant = tenant.as_ref();
     let templates = Value::from_iter(limits.iter().map(LimitPlan::templates));
     if !has_templates(&templates) {
-        return Ok(limits.iter().map(|limit| limit.request(&limit.templates())).collect());
+        return Ok(limits.iter().map(|limit| limit.request(&limit.templates(), tenant)).collect());
     }
     let (references, _) = find_faults_and_references(&templates, "");
     let mut context = match context(view, &references, 1, None)? {
@@ -31,7 +36,7 @@ pub(super) fn evaluate(
     }
     let evaluate = |limit: &LimitPlan| {
         let evaluated = resolve_data(&limit.templates(), &context, limit.terms.kind().as_str());
-        limit.request(&evaluated.map_err(|(pointer, error)| format!("{pointer}: {error}"))?)
+        limit.request(&evaluated.map_err(|(pointer, error)| format!("{pointer}: {error}"))?, tenant)
     };
     Ok(limits.iter().map(evaluate).collect())
 }

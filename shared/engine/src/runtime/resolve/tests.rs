@@ -24,6 +24,7 @@ const CONTEXT: BatchContext<'_> = BatchContext {
     changes_max: BATCH_CHANGES_MAX,
     evaluator: &ExpressionEvaluator,
     notifies: false,
+    pause: None,
 };
 
 struct AnyHandler;

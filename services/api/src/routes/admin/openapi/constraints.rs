@@ -65,7 +65,7 @@ fn for_field(schema: &str, field: &str) -> Value {
         ("Announce", "handlers") => json!({ "maxItems": ANNOUNCED_MAX }),
         (_, "cost") => json!({ "propertyNames": name(), "additionalProperties": { "minimum": 0 } }),
         (_, "owner") | ("EscalateRequest" | "HandOverRequest", "to") => json!({
-            "pattern": "^((user|service|worker|group):)?[A-Za-z0-9][A-Za-z0-9._@+-]*$",
+            "pattern": "^((user|service|worker|group):)?[A-Za-z0-9][A-Za-z0-9._@|+-]*$",
             "maxLength": PRINCIPAL_BYTES_MAX,
         }),
         (_, "as_of" | "created_after" | "created_before") => json!({ "format": "date-time" }),

@@ -14,6 +14,7 @@ use standfast_protocol::tasks::{AmendRequest, AmendResponse};
 
 use crate::middleware::auth::{AuthorizedJob, AuthorizedTask, required};
 use crate::middleware::extract::{self, bad_parameter, check_note};
+use crate::middleware::masking::refuse_masks;
 use crate::middleware::problems::ApiError;
 use crate::{Api, views};
 
@@ -29,6 +30,7 @@ pub(crate) async fn amend(
 ) -> Result<Json<AmendResponse>, ApiError> {
     let request: AmendRequest =
         extract::json(&headers, body, extract::VALUE_BODY_BYTES_MAX).await?;
+    refuse_masks(&api, &records.task, &request).await?;
     check_note(request.reason.as_deref(), "/reason")?;
 
     let now = api.engine().now().await?;

@@ -15,6 +15,7 @@ use standfast_protocol::questions::AnswerBody;
 
 use crate::middleware::auth::{AuthorizedTask, Caller, required};
 use crate::middleware::extract::{self, PathParams, bad_parameter, check_note};
+use crate::middleware::masking::refuse_masks;
 use crate::middleware::problems::ApiError;
 use crate::{Api, views};
 
@@ -74,6 +75,7 @@ async fn answer(
     request: AnswerBody,
 ) -> Result<Json<AnswerResponse>, ApiError> {
     let AnswerBody { answer, note, effect, receipt, input, digest, always } = request;
+    refuse_masks(api, &base.task, &[&input, &receipt]).await?;
     check_note(note.as_deref(), "/note")?;
     let Some(answer) = Answer::parse(&answer) else {
         let known: Vec<&str> = Answer::ALL.iter().map(|answer| answer.as_str()).collect();

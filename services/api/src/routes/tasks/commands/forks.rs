@@ -22,6 +22,7 @@ use standfast_protocol::tasks::SubmitResponse;
 use crate::Api;
 use crate::middleware::auth::{AuthorizedTask, Caller, required};
 use crate::middleware::extract;
+use crate::middleware::masking::refuse_masks;
 use crate::middleware::problems::ApiError;
 use crate::routes::tasks;
 
@@ -36,6 +37,7 @@ pub(crate) async fn plan(
     body: Body,
 ) -> Result<Json<ForkPlan>, ApiError> {
     let request = extract::json(&headers, body, PLAN_BYTES_MAX).await?;
+    refuse_masks(&api, &records.task, &request).await?;
     let options = options(&caller, &records, request, None)?;
     let (new, submission) =
         prepare_fork(&api.submitter(&caller.identity), &records, options).await?;
@@ -60,6 +62,7 @@ pub(crate) async fn create(
     body: Body,
 ) -> Result<Response, ApiError> {
     let request = extract::json(&headers, body, PLAN_BYTES_MAX).await?;
+    refuse_masks(&api, &records.task, &request).await?;
     let key = extract::idempotency_key(&headers)?;
     let options = options(&caller, &records, request, key)?;
     let fork = fork_task(&api.submitter(&caller.identity), api.blobs(), &records, options).await?;

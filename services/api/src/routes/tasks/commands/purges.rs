@@ -17,7 +17,7 @@ use standfast_protocol::purges::{
 };
 
 use crate::Api;
-use crate::middleware::auth::{Authorized, Caller, VisibleTask, required};
+use crate::middleware::auth::{Caller, Purger, VisibleTask};
 use crate::middleware::cursor::CursorScope;
 use crate::middleware::extract::{self, bad_parameter};
 use crate::middleware::problems::ApiError;
@@ -33,7 +33,7 @@ use crate::routes::tasks::queries::task_filter::{EXPECTED_TIME, parse_filter};
 pub(crate) async fn purge_task(
     State(api): State<Api>,
     VisibleTask(task): VisibleTask,
-    caller: Authorized<required::Administer>,
+    Purger(caller): Purger,
 ) -> Result<Json<PurgeResponse>, ApiError> {
     let pending = u64::from(purge(&api, &caller, None).task(&task).await? == Purged::Pending);
     Ok(Json(PurgeResponse { purged: 1, pending, ..PurgeResponse::default() }))
@@ -44,13 +44,13 @@ pub(crate) async fn purge_task(
     responses((status = 200, body = CountPurgesResponse, description = "The counts for one page")))]
 pub(crate) async fn count_purges(
     State(api): State<Api>,
-    caller: Authorized<required::Administer>,
+    Purger(caller): Purger,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<CountPurgesResponse>, ApiError> {
     let request: CountPurgesRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
     let (filter, ended_by, scope) =
-        selection(&request.filter, request.ended_by.as_deref(), &json!("count purges"))?;
+        selection(&caller, &request.filter, request.ended_by.as_deref(), &json!("count purges"))?;
     let from = request.cursor.map(|cursor| scope.position(&cursor)).transpose()?;
     // Read before the scan, so that callers can use it to exclude later changes.
     let now = api.engine().store().now().await?.rfc3339();
@@ -70,13 +70,14 @@ pub(crate) async fn count_purges(
     responses((status = 200, body = PurgeResponse, description = "The result for this page")))]
 pub(crate) async fn purge_many(
     State(api): State<Api>,
-    caller: Authorized<required::Administer>,
+    Purger(caller): Purger,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<PurgeResponse>, ApiError> {
     let request: PurgeManyRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
     let list = json!(["purge", request.expected]);
-    let (filter, ended_by, scope) = selection(&request.filter, request.ended_by.as_deref(), &list)?;
+    let (filter, ended_by, scope) =
+        selection(&caller, &request.filter, request.ended_by.as_deref(), &list)?;
     let (from, quota) = parse_cursor(&scope, request.cursor.as_deref(), request.expected)?;
     let (engine, limit) = (api.engine(), CHANGES_PER_PAGE);
     let page = BulkPage { engine, caller: &caller.identity, filter: &filter, from, limit };
@@ -94,11 +95,12 @@ fn purge<'a>(api: &'a Api, caller: &'a Caller, ended_by: Option<Time>) -> Purge<
 }
 
 fn selection(
+    caller: &Caller,
     filter: &BulkFilter,
     ended_by: Option<&str>,
     list: &Value,
 ) -> Result<(TaskFilter, Option<Time>, CursorScope), ApiError> {
-    if filter.is_empty() && ended_by.is_none() {
+    if filter.is_empty() && ended_by.is_none() && caller.identity.tenant().is_none() {
         let message = "an empty filter would match every task; set `ended_by`, or at least one of \
                        `state`, `kind`, `owner`, `labels`, `created_after`, `created_before`";
         return Err(bad_parameter("/filter", message));

@@ -17,6 +17,7 @@ use standfast_protocol::rewinds::{
 
 use crate::middleware::auth::{AuthorizedTask, Caller, required};
 use crate::middleware::extract::{self, bad_parameter};
+use crate::middleware::masking::refuse_masks;
 use crate::middleware::problems::ApiError;
 use crate::routes::tasks::commands::rewind_request;
 use crate::{Api, views};
@@ -47,6 +48,7 @@ pub(crate) async fn plan(
 ) -> Result<Json<RewindPlan>, ApiError> {
     let request: RewindRequest =
         extract::json(&headers, body, extract::VALUE_BODY_BYTES_MAX).await?;
+    refuse_masks(&api, &records.task, &request).await?;
     planned(&api, &caller, &records, request).await
 }
 
@@ -76,6 +78,7 @@ pub(crate) async fn execute(
 ) -> Result<Json<RewindResponse>, ApiError> {
     let request: RewindRequest =
         extract::json(&headers, body, extract::VALUE_BODY_BYTES_MAX).await?;
+    refuse_masks(&api, &records.task, &request).await?;
     if request.digest.is_empty() {
         let message = "expected the digest of a rewind preview";
         return Err(bad_parameter("/digest", message));

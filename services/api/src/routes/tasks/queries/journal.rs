@@ -43,5 +43,7 @@ pub(crate) async fn page(
     page.open = found.open.iter().map(|call| call.step.to_string()).collect();
     page.described = views::journal::described(found.open, None);
     page.runtime = found.runtime.0;
+    page.tenant = records.meta.submitted_by.tenant().map(Into::into);
+    page.user = records.meta.submitted_by.user_id();
     Ok(Json(page))
 }

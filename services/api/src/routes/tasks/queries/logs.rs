@@ -4,14 +4,17 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::Uri;
+use axum::http::{HeaderMap, Uri};
+use standfast_domain::ids::StepId;
 use standfast_engine::queries::logs::read_log;
+use standfast_engine::queries::records::TaskRecords;
 use standfast_protocol::logs::{LogPage, LogQuery};
 use standfast_protocol::paths;
 
 use crate::Api;
 use crate::middleware::auth::{AuthorizedTask, require_still_visible, required};
 use crate::middleware::extract::{self, PathParams};
+use crate::middleware::masking::reveals;
 use crate::middleware::problems::ApiError;
 use crate::routes::tasks::queries::change_listener::ChangeListener;
 
@@ -27,6 +30,7 @@ pub(crate) async fn log(
     State(api): State<Api>,
     AuthorizedTask { records, caller, .. }: AuthorizedTask<required::View>,
     path: PathParams,
+    headers: HeaderMap,
     uri: Uri,
 ) -> Result<Json<LogPage>, ApiError> {
     let query: LogQuery = extract::query(&uri)?;
@@ -41,7 +45,7 @@ pub(crate) async fn log(
     loop {
         let chunk =
             read_log(api.engine(), api.blobs(), &records, &step, query.attempt, offset).await?;
-        let page = LogPage {
+        let mut page = LogPage {
             attempt: chunk.attempt,
             ended: chunk.ended,
             dropped_bytes: chunk.offset.saturating_sub(offset),
@@ -49,6 +53,9 @@ pub(crate) async fn log(
             offset: chunk.offset,
             next_offset: chunk.next_offset,
         };
+        if page.offset > 0 && !page.text.is_empty() && !reveals(&caller, &headers) {
+            mask_start(&api, &records, &step, &mut page).await?;
+        }
         if wait.is_some() {
             require_still_visible(&api, &caller, &records.task).await?;
         }
@@ -63,4 +70,24 @@ pub(crate) async fn log(
             return Ok(Json(page));
         }
     }
+}
+
+/// Masks a sensitive value that begins before the page, which the response alone does not show.
+async fn mask_start(
+    api: &Api,
+    task: &TaskRecords,
+    step: &StepId,
+    page: &mut LogPage,
+) -> Result<(), ApiError> {
+    const LOOKBACK_BYTES: u64 = 8 * 1024;
+    let masker = api.engine().masker(&[task.task.clone()].into(), None).await?;
+    if !masker.is_empty() {
+        let from = page.offset.saturating_sub(LOOKBACK_BYTES);
+        let before =
+            read_log(api.engine(), api.blobs(), task, step, Some(page.attempt), from).await?;
+        let end =
+            before.text.floor_char_boundary(page.offset.saturating_sub(before.offset) as usize);
+        masker.mask_continuation(&before.text[..end], &mut page.text);
+    }
+    Ok(())
 }

@@ -45,7 +45,7 @@ pub(crate) fn parse_filter(
         faults.push(Fault { pointer: format!("{prefix}waiting"), message });
         Vec::new()
     });
-    let owner = query.owner.as_deref().map(Principal::from_input).transpose();
+    let owner = query.owner.as_deref().map(Principal::from_owner_input).transpose();
     let owner = owner.unwrap_or_else(|fault| {
         faults.push(Fault { pointer: format!("{prefix}owner"), message: fault.to_string() });
         None

@@ -9,7 +9,8 @@ use futures::{SinkExt, StreamExt};
 use serde::Deserialize;
 use serde_json::Value;
 use standfast_protocol::connection::{ServerMessage, WorkerMessage};
-use standfast_protocol::limits::COMPLETE_BYTES_MAX;
+use standfast_protocol::limits::{COMPLETE_BYTES_MAX, FRAME_BYTES_MAX};
+use standfast_protocol::problem::ProblemKind;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -59,7 +60,16 @@ impl Reader {
     /// Returns the next message, or `None` once the connection is closed.
     pub async fn next(&mut self) -> Option<Incoming> {
         while self.rest.trim_ascii_start().is_empty() {
-            self.rest = match self.frames.next().await?.ok()? {
+            let frame = match self.frames.next().await? {
+                Ok(frame) => frame,
+                Err(error) if error.to_string().contains("Message too long") => {
+                    let detail = format!("a frame can have at most {} MiB", FRAME_BYTES_MAX >> 20);
+                    let error = ApiError::new(ProblemKind::TooLarge, detail);
+                    return Some(Incoming::Invalid { request: None, error });
+                }
+                Err(_) => return None,
+            };
+            self.rest = match frame {
                 frame @ (Message::Text(_) | Message::Binary(_)) => frame.into_data(),
                 Message::Ping(_) | Message::Pong(_) => continue,
                 Message::Close(_) => return None,

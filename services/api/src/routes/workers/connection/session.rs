@@ -1,7 +1,7 @@
 //! The state of one worker connection: its credit, its liveness and the attempts pushed on it.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -48,6 +48,8 @@ pub(super) struct Session {
     pub liveness: watch::Sender<Liveness>,
     claimant: Claimant,
     concurrency: u16,
+    /// The part of `concurrency` that the worker uses now.
+    limit: AtomicU32,
     credit: Arc<Semaphore>,
     has_had_credit: AtomicBool,
     /// Cancelled, with `attempts` locked, once no more claims may be pushed.
@@ -103,6 +105,7 @@ impl Session {
             liveness: watch::Sender::new(liveness),
             claimant,
             concurrency: u16::try_from(concurrency).unwrap_or(u16::MAX),
+            limit: concurrency.min(u16::MAX.into()).into(),
             credit: Arc::new(Semaphore::new(0)),
             has_had_credit: AtomicBool::new(false),
             draining: CancellationToken::new(),
@@ -135,19 +138,21 @@ impl Session {
 
     /// Returns the occupied slots, including those of handlers that have outlived their attempt.
     pub fn load(&self) -> WorkerLoad {
+        let concurrency = self.limit.load(Ordering::Relaxed);
         let running = match self.has_had_credit.load(Ordering::Relaxed) {
-            true => self.occupied_slots(),
+            true => (concurrency as usize).saturating_sub(self.credit.available_permits()),
             false => self.earlier_attempts.len(),
         };
-        WorkerLoad { concurrency: self.concurrency.into(), running: running as u32 }
+        WorkerLoad { concurrency, running: running as u32 }
     }
 
-    fn occupied_slots(&self) -> usize {
-        usize::from(self.concurrency).saturating_sub(self.credit.available_permits())
+    pub fn set_limit(&self, slots: u32) {
+        self.limit.store(slots.clamp(1, self.concurrency.into()), Ordering::Relaxed);
     }
 
     pub fn add_credit(&self, slots: u32) {
-        self.credit.add_permits(self.occupied_slots().min(slots as usize));
+        let room = usize::from(self.concurrency).saturating_sub(self.credit.available_permits());
+        self.credit.add_permits(room.min(slots as usize));
         self.has_had_credit.store(true, Ordering::Relaxed);
     }
 
@@ -168,6 +173,13 @@ impl Session {
     pub fn drain(&self) {
         let _attempts = self.attempts();
         self.draining.cancel();
+    }
+
+    pub fn open_attempts(&self) -> Vec<(TaskId, StepId, u32)> {
+        let parse = |id: &AttemptId| {
+            Some((TaskId::parse(&id.task).ok()?, StepId::new(&id.step).ok()?, id.attempt))
+        };
+        self.attempts().keys().filter_map(parse).collect()
     }
 
     /// Closes the connection. The worker keeps its claims and can report them on any other.

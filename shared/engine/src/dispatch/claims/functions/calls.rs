@@ -13,6 +13,7 @@ use standfast_domain::plan::read::{CallSite, read_call, read_checkpoint};
 use standfast_domain::plan::{Fault, StepPlan, Uses, nested_steps};
 use standfast_domain::rules::functions::NewCall;
 use standfast_domain::state::record::{Call, CallKind, Delta, Key};
+use standfast_domain::time::Time;
 use standfast_expressions::json_bytes;
 
 use crate::EngineError;
@@ -48,6 +49,8 @@ pub struct SharedArguments {
 pub struct FunctionContext {
     /// Whether it is the only planned step of a task without a parent.
     pub is_root: bool,
+    /// When its task was created.
+    pub created_at: Time,
     name: String,
     labels: BTreeMap<String, String>,
     queue: Queue,
@@ -102,6 +105,7 @@ impl ClaimService {
                 Ok(FunctionContext {
                     is_root: !meta.was_child() && view.names(&Key::Order(0))? == [step.clone()],
                     name: view.definition(step)?.plan.uses.as_str().to_owned(),
+                    created_at: meta.created_at,
                     labels: meta.labels.clone(),
                     queue: view.definition(step)?.plan.queue.clone(),
                     steps: AddedStepsContext::new(step, meta),

@@ -44,7 +44,7 @@ async def run_example() -> None:
 
 async def main() -> None:
     example = asyncio.create_task(run_example())
-    await app.serve()
+    await app.serve(concurrency="auto")
     example.cancel()
 
 

@@ -10,5 +10,5 @@ async function runExample(): Promise<void> {
 // Starts an example task with every run. Remove this line for a worker alone.
 runExample().catch(console.error);
 
-await app.run(); // Until Ctrl-C or SIGTERM.
+await app.run({ concurrency: "auto" }); // Until Ctrl-C or SIGTERM.
 process.exit();

@@ -1,0 +1,120 @@
+//! Sensitive values appear in no response, unless the reader asks for them and may.
+
+use serde_json::{Value, json};
+use standfast_engine::installation::tokens::Role;
+use standfast_protocol::headers::REVEAL;
+
+use super::Client;
+use crate::tests::functions::call;
+use crate::tests::rights::rows;
+use crate::tests::scenario::{Scenario, step, with};
+
+const CARD: &str = "4242-4242-4242-4242";
+const SSN: &str = "078-05-1120";
+
+/// Reads every route for these steps, and fails if a response has a sensitive value.
+async fn assert_masked(reader: &Client, task: &Scenario, steps: &[&str]) {
+    let has_ended = task.get("").await["ended_at"].is_string();
+    let mut masked = 0;
+    for row in rows().iter().filter(|row| row.method == "GET" && row.column("ten") != "*") {
+        if row.path.ends_with("/stream") && !(has_ended && row.path.contains("{id}")) {
+            continue;
+        }
+        for step in steps {
+            let path = row.path.replace("{id}", &task.task).replace("{step}", step);
+            let path =
+                path.replace("/rewind", &format!("/rewind?to={step}")).replace(['{', '}'], "");
+            let response = reader.header(REVEAL, "false").send("GET", &path, Value::Null).await;
+            let text = str::from_utf8(&response.body).unwrap();
+            let is_unindexed = path == "/v1/functions" && response.status == 503;
+            assert!(!response.status.is_server_error() || is_unindexed, "{path}: {text}");
+            assert!(!text.contains(CARD) && !text.contains(SSN), "{path}: {text}");
+            masked += usize::from(text.contains("[masked]"));
+        }
+    }
+    assert!(masked > 2);
+}
+
+#[tokio::test]
+async fn values_are_masked_wherever_code_passes_them_except_for_their_approver() {
+    let shop = Client::back_end().await;
+    let (task, main) = shop.function(json!({ "input": { "copy": CARD } })).await;
+    let mut charge = call("charge", 0, json!({ "card": CARD, "usd": 30 }));
+    charge["step"]["sensitive"] = json!(["card", "ssn"]);
+    charge["step"]["approval"] = json!({ "by": "user:ana" });
+    task.make(&main, with(charge, json!({ "fingerprint": "f" }))).await;
+    assert_masked(&shop, &task, &["main", "charge"]).await;
+    assert_eq!(
+        task.question("charge").await["asked"]["input"],
+        json!({ "card": "[masked]", "usd": 30 })
+    );
+    let seen = task.send("ana", "GET", "steps/charge/question", Value::Null).await.json();
+    assert_eq!(seen["asked"]["input"]["card"], CARD);
+    task.answer("ana", "charge", "approve").await;
+    let claim = task.claim("charge").await;
+    assert_eq!(claim["input"]["card"], CARD);
+    task.report(&claim, "chunks", json!({ "offset": 0, "chunks": [CARD] })).await;
+    task.complete(&claim, json!({ "output": { "holder": { "ssn": SSN } } })).await;
+    task.make(&main, with(call("note", 1, json!([SSN])), json!({ "fingerprint": "f" }))).await;
+    let failure =
+        json!({ "status": "failed", "class": "permanent", "message": format!("bad {SSN}") });
+    task.run("note", failure).await;
+    task.complete(&main, json!({ "output": format!("paid with {CARD}") })).await;
+    task.assert_state("completed").await;
+    let steps = ["main", "charge", "note"];
+    assert_masked(&shop, &task, &steps).await;
+    let fork = task.fork(json!({})).await;
+    fork.idle().await;
+    assert_masked(&shop.with_roles(&[Role::Admin]).await, &fork, &steps).await;
+
+    let result = format!("/v1/tasks/{}/result", task.task);
+    assert_eq!(shop.send("GET", &result, Value::Null).await.status, 403);
+    let line = shop.ok("POST", "/v1/results", json!({ "tasks": [task.task] })).await;
+    assert_eq!(line["problem"]["status"], 403);
+    let auditor = shop.with_roles(&[Role::Publisher, Role::Auditor]).await;
+    assert_eq!(auditor.get(&result).await["output"], format!("paid with {CARD}"));
+
+    let correction = json!({ "input": { "copy": "[masked]" } });
+    let refused = task.send("own", "POST", "rewind/plan", correction).await.json();
+    assert!(refused.to_string().contains("real value"), "{refused}");
+    task.rewind(json!({ "to": "charge" })).await;
+    task.make(&task.claim("main").await, call("charge", 0, json!(1))).await;
+    assert_masked(&shop, &task, &steps).await;
+}
+
+#[tokio::test]
+async fn a_parent_masks_the_values_of_its_child_task() {
+    let shop = Client::back_end().await;
+    let child =
+        json!({ "kind": "child", "steps": [{ "id": "main", "uses": "other", "function": true }] });
+    let steps = json!([{ "id": "start", "uses": "task", "with": { "plan": child } }]);
+    let task = shop.submit(steps, json!({})).await;
+    let main = task.claim("main").await;
+    let marked = with(step("read", &[]), json!({ "sensitive": "result" }));
+    task.make(&main, json!({ "step": marked, "seen": 0, "fingerprint": "f" })).await;
+    task.run("read", json!({ "output": SSN })).await;
+    task.complete(&main, json!({ "output": [SSN] })).await;
+    task.assert_state("completed").await;
+    assert_masked(&shop, &task, &["start"]).await;
+}
+
+#[tokio::test]
+async fn a_fork_masks_the_requests_of_its_source() {
+    let shop = Client::back_end().await.with_roles(&[Role::Admin]).await;
+    let charge = |card: &str| {
+        let mut charge = call("charge", 0, json!({ "card": card }));
+        charge["step"]["sensitive"] = json!(["card"]);
+        with(charge, json!({ "fingerprint": card.len().to_string() }))
+    };
+    let (task, main) = shop.function(json!({})).await;
+    task.make(&main, charge(CARD)).await;
+    task.request_effect("charge", &json!({ "card": CARD })).await;
+    task.complete(&main, json!({})).await;
+    let fork = task.fork(json!({ "from": "0" })).await;
+    fork.make(&fork.claim("main").await, charge(SSN)).await;
+    fork.request_effect("charge", &json!({ "card": SSN })).await;
+    assert_eq!(fork.status("charge").await, "effect_changed");
+    assert_masked(&shop, &fork, &["main", "charge"]).await;
+    assert_eq!(task.send("own", "DELETE", "", Value::Null).await.status, 200);
+    assert_masked(&shop, &fork, &["main", "charge"]).await;
+}

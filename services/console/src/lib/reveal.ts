@@ -1,0 +1,14 @@
+// Whether requests ask for sensitive values. It is not stored, so a reload masks them again.
+
+let isRevealing = false;
+
+export function setRevealing(isOn: boolean): void {
+  isRevealing = isOn;
+}
+
+/** Like `fetch`. The header is always sent, because results and states are unmasked by default. */
+export function fetchFromApi(input: RequestInfo, init?: RequestInit): Promise<Response> {
+  const request = new Request(input, init);
+  request.headers.set("standfast-reveal", String(isRevealing));
+  return fetch(request);
+}

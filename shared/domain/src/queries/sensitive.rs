@@ -1,0 +1,174 @@
+//! Collects the values that a task's steps have marked as sensitive, in all of its rounds.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use crate::error::DecideError;
+use crate::masking::Masker;
+use crate::plan::Uses;
+use crate::plan::sensitive::{ARGUMENTS, EVERYTHING, RESULT};
+use crate::state::record::{CallKind, Definition, Key, Payload, Record, TurnCall};
+use crate::state::view::View;
+
+/// The fields under which responses show a whole input or result.
+const INPUT_FIELDS: [&str; 3] = ["input", "request", "payload"];
+const RESULT_FIELDS: [&str; 4] = ["output", "receipt", "result", "value"];
+
+pub fn sensitive_values(view: &View) -> Result<Masker, DecideError> {
+    let mut steps = Vec::new();
+    for step in view.definitions()? {
+        steps.extend(Some((step, names(view, step)?)).filter(|(_, names)| !names.is_empty()));
+    }
+    view.require_steps(steps.iter().map(|(step, _)| &step.plan.id))?;
+    let keys = steps.iter().map(|(step, _)| stored_keys(view, step));
+    let keys = keys.collect::<Result<Vec<_>, _>>()?;
+    view.require(keys.iter().flatten().cloned())?;
+    let mut masker = Masker::default();
+    for ((step, names), keys) in steps.iter().zip(keys) {
+        for input in defined_inputs(view, step)? {
+            add(&mut masker, names, ARGUMENTS, &input);
+        }
+        // The step may not have received these fields yet.
+        masker.add_fields(names, &view.meta()?.input);
+        for key in keys {
+            let is_result = matches!(key, Key::Output(..) | Key::Receipt(..));
+            if let Some(value) = stored_value(view, &key)? {
+                for value in user_values(step, value) {
+                    add(&mut masker, names, if is_result { RESULT } else { ARGUMENTS }, value);
+                }
+            }
+        }
+    }
+    let names = BTreeSet::from_iter(steps.into_iter().flat_map(|(_, names)| names));
+    add_inherited(view, &names, &mut masker)?;
+    Ok(masker)
+}
+
+/// Adds what the task has received from other tasks, which may have been deleted.
+fn add_inherited(
+    view: &View,
+    names: &BTreeSet<&str>,
+    masker: &mut Masker,
+) -> Result<(), DecideError> {
+    if let Some(Record::Superseded(work)) = view.get(&Key::InheritedEffects)? {
+        for request in work.effects.iter().filter_map(|it| it.request.as_deref()) {
+            match serde_json::from_str(request) {
+                Ok(request) => add(masker, names, ARGUMENTS, &request),
+                Err(_) => masker.add("request", &request.into()), // it is truncated
+            }
+        }
+    }
+    masker.add_fields(names, &initial_state(view)?);
+    Ok(())
+}
+
+/// Returns the state of its conversation with which a turn began.
+fn initial_state(view: &View) -> Result<Value, DecideError> {
+    let turn = view.header()?.turn();
+    match turn.and_then(|it| Some(view.conversation_state(&it.mailbox, it.state?))) {
+        None | Some(Err(DecideError::Rejected(_))) => Ok(Value::Null), // it has been deleted
+        Some(state) => state,
+    }
+}
+
+/// Returns a step's sensitive names. Those of a function also apply to its calls.
+pub fn names<'v>(view: &'v View, step: &'v Definition) -> Result<BTreeSet<&'v str>, DecideError> {
+    let mut names = step.plan.sensitive_names();
+    for former in view.former_versions(&step.plan.id)? {
+        names.extend(former.definition.plan.sensitive_names());
+    }
+    let is_published = step.call.as_ref().is_some_and(|call| call.publishes.is_some());
+    if let Some(function) = step.called_by().filter(|_| !is_published) {
+        let above = view.definition(function)?.plan.sensitive_names();
+        names.extend(above.into_iter().filter(|it| ![ARGUMENTS, RESULT].contains(it)));
+    }
+    Ok(names)
+}
+
+/// Omits the parts of a recorded value that address it, such as the key of its conversation.
+fn user_values<'v>(step: &Definition, value: &'v Value) -> Vec<&'v Value> {
+    match step.call.as_ref().and_then(|call| call.turn) {
+        Some(TurnCall::State) => vec![&value["state"]],
+        Some(TurnCall::Save) => vec![&value["value"]],
+        Some(TurnCall::Messages { .. }) => {
+            value.as_array().into_iter().flatten().map(|it| &it["message"]).collect()
+        }
+        None if step.creates_callback() => vec![&value["path"]],
+        None if step.plan.checkpoint.as_deref().is_some_and(|name| value == name) => Vec::new(),
+        None => vec![value],
+    }
+}
+
+fn add(masker: &mut Masker, names: &BTreeSet<&str>, part: &str, value: &Value) {
+    if !names.contains(part) && !names.contains(EVERYTHING) {
+        return masker.add_fields(names, value);
+    }
+    let fields = if part == RESULT { &RESULT_FIELDS[..] } else { &INPUT_FIELDS };
+    let count = if value.is_object() { 1 } else { fields.len() };
+    fields[..count].iter().for_each(|name| masker.add(name, value));
+}
+
+fn defined_inputs(view: &View, step: &Definition) -> Result<Vec<Value>, DecideError> {
+    // A recorded value is read from its output, and operators need the name of a signal.
+    if step.call.as_ref().is_some_and(|call| call.kind == CallKind::Value)
+        || matches!(step.plan.uses, Uses::Signal(_) | Uses::Timer)
+    {
+        return Ok(Vec::new());
+    }
+    let former = view.former_versions(&step.plan.id)?.into_iter().map(|it| &it.definition);
+    let mut inputs = Vec::from_iter(former.map(|it| it.plan.with.clone()));
+    let binds = step.call.as_ref().and_then(|call| call.binds.as_ref());
+    inputs.push(json!(binds)["captured"].take());
+    match step.plan.uses.children() {
+        Some(children) => {
+            inputs.extend([children.input(&step.plan.with), step.plan.with["each"].clone()]);
+        }
+        None if matches!(step.plan.uses, Uses::Input(_)) => {
+            inputs.push(step.plan.with["suggested"].clone());
+        }
+        None => inputs.push(view.defined_input(step)?.into_owned()),
+    }
+    if step.added_by.is_none() && (step.plan.function || view.header()?.steps == 1) {
+        inputs.push(view.meta()?.input.clone());
+        // A deleted turn may have put its values there.
+        if step.plan.sensitive.contains(EVERYTHING) {
+            inputs.push(initial_state(view)?);
+        }
+    }
+    Ok(inputs)
+}
+
+fn stored_keys(view: &View, step: &Definition) -> Result<Vec<Key>, DecideError> {
+    let (id, mut keys) = (&step.plan.id, Vec::new());
+    let state = view.step(id)?;
+    for round in 1..=state.round {
+        keys.push(Key::Output(id.clone(), round));
+        keys.extend(step.templated.then(|| Key::Resolution(id.clone(), round)));
+    }
+    keys.extend((1..=state.last_modified_input()).map(|it| Key::ModifiedInput(id.clone(), it)));
+    if state.effects > 0
+        && let Some(Record::Effects(effects)) = view.get(&Key::Effects(id.clone()))?
+    {
+        for (name, effect) in effects {
+            let receipt = |generation| Key::Receipt(id.clone(), name.clone(), generation);
+            keys.extend((1..=effect.generation).map(receipt));
+            keys.extend(
+                effect.request_attempt.map(|it| Key::Request(id.clone(), name.clone(), it)),
+            );
+        }
+    }
+    Ok(keys)
+}
+
+fn stored_value<'v>(view: &'v View, key: &Key) -> Result<Option<&'v Value>, DecideError> {
+    Ok(match view.get(key)? {
+        Some(Record::Value(value) | Record::Payload(Payload::Inline(value))) => Some(value),
+        Some(Record::Blob(value)) => Some(value),
+        Some(Record::Payload(Payload::Blob { name, .. })) => match Key::blob(name) {
+            Some(blob) => stored_value(view, &blob)?,
+            None => None,
+        },
+        _ => None,
+    })
+}

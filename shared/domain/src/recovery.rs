@@ -1,0 +1,167 @@
+//! What is known about the work that a store has lost by going back in time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{HandlerName, Principal, StepId, TaskId};
+use crate::plan::EffectClass;
+use crate::state::record::{Effect, Payload, StopMode};
+use crate::time::Time;
+
+/// Stands for the unknown worker that may have sent an effect in the lost period.
+pub(crate) const LOST_WORKER: &str = "before-recovery";
+
+impl Effect {
+    /// Returns the key of the logged effect that it resembles. Its own key has never been sent.
+    pub fn lost_key(&self) -> Option<&str> {
+        self.target.as_deref().filter(|_| self.worker.as_str() == LOST_WORKER)
+    }
+
+    /// Returns the key to look up in the target system.
+    pub fn sent_key(&self, task: &TaskId, step: &StepId, name: &str) -> String {
+        self.lost_key().map_or_else(|| self.key(task, step, name), str::to_owned)
+    }
+}
+
+/// Why some steps must not start now, in ascending order of severity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StorePause {
+    /// Too few replicas confirm writes.
+    Unreplicated,
+    /// The store may have been replaced, and has not been compared with the recovery log yet.
+    Unverified,
+    /// The store has gone back in time, and an operator has yet to reconcile.
+    Recovering,
+    /// The same, and cancellations have yet to be reapplied.
+    Reapplying,
+}
+
+impl StorePause {
+    /// Returns true if it stops an effect of this class, or a step that declares one.
+    pub fn stops(self, class: EffectClass) -> bool {
+        match self {
+            Self::Unreplicated => class.needs_durable_store(),
+            Self::Unverified | Self::Recovering => class != EffectClass::None,
+            Self::Reapplying => true,
+        }
+    }
+
+    pub fn message(self) -> &'static str {
+        match self {
+            Self::Unreplicated => "side effects wait for Redis replicas; see `standfast doctor`",
+            Self::Unverified => {
+                "side effects wait for a check for lost writes; see `standfast doctor`"
+            }
+            Self::Recovering => "side effects wait in recovery mode; see `standfast recovery`",
+            Self::Reapplying => "the store has gone back in time; see `standfast recovery`",
+        }
+    }
+}
+
+/// One occasion on which an effect was about to be sent.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct IntentId {
+    pub key: String,
+    pub intended_at: Time,
+    pub task: TaskId,
+    pub step: StepId,
+    pub name: String,
+    pub generation: u32,
+}
+
+impl IntentId {
+    pub fn of(task: &TaskId, step: &StepId, name: &str, effect: &Effect) -> Self {
+        Self {
+            key: effect.key(task, step, name),
+            intended_at: effect.intended_at,
+            task: task.clone(),
+            step: step.clone(),
+            name: name.to_owned(),
+            generation: effect.generation,
+        }
+    }
+
+    /// Returns true if the step's stored effect has this very intent.
+    pub fn is_latest_of(&self, stored: &Effect) -> bool {
+        (stored.generation, stored.intended_at) == (self.generation, self.intended_at)
+    }
+
+    /// Returns true if the step's stored effect already keeps it from being repeated.
+    pub fn is_known_to(&self, stored: &Effect) -> bool {
+        self.is_latest_of(stored)
+            || stored.generation + u32::from(stored.is_confirmed()) > self.generation
+    }
+}
+
+/// An effect that may have been sent.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LoggedEffect {
+    #[serde(flatten)]
+    pub id: IntentId,
+    /// The conversation, the first task of the chain, or the root of its task.
+    pub job: TaskId,
+    pub handler: String,
+    pub request_sha256: String,
+    /// Present if it is known to have happened.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub receipt: Option<Payload>,
+}
+
+/// An operator's decision that a task may do less.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Restriction {
+    Stop(StopMode),
+    StopTurn,
+    RevokeLease,
+    RevokeStanding(HandlerName),
+}
+
+/// An entry of the recovery log. It has no arguments or results, because it outlives a purge.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LogEntry {
+    Intent(LoggedEffect),
+    /// The receipt of an intent, or `None` if its effect has not happened.
+    Outcome(IntentId, Option<Payload>),
+    /// `task` is the first of its chain.
+    Restricted {
+        task: TaskId,
+        by: Principal,
+        restriction: Restriction,
+    },
+    TokenRevoked(String),
+}
+
+/// Returns the outcome of each intent. A receipt wins, because it is accepted after a retraction.
+pub fn outcomes<'e>(
+    entries: impl Iterator<Item = &'e LogEntry>,
+) -> BTreeMap<&'e IntentId, Option<&'e Payload>> {
+    let mut outcomes = BTreeMap::new();
+    for entry in entries {
+        if let LogEntry::Outcome(id, receipt) = entry {
+            let known: &mut Option<_> = outcomes.entry(id).or_default();
+            *known = known.or(receipt.as_ref());
+        }
+    }
+    outcomes
+}
+
+/// Returns the lost effects whose undo is not among them with a receipt.
+pub fn without_undo(lost: &[LoggedEffect]) -> Vec<&LoggedEffect> {
+    let (undos, mut effects): (Vec<_>, Vec<_>) =
+        lost.iter().partition(|it| it.id.step.undo_target().is_some());
+    let mut left = BTreeMap::new();
+    for it in &effects {
+        *left.entry((&it.id.task, it.id.step.clone())).or_insert(0) += 1;
+    }
+    let done = undos.iter().filter(|it| it.receipt.is_some()).map(|it| (&it.id.task, &it.id.step));
+    for (task, undo) in BTreeSet::from_iter(done) {
+        if let Some((step, _)) = undo.undo_target() {
+            left.entry((task, step)).and_modify(|count| *count -= 1);
+        }
+    }
+    effects.retain(|it| left[&(&it.id.task, it.id.step.clone())] > 0);
+    effects
+}

@@ -1,0 +1,173 @@
+//! Checks whether the store has lost confirmed writes.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use standfast_domain::commit::Scope;
+use standfast_domain::time::Time;
+
+use super::segments::{Home, POSITION, SegmentId, list_open};
+use super::{FIELD, Recovery, RecoveryStage};
+use crate::ports::{LoadRequest, StoreError, Timeline};
+use crate::runtime::versioned;
+use crate::{Engine, EngineError, installation};
+
+/// How often the log is read without a reconnect, in case a proxy has hidden one.
+const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(super) struct Detector {
+    /// The installation's record at the first check.
+    installation: Option<Vec<u8>>,
+    /// The generation and monotonic time at which the store last matched the log.
+    compared: Option<(u64, Duration)>,
+}
+
+/// What one check has found so far.
+#[derive(Default)]
+struct Findings {
+    generation: u64,
+    stage: Option<RecoveryStage>,
+    recovered_at: Option<Time>,
+    is_data_lost: bool,
+}
+
+impl Detector {
+    pub async fn run(&mut self, engine: &Engine) {
+        let (state, mut found) = (&engine.core.recovery, None);
+        let result = self.check(engine, &mut found).await;
+        // Work keeps waiting while the store itself is unavailable.
+        let Some(found) = found else { return };
+        state.status.send_modify(|status| {
+            if found.is_data_lost && !status.is_data_lost {
+                tracing::error!("data loss: the store no longer contains this installation");
+            }
+            (status.recovery, status.is_data_lost) = (found.stage, found.is_data_lost);
+            status.recovered_at = found.recovered_at;
+            let is_transient = status.generation == Some(found.generation)
+                && matches!(result, Err(EngineError::Store(StoreError::Unavailable(_))));
+            if !is_transient {
+                status.unverified = result.err().map(|error| format!("failed to {error}"));
+            }
+            status.generation = Some(found.generation);
+        });
+        state.changed.notify_waiters();
+        if found.generation != engine.store().generation() {
+            state.request_check();
+        }
+    }
+
+    async fn check(
+        &mut self,
+        engine: &Engine,
+        found: &mut Option<Findings>,
+    ) -> Result<(), EngineError> {
+        let (store, state) = (engine.store(), &engine.core.recovery);
+        let timeline = match store.replication() {
+            Some(replication) => replication.timeline().await?,
+            None => Timeline::default(),
+        };
+        let generation = store.generation();
+        let fields = [installation::FIELD, FIELD].map(str::to_owned);
+        let [identity, recovery] = engine.load_stored(Scope::Installation, fields).await?;
+        let recovery: Option<Recovery> =
+            recovery.map(|it| versioned::decode(FIELD, &it.bytes)).transpose()?;
+        let identity = identity.map(|it| it.bytes).unwrap_or_default();
+        let is_data_lost = *self.installation.get_or_insert(identity.clone()) != identity;
+        let found = found.insert(Findings {
+            generation,
+            stage: recovery.as_ref().map(|it| it.stage),
+            recovered_at: recovery.as_ref().filter(|it| !it.is_active()).map(|it| it.detected_at),
+            is_data_lost,
+        });
+        if is_data_lost {
+            self.compared = None;
+            return Ok(());
+        }
+        let now = engine.clock().monotonic();
+        self.compared.take_if(|(checked, at)| {
+            state.needs_full_check.swap(false, Ordering::Relaxed)
+                || *checked != generation
+                || now > *at + FULL_CHECK_INTERVAL
+        });
+        if self.compared.is_none() {
+            if let Some(at) = last_lost_write(engine)
+                .await?
+                .filter(|at| recovery.as_ref().is_none_or(|it| it.detected_at < *at))
+            {
+                found.stage = Some(RecoveryStage::Reapplying);
+                let cause = format!("the store lacks writes that it had at {}", at.rfc3339());
+                begin(engine, timeline, &cause, at).await?;
+            }
+            self.compared = Some((generation, now));
+        }
+        if let Some(replication) = store.replication()
+            && let Some(cause) = replication.unsafe_promotion().await?
+        {
+            found.stage = Some(RecoveryStage::Reapplying);
+            begin(engine, timeline, &cause, engine.now().await?).await?;
+            replication.accept_promotion().await?;
+        }
+        Ok(())
+    }
+}
+
+/// Enters recovery mode, unless another process has done so since `lost_at`.
+async fn begin(
+    engine: &Engine,
+    timeline: Timeline,
+    cause: &str,
+    lost_at: Time,
+) -> Result<(), EngineError> {
+    let generation = engine.store().generation();
+    let positions = Home::all(engine)
+        .into_iter()
+        .map(|it| engine.load_shared::<[Time; 2]>(it.scope(), POSITION));
+    let positions = try_join_all(Vec::from_iter(positions)).await?;
+    let since =
+        positions.iter().map(|(it, _)| it.map_or(Time(0), |it| it[0])).min().unwrap_or(Time(0));
+    // A former primary lacks writes too, but cannot confirm any.
+    engine.confirm(timeline).await?;
+    let now = engine.store().now().await?.max(lost_at);
+    let enter = |earlier: Option<Recovery>| {
+        let is_covered = earlier.as_ref().is_some_and(|it| it.detected_at >= lost_at);
+        (!is_covered && engine.store().generation() == generation)
+            .then(|| Recovery::after(earlier.as_ref(), cause, since, now))
+    };
+    engine.change_recovery(enter).await?;
+    tracing::warn!(
+        cause,
+        "recovery mode: side effects and schedules wait; run `standfast recovery`"
+    );
+    engine.confirm(timeline).await
+}
+
+/// Returns the time of the latest logged counter that the store lacks.
+async fn last_lost_write(engine: &Engine) -> Result<Option<Time>, StoreError> {
+    let open = list_open(engine.core.large_records.blobs()?).await?;
+    if open.is_empty() {
+        engine.core.recovery.needs_segment.store(true, Ordering::Relaxed);
+    }
+    let each = Vec::from_iter(open.iter().map(|id| lost_in(engine, id)));
+    Ok(try_join_all(each).await?.into_iter().flatten().max())
+}
+
+async fn lost_in(engine: &Engine, id: &SegmentId) -> Result<Option<Time>, StoreError> {
+    let (blobs, field, mut logged) =
+        (engine.core.large_records.blobs()?, id.counter_field(), BTreeMap::new());
+    for line in id.read_open(blobs).await?.unwrap_or_default() {
+        logged.extend(line.homes.iter().map(|home| (*home, (line.counter, line.at))));
+    }
+    let load = |home: &Home| LoadRequest { scope: home.scope(), fields: vec![field.clone()] };
+    let stored = engine.store().load(&Vec::from_iter(logged.keys().map(load))).await?.1.concat();
+    let mut lost = None;
+    for ((counter, at), stored) in logged.into_values().zip(stored) {
+        if stored.map(|it| versioned::decode(&field, &it.bytes)).transpose()? < Some(counter) {
+            lost = lost.max(Some(at));
+        }
+    }
+    // Closing a segment removes its counters.
+    Ok(if lost.is_some() && id.read_open(blobs).await?.is_some() { lost } else { None })
+}

@@ -1,0 +1,242 @@
+//! Writes the recovery log of one process.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+
+use async_recursion::async_recursion as boxed;
+use futures::future::join_all;
+use standfast_domain::commit::{IndexChange, Scope};
+use standfast_domain::ids::{Partition, Principal};
+use standfast_domain::recovery::{LogEntry, Restriction};
+use standfast_domain::state::record::{Payload, RECOVERY_FORMAT};
+use standfast_domain::state::view::View;
+use standfast_domain::time::{Span, Time};
+
+use super::segments::{Home, Line, POSITION, SEGMENT_AGE_MAX, SegmentId, list_open};
+use crate::blobs::{BlobError, BlobStore, StoredBlob};
+use crate::installation::tokens::PENDING_REVOCATIONS;
+use crate::ports::{LoadRequest, StoreError};
+use crate::runtime::versioned;
+use crate::{Engine, EngineError};
+
+/// The size at which a new segment starts. On S3, each write replaces the whole segment.
+const SEGMENT_BYTES_MAX: usize = 128 * 1024;
+/// How often counters advance while tasks change, but nothing needs logging.
+const TICK_INTERVAL: Span = Span::from_secs(5);
+/// The age at which any process may close a segment.
+const ABANDONED_AGE: Span = Span::from_secs(60 * 60);
+/// The entries of one write, which bounds the receipts that are uploaded at once.
+const ENTRIES_MAX: usize = 500;
+
+#[derive(Default)]
+pub(super) struct Writer {
+    segment: Option<Segment>,
+    /// The segment to close once its successor has counters.
+    previous: Option<SegmentId>,
+    /// When the counters were last logged, unless an entry has been logged without them since.
+    counted_at: Option<Time>,
+}
+
+struct Segment {
+    id: SegmentId,
+    content: Vec<u8>,
+    counter: u64,
+    /// The logged counters.
+    logged: BTreeMap<Home, u64>,
+}
+
+impl Writer {
+    pub async fn flush(&mut self, engine: &Engine) -> Result<(), EngineError> {
+        let (state, now) = (&engine.core.recovery, engine.now().await?);
+        let is_due = self.counted_at.is_none_or(|at| now.since(at) >= TICK_INTERVAL);
+        let (entries, through, changed) = {
+            let mut pending = state.pending();
+            let has_changes =
+                !pending.changed.is_empty() || state.needs_segment.load(Ordering::Relaxed);
+            if pending.entries.is_empty() && !(is_due && has_changes) {
+                return Ok(());
+            }
+            let entries = Vec::from_iter(pending.entries.iter().take(ENTRIES_MAX).cloned());
+            let through = pending.added - (pending.entries.len() - entries.len()) as u64;
+            (entries, through, std::mem::take(&mut pending.changed))
+        };
+        let result = self.write(engine, entries, &changed, now).await;
+        state.released.store(through, Ordering::Release);
+        state.changed.notify_waiters();
+        state.needs_segment.store(result.is_err(), Ordering::Relaxed);
+        self.counted_at = result.is_ok().then_some(now);
+        if result.inspect_err(|_| state.pending().changed.extend(changed))? {
+            self.close_others(engine, now).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns true if this has logged the first counters of a segment.
+    async fn write(
+        &mut self,
+        engine: &Engine,
+        mut entries: Vec<LogEntry>,
+        changed: &BTreeSet<Partition>,
+        now: Time,
+    ) -> Result<bool, EngineError> {
+        let is_full = |it: &mut Segment| {
+            it.content.len() >= SEGMENT_BYTES_MAX || now.since(it.id.started_at) >= SEGMENT_AGE_MAX
+        };
+        self.previous = self.segment.take_if(is_full).map(|it| it.id).or(self.previous.take());
+        let segment = self.segment.get_or_insert_with(|| Segment {
+            id: SegmentId { started_at: now, writer: hex::encode(&engine.random()[..8]) },
+            content: Vec::new(),
+            counter: 0,
+            logged: BTreeMap::new(),
+        });
+        let (is_new, blobs) = (segment.logged.is_empty(), engine.core.large_records.blobs()?);
+        let mut homes = Home::all(engine);
+        homes.retain(|it| {
+            is_new || *it == Home::INSTALLATION || changed.iter().any(|own| own.number() == it.0)
+        });
+        let advance = engine.confirmed(segment.advance(engine, &homes));
+        let (advanced, stored) = tokio::join!(biased; advance, store_receipts(blobs, &mut entries));
+        stored.map_err(StoreError::from)?;
+        homes.retain(|_| advanced == Ok(true));
+        let line = Line { at: now, counter: segment.counter, homes, entries };
+        if !line.homes.is_empty() || !line.entries.is_empty() {
+            segment.append(blobs, &line).await.map_err(StoreError::from)?;
+            engine.core.recovery.pending().entries.drain(..line.entries.len());
+        }
+        if !advanced? {
+            // The segment stays open, as evidence.
+            (self.segment, self.previous) = (None, None);
+            engine.core.recovery.needs_full_check.store(true, Ordering::Relaxed);
+            engine.core.recovery.status.send_modify(|it| it.generation = None);
+            return Err(unverified());
+        }
+        Ok(is_new)
+    }
+
+    async fn close_others(&mut self, engine: &Engine, now: Time) -> Result<(), StoreError> {
+        for id in list_open(engine.core.large_records.blobs()?).await? {
+            if Some(&id) == self.previous.as_ref() || now.since(id.started_at) > ABANDONED_AGE {
+                engine.close_segment(&id).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Segment {
+    /// Advances its counters in the store. Returns false if one of them has gone back.
+    async fn advance(&mut self, engine: &Engine, homes: &[Home]) -> Result<bool, EngineError> {
+        let (state, store, field) =
+            (&engine.core.recovery, engine.store(), self.id.counter_field());
+        state.checked(store, engine.clock()).await;
+        let load = |home: &Home| LoadRequest {
+            scope: home.scope(),
+            fields: vec![field.clone(), POSITION.into()],
+        };
+        let generation = store.generation();
+        let (_, stored) = store.load(&Vec::from_iter(homes.iter().map(load))).await?;
+        self.counter += 1;
+        let mut commits = Vec::new();
+        for (home, stored) in homes.iter().zip(stored) {
+            let [counter, position] = [stored[0].as_ref(), stored[1].as_ref()];
+            let value =
+                counter.map(|it| versioned::decode::<u64>(&field, &it.bytes)).transpose()?;
+            if value < self.logged.get(home).copied() {
+                return Ok(false);
+            }
+            let mut commit =
+                engine.new_commit(home.scope()).guard(&field, counter.map(|it| it.version));
+            commit = commit.put(&field, versioned::encode(RECOVERY_FORMAT, &self.counter));
+            if value.is_none() {
+                // This commit may be the first after a loss, so the earlier time is kept too.
+                let times = position.map(|it| versioned::decode::<[Time; 2]>(POSITION, &it.bytes));
+                let times =
+                    [times.transpose()?.map_or(self.id.started_at, |it| it[1]), self.id.started_at];
+                commit = commit.guard(POSITION, position.map(|it| it.version));
+                commit = commit.put(POSITION, versioned::encode(RECOVERY_FORMAT, &times));
+            }
+            commit.may_exceed_limit = true;
+            commits.push(commit);
+        }
+        let is_unchanged = || store.generation() == generation && state.is_verified(generation);
+        if is_unchanged()
+            && store.commit(&commits).await?.1.iter().all(|it| it.applied)
+            && is_unchanged()
+        {
+            return Ok(true);
+        }
+        Err(unverified())
+    }
+
+    async fn append(&mut self, blobs: &BlobStore, line: &Line) -> Result<(), BlobError> {
+        // It starts with a line break, in case an earlier write was cut off.
+        let added = [b"\n", &serde_json::to_vec(line).expect("plain data")[..]].concat();
+        blobs.unless_unavailable(blobs.append(&self.id.open_name(), &self.content, &added)).await?;
+        self.content.extend(added);
+        self.logged.extend(line.homes.iter().map(|home| (*home, line.counter)));
+        Ok(())
+    }
+}
+
+fn unverified() -> EngineError {
+    StoreError::Unavailable("the store has changed since it was checked".to_owned()).into()
+}
+
+/// Moves receipts to blobs of their tasks, so that a purge deletes them.
+async fn store_receipts(blobs: &BlobStore, entries: &mut [LogEntry]) -> Result<(), BlobError> {
+    let uploads = entries.iter_mut().map(|entry| async move {
+        if let LogEntry::Outcome(id, Some(receipt)) = entry
+            && let Payload::Inline(value) = receipt
+            && !value.is_null()
+        {
+            let upload = blobs.put(&id.task, value.to_string().into());
+            let StoredBlob { name, bytes, sha256 } = blobs.unless_unavailable(upload).await?;
+            *receipt = Payload::Blob { name, bytes, sha256 };
+        }
+        Ok(())
+    });
+    join_all(Vec::from_iter(uploads)).await.into_iter().collect()
+}
+
+impl Engine {
+    /// Adds an entry, and waits for the log unless the blob store fails or is too slow.
+    pub(crate) async fn log(&self, entry: LogEntry) {
+        self.core.recovery.logged(self.core.recovery.add(entry), self.clock()).await;
+    }
+
+    /// Flushes the log, with a timeout, and leaves the promotion check. Call it before exiting.
+    #[boxed]
+    pub async fn flush_recovery_log(&self) {
+        let added = self.core.recovery.pending().added;
+        self.core.recovery.logged(added, self.clock()).await;
+        if let Some(replication) = self.store().replication() {
+            let timeout = self.clock().sleep(super::CHECK_INTERVAL);
+            // Otherwise the other processes forget it after a few seconds.
+            tokio::select! { biased; _ = replication.leave() => {} () = timeout => {} }
+        }
+    }
+
+    #[boxed]
+    pub(crate) async fn log_restriction(
+        &self,
+        view: &View,
+        restriction: Restriction,
+        by: Principal,
+    ) {
+        let chain = view.header().ok().and_then(|it| it.lineage().chain.as_ref());
+        let task = chain.map_or(view.task(), |it| &it.first).clone();
+        self.core.recovery.pending().changed.insert(task.partition());
+        self.log(LogEntry::Restricted { task, by, restriction }).await;
+    }
+
+    /// Logs the tokens that any process has revoked.
+    #[boxed]
+    pub async fn log_revocations(&self) -> Result<(), EngineError> {
+        for id in self.installation_members(PENDING_REVOCATIONS).await? {
+            self.log(LogEntry::TokenRevoked(id.clone())).await;
+            let logged = IndexChange::remove((PENDING_REVOCATIONS, id));
+            self.change_indexes(Scope::Installation, vec![logged]).await?;
+        }
+        Ok(())
+    }
+}
