@@ -32,6 +32,7 @@ from standfast import (
     TaskCancelled,
     Unreachable,
     Worker,
+    acting_for,
     continue_as_new,
     wait_for_signal,
 )
@@ -205,6 +206,32 @@ class Amqp(unittest.TestCase):
         with self.connect(token=token) as ana:
             task = ana.submit(waiting("token"))
         self.assertEqual(self.client.get(task["id"])["owner"], "user:ana")
+
+    def test_a_handle_keeps_its_tenant(self) -> None:
+        with self.connect(token=self.services.token) as shop:
+            with acting_for(tenant="acme", user=17):
+                handle = shop.start_plan(waiting("tenant"))
+            with acting_for(tenant="globex"):
+                self.assertRaises(ApiError, shop.stop, handle.id)
+                handle.signal("paid")
+            handle.result(PATIENCE_SECONDS)
+        self.assertEqual(self.client.get(handle.id)["tenant"], "acme")
+
+    def test_a_token_without_reveal_gets_errors_instead_of_masks(self) -> None:
+        app = App(self.services.url, self.services.token)
+
+        @app.task(sensitive=True)
+        async def keep(card: str, again: bool = True) -> str:
+            return await continue_as_new(card, False) if again else card
+
+        run_worker(self, app.worker(), self.client)
+        with Client(self.services.url, self.services.make_token("publisher", "plain")) as plain:
+            handle = plain.start_function("keep", {"card": "4242-9999"})
+            last = plain.wait(handle.id)["id"]
+            self.assertRaisesRegex(ApiError, "reveal", handle.result, PATIENCE_SECONDS)
+            self.assertRaisesRegex(ApiError, "reveal", plain.journal, last)
+            self.assertEqual((handle.holds(), handle.effects()), ([], []))
+            self.assertEqual([it.get("task") for it in handle.stream()], [last])
 
     def test_a_call_that_does_not_wait_returns_with_the_confirm(self) -> None:
         sent = self.publisher.submit(waiting("quick"), wait=False)

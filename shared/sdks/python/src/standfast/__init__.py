@@ -4,11 +4,13 @@ from . import sync
 from .ambient import current_attempt, in_task
 from .app import App
 from .attempt import AsyncAttempt, Attempt
+from .callbacks import AsyncCallback, Callback
 from .client import AsyncClient, Client
 from .conversations import AsyncTurn, Conversation, Turn
 from .definitions import Step, Task
 from .durable import (
     call,
+    callback,
     checkpoint,
     continue_as_new,
     conversation_key,
@@ -16,10 +18,12 @@ from .durable import (
     now,
     patched,
     propose,
+    publish,
     random,
     request_input,
     run_step,
     scope,
+    set_labels,
     sleep,
     sleep_until,
     uuid,
@@ -56,6 +60,7 @@ from .errors import (
 from .feedback import Feedback
 from .handles import AsyncTaskHandle, TaskHandle
 from .middleware import INJECTED, CallInfo
+from .tenants import acting_for, current_tenant, current_user
 from .worker import Worker
 
 __all__ = [
@@ -64,6 +69,7 @@ __all__ = [
     "ApiError",
     "App",
     "AsyncAttempt",
+    "AsyncCallback",
     "AsyncClient",
     "AsyncTaskHandle",
     "AsyncTurn",
@@ -72,6 +78,7 @@ __all__ = [
     "BatchError",
     "CallError",
     "CallInfo",
+    "Callback",
     "ChildFailed",
     "Client",
     "CodecError",
@@ -101,20 +108,26 @@ __all__ = [
     "Unreachable",
     "UsageError",
     "Worker",
+    "acting_for",
     "call",
+    "callback",
     "checkpoint",
     "continue_as_new",
     "conversation_key",
     "current_attempt",
+    "current_tenant",
+    "current_user",
     "in_task",
     "new_messages",
     "now",
     "patched",
     "propose",
+    "publish",
     "random",
     "request_input",
     "run_step",
     "scope",
+    "set_labels",
     "sleep",
     "sleep_until",
     "sync",

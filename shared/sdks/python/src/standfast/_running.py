@@ -24,6 +24,7 @@ from ._transport.session import RESPONSE_SECONDS, Call, path
 from ._worker.chunks import ChunkWriter
 from ._worker.declared_effect import HANDLER_EFFECT, DeclaredEffect, needs_intent
 from ._worker.effects import LIMITS, EffectExchange
+from ._worker.failure_log import log_failure
 from ._worker.invocation import Invocation
 from ._worker.link import Link
 from ._worker.logs import LogWriter
@@ -203,7 +204,7 @@ class RunningAttempt(AttemptState):
                 if isinstance(returned.error, LimitReached):
                     log.warning("%s reached a limit: %s", str(self), returned.error)
                 else:
-                    log.warning("%s failed", str(self), exc_info=returned.error)
+                    log_failure(self, returned.error, "%s failed", str(self))
         self.mailbox.post(self._returned, completion, returned.error)
 
     def _returned(self, completion: Json, error: BaseException | None) -> None:
@@ -222,6 +223,8 @@ class RunningAttempt(AttemptState):
         elif self._declared:
             self._declared.finish(completion, error)
         else:
+            if error and self.claim.get("effect") and not self.was_called:
+                completion["outcome"]["effect"] = {"not_landed": "not_sent"}
             self._handler_ended(completion)
 
     def _saved(self, completion: Json, saving: asyncio.Task[None]) -> None:
@@ -271,12 +274,12 @@ class RunningAttempt(AttemptState):
         if not self._has_slot or self._invocation:
             return False
         self._has_slot = False
-        self._link.release_slot(credited=credited)
-        return True
+        return self._link.release_slot(credited=credited)
 
     def _end(self) -> None:
         if self._timer:
             self._timer.cancel()
+            self._timer = None  # Its context may refer to this attempt.
         while self._effects:
             self._effects.popitem()[1].end("cancelled")
         self._tasks.cancel()
@@ -346,7 +349,8 @@ class RunningAttempt(AttemptState):
         if answer == "fenced" and self.cancelled:  # Its caller has interrupted it.
             log.debug("%s was cancelled", str(self))
         elif answer != "unreachable":
-            log.warning("could not report %s: %s", str(self), response)
+            is_masked = self.is_sensitive and answer == "refused"  # It may quote the output.
+            log.warning("could not report %s: %s", str(self), answer if is_masked else response)
         elif not self._has_warned:
             self._has_warned = True
             log.warning("could not report %s, retrying: %s", str(self), response)
@@ -402,8 +406,9 @@ class RunningAttempt(AttemptState):
         delays = backoff()
         while self._link.socket is None:
             try:
-                if (await self._link.session.request(call))["stop"]:
-                    break
+                async with self._link.listeners:
+                    if self._link.socket or (await self._link.session.request(call))["stop"]:
+                        break
             except StandfastError as error:
                 if report_answer(error) != "unreachable":
                     break

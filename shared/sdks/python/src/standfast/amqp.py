@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import functools
 import json
 import os
 import time
 import uuid
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from datetime import timedelta
 from typing import Any, Generic, cast
 from weakref import WeakValueDictionary
@@ -21,6 +22,7 @@ except ImportError as error:
     raise ImportError('standfast.amqp needs pika: pip install "standfast[amqp]"') from error
 
 from ._client.continuations import successor
+from ._client.delegating import resolve
 from ._client.message_ids import message_id
 from ._client.plans import (
     NO_INPUT,
@@ -32,6 +34,7 @@ from ._client.plans import (
 )
 from ._client.results import output_of, seconds, timed_out
 from ._codec import Channel, dumps, encode, pack
+from ._delegation import OMITTED, Delegation, Id
 from ._tracing import trace_fields
 from ._transport.broker import REPLY_QUEUE, BrokerConnection
 from ._transport.endpoint import clean_token
@@ -51,7 +54,7 @@ class AmqpPublisher:
 
     `url` has the form `amqp://user:password@host/vhost`. The publisher acts as the principal of
     `token`, or else as the broker user. While the broker is unavailable, a call is retried with
-    the same message ID for `patience` seconds.
+    the same message ID for `patience` seconds. `tenant`, `user` and `groups` are as for `Client`.
 
     Calls wait for the server's reply. With `wait=False`, they return the `message_id` as soon as
     the broker has confirmed the message.
@@ -64,7 +67,11 @@ class AmqpPublisher:
         token: str | None = None,
         exchange: str = "standfast",
         patience: float = PATIENCE_SECONDS,
+        tenant: Id = OMITTED,
+        user: Id = OMITTED,
+        groups: Iterable[Id] | None = None,
     ) -> None:
+        self._delegation, self._is_bound = Delegation.of(tenant, user, groups), False
         try:
             if not url.strip().startswith(("amqp://", "amqps://")):
                 raise ValueError
@@ -128,7 +135,7 @@ class AmqpPublisher:
         result = session.results[properties.correlation_id] = _LatestResult()
         submission = self._send("submit", body, properties)
         return AmqpTaskHandle(
-            self, submission, result_type or Any, functools.partial(session.result, result)
+            self._bound(), submission, result_type or Any, functools.partial(session.result, result)
         )
 
     def submit(
@@ -173,13 +180,21 @@ class AmqpPublisher:
         body = encode({k: v for k, v in fields.items() if v is not None}, "signal")
         body["payload"] = pack(payload, Any, "signal.payload", Channel.EXTERNAL)
         if keep is not None or start:
-            id = message_id(id, body)
+            id = message_id(id, body, self._bound()._delegation.tenant)
         return self._send("signal", body, self._properties(id, wait))
 
     def announce_source(self, name: str, version: str, *, wait: bool = True) -> Json:
         """Announces the current version of a data source. See `Client.announce_source`."""
         body = encode({"name": name, "version": version}, "source")
         return self._send("source.announce", body, self._properties(None, wait))
+
+    def _bound(self) -> Self:
+        """Returns a copy that shares the connection, and keeps the current tenant and user."""
+        if self._is_bound:
+            return self
+        bound = copy.copy(self)
+        bound._delegation, bound._is_bound = resolve(self._delegation), True
+        return bound
 
     def _session(self) -> _Session:
         pid = os.getpid()
@@ -191,6 +206,7 @@ class AmqpPublisher:
         message_id = idempotency_key(key)
         headers: Any = {
             **self._headers,
+            **self._bound()._delegation.headers(),
             **trace_fields(),
             **({"standfast-result-to": result_to} if result_to else {}),
         }

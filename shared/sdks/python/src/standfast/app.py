@@ -45,8 +45,8 @@ class WorkerOptions(TypedDict, total=False):
 
     #: The default is the app's queue and every queue that its tasks and steps name.
     queues: str | Iterable[str]
-    #: The number of slots (8). A waiting task uses none.
-    concurrency: int
+    #: The number of slots (8), or "auto" to adapt it to the load. A waiting task uses none.
+    concurrency: int | Literal["auto"]
     #: Seconds that running steps get to finish during a shutdown (20).
     grace: float
     #: Whether the `logging` output of tasks and steps is stored in their logs (true).
@@ -216,6 +216,7 @@ class App:
                 if acceptance is None
                 else AcceptingHandler(function, name, defaults, Acceptance.of(acceptance))
             )
+            defaults |= handler.checked(defaults, self._handlers.values())
             handler.is_pinned = pinned
             handler.injected = injected_parameters(handler.signature.parameters.values())
             task: Task[P, R] = Task(self, handler, defaults)
@@ -277,6 +278,7 @@ class App:
 
         def define(function: Callable[..., Any]) -> Any:
             handler = ConversationHandler(_undecorated_method(function), name, defaults, state)
+            handler.defaults = handler.checked(defaults, self._handlers.values())
             handler.injected = injected_parameters(handler.signature.parameters.values())
             defined: Any = Conversation(
                 lambda: self.client._operations, handler.name, handler, self

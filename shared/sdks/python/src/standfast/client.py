@@ -9,9 +9,11 @@ from typing import Any, Concatenate, overload
 from typing_extensions import Self, TypeVar, Unpack
 
 from ._client.blocking import BlockingOperations
+from ._client.delegating import binds_at_call
 from ._client.operations import Operations
 from ._client.plans import NO_INPUT, HandlerCall, encode_plan, function_plan
 from ._client.submissions import accepted, batch_item, batch_items
+from ._delegation import OMITTED, Delegation, Id
 from ._transport.endpoint import DEFAULT_URL, Target
 from ._transport.loops import block_on
 from ._transport.retries import PATIENCE_SECONDS
@@ -30,6 +32,9 @@ class Client(BlockingOperations):
     `url` defaults to `STANDFAST_URL`, then to a `standfast dev` server in `./.standfast`, then to
     `http://127.0.0.1:8080`. `token` defaults to `STANDFAST_TOKEN`. Calls are retried for
     `patience` seconds while the server is unavailable.
+
+    `tenant`, `user` and `groups` apply to all of its requests. Without them, it follows
+    `acting_for`, and inside a step it acts in the task's tenant.
     """
 
     def __init__(
@@ -38,8 +43,12 @@ class Client(BlockingOperations):
         token: str | None = None,
         *,
         patience: float = PATIENCE_SECONDS,
+        tenant: Id = OMITTED,
+        user: Id = OMITTED,
+        groups: Iterable[Id] | None = None,
     ) -> None:
-        self._operations = Operations(Target.of(url, token), patience)
+        delegation = Delegation.of(tenant, user, groups)
+        self._operations = Operations(Target.of(url, token), patience, delegation)
 
     @classmethod
     def local(cls, folder: str | Path | None = None, **options: Any) -> Self:
@@ -217,6 +226,7 @@ class Client(BlockingOperations):
         return Conversation(lambda: self._operations, name)
 
 
+@binds_at_call
 class AsyncClient(Operations):
     """The asyncio version of `Client`, with the same arguments and methods."""
 
@@ -226,8 +236,12 @@ class AsyncClient(Operations):
         token: str | None = None,
         *,
         patience: float = PATIENCE_SECONDS,
+        tenant: Id = OMITTED,
+        user: Id = OMITTED,
+        groups: Iterable[Id] | None = None,
     ) -> None:
-        super().__init__(Target.of(url, token), patience)
+        delegation = Delegation.of(tenant, user, groups)
+        super().__init__(Target.of(url, token), patience, delegation)
 
     @classmethod
     def local(cls, folder: str | Path | None = None, **options: Any) -> Self:

@@ -12,6 +12,7 @@ from typing_extensions import Self, Unpack
 
 from ._client.blocking import iterate
 from ._client.conversations import Mailbox
+from ._client.delegating import binds_at_call
 from ._client.message_ids import message_id, refuse_in_task
 from ._client.operations import Operations
 from ._client.plans import function_fields, merge_fields
@@ -22,7 +23,7 @@ from ._functions.turns import ConversationHandler
 from ._functions.values import start_encoding
 from ._transport.loops import block_on
 from .handles import AsyncTaskHandle, TaskHandle
-from .types import ConversationEvent, ConversationInfo, Json, RewindPlan, TaskOptions
+from .types import ConversationEvent, ConversationInfo, Json, RewindPlan, TaskOptions, TokenOptions
 
 if TYPE_CHECKING:
     from .app import App
@@ -96,6 +97,7 @@ class AsyncTurn(_Turn, Generic[R]):
         return await self._mailbox.stop(self.number)
 
 
+@binds_at_call
 class Conversation(Generic[S, M, R]):
     """Handles the messages of each key one turn at a time, and keeps a state between turns."""
 
@@ -123,7 +125,10 @@ class Conversation(Generic[S, M, R]):
     def options(self, **options: Unpack[TaskOptions]) -> Self:
         """Returns a copy whose messages start turns with other options, such as `labels`."""
         other = copy.copy(self)
-        other._fields = merge_fields(self._fields, function_fields(options))
+        fields = function_fields(options)
+        if self._handler and self._app:
+            fields = self._handler.checked(fields, self._app._handlers.values())
+        other._fields = merge_fields(self._fields, fields)
         return other
 
     def of(self, owner: str) -> Self:
@@ -193,6 +198,46 @@ class Conversation(Generic[S, M, R]):
         """The asyncio version of `stream`."""
         return self._mailbox(key).stream(after, from_turn)
 
+    def published(self, key: Key) -> Json:
+        """Returns the values that the turns have published. No worker is needed."""
+        return block_on(self._mailbox(key).published().values())
+
+    async def published_async(self, key: Key) -> Json:
+        """The asyncio version of `published`."""
+        return await self._mailbox(key).published().values()
+
+    def wait_published(self, key: Key, name: str, timeout: Timeout = None) -> Any:
+        """Waits until a value is published as `name`, and returns it. Raises `ResultTimeout`."""
+        return block_on(self._mailbox(key).published().wait(name, timeout))
+
+    async def wait_published_async(self, key: Key, name: str, timeout: Timeout = None) -> Any:
+        """The asyncio version of `wait_published`."""
+        return await self._mailbox(key).published().wait(name, timeout)
+
+    def watch_published(self, key: Key) -> Iterator[Json]:
+        """Yields all published values, now and when they change. It never ends."""
+        return iterate(self._mailbox(key).published().watch())
+
+    def watch_published_async(self, key: Key) -> AsyncGenerator[Json, None]:
+        """The asyncio version of `watch_published`."""
+        return self._mailbox(key).published().watch()
+
+    def token(self, key: Key, **options: Unpack[TokenOptions]) -> str:
+        """Creates a short-lived token that gives a browser access to only this key.
+
+        The turns that it starts have this object's options, which its holder can read.
+        """
+        return block_on(self._mailbox(key).token(self._fields, options))
+
+    async def token_async(self, key: Key, **options: Unpack[TokenOptions]) -> str:
+        """The asyncio version of `token`."""
+        return await self._mailbox(key).token(self._fields, options)
+
+    def _bound(self) -> Self:
+        bound, operations = copy.copy(self), self._operations()._bound()
+        bound._operations = lambda: operations
+        return bound
+
     def _mailbox(self, key: Key) -> Mailbox:
         refuse_in_task()
         return Mailbox(self._operations(), self.name, key, self._owner)
@@ -214,7 +259,8 @@ class Conversation(Generic[S, M, R]):
             message, options = args["message"], options | start_encoding(args)
         else:
             message = pack(message, Any, "message", Channel.EXTERNAL)
-        id = message_id(id, [self.name, self._owner, mailbox.key, message])
+        tenant = mailbox.operations._delegation.tenant
+        id = message_id(id, [self.name, self._owner, mailbox.key, message], tenant)
 
         async def send() -> Any:
             sent = await mailbox.post("messages", message=message, id=id, options=options)

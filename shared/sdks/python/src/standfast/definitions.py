@@ -24,6 +24,8 @@ from uuid import UUID
 
 from typing_extensions import Self, Unpack
 
+from ._client.delegating import binds_at_call
+from ._client.operations import Operations
 from ._client.plans import (
     ROOT_OPTIONS,
     business_key,
@@ -50,6 +52,7 @@ from ._functions.steps import (
     step_fields,
 )
 from ._functions.values import call_encoding, released_form, start_encoding
+from ._sensitive import overridden
 from ._transport.loops import block_on
 from ._worker.state import current
 from .errors import CodecError, UsageError
@@ -128,7 +131,7 @@ class Step(_Definition[P, R]):
 
     def __init__(self, app: App, handler: DefinedStep, options: Json) -> None:
         super().__init__(app, handler, {})
-        self._configure(options)
+        self._configure(handler.checked(options))
 
     def _configure(self, options: Json) -> None:
         self._options, self._fields = options, step_fields(options)
@@ -138,7 +141,7 @@ class Step(_Definition[P, R]):
     def options(self, **options: Unpack[StepOptions]) -> Self:
         """Returns a copy with other options: `refund.options(approval=cents > 500)(…)`."""
         step = copy.copy(self)
-        step._configure({**self._options, **options})
+        step._configure(overridden(self._options, self._handler.checked(options)))
         return step
 
     def _direct_call_warning(self) -> str | None:
@@ -256,10 +259,12 @@ class Method(Step[P, R]):
     _as_step = _as_check = _as_undo = _refuse
 
 
+@binds_at_call
 class Task(_Definition[P, R]):
     """Inside a task, a call runs as a child task. Elsewhere it is a plain function call."""
 
     _key: str | None = None
+    _bound_operations: Operations | None = None
     #: The options given to `options` that a call inside a task may have to ignore.
     _root_options: frozenset[str] = frozenset()
 
@@ -269,7 +274,7 @@ class Task(_Definition[P, R]):
         Repeating a `key` with the same arguments returns a handle for the existing task.
         """
         task = copy.copy(self)
-        fields = function_fields(options)
+        fields = self._handler.checked(function_fields(options), self._app._handlers.values())
         task._fields, task._key = merge_fields(self._fields, fields), key or self._key
         task._root_options |= {name for name in ROOT_OPTIONS if fields.get(name)}
         return task
@@ -364,7 +369,7 @@ class Task(_Definition[P, R]):
         start = {"wait_for_handlers": True, **self._as_plan(), "input": args} | start_encoding(args)
         if self._key:
             start["idempotency_key"] = idempotency_key(self._key)
-        sent = await self._app.client._operations.signal(
+        sent = await self._operations().signal(
             name, key=business_key(key), payload=payload, start=start, **options
         )
         if not sent["tasks"]:
@@ -386,12 +391,20 @@ class Task(_Definition[P, R]):
     def _as_plan(self) -> Json:
         return {"function": self.name, **self._fields}
 
+    def _operations(self) -> Operations:
+        return self._bound_operations or self._app.client._operations
+
+    def _bound(self) -> Self:
+        bound = copy.copy(self)
+        bound._bound_operations = self._operations()._bound()
+        return bound
+
     def _handle(self, kind: type[Any], task: Any) -> Any:
-        return kind(self._app.client._operations, task, self._handler.output_type)
+        return kind(self._operations(), task, self._handler.output_type)
 
     async def _submit(self, kind: type[Any], args: Json) -> Any:
         plan = {"function": self.name, "input": args, "wait_for_handlers": True, **self._fields}
-        submission = await self._app.client._operations._start(
+        submission = await self._operations()._start(
             plan | start_encoding(args), self._key, lambda: released_form(args)
         )
         return self._handle(kind, submission)

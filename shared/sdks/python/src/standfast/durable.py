@@ -18,8 +18,8 @@ from uuid import UUID, uuid4
 from typing_extensions import TypeVar, Unpack
 
 from ._client.continuations import CONTINUED_AS
-from ._client.plans import FUNCTION_OPTIONS, NO_INPUT, duration_field
-from ._codec import clip, encode
+from ._client.plans import FUNCTION_OPTIONS, NO_INPUT, business_key, duration_field
+from ._codec import clip, encode, pack
 from ._functions.acceptance import proposals
 from ._functions.approvals import Binding, may_need_approval
 from ._functions.calls import Call
@@ -31,6 +31,7 @@ from ._functions.turns import running
 from ._functions.values import external_decoder, external_input
 from ._worker.state import AttemptState, Returned, current
 from .attempt import AsyncAttempt
+from .callbacks import AsyncCallback, Callback
 from .errors import UsageError
 from .feedback import Feedback
 from .types import Duration, Json, StepOptions
@@ -96,6 +97,55 @@ def wait_for_signal(
     key = encode(key, "key")
     step = {"uses": "signal", "with": fields, **({} if key is None else {"args": {"key": key}})}
     return _make(Call(f"signal.{name}", f"signal:{name}", key, step, external_decoder(result_type)))
+
+
+def callback(
+    *, timeout: Duration | None = None, result_type: type[T] | None = None
+) -> Pending[AsyncCallback[T]]:
+    """Creates a URL with which an outside system sends one result to this task.
+
+    Pass its `url` to a step, and then wait with `result()`. `timeout` counts from that wait.
+    """
+    fields = _wait_fields(timeout, None)
+    kind = AsyncCallback if asyncio._get_running_loop() else Callback
+
+    def convert(recorded: Json) -> Any:
+        return kind(created.id, recorded, fields, result_type)
+
+    created = Call("callback", "value:callback", None, {}, convert, "value")
+    created.fields["kind"] = "callback"
+    return _make(created)
+
+
+def publish(key: str, value: Any) -> Pending[None]:
+    """Stores a value that clients read with `handle.published()`. `None` removes it.
+
+    Clients get its plain JSON form, which is never masked. A task's values can have 64 KiB in all.
+    """
+    key = business_key(key)
+    pack(value, Any, key)  # This refuses secrets.
+    return _publication("publish", f"publish.{key}", {"values": {key: encode(value, key)}})
+
+
+def set_labels(labels: Mapping[str, str | None]) -> Pending[None]:
+    """Adds or changes labels of this task. `None` removes one."""
+    if not isinstance(labels, Mapping):
+        raise UsageError('`set_labels` takes a mapping such as {"stage": "review"}')
+    return _publication("set_labels", "set_labels", {"labels": encode(labels, "labels")})
+
+
+def _publication(function: str, name: str, args: Json) -> Pending[None]:
+    """Only the name is fingerprinted, so a deployment can change the values."""
+    if isinstance(step := current.get(), AttemptState):
+        raise UsageError(
+            f"`{function}` cannot be recorded inside step {step.claim['step']}; call it in the "
+            "task after the step or tool has returned, or stream with `current_attempt().emit`"
+        )
+    execution, made = execution_for(function), _value(name, args, lambda _: None)
+    made.fields["kind"] = "publish"
+    pending = _make(made)
+    execution.publications.add(made.id)
+    return pending
 
 
 def request_input(

@@ -6,11 +6,15 @@ from collections.abc import AsyncGenerator, Iterator, Mapping
 from datetime import timedelta
 from typing import Any, Generic, TypeVar, cast
 
+from typing_extensions import Unpack
+
 from ._client.blocking import iterate
 from ._client.continuations import GENERATIONS_MAX, Chain
 from ._client.operations import Operations
-from ._client.plans import task_id
+from ._client.plans import check_options, task_id
+from ._client.published import Published
 from ._client.results import output_of, seconds
+from ._client.tokens import approval_link, only_request, scoped_token
 from ._transport.loops import block_on
 from .errors import UsageError
 from .types import (
@@ -18,12 +22,15 @@ from .types import (
     Effect,
     HandedOver,
     InboxItem,
+    Json,
     Signaled,
     StepChange,
     StopPlan,
     StreamEvent,
     TaskChange,
     TaskResult,
+    TaskTokenOptions,
+    TokenOptions,
 )
 
 R = TypeVar("R", covariant=True)
@@ -39,8 +46,9 @@ class _Handle:
         #: False if the task already existed: a singleton was joined, the key was repeated, or a
         #: lost response was retried.
         self.created: bool = fields.get("created", False)
-        self._operations, self._result_type = operations, result_type
-        self._chain = Chain(operations, self.id)
+        self._operations, self._result_type = operations._bound(), result_type
+        self._chain = Chain(self._operations, self.id)
+        self._published = Published(self._operations, ("tasks", self.id), {})
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.id}>"
@@ -63,6 +71,18 @@ class _Handle:
         stop = self._operations.stop
         return await self._chain.send(stop, task, mode=mode or "halt", reason=reason, digest=digest)
 
+    async def _token(self, options: TaskTokenOptions) -> str:
+        check_options(options, TaskTokenOptions)
+        return str((await scoped_token(self._operations, {"task": self.id}, options))["token"])
+
+    async def _approval_link(self, step: str | None, options: TokenOptions) -> str:
+        check_options(options, TokenOptions)
+        if step is None:
+            scope = only_request(self.id, await self._chain.holds())
+        else:
+            scope = {"task": await self._chain.latest(), "step": step}
+        return await approval_link(self._operations, scope, options)
+
     async def _take(self, step: str, reason: str | None) -> StepChange:
         return await self._operations.take(await self._chain.latest(), step, reason=reason)
 
@@ -71,7 +91,10 @@ class _Handle:
 
 
 class TaskHandle(_Handle, Generic[R]):
-    """A task whose result has the type `R`. The methods follow `continue_as_new`."""
+    """A task whose result has the type `R`. The methods follow `continue_as_new`.
+
+    It keeps the tenant and user with which it was created.
+    """
 
     def result(self, timeout: float | timedelta | None = None) -> R:
         """Waits for the task's result, for at most `timeout` seconds.
@@ -94,6 +117,32 @@ class TaskHandle(_Handle, Generic[R]):
         that were deleted, or that are far behind the latest.
         """
         return iterate(self._chain.stream(after))
+
+    def published(self) -> Json:
+        """Returns the values that the task has published, by key. No worker is needed."""
+        return block_on(self._published.values())
+
+    def wait_published(self, key: str, timeout: float | timedelta | None = None) -> Any:
+        """Waits until `key` has a value, and returns it.
+
+        Raises `ResultTimeout`, or `StandfastError` if the task ends without it.
+        """
+        return block_on(self._published.wait(key, timeout))
+
+    def watch_published(self) -> Iterator[Json]:
+        """Yields all published values, now and when they change, until the task ends.
+
+        Changes in quick succession may arrive as one.
+        """
+        return iterate(self._published.watch())
+
+    def token(self, **options: Unpack[TaskTokenOptions]) -> str:
+        """Creates a short-lived token that gives a browser access to only this task."""
+        return block_on(self._token(options))
+
+    def approval_link(self, step: str | None = None, **options: Unpack[TokenOptions]) -> str:
+        """Creates a URL at which one user can answer one request, by default the only open one."""
+        return block_on(self._approval_link(step, options))
 
     def effects(
         self, *, generations: int = GENERATIONS_MAX, children: bool = False
@@ -176,6 +225,26 @@ class AsyncTaskHandle(_Handle, Generic[R]):
     def stream(self, after: int | None = None) -> AsyncGenerator[StreamEvent, None]:
         """Yields the chunks that the task's steps emit. See `TaskHandle.stream`."""
         return self._chain.stream(after)
+
+    async def published(self) -> Json:
+        """Returns the values that the task has published, by key. No worker is needed."""
+        return await self._published.values()
+
+    async def wait_published(self, key: str, timeout: float | timedelta | None = None) -> Any:
+        """Waits until `key` has a value. See `TaskHandle.wait_published`."""
+        return await self._published.wait(key, timeout)
+
+    def watch_published(self) -> AsyncGenerator[Json, None]:
+        """Yields all published values when they change. See `TaskHandle.watch_published`."""
+        return self._published.watch()
+
+    async def token(self, **options: Unpack[TaskTokenOptions]) -> str:
+        """Creates a short-lived token that gives a browser access to only this task."""
+        return await self._token(options)
+
+    async def approval_link(self, step: str | None = None, **options: Unpack[TokenOptions]) -> str:
+        """Creates a URL at which one user can answer one request, by default the only open one."""
+        return await self._approval_link(step, options)
 
     async def effects(
         self, *, generations: int = GENERATIONS_MAX, children: bool = False

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextvars
 from collections.abc import Callable, Coroutine
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, ParamSpec, cast
 
-from typing_extensions import Unpack
+from typing_extensions import TypeVar, Unpack
 
 from . import ambient, durable
 from ._functions.context import dispatch, execution_for
@@ -15,12 +15,17 @@ from ._functions.threads import Branch
 from ._worker.state import current
 from .ambient import in_task as in_task
 from .attempt import Attempt
+from .callbacks import Callback
 from .durable import conversation_key as conversation_key
 from .durable import scope as scope
-from .types import StepOptions
+from .tenants import acting_for as acting_for
+from .tenants import current_tenant as current_tenant
+from .tenants import current_user as current_user
+from .types import Duration, StepOptions
 
 P = ParamSpec("P")
 T = TypeVar("T")
+R = TypeVar("R", default=Any)
 
 
 def _blocking(operation: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, T]:
@@ -34,13 +39,20 @@ new_messages = _blocking(durable.new_messages)
 now = _blocking(durable.now)
 patched = _blocking(durable.patched)
 propose = _blocking(durable.propose)
+publish = _blocking(durable.publish)
 random = _blocking(durable.random)
 request_input = _blocking(durable.request_input)
+set_labels = _blocking(durable.set_labels)
 sleep = _blocking(durable.sleep)
 sleep_until = _blocking(durable.sleep_until)
 uuid = _blocking(durable.uuid)
 wait_for_signal = _blocking(durable.wait_for_signal)
 current_attempt = cast(Callable[[], Attempt], ambient.current_attempt)
+
+
+def callback(*, timeout: Duration | None = None, result_type: type[R] | None = None) -> Callback[R]:
+    """Creates a URL that an outside system completes. See `standfast.callback`."""
+    return cast(Callback[R], durable.callback(timeout=timeout, result_type=result_type))
 
 
 def run_step(

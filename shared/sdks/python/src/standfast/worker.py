@@ -14,7 +14,7 @@ import threading
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, TypeVar, overload
+from typing import Any, Literal, TypeVar, overload
 
 from typing_extensions import Self
 
@@ -30,6 +30,7 @@ from ._worker.log_capture import wrap_logging
 from ._worker.process import SIGNALS, close_loop, run_until, signals_without_host, stop_on_signals
 from ._worker.runner import Runner
 from ._worker.schedules import DeclaredSchedules
+from ._worker.slots import Slots
 
 GRACE_SECONDS = 20.0
 """How long running attempts may continue by default after `stop`."""
@@ -39,6 +40,9 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 class Worker:
     """Runs up to `concurrency` steps from `queues` at a time. It connects when it is run.
+
+    `concurrency="auto"` admits up to 10,000 `async` steps while the event loop and memory have
+    room, and about 64 that need a thread.
 
     `url` and `token` have the same defaults as for `Client`. The token needs the `worker` role.
     With `capture_logs`, the `logging` output of each handler is stored in its attempt's log.
@@ -52,17 +56,20 @@ class Worker:
         token: str | None = None,
         *,
         queues: str | Iterable[str] | None = None,
-        concurrency: int = 8,
+        concurrency: int | Literal["auto"] = 8,
         grace: float = GRACE_SECONDS,
         capture_logs: bool = True,
         build: str | None = None,
     ) -> None:
-        if not isinstance(concurrency, int) or concurrency < 1:
-            raise ValueError(f"`concurrency` must be an integer of at least 1, not {concurrency!r}")
+        if concurrency != "auto" and (not isinstance(concurrency, int) or concurrency < 1):
+            raise ValueError(
+                f'`concurrency` must be an integer of at least 1 or "auto", not {concurrency!r}'
+            )
         self._target = Target.of(url, token)
         names = [queues] if isinstance(queues, str) else queues or ()
         self._queues = list(dict.fromkeys(names)) or ["default"]
-        self._concurrency, self._grace = concurrency, float(grace)
+        self._concurrency: int | Literal["auto"] = concurrency
+        self._grace = float(grace)
         self._captures_logs = capture_logs
         self._build = chosen_build(build)
         self._handlers: dict[str, Handler] = {}
@@ -165,11 +172,12 @@ class Worker:
         self._is_running = True
         wrap_logging()
         executor, finished = Executor(loop), loop.create_future()
+        owns_process = bool(signals) and threading.current_thread() is threading.main_thread()
 
         def work() -> None:
             own_loop, failure = new_loop(), None
             try:
-                own_loop.run_until_complete(self._work(Mailbox(own_loop), executor))
+                own_loop.run_until_complete(self._work(Mailbox(own_loop), executor, owns_process))
             except Exception as error:
                 failure = error
             finally:
@@ -187,12 +195,12 @@ class Worker:
                 if not finished.done():
                     self.stop()
 
-    async def _work(self, mailbox: Mailbox, executor: Executor) -> None:
+    async def _work(self, mailbox: Mailbox, executor: Executor, owns_process: bool) -> None:
         session = Session(self._target)
         # The ID is chosen here, so processes forked from one `Worker` each have their own.
-        link = Link(f"py-{uuid.uuid4().hex}", session, mailbox, executor, self._concurrency)
+        link = Link(f"py-{uuid.uuid4().hex}", session, mailbox, executor, Slots(self._concurrency))
         link.captures_logs, link.is_stopped = self._captures_logs, lambda: self._is_stopped
-        link.build = self._build
+        link.build, link.owns_process = self._build, owns_process
         try:
             runner = Runner(link, self._handlers, self._queues, self._cache, self._schedules)
             self._active = mailbox, runner

@@ -23,6 +23,11 @@ def target(name: str, ask: Any = None) -> Any:
 def define(app: App) -> Any:
     @app.step
     def ask() -> str:
+        from langchain_core.language_models import GenericFakeChatModel
+        from langchain_core.messages import AIMessage
+
+        usage: Any = {"input_tokens": 2, "output_tokens": 1, "total_tokens": 3}
+        GenericFakeChatModel(messages=iter([AIMessage("", usage_metadata=usage)])).invoke("Hello")
         return str(target("model").invoke("Hello").text)
 
     @app.task(lease={"limits": {"usd": 1}})

@@ -140,9 +140,10 @@ def test_an_approval_follows_parallel_changes(world: World, shop: Shop, order: A
     assert shop.paid == [80]
 
 
-def test_a_change_as_the_tool_starts_asks_again(world: World, shop: Shop) -> None:
+@pytest.mark.parametrize("effect", ["irreversible", "idempotent"])
+def test_a_change_as_the_tool_starts_asks_again(world: World, shop: Shop, effect: str) -> None:
     shop.turns, shop.discount_step = [calls("discount", "charge")], {"approval": True}
-    handle = shop.start("context", approval=True, effect="irreversible", retry={"backoff": "1ms"})
+    handle = shop.start("context", approval=True, effect=effect, retry={"backoff": "1ms"})
     world.hold(handle, "approval")
     world.suspended(handle)
     world.stop_workers()

@@ -403,6 +403,27 @@ def test_a_private_connection_is_opened_again(world: World) -> None:
     assert replayed(world, work) == (7, True)
 
 
+def test_a_public_connection_must_be_opened_on_demand(world: World) -> None:
+    def lazy(account: Any) -> None:
+        if account.db is None:
+            account.db = threading.Lock()
+        account.balance = 7
+
+    def eager(account: Any) -> None:
+        account.db = threading.Lock()
+        account.db.acquire()
+
+    async def work() -> Any:
+        account: Any = Account(1)
+        account.db = None
+        with pytest.raises(StepFailed, match="cannot be recorded"):
+            await use("eager", account, eager)
+        await use("lazy", account, lazy)
+        return account.balance
+
+    assert replayed(world, work) == 7
+
+
 def test_a_private_credential_is_not_stored(world: World) -> None:
     def log_in(account: Any) -> None:
         account._token, account.balance = "hidden", 424242

@@ -300,7 +300,8 @@ def test_only_a_bypassed_budget_is_refused_without_the_adapter(world: World) -> 
     with world.python(plain_langchain.__file__, world.queue):
         for it in refused:
             assert "FakeListChatModel would bypass" in world.hold(it, "failures")["hold"]["message"]
-        assert world.finish(in_a_step.start()) == "Hi"
+        assert world.finish(metered := in_a_step.start()) == "Hi"
+        assert world.spent(metered)["tokens"] == 3
         world.hold(handle, "input")
         world.suspended(handle)
         world.answer(handle, "input", "respond", input="Ana")

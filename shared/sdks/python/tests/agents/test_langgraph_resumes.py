@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import subprocess
+from contextvars import Context
 from typing import Any
 from unittest import mock
 
@@ -13,11 +14,13 @@ from test_langchain import Notes, graph_of, paying
 
 from harness import PROGRAM, until
 from langchain_cases import THREAD
-from standfast import NotSent, TaskCancelled, request_input
+from standfast import App, NotSent, TaskCancelled, request_input
 from standfast.langgraph import START, StateGraph, durable
 from standfast.langgraph._resumes import Resume, ThreadTaken
 from standfast.testing import run_task
 from world import World
+
+no_delays = mock.patch("standfast.langgraph._resumes.READ_BACK_DELAYS_SECONDS", [0] * 5)
 
 
 def repeating(config: Any) -> Any:
@@ -240,7 +243,7 @@ def test_a_failed_run_is_either_retried_or_resumed(world: World, is_resumed: boo
 
 
 def resume(task: str, ask: Any, start: Any = THREAD) -> Resume:
-    return Resume(ask, THREAD, lambda: start, task, task, set(), set())
+    return Resume(ask, THREAD, lambda _: start, task, task, set(), set())
 
 
 def test_a_tie_stops_both_tasks_until_one_is_retried() -> None:
@@ -265,3 +268,67 @@ def test_a_tie_stops_both_tasks_until_one_is_retried() -> None:
 def test_a_failed_checkpointer_leaves_no_uncertain_effect() -> None:
     with pytest.raises(NotSent, match="ConnectionError"):
         asyncio.run(resume("one", mock.AsyncMock(side_effect=ConnectionError)).take())
+
+
+@pytest.mark.parametrize("lag", [3, 100])
+def test_a_lagging_replica_lets_no_second_task_pass(lag: int) -> None:
+    graph_of(Notes, lambda _: None, checkpointer=(saver := InMemorySaver())).invoke({}, THREAD)
+    stale = [[*saver.list(THREAD)]] * lag
+    start = stale[0][0].config
+
+    async def primary(method: str, *args: Any) -> Any:
+        return getattr(saver, method)(*args)
+
+    async def replica(method: str, *args: Any) -> Any:
+        return stale.pop() if method == "list" and stale else await primary(method, *args)
+
+    asyncio.run(resume("one", primary, start).take())
+    with no_delays, pytest.raises(ThreadTaken, match="task one" if lag == 3 else "primary"):
+        asyncio.run(resume("two", replica, start).take())
+    asyncio.run(resume("one", primary, start).take())
+
+
+def test_a_discarded_checkpoint_is_not_resumed() -> None:
+    class Shallow(InMemorySaver):
+        def list(self, config: Any, **_: Any) -> Any:
+            return super().list(config, limit=1)
+
+    pay = paying(paid := list[int]())
+    nodes = lambda _: interrupt("Pay?") and None, lambda _: {"notes": [pay.invoke({"cents": 1})]}
+    graph = graph_of(Notes, *nodes, checkpointer=Shallow(), interrupts="return")
+
+    def main() -> None:
+        graph.invoke({}, THREAD)
+        rival()
+        graph.invoke(Command(resume="yes"), THREAD)
+
+    @(app := App()).step
+    def rival() -> None:
+        Context().run(graph.invoke, Command(resume="yes"), THREAD)
+
+    with no_delays, pytest.raises(Exception, match="keeps old checkpoints"):
+        run_task(app.task(main), {})
+    assert paid == [1]
+
+
+@pytest.mark.parametrize("is_own_run", [False, True])
+def test_only_its_own_task_resumes_a_thread_of_another_process(is_own_run: bool) -> None:
+    pay, saver = paying(paid := list[int]()), InMemorySaver()
+
+    def node(_: Any) -> None:
+        pay.invoke({"cents": 1})
+        pay.invoke({"cents": interrupt("More?")})
+
+    graph = graph_of(Notes, node, checkpointer=saver, interrupts="return")
+    if not is_own_run:
+        graph.invoke({}, THREAD)
+
+    def main() -> None:
+        if is_own_run:
+            graph.invoke({}, THREAD)
+        saver.delete_thread(THREAD["configurable"]["thread_id"])
+        graph.invoke(Command(resume=2), THREAD)
+
+    with contextlib.nullcontext() if is_own_run else pytest.raises(Exception, match="all workers"):
+        run_task(App().task(main), {})
+    assert paid == ([1, 2] if is_own_run else [1])

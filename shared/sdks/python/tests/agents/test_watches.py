@@ -1,20 +1,24 @@
 """The task's code changes the context while a tool runs."""
 
 import asyncio
+import contextlib
 import threading
 from typing import Any
 
 import agents
+import anyio
 import pydantic_ai as ai
 import pytest
+from langchain.agents.middleware import wrap_tool_call
 from langchain_core.tools import tool
+from langgraph.prebuilt import ToolRuntime
 from test_contexts import Cart, use
-from test_langchain import Notes, graph_of
+from test_langchain import Notes, agent_of, graph_of
 
 from frameworks import openai_model, pydantic_model
 from harness import PATIENCE_SECONDS
 from pydantic_cases import calls
-from standfast import StepFailed, UsageError, current_attempt, sleep
+from standfast import StepFailed, UsageError, current_attempt, run_step, sleep, sync
 from standfast.langgraph import durable
 from standfast.testing import run_task
 from world import World
@@ -46,8 +50,8 @@ def test_a_tool_stops_before_it_reads_an_unapproved_value(world: World, is_cover
     assert paid == ([] if is_covered else [100])
 
 
-@pytest.mark.parametrize("is_approved", [True, False])
-def test_an_effect_is_stopped_if_its_lease_needs_approval(world: World, is_approved: bool) -> None:
+@pytest.mark.parametrize("lease_of", ["definition", "caller", None])
+def test_an_effect_is_stopped_if_its_lease_needs_approval(world: World, lease_of: Any) -> None:
     paid: list[int] = []
 
     async def run(_: str) -> None:
@@ -64,14 +68,19 @@ def test_an_effect_is_stopped_if_its_lease_needs_approval(world: World, is_appro
         changed.set()
         await work
 
-    if is_approved:
-        handle = world.start(run, "", lease={"approve": ["irreversible"]})
+    if lease_of:
+        lease: Any = {"approve": ["irreversible"]}
+        if lease_of == "caller":
+            handle = world.task(run).options(lease=lease).start("")
+            world.serve()
+        else:
+            handle = world.start(run, "", lease=lease)
         world.answer(handle, "approval", "approve")
         world.hold(handle, "uncertain_effect")
         assert "other code changed" in str(world.client.step(handle.id, "charge-1"))
     else:
         run_task(world.task(run), {"prompt": ""})
-    assert paid == ([] if is_approved else [900])
+    assert paid == ([] if lease_of else [900])
 
 
 @pytest.mark.parametrize("total", [100, 900])
@@ -230,3 +239,160 @@ def test_a_threads_change_during_the_tasks_code_is_not_repeated(
             run_task(world.task(run), {"prompt": ""})
     else:
         assert run_task(world.task(run), {"prompt": ""}).output == ["tea"]
+
+
+class Meeting(threading.Barrier):
+    """Lets other code run at a fixed point of a tool."""
+
+    def __init__(self) -> None:
+        super().__init__(2, timeout=PATIENCE_SECONDS)
+
+    def pause(self) -> None:
+        self.wait()
+        self.wait()
+
+    def leave(self) -> None:
+        with contextlib.suppress(threading.BrokenBarrierError):
+            self.wait()
+
+    async def join(self) -> None:
+        while not self.n_waiting:
+            await asyncio.sleep(0)
+        self.wait()
+
+
+@pytest.mark.parametrize("is_async", [True, False])
+@pytest.mark.parametrize("author", ["task", "thread", "step", "async step", "branch"])
+def test_a_value_that_the_tool_also_changes(world: World, author: str, is_async: bool) -> None:
+    meeting = Meeting()
+
+    def charge(cart: Cart) -> int:
+        meeting.pause()
+        paid, cart.total = cart.total, 0
+        return paid
+
+    async def charge_async(cart: Cart) -> int:
+        await meeting.join()
+        await meeting.join()
+        paid, cart.total = cart.total, 0
+        return paid
+
+    def change(cart: Cart) -> None:
+        meeting.wait()
+        cart.total = 900
+        meeting.leave()
+
+    async def pay(cart: Cart) -> Any:
+        try:
+            return await use("charge", cart, charge_async if is_async else charge, approval=True)
+        finally:
+            meeting.abort()
+
+    async def run(_: str) -> None:
+        cart = Cart()
+
+        async def change_async() -> None:
+            await asyncio.to_thread(meeting.wait)
+            cart.total = 900
+            await asyncio.to_thread(meeting.leave)
+
+        others: dict[str, Any] = {
+            "task": change_async,
+            "thread": lambda: asyncio.to_thread(change, cart),
+            "step": lambda: run_step("change", lambda: change(cart)),
+            "async step": lambda: run_step("change", change_async),
+        }
+        ended = await asyncio.gather(pay(cart), others[author](), return_exceptions=True)
+        raise ended[0]
+
+    def branches(prompt: str) -> None:
+        cart = Cart()
+        sync.parallel(lambda: asyncio.run(pay(cart)), lambda: change(cart))
+
+    task = world.app.task(branches) if author == "branch" else world.task(run)
+    with pytest.raises(StepFailed, match=r"other code .*changed `cart\.total`"):
+        run_task(task, {"prompt": ""}, approvals={"charge": True})
+
+
+@pytest.mark.parametrize("how", ["directly", "subtask", "thread", "anyio", "synchronous"])
+def test_a_tool_changes_its_own_values_beside_other_code(world: World, how: str) -> None:
+    async def run(_: str) -> int:
+        cart, meeting = Cart(), Meeting()
+
+        def discount(cart: Cart) -> None:
+            cart.total -= 20
+
+        def blocking(cart: Cart) -> None:
+            meeting.wait()
+            discount(cart)
+            meeting.wait()
+
+        async def directly(cart: Cart) -> None:
+            discount(cart)
+
+        async def waiting(cart: Cart) -> None:
+            if how in ("directly", "subtask"):
+                await (directly(cart) if how == "directly" else asyncio.gather(directly(cart)))
+            else:
+                in_thread: Any = asyncio.to_thread if how == "thread" else anyio.to_thread.run_sync
+                await in_thread(blocking, cart)
+
+        async def bystander() -> None:
+            if how not in ("directly", "subtask"):
+                await meeting.join()
+                meeting.wait()
+
+        code = blocking if how == "synchronous" else waiting
+        ended = threading.Event()
+        unrelated = asyncio.create_task(asyncio.to_thread(ended.wait, PATIENCE_SECONDS))
+        try:
+            await asyncio.gather(use("discount", cart, code, approval=True), bystander())
+        finally:
+            ended.set()
+        await unrelated
+        return cart.total
+
+    assert run_task(world.task(run), {"prompt": ""}, approvals={"discount": True}).output == 80
+
+
+@pytest.mark.parametrize("is_async", [True, False])
+def test_middleware_cannot_change_a_running_tools_list(world: World, is_async: bool) -> None:
+    meeting = Meeting()
+
+    @tool(description="Charges.")
+    def charge(runtime: ToolRuntime[Any]) -> int:
+        meeting.pause()
+        return len(runtime.context.lines)
+
+    @tool(description="Looks up an order.")
+    def look() -> None:
+        pass
+
+    def blocking(request: Any, handler: Any) -> Any:
+        if request.tool_call["name"] == "look":
+            meeting.wait()
+            request.runtime.context.lines.append("gold")
+            meeting.wait()
+        return handler(request)
+
+    async def waiting(request: Any, handler: Any) -> Any:
+        if request.tool_call["name"] == "look":
+            await meeting.join()
+            request.runtime.context.lines.append("gold")
+            meeting.wait()
+        return await handler(request)
+
+    hook: Any = waiting if is_async else blocking
+    steps = {"charge": {"approval": True}}
+    graph = agent_of(world, charge, look, middleware=[wrap_tool_call(hook)], tool_steps=steps)
+
+    def run(prompt: str) -> None:
+        graph.invoke({"messages": prompt}, context=Cart())
+
+    async def run_async(prompt: str) -> None:
+        await graph.ainvoke({"messages": prompt}, context=Cart())
+
+    task = world.task(run_async) if is_async else world.app.task(run)
+    input = {"prompt": world.model.script(calls("charge", "look"), "done")}
+    with pytest.raises(Exception, match=r"other code .*changed `runtime\.context\.lines`"):
+        run_task(task, input, approvals={"charge": True})

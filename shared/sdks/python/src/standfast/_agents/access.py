@@ -15,10 +15,14 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from .._functions.execution import Execution
+from .._functions.interception import observed
 from .._functions.tasks import OwnFuture
 from .._transport.loops import settle
+from .._worker.state import current
 from .bindings import may_change, may_make
+from .closures import module_level_values
 from .snapshots import Edit, Snapshot
+from .writers import may_reach
 
 _calls: weakref.WeakKeyDictionary[Execution, list[Access]] = weakref.WeakKeyDictionary()
 _attempts: weakref.WeakKeyDictionary[Execution, dict[asyncio.Event, Access]]
@@ -27,7 +31,7 @@ _attempts = weakref.WeakKeyDictionary()
 
 @dataclass(eq=False)
 class Access:
-    """One call's use of shared state. Its code is only analysed if another call is pending."""
+    """One call's use of shared state. Its code is only analysed on demand."""
 
     execution: Execution
     step: str
@@ -48,6 +52,26 @@ class Access:
         if self.readers is None:
             return True
         return any(may_change(self.execution, it, self._state) for it in self.readers)
+
+    def is_approved(self) -> bool:
+        """Call it in the attempt. An older server's claim does not tell of a lease's approval."""
+        claim = getattr(current.get(), "claim", {})
+        lease = self.execution.definition.defaults.get("lease")
+        classes = (lease.get("approve") if isinstance(lease, dict) else None) or ()
+        is_leased = (claim.get("effect") or {}).get("class", "none") in classes
+        return self.needs_approval or is_leased or bool(claim.get("approved"))
+
+    def enable_hooks(self) -> None:
+        """Applies `callback_hooks` to the callbacks that are scheduled from now on."""
+        execution = self.execution
+        observed[id(execution.loop), execution.attempt.claim["task"]] = execution
+
+    def is_reachable_from(self, code: Any) -> bool:
+        """Whether a function with its arguments may have any part of the state."""
+        ids = {id for id, it in self._state.nodes.items() if it.parts is not None}
+        if not ids or not ids.isdisjoint(map(id, module_level_values())):
+            return True
+        return may_reach(code, ids)
 
     def may_make(self, edits: list[Edit]) -> bool:
         if self.readers is None:
@@ -92,6 +116,9 @@ class Access:
         earlier = [ended for ended, other in running.items() if self._conflicts(other)]
         running[own := asyncio.Event()] = self
         try:
+            if self.is_bound and self.is_approved():
+                self.enable_hooks()
+                await asyncio.sleep(0)
             for ended in earlier:
                 await ended.wait()
             yield

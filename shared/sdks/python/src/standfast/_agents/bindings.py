@@ -13,6 +13,7 @@ from .._functions.approvals.objects import MISSING, innermost
 from .._functions.approvals.reach import Reach, Read
 from .._functions.approvals.values import Entry
 from .._functions.execution import Execution
+from .._worker.state import AttemptState, current
 from ..errors import NotSent
 from ..types import Json
 from .closures import is_of_framework, worker_ids
@@ -113,6 +114,8 @@ class ToolBinding(Binding):
         changed = [it for it in entries | self._sent if entries.get(it) != self._sent.get(it)]
         self._is_stale = bool(changed)
         if changed:
+            if isinstance(attempt := current.get(), AttemptState):
+                attempt.was_called = False
             raise NotSent(f"the tool did not run, because `{changed[0]}` changed as it started")
 
     def attempt_ended(self) -> None:

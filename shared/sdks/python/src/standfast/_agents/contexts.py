@@ -6,6 +6,8 @@ Parallel tools share the live context, so their changes form one numbered log. A
 entries that no delivered result has carried, and a replay applies each entry once, in order. An
 entry names its step, so that it can be reverted when that step runs again. If several steps can
 have made it, it names them all, and none of them can run again.
+
+A module-level context has a separate log, which is applied once in a process, not in every replay.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
+import dis
 import functools
 import json
 import re
@@ -26,14 +29,20 @@ from typing import Any
 from .._codec import dumps
 from .._codec.markers import mark, unmark
 from .._codec.warnings import warn_once
+from .._functions.approvals.objects import innermost
+from .._functions.calls import Call
 from .._functions.execution import Execution
 from .._worker.state import current
 from ..errors import CallError, CodecError, IncompleteReceipt, NotSent, UsageError
 from ..types import Json
 from .closures import is_foreign, module_level_values, variables_of
 from .frames import is_tabular
+from .langchain_hook import fail_task
 from .objects import Reader, has_parts, is_application, note_task_package
+from .randomness import seed_of
+from .resets import note_changes, refuse_reset
 from .snapshots import NUMBERS, Edit, Snapshot, follow, is_applied, load_edit
+from .supplied import SuppliedChanges, applied_in_process, note_applied
 from .watches import own_changes
 
 HEAD_START_SECONDS = 0.1
@@ -45,16 +54,13 @@ FAILURE_CHARS_MAX = 12 << 10
 WATCHED_OBJECTS_MAX = 5000
 """A larger context is compared when a tool starts and ends, but not at each `await`."""
 
-SHARED_LOGS_MAX = 100_000
-"""How many logs of module-level contexts the process remembers having applied."""
+_ERROR_FIELDS = {False: "context_changes", True: "shared_changes"}
+"""The fields of an error's data, by whether the log is that of a module-level context."""
 
-_ERROR_FIELD = "context_changes"
 _CREDENTIAL = re.compile(r"^_(access_|refresh_|auth_|bearer_)?token$|api_?key|secret|passw|headers")
 _SECRET_VARIABLE = re.compile(r"_?((access_|refresh_|auth_)?token|\w*(api_?key|password|_secret))")
 _TASK = ""
 """The author of changes that the task's own code makes, such as a hook. A replay repeats them."""
-
-_applied_in_process: dict[str, int] = {}
 
 Body = Callable[[Any], Awaitable[Any]]
 
@@ -69,37 +75,75 @@ async def with_changes(
     is_blocking: bool,
     code: Any = None,
     is_skipped: bool = False,
+    tool: Call | None = None,
+    may_write: Callable[[], bool] | None = None,
+    updates_state: Callable[[], bool] = lambda: False,
     is_writer: Callable[[], bool] = lambda: True,
     may_make: Callable[[list[Edit]], bool] = lambda _: False,
+    seed: str = "",
 ) -> Any:
     """Passes `call` a body that adds its changes to the output, and removes them from it again.
 
     `code` is the application's function or tool. `is_skipped` says that a replay skips the caller
     of the step, whose own variables therefore do not exist. `may_make` says whether the step's
-    thread can be the author of edits that appear while the task's code runs.
+    thread can be the author of edits that appear while the task's code runs. An operator who
+    supplies the result of `tool` has to state its changes, if it `may_write` or `updates_state`.
+    `seed` identifies the run in replays and forks, if the call does not record `seed_of`.
     """
-    if not (roots := _roots(execution, step, context, code)):
-        return _split(await call(body))[0]
-    log, changes = _ChangeLog.join(execution, step, roots), None
-    log.is_writer[step], log.may_make[step] = is_writer, may_make
+    roots = _roots(execution, step, context, code)
+    named = {name.partition(" ")[2] or "context": it for name, it in roots.items()}
+    supplied = SuppliedChanges(execution, step, named, updates_state, is_skipped)
+    is_shared = step in roots and id(context) in _module_level_ids()
+    groups = {step: roots.pop(step)} if is_shared else {}, roots
+    logs = [_ChangeLog.join(execution, step, it) for it in groups if it]
+    changes: dict[bool, Json] = {}
+    if is_shared:
+        supplied.shared_seed = seed or seed_of(execution)
+    for log in logs:
+        log.is_writer[step], log.may_make[step] = is_writer, may_make
+        log.code[step] = code
+        body = functools.partial(log.attempt, step, body, is_blocking=is_blocking)
+
+    async def attempt(args: Any) -> Any:
+        supplied.forget()
+        return supplied.as_own(await body(args))
+
     try:
-        output, changes = _split(await call(lambda it: log.attempt(step, body, it, is_blocking)))
-        return output
+        if tool:
+            supplied.flag(tool, may_write or is_writer)
+        output, changes = _split(await call(attempt))
     except CallError as error:
-        if text := error.data.pop(_ERROR_FIELD, None):
-            changes = json.loads(zlib.decompress(base64.b64decode(text)))
+        for kind, field in _ERROR_FIELDS.items():
+            if text := error.data.pop(field, None):
+                changes[kind] = json.loads(zlib.decompress(base64.b64decode(text)))
         raise
     finally:
-        with own_changes():
-            log.leave(step, changes, is_skipped)
+        if logs:
+            _leave(logs, step, changes, is_skipped)
+    try:
+        return output if False in changes else supplied.apply(output)
+    except UsageError as error:
+        if execution.cleanup:  # The task has been cancelled instead of corrected.
+            return output
+        fail_task(execution, error)  # The agent could pass an exception to its model.
+        raise
+
+
+def _leave(logs: list[_ChangeLog], step: str, changes: dict[bool, Json], is_skipped: bool) -> None:
+    with own_changes(), contextlib.ExitStack() as stack:
+        for log in logs:
+            stack.callback(log.leave, step, changes.get(log._is_shared), is_skipped)
+        # A deployment may have moved the context into or out of a module.
+        for kind in changes.keys() - {log._is_shared for log in logs}:
+            logs[0]._restore(step, changes[kind], is_skipped)
+            logs[0]._edits.pop(step, None)  # Otherwise `leave` would revert them.
 
 
 def _roots(execution: Execution, step: str, context: Any, code: Any) -> dict[str, Any]:
     note_task_package()
     is_own = is_application(type(context).__module__) and not isinstance(context, type)
     roots = _variable_roots(execution, step, code)
-    # A module-level context is restored once in a process, but variables in every replay.
-    if (is_own or has_parts(context)) and not (roots and id(context) in _module_level_ids()):
+    if is_own or has_parts(context):
         roots[step] = context
     return roots
 
@@ -136,13 +180,17 @@ def discard_changes(execution: Execution, step: str) -> None:
             log._revert(step)
 
 
-def _split(output: Any) -> tuple[Any, Json | None]:
+def _split(output: Any) -> tuple[Any, dict[bool, Json]]:
+    """Removes the logs, and returns them by whether they are of a module-level context."""
     body, marker = unmark(output)
-    if "log" not in (changes := marker.pop("changes", {})):
-        return output, None
-    if "details" in changes:  # See `with_details`.
-        marker["changes"] = {"details": changes["details"]}
-    return mark(body, marker), changes
+    rest = dict(marker.pop("changes", {}))
+    logs = {True: rest.pop("shared")} if "shared" in rest else {}
+    if "log" in rest:
+        logs[False] = rest
+        rest = {"details": rest["details"]} if "details" in rest else {}  # See `with_details`.
+    if rest:
+        marker["changes"] = rest
+    return mark(body, marker) if logs else output, logs
 
 
 def _module_level_ids() -> set[int]:
@@ -164,13 +212,14 @@ class _ChangeLog:
         #: The undelivered entries.
         self._entries: list[Json] = []
         #: How many entries of each log the context has, including this one's.
-        self._applied = _applied_in_process if self._is_shared else {}
+        self._applied = applied_in_process if self._is_shared else {}
         self._edits: dict[str, list[Edit]] = defaultdict(list)
         self._task_edits: dict[Any, Edit] = {}
         self._unstorable: list[tuple[str, Edit, str]] = []
         #: The steps with a running attempt, those in threads last.
         self._running: list[str] = []
         self._next_thread = asyncio.Lock()
+        self.code: dict[str, Any] = {}
         self.is_writer: dict[str, Callable[[], bool]] = {}
         self.may_make: dict[str, Callable[[list[Edit]], bool]] = {}
         #: For each running step, whether it has a thread now, and the states of opaque objects.
@@ -198,6 +247,8 @@ class _ChangeLog:
         def scopes(log: _ChangeLog) -> set[str]:
             return {id.rpartition(".")[0] for id, it in log._pending.items() if it.keys() - {id}}
 
+        if self._is_shared != other._is_shared:
+            return False
         return self._snapshot.overlaps(other._snapshot) or bool(scopes(self) & scopes(other))
 
     def _look(self) -> Snapshot:
@@ -292,6 +343,7 @@ class _ChangeLog:
         if not (changes := self._changes(step)):
             return output
         body, marker = unmark(output)
+        changes = {"shared": changes} if self._is_shared else changes
         return mark(body, {**marker, "changes": marker.get("changes", {}) | changes})
 
     @types.coroutine
@@ -322,21 +374,23 @@ class _ChangeLog:
 
     def _add_to_error(self, step: str, error: BaseException, problem: str | None) -> None:
         """If this attempt is the last one, its changes stay, as they do in plain Python."""
-        vars(error).pop(_ERROR_FIELD, None)
+        vars(error).pop(field := _ERROR_FIELDS[self._is_shared], None)
         changes = self._changes(step)
         text = base64.b64encode(zlib.compress(dumps(changes))).decode()
-        if len(text) > FAILURE_CHARS_MAX and step in self._edits:
+        size = len(text) + len(vars(error).get(_ERROR_FIELDS[True], ""))
+        if size > FAILURE_CHARS_MAX and step in self._edits:
             problem = f"{step} failed after a large change to the context; raise before the change"
         if problem and isinstance(error, NotSent):  # The run would continue without the change.
             raise _not_sent(problem) from error
-        if changes and not problem and len(text) <= FAILURE_CHARS_MAX:
-            vars(error)[_ERROR_FIELD] = text
+        if changes and not problem and size <= FAILURE_CHARS_MAX:
+            vars(error)[field] = text
 
     def _problem(self, step: str, opaque: dict[int, Any]) -> str | None:
         found = [
             text
             for author, edit, text in self._unstorable
             if author == step and (edit.kind == "index" or edit.current() is edit.new)
+            if not _is_lazy_connection(edit, self.code.get(step))
         ]
         for id, state in self._snapshot.opaque_states().items():
             earlier = opaque.get(id, state)
@@ -377,6 +431,8 @@ class _ChangeLog:
         self._confused |= dict.fromkeys(among, among)
         if author == _TASK:
             self._task_edits.update((edit.slot, edit) for edit in edits)
+        elif self._is_shared:
+            note_changes(self._id, edits, before, self._snapshot)
         # A tool's thread can also make changes while the task's code runs.
         if self._running and (stored := self._store(author, edits, before)):
             self._append({"by": author, "edits": stored, **({"among": among} if among else {})})
@@ -402,12 +458,7 @@ class _ChangeLog:
 
     def _append(self, entry: Json) -> None:
         self._entries.append(entry)
-        self._note_applied(self._id, self._applied.get(self._id, 0) + 1)
-
-    def _note_applied(self, log: str, count: int) -> None:
-        self._applied[log] = count
-        if len(self._applied) > SHARED_LOGS_MAX:
-            del self._applied[next(iter(self._applied))]
+        note_applied(self._applied, self._id, self._applied.get(self._id, 0) + 1)
 
     def _revert(self, step: str) -> None:
         self._unstorable = [it for it in self._unstorable if it[0] != step]
@@ -424,9 +475,11 @@ class _ChangeLog:
 
     def _restore(self, step: str, changes: Json, is_skipped: bool) -> None:
         if (missing := changes["count"] - self._applied.get(changes["log"], 0)) <= 0:
+            if self._is_shared:
+                refuse_reset(self._execution, changes["log"], step, self._look())
             return
         self._observe(_TASK)
-        self._note_applied(changes["log"], changes["count"])
+        note_applied(self._applied, changes["log"], changes["count"])
 
         def find(path: list[Any]) -> Any:
             owner, space, variable = path[0].partition(" ")
@@ -447,7 +500,9 @@ class _ChangeLog:
                 f"the recorded changes of {step} no longer fit the run's context ({error!r}); "
                 "restore its earlier structure and the tool's variables, or rewind the task"
             ) from error
-        self._snapshot = self._look()
+        before, self._snapshot = self._snapshot, self._look()
+        if self._is_shared:
+            note_changes(changes["log"], [*before.edits_to(self._snapshot)], before, self._snapshot)
 
     def _apply(self, entry: Json, reader: Reader, is_skipped: bool) -> None:
         author, edits = entry["by"], []
@@ -489,6 +544,28 @@ def _without_setup(edits: list[Edit], before: Snapshot) -> list[Edit]:
 
     owners = {id(edit.target) for edit in edits if is_private(edit) and is_setup(edit)}
     return [edit for edit in edits if not (id(edit.target) in owners and is_private(edit))]
+
+
+def _is_lazy_connection(edit: Edit, tool: Any) -> bool:
+    """Whether the tool or the holder's class checks an attribute before it stores a connection."""
+    if edit.kind != "attribute" or not _is_resource(edit.new) or has_parts(edit.new):
+        return False
+    members = {k: v for base in type(edit.target).__mro__[::-1] for k, v in vars(base).items()}
+    if isinstance(members.get(edit.key), functools.cached_property):
+        return True
+    for function in (tool, *members.values()) if edit.old is None else ():
+        function = innermost(function.fget if isinstance(function, property) else function)
+        if isinstance(function, types.FunctionType):
+            ops = list(dis.get_instructions(function))
+            # A `close` method also checks the attribute, but then stores `None`.
+            uses = [
+                op.opname
+                for value, op in zip(ops[-2:] + ops, ops, strict=False)
+                if op.argval == edit.key and value.opname != "LOAD_CONST"
+            ]
+            if uses[:1] == ["LOAD_ATTR"] and "STORE_ATTR" in uses:
+                return True
+    return False
 
 
 def _is_secret_variable(edit: Edit, before: Snapshot) -> bool:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from email.utils import parsedate_to_datetime
 
 from .._codec.exceptions import FAILURE
+from .._worker.outcomes import mark_incidental
 from ..errors import (
     CallError,
     Expired,
@@ -66,6 +67,7 @@ def model_failure(
     error = renamed(RateLimited, name)(message)
     assert isinstance(error, RateLimited)
     error.retry_after = retry_after
+    mark_incidental(error)
     return error
 
 

@@ -7,10 +7,11 @@ import functools
 import logging
 import re
 import sys
-from collections.abc import Callable
+import weakref
+from collections.abc import Callable, Iterator
 from contextvars import Context, ContextVar
 from types import ModuleType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from .._functions.approvals.objects import instance_attributes
 from .._functions.execution import Execution
@@ -18,6 +19,9 @@ from .._worker.handoffs import owner
 from .._worker.state import Returned
 from ..errors import UsageError
 from .imports import after_import
+
+if TYPE_CHECKING:
+    from .langchain_steps import StepUsage
 
 _ADAPTER = "standfast.langgraph._callbacks"
 _EMBEDDING_METHODS = {"embed_query", "embed_documents", "aembed_query", "aembed_documents"}
@@ -30,6 +34,9 @@ CLIENT_DEPTH_MAX = 5
 durable_embedding: Callable[[EmbeddingMethod], Any] | None = None
 #: True while that function calls the method, which may call the others.
 is_embedding = ContextVar("standfast.langchain.is_embedding", default=False)
+
+#: The unfinished calls to plain chat models in steps, by run ID.
+_chats: weakref.WeakValueDictionary[Any, StepUsage] = weakref.WeakValueDictionary()
 
 log = logging.getLogger("standfast")
 
@@ -79,7 +86,25 @@ def _refuse_in_task(advice: str) -> None:
         raise error
 
 
-def _check_model(name: str) -> None:
+def _step_usage(name: str) -> StepUsage | None:
+    if not _budgeted_task() or isinstance(owner(), Execution):
+        return None
+    try:
+        from .langchain_steps import StepUsage  # Prices are an optional dependency.
+    except ImportError:
+        warn_if_budgeted(name, "you install `standfast[usage]`")
+        return None
+    return StepUsage.current()
+
+
+def meter_chat(name: str, fields: dict[str, Any]) -> None:
+    """Takes the arguments of the callback that precedes a plain model's call in a step."""
+    if (usage := _step_usage(name)) is not None:
+        usage.start_chat(name, fields)
+        _chats[fields["run_id"]] = usage
+
+
+def _check_model(name: str, fields: dict[str, Any]) -> None:
     """Without a budget, it is like any other I/O in a task's code, which earlier releases allow."""
     remedy = (
         "install `standfast[langchain]` and wrap it in `standfast.langchain.durable(…)`, "
@@ -87,7 +112,7 @@ def _check_model(name: str) -> None:
     )
     if _budgeted_task():
         _refuse_in_task(f"a {name} would bypass the task's budget and steps; {remedy}")
-        warn_if_budgeted(name)
+        meter_chat(name, fields)
     elif isinstance(owner(), Execution):
         _warn(f"each replay calls a {name} in a task's own code again; {remedy}")
 
@@ -102,10 +127,17 @@ def _add_guard(hooks: ModuleType) -> None:
 
         def on_llm_start(self, serialized: Any, prompts: Any, **fields: Any) -> None:
             if _ADAPTER not in sys.modules:
-                _check_model((serialized or {}).get("name", "model"))
+                _check_model((serialized or {}).get("name", "model"), fields)
 
         def on_chat_model_start(self, serialized: Any, messages: Any, **fields: Any) -> None:
-            self.on_llm_start(serialized, messages)
+            self.on_llm_start(serialized, messages, **fields)
+
+        def on_llm_end(self, response: Any, **fields: Any) -> None:
+            if (usage := _chats.pop(fields["run_id"], None)) is not None:
+                usage.end_chat(fields["run_id"], response)
+
+        def on_llm_error(self, error: BaseException, **fields: Any) -> None:
+            self.on_llm_end(fields.pop("response", None), **fields)
 
     guard = Guard()
     hooks.register_configure_hook(ContextVar("standfast.langchain", default=guard), True)
@@ -141,26 +173,52 @@ class EmbeddingMethod:
             self.is_hosted |= any(_CREDENTIAL.search(key) for key, _ in members)
             self.has_metered_client |= any(type(it).__name__ == transport for it in holders)
 
+    def identity(self) -> tuple[str, str]:
+        """Returns the names of the model and its provider."""
+        names = (getattr(self.model, it, None) for it in ("model", "model_name", "model_id"))
+        name = next((it for it in names if isinstance(it, str)), type(self.model).__name__)
+        package = type(self.model).__module__.partition(".")[0].removeprefix("langchain_")
+        return name, package.partition("_")[0]
+
+    def read(self, args: Any, kwargs: Any) -> tuple[Any, Any, list[str]]:
+        """Returns a call's arguments, with lists in place of iterators, and its texts."""
+        args = [list(it) if isinstance(it, Iterator) else it for it in args]
+        kwargs = {k: list(v) if isinstance(v, Iterator) else v for k, v in kwargs.items()}
+        named = (it for key, it in kwargs.items() if key in ("text", "texts"))
+        given = (*args, *named, *kwargs.values(), ())[0]
+        return args, kwargs, [*map(str, [given] if self.name.endswith("query") else given)]
+
     def guarded(self) -> Any:
         """Checks the budget at the call, because a task may pass the method to a step."""
 
         def embed(*args: Any, **kwargs: Any) -> Any:
-            self._check()
-            return self.function(*args, **kwargs)
+            with self._metering(args, kwargs) as (given, named):
+                return self.function(*given, **named)
 
         async def aembed(*args: Any, **kwargs: Any) -> Any:
-            return await embed(*args, **kwargs)
+            with self._metering(args, kwargs) as (given, named):
+                return await self.function(*given, **named)
 
         return functools.update_wrapper(embed if self.is_sync else aembed, self.function)
 
-    def _check(self) -> None:
+    @contextlib.contextmanager
+    def _metering(self, args: Any, kwargs: Any) -> Iterator[tuple[Any, Any]]:
+        with contextlib.ExitStack() as stack:
+            if (usage := self._usage()) is not None:
+                args, kwargs, texts = self.read(args, kwargs)
+                stack.enter_context(usage.embedding(self, texts))
+                stack.callback(is_embedding.reset, is_embedding.set(True))
+            yield args, kwargs
+
+    def _usage(self) -> StepUsage | None:
         name = type(self.model).__name__
         if self.has_metered_client or not _budgeted_task():
-            return
-        if self.is_hosted:
-            _refuse_in_task(
-                f"{name} would bypass the task's budget; call it in a node or tool of a durable "
-                'graph or in an @app.step(cost={"usd": …}), or give it a client from '
-                "`standfast.httpx`"
-            )
-        warn_if_budgeted(name, "its step declares or records the cost")
+            return None
+        if not self.is_hosted:
+            warn_if_budgeted(name, "its step declares or records the cost")
+            return None
+        _refuse_in_task(
+            f"{name} would bypass the task's budget; call it in an @app.step, or in a node or tool "
+            "of a durable graph, or give it a client from `standfast.httpx`"
+        )
+        return _step_usage(name)

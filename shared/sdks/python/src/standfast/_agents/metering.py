@@ -5,15 +5,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextvars import ContextVar
 from decimal import ROUND_CEILING, Decimal
-from typing import Any
+from typing import Any, TypeVar
 
 from .._codec.warnings import warn_once
 from .._functions.execution import Execution
 from .._worker.handoffs import owner
+from .._worker.outcomes import mark_incidental
 from .._worker.state import AttemptState
 from ..ambient import current_attempt
 from ..errors import LimitReached, Permanent, UsageError
@@ -28,6 +29,8 @@ CHUNK_CHARS_MAX = 32 << 10
 
 CAUSES_MAX = 8
 """How many causes of an exception are examined. They can form a cycle."""
+
+T = TypeVar("T")
 
 _MICRO = Decimal("0.000001")
 
@@ -197,7 +200,7 @@ class ModelCall:
         most = own or max(it or OUTPUT_TOKENS_UNKNOWN for it in longest)
         self._share = Share(owner(), cost, own or OUTPUT_TOKENS_DEFAULT, most)
         accepted = min(it or OUTPUT_TOKENS_DEFAULT for it in longest)
-        return self._attempt._submit(self._share.acquire(accepted))
+        return self._attempt._submit(_for_model(self._share.acquire(accepted)))
 
     @contextlib.contextmanager
     def _sending(self) -> Iterator[None]:
@@ -229,7 +232,7 @@ class ModelCall:
             )
 
         if self._share and self.added_limit and self._is_truncated:
-            return self._attempt._submit(reject(self._share))
+            return self._attempt._submit(_for_model(reject(self._share)))
         return None
 
 
@@ -264,6 +267,15 @@ def metering_sync(
         call._close()
     if rejection := call._reject_cut_reply():
         rejection.result()
+
+
+async def _for_model(request: Awaitable[T]) -> T:
+    """Unlike an explicit `reserve`, a model call does not promise to precede the step's effect."""
+    try:
+        return await request
+    except LimitReached as error:
+        mark_incidental(error)
+        raise
 
 
 def _was_abandoned(error: BaseException | None) -> bool:

@@ -28,7 +28,10 @@ from .._functions.execution import Execution
 from .._functions.handlers import InlineHandler
 from .._functions.identity import canonical, digest, valid_name
 from .._functions.steps import needs_approval, step_fields
+from .._sensitive import field_names, overridden, tool_options, with_names
 from .._worker.costs import COUNTED
+from .._worker.handoffs import owner
+from .._worker.state import AttemptState
 from ..app import _BUILT_IN
 from ..definitions import Step, Task
 from ..errors import UsageError
@@ -96,7 +99,7 @@ class ToolCall:
     metadata: Any = None
 
     def fields(self, declared: Json | None = None) -> Json:
-        fields = {**(declared or {}), **step_fields(self.options)}
+        fields = overridden(declared or {}, step_fields(self.options))
         if self.is_flagged and not needs_approval(fields):
             fields |= step_fields({"approval": True})
         return fields
@@ -116,6 +119,17 @@ def check_step_options(owner: str, options: Mapping[str, Any]) -> None:
     if names := options.keys() & {"queue", "concurrency", "rate"}:
         raise UsageError(f"{owner} cannot have `{min(names)}`, which needs an @app.step")
     step_fields(options)
+
+
+def lost_masking(name: str, options: Mapping[str, Any]) -> str | None:
+    """Describes the problem of a sensitive tool that runs as part of an unmasked step."""
+    if options.get("sensitive") and isinstance(step := owner(), AttemptState):
+        if not step.is_sensitive:
+            return (
+                f"the `sensitive` of {name} cannot apply inside step {step.claim['step']}; "
+                "declare it on that step too"
+            )
+    return None
 
 
 def options_by_name(tool_steps: Mapping[str, Mapping[str, Any]], name: str) -> Mapping[str, Any]:
@@ -146,10 +160,20 @@ class Run:
             self._scope = (self._call_ids.next(*self._scope, agent),)
         self._active.add(self._scope)
         self._ids: dict[tuple[str, str], deque[str]] = {}
+        #: The sensitive fields of the agent's tools, which each model call declares.
+        self.sensitive: set[str] = set()
         self._counted: dict[Sequence[ModelName], tuple[Parts, int]] = {}
 
     def end(self) -> None:
         self._active.discard(self._scope)
+
+    def note_tool(self, options: Any, function: Any = None) -> None:
+        """Adds a tool's sensitive fields. Invalid options are reported when it is called."""
+        if isinstance(function, (Step, Task)):
+            self.sensitive |= field_names(function._fields)
+        with contextlib.suppress(TypeError, ValueError):
+            if isinstance(options, Mapping):
+                self.sensitive |= field_names(tool_options("", options, function))
 
     def next_id(self, name: str) -> str:
         scope = scopes.get()
@@ -181,7 +205,7 @@ class Run:
         between deployments. The ID makes each fingerprint unique, so `repeats` ignores the call.
         """
         id, models = self.next_id(MODEL), tuple(request.models)
-        fields = step_fields({"retry": MODEL_ATTEMPTS, **options})
+        fields = step_fields({"retry": MODEL_ATTEMPTS, **with_names(options, self.sensitive)})
         parts = measure(request.parts()) if has_budget() else None
         tokens = None if parts is None else most_tokens(parts, self._counted.get(models))
         if tokens and "cost" not in fields:
@@ -214,6 +238,10 @@ async def call_tool(call: ToolCall, args: Json, body: Body, defaults: Json | Non
     An approval also covers the `defaults` of the arguments that the model omitted.
     """
     check_step_options(f"tool {call.name}", call.options)
+    try:
+        call = replace(call, options=tool_options(call.name, call.options, call.code))
+    except ValueError as error:
+        raise UsageError(str(error)) from None
     uses, is_interruptible = _handler_name(call.name), call.options.get("interruptible", False)
     return await run_step(
         call.id,
@@ -241,7 +269,7 @@ async def admit(call: ToolCall, args: Json) -> Json:
 @contextlib.asynccontextmanager
 async def admitted(call: ToolCall, args: Json) -> AsyncIterator[Json]:
     """Applies the lease and the approval to a tool that is not a step. Yields its arguments."""
-    if names := call.options.keys() - {"approval"}:
+    if names := call.options.keys() - {"approval", "sensitive"}:
         raise UsageError(f"tool {call.name} does not run as a step, so remove `{min(names)}`")
     if not needs_approval(call.fields()):
         call = replace(call, context=None, code=None, metadata=None)
@@ -294,7 +322,11 @@ def kept_in_task(call: ToolCall, code: Any) -> ToolCall | None:
     record = execution_for(call.name).replay.records.get(call.id)
     if record and record.fingerprint:
         return own if record.fingerprint == own.fingerprint else None
-    return own if call.options.keys() <= {"approval"} and makes_durable_calls(code) else None
+    return (
+        own
+        if call.options.keys() <= {"approval", "sensitive"} and makes_durable_calls(code)
+        else None
+    )
 
 
 async def call_definition(
@@ -395,6 +427,7 @@ async def run_step(
             perform,
             is_blocking=is_blocking,
             code=code,
+            tool=None if readers is None else call,
             is_writer=lambda: access.is_writer,
             may_make=access.may_make,
         )

@@ -27,7 +27,7 @@ def _iterator(
     operation: Callable[Concatenate[Operations, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[BlockingOperations, P], Iterator[T]]:
     def method(self: BlockingOperations, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
-        yield from iterate(operation(self._operations, *args, **kwargs))
+        return iterate(operation(self._operations, *args, **kwargs))
 
     return _document(method, operation)
 
@@ -43,7 +43,7 @@ def iterate(items: AsyncIterator[T]) -> Iterator[T]:
 
 
 def _document(method: Callable[P, T], operation: Callable[..., Any]) -> Callable[P, T]:
-    functools.update_wrapper(method, operation)
+    functools.update_wrapper(method, inspect.unwrap(operation))
     # Tools such as `mock.create_autospec` would follow `__wrapped__` and see a coroutine function.
     vars(method)["__signature__"] = inspect.signature(vars(method).pop("__wrapped__"))
     return method
@@ -78,6 +78,8 @@ class BlockingOperations:
     change_queue = _method(Operations.change_queue)
     limits = _method(Operations.limits)
     change_limit = _method(Operations.change_limit)
+    tenant_budget = _method(Operations.tenant_budget)
+    set_tenant_budget = _method(Operations.set_tenant_budget)
     apply_schedule = _method(Operations.apply_schedule)
     preview_schedule = _method(Operations.preview_schedule)
     schedules = _method(Operations.schedules)

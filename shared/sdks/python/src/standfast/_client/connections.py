@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator
 from typing import Any
+from weakref import WeakValueDictionary
 
+from .._delegation import Delegation
 from .._transport.endpoint import Target
 from .._transport.retries import Retries
 from .._transport.session import RESPONSE_SECONDS, Call, Session
@@ -27,10 +29,29 @@ class Connection:
 
     def __init__(self, session: Session) -> None:
         self.session = session
-        self.submissions = Submissions(session)
-        self.results = Results(session)
+        # A request has one tenant and user. An entry lasts while calls are waiting on it.
+        self._submissions: WeakValueDictionary[Delegation, Submissions] = WeakValueDictionary()
+        self._results: WeakValueDictionary[Delegation, Results] = WeakValueDictionary()
+        self._batches = asyncio.Semaphore(REQUESTS_MAX)
         self._requests = asyncio.Semaphore(REQUESTS_MAX)
         self._long_polls = asyncio.Semaphore(LONG_POLLS_MAX)
+
+    def submissions(self, of: Delegation) -> Submissions:
+        if not (found := self._submissions.get(of)):
+            found = self._submissions[of] = Submissions(self.session, of.headers(), self._batches)
+        return found
+
+    def results(self, of: Delegation) -> Results:
+        if not (found := self._results.get(of)):
+            found = self._results[of] = Results(self.session, of.headers())
+        return found
+
+    async def close(self) -> None:
+        for submissions in list(self._submissions.values()):
+            await submissions.close()
+        for results in list(self._results.values()):
+            await results.close()
+        await self.session.close()
 
     async def send(self, call: Call) -> Any:
         retries = Retries(self.session.patience, idempotent=call.idempotent)
@@ -47,9 +68,7 @@ async def _lifetime(connection: Connection) -> AsyncGenerator[None, None]:
     try:
         yield
     finally:
-        await connection.submissions.close()
-        await connection.results.close()
-        await connection.session.close()
+        await connection.close()
         _open.discard(connection)
 
 

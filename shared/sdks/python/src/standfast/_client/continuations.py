@@ -38,7 +38,7 @@ class Chain:
         self._operations, self._first = operations, task
 
     async def latest(self) -> str:
-        return (await self._operations.status(self._first))["task"]
+        return (await self._operations._masked_status(self._first))["task"]
 
     async def send(self, command: Callable[..., Awaitable[T]], task: str, **fields: Any) -> T:
         """The server forwards a command to the latest task, unless an earlier SDK started that."""
@@ -123,7 +123,7 @@ class Chain:
 
     async def stream(self, after: int | None) -> AsyncGenerator[StreamEvent, None]:
         """Joins the tasks' streams. Only the last one's `end` event is passed on."""
-        task = self._first
+        task, missing = self._first, None
         # A rewind returns to an earlier task, whose chunks must not be repeated.
         positions = {task: after}
         while True:
@@ -138,9 +138,10 @@ class Chain:
                             yield event
                 following, has_gap = await self._following(await self._operations.get(task))
             except ApiError as error:
-                if error.status != 404 or (following := await self.latest()) == task:
+                # A chain that leads to the same unreadable task again would never end.
+                if error.status != 404 or task in (missing, following := await self.latest()):
                     raise
-                has_gap = True
+                has_gap, missing = True, task
             if not following:
                 yield event
                 return
@@ -154,7 +155,7 @@ class Chain:
         """Returns the task to stream next, and whether that may skip any."""
         lineage = ended.get("lineage")
         if not lineage or (latest := lineage.get("latest", ended["id"])) == ended["id"]:
-            result = await self._operations.status(ended["id"], follow=False)
+            result = await self._operations._masked_status(ended["id"], follow=False)
             return successor(result.get("output")), False
         if not (following := lineage.get("next")):  # A rewind has replaced it.
             return latest, True

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Awaitable
+from collections.abc import AsyncGenerator, Awaitable, Mapping
 from datetime import timedelta
 from typing import Any, TypeVar
 
@@ -12,18 +12,20 @@ from .._codec import dumps
 from .._tracing import trace_fields
 from .._transport.session import RESPONSE_SECONDS, Call, path
 from ..errors import ApiError, ResultTimeout, StandfastError, TaskCancelled, UsageError
-from ..types import ConversationEvent, ConversationInfo, Json, RewindPlan, TaskResult
+from ..types import ConversationEvent, ConversationInfo, Json, RewindPlan, TaskResult, TokenOptions
 from .operations import Operations
-from .plans import business_key
+from .plans import business_key, check_options
+from .published import Published
 from .results import WAIT_SECONDS, seconds
 from .streams import read_events
+from .tokens import scoped_token
 
 T = TypeVar("T")
 
 
 class Mailbox:
     def __init__(self, operations: Operations, name: str, key: object, owner: str | None) -> None:
-        self.operations, self.name, self.key = operations, name, business_key(key)
+        self.operations, self.name, self.key = operations._bound(), name, business_key(key)
         self._query = {"key": self.key, **({"owner": owner} if owner else {})}
 
     async def get(self, *action: str, **query: Any) -> Any:
@@ -35,6 +37,15 @@ class Mailbox:
         url = path("conversations", self.name, action)
         call = Call("POST", url, dumps(body), self._query, headers=trace_fields())
         return await self.operations._send(Json, call)
+
+    def published(self) -> Published:
+        return Published(self.operations, ("conversations", self.name), self._query)
+
+    async def token(self, fields: Json, options: Mapping[str, Any]) -> str:
+        """`fields` are the options of the turns that the token starts."""
+        check_options(options, TokenOptions)
+        scope = {"conversation": self.name, **self._query, "options": fields}
+        return str((await scoped_token(self.operations, scope, options))["token"])
 
     async def info(self) -> ConversationInfo | None:
         try:
@@ -59,9 +70,8 @@ class Mailbox:
         return True
 
     async def stream(self, after: str | None, turn: int) -> AsyncGenerator[ConversationEvent, None]:
-        session = (await self.operations._connections.get()).session
         url, query = path("conversations", self.name, "stream"), self._query | {"from": turn}
-        events = read_events(session, url, query, after, last="closed")
+        events = read_events(self.operations, url, query, after, last="closed")
         async with contextlib.aclosing(events):
             async for event in events:
                 yield event

@@ -5,60 +5,31 @@ from __future__ import annotations
 import builtins
 import contextlib
 import dataclasses
-import json
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from datetime import datetime
-from typing import Any, TypeVar, cast
+from typing import Any, Literal, cast
 
 from typing_extensions import Unpack
 
 from .. import types
-from .._codec import Channel, dumps, encode, pack
+from .._codec import dumps
+from .._delegation import Id, id_text
 from .._tracing import trace_fields
-from .._transport.endpoint import Target
-from .._transport.session import RESPONSE_SECONDS, Call, path
-from ..errors import ApiError, StandfastError
+from .._transport.session import Call, path
+from ..errors import ApiError
 from ..types import Json
-from .connections import Connections
+from .delegating import binds_at_call
 from .message_ids import message_id
 from .plans import (
     duration_field,
     encode_plan,
     idempotency_key,
     schedule_fields,
-    task_id,
     time_field,
 )
-from .results import WAIT_SECONDS, timed_out
+from .requests import Requests, _field, _get, _given, _post
+from .results import WAIT_SECONDS
 from .streams import read_stream
-from .submissions import batch_item
-
-T = TypeVar("T")
-
-
-def _given(**fields: Any) -> Json:
-    return {name: value for name, value in fields.items() if value is not None}
-
-
-def _get(*segments: str, **params: Any) -> Call:
-    query = encode(_given(**params), "query")
-    query = {k: json.dumps(v) if isinstance(v, bool) else v for k, v in query.items()}
-    timeout = RESPONSE_SECONDS + query.get("wait_ms", 0) / 1000
-    return Call("GET", path(*segments), params=query, timeout=timeout)
-
-
-def _field(value: Any, name: str) -> Any:
-    if name == "payload":
-        return pack(value, Any, name, Channel.EXTERNAL)
-    if name in ("input", "output", "receipt"):
-        # This refuses secrets. Its result would escape the markers of an edited, stored value.
-        pack(value, Any, name)
-    return encode(value, name)
-
-
-def _post(*segments: str, **fields: Any) -> Call:
-    body = {name.rstrip("_"): _field(value, name) for name, value in _given(**fields).items()}
-    return Call("POST", path(*segments), dumps(body))
 
 
 def _accumulate(total: Json, page: Json) -> None:
@@ -70,54 +41,9 @@ def _accumulate(total: Json, page: Json) -> None:
             total[name] += value
 
 
-class Operations:
+@binds_at_call
+class Operations(Requests):
     """Requests that return plain data."""
-
-    def __init__(self, target: Target, patience: float) -> None:
-        self._connections = Connections(target, patience)
-
-    async def close(self) -> None:
-        """Closes the connections. Calls that are still waiting raise `StandfastError`."""
-        await self._connections.close()
-
-    async def _send(self, _: type[T], call: Call) -> T:
-        return cast(T, await (await self._connections.get()).send(call))
-
-    async def _items(self, name: str, *segments: str, **params: Any) -> AsyncIterator[Any]:
-        while True:
-            page = await self._send(Json, _get(*segments, **params))
-            for item in page[name]:
-                yield item
-            if page.get("next_cursor") is None:
-                return
-            params["cursor"] = page["next_cursor"]
-
-    async def _submit(self, item: bytes) -> types.Submission:
-        return await (await self._connections.get()).submissions.submit(item)
-
-    async def _start(
-        self, plan: Json, key: str | None, released_input: Callable[[], Json | None]
-    ) -> types.Submission:
-        """Submits a function. A key may have been used by an SDK that sent another input form."""
-        try:
-            return await self._submit(batch_item(plan, key))
-        except ApiError as error:
-            if error.type != "key_reused" or (released := released_input()) is None:
-                raise
-        return await self._submit(batch_item({**plan, "input": released}, key))
-
-    async def _submit_all(
-        self, items: builtins.list[bytes]
-    ) -> builtins.list[types.Submission | StandfastError]:
-        return await (await self._connections.get()).submissions.submit_all(items)
-
-    async def _result(self, task: str, timeout: float | None) -> types.TaskResult:
-        if timeout is None or timeout > 0:
-            return await (await self._connections.get()).results.wait(task_id(task), timeout)
-        result = await self.status(task)
-        if result["status"] == "pending":
-            raise timed_out(task, timeout)
-        return result
 
     async def submit(self, plan: Mapping[str, Any], *, key: str | None = None) -> types.Submission:
         """Submits a plan. Repeating a `key` with the same plan returns the existing task."""
@@ -156,8 +82,7 @@ class Operations:
 
         `after` is the `id` of the last event that you have. Reconnects automatically.
         """
-        session = (await self._connections.get()).session
-        async with contextlib.aclosing(read_stream(session, task, after)) as events:
+        async with contextlib.aclosing(read_stream(self, task, after)) as events:
             async for event in events:
                 yield event
 
@@ -168,7 +93,12 @@ class Operations:
         if it fails.
         """
         while True:
-            result = await self._result(task, None)
+            try:
+                result = await self._result(task, None)
+            except ApiError as error:
+                if error.status != 403:
+                    raise
+                result = await self._masked_status(task)
             if result["state"] in ("completed", "failed", "cancelled"):
                 return await self.get(result["task"])
             async for _ in self.events(result["task"]):
@@ -287,6 +217,19 @@ class Operations:
         rate = {"limit": limit, "per": duration_field(per), "burst": burst}
         call = _post("limits", key=key, max=max, reset=reset, **rate)
         return await self._send(types.FlowLimits, call)
+
+    async def tenant_budget(self, name: Id) -> types.TenantBudget:
+        """Returns a tenant's budget and its usage in the current period."""
+        call = _get("tenants", id_text("tenant", name), "budget")
+        return await self._send(types.TenantBudget, call)
+
+    async def set_tenant_budget(
+        self, name: Id, limits: Mapping[str, Any], *, per: Literal["day", "month"] = "month"
+    ) -> types.TenantBudget:
+        """Limits what a tenant's tasks spend together, as in `{"usd": 50}`. `{}` removes it."""
+        call = _post("tenants", id_text("tenant", name), "budget", limits=limits, per=per)
+        call.method = "PUT"
+        return await self._send(types.TenantBudget, call)
 
     async def apply_schedule(
         self, name: str, **definition: Unpack[types.ScheduleDefinition]
@@ -465,7 +408,7 @@ class Operations:
         if fields.get("keep") is not None or fields.get("start"):
             fields["keep"] = duration_field(fields.get("keep"))
             content = [name, *(_field(fields.get(it), it) for it in ("key", "to", "payload"))]
-            fields["id"] = message_id(fields.get("id"), content)
+            fields["id"] = message_id(fields.get("id"), content, self._delegation.tenant)
         fields["id"] = fields.get("id") or idempotency_key()
         call = _post(*(("tasks", task) if task else ()), "signals", name=name, **fields)
         return await self._send(types.Signaled, dataclasses.replace(call, headers=trace_fields()))

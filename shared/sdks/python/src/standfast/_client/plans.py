@@ -13,6 +13,7 @@ from typing import Any
 
 from .._codec import encode, pack
 from .._handlers import Handler
+from .._sensitive import overridden, sensitive_field
 from ..errors import ApiError
 from ..types import Json, ScheduleDefinition, StartOptions, TaskOptions
 from ..types._options import STEP_FIELDS
@@ -25,7 +26,15 @@ KEY_BYTES_MAX = 255
 ROOT_OPTIONS = ("fairness", "singleton", "debounce", "start")
 """The options that decide when a task begins."""
 
-FUNCTION_OPTIONS = ("retry", "timeout", "approval", "on_failure", "concurrency", "rate")
+FUNCTION_OPTIONS = (
+    "retry",
+    "timeout",
+    "approval",
+    "on_failure",
+    "concurrency",
+    "rate",
+    "sensitive",
+)
 """The options of a function's own step. A continuation inherits all others from its task."""
 
 _DURATION_FIELDS = {
@@ -58,7 +67,7 @@ class HandlerCall:
                 )
             if value is not None:
                 fields = self._step if name in STEP_FIELDS else self._plan
-                fields[name] = encode(_expand(name, value), name)
+                fields |= overridden(fields, {name: encode(_expand(name, value), name)})
         if "priority" in self._step:  # Steps that the handler adds inherit it from the task.
             self._plan["priority"] = self._step["priority"]
 
@@ -83,7 +92,7 @@ def function_fields(options: Mapping[str, Any]) -> Json:
 
 def merge_fields(defined: Json, given: Json) -> Json:
     """Overrides a definition's fields, and merges the leases as the server does."""
-    fields, old, new = defined | given, defined.get("lease"), given.get("lease")
+    fields, old, new = overridden(defined, given), defined.get("lease"), given.get("lease")
     if not isinstance(old, dict) or not isinstance(new, dict):
         return fields
     lease = fields["lease"] = old | new
@@ -180,6 +189,8 @@ def task_id(task: object) -> str:
 
 def _expand(name: str, value: Any) -> Any:
     """Converts the short form of an option to its plan field."""
+    if name == "sensitive":
+        return sensitive_field(value)
     if name == "cost" and "estimate" not in value:
         return {"estimate": value}
     if isinstance(value, Mapping):

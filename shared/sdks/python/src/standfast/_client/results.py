@@ -67,13 +67,13 @@ class _Stream:
 
 
 class Results:
-    """The pending `result()` calls of one client.
+    """The pending `result()` calls of one client, tenant and user.
 
     An open request cannot take more tasks, so new waits get a new stream at once.
     """
 
-    def __init__(self, session: Session) -> None:
-        self._session = session
+    def __init__(self, session: Session, headers: dict[str, str]) -> None:
+        self._session, self._headers = session, headers
         self._loop = asyncio.get_running_loop()
         self._waiters: dict[str, set[asyncio.Future[TaskResult]]] = {}
         self._unassigned: set[str] = set()
@@ -162,6 +162,7 @@ class Results:
     async def _poll(self, stream: _Stream) -> None:
         body = dumps({"tasks": list(stream.tasks), "wait_ms": WAIT_SECONDS * 1000, "follow": True})
         call = Call("POST", "/v1/results", body, timeout=WAIT_SECONDS + RESPONSE_SECONDS)
+        call.headers = self._headers
         await self._session.stream(call, lambda line: self._receive(stream, line))
         error, stream.error = stream.error, None
         if error:

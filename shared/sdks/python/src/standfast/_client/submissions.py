@@ -73,10 +73,10 @@ def accepted(
 
 
 class Submissions:
-    """The submission queue of one client."""
+    """The submission queue of one client, tenant and user. All queues share `slots`."""
 
-    def __init__(self, session: Session) -> None:
-        self._session = session
+    def __init__(self, session: Session, headers: dict[str, str], slots: asyncio.Semaphore) -> None:
+        self._session, self._headers, self._slots = session, headers, slots
         self._queue: deque[Entry] = deque()
         self._senders = TaskSet()
         self._sending = 0
@@ -163,8 +163,10 @@ class Submissions:
 
     async def _request(self, batch: list[Entry]) -> None:
         body = b'{"tasks":[%b]}' % b",".join(item for item, _ in batch)
+        call = Call("POST", "/v1/tasks/batch", body, headers=self._headers)
         try:
-            response = await self._session.request(Call("POST", "/v1/tasks/batch", body))
+            async with self._slots:
+                response = await self._session.request(call)
         except ApiError as error:
             if len(batch) == 1 or error.passes or error.status not in (400, 413, 422):
                 raise

@@ -209,6 +209,11 @@ def _declared_types(cls: Any) -> dict[str, Any]:
     return types
 
 
+def forget_field_types() -> None:
+    """For a caller that has read annotations before the types in them were defined."""
+    _declared_types.cache_clear()
+
+
 def _module_names(definition: Any) -> dict[str, Any]:
     return getattr(sys.modules.get(definition.__module__), "__dict__", {})
 

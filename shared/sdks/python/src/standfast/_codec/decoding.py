@@ -39,7 +39,7 @@ from .encoding import Invalid, json_form
 from .markers import VALUE, Channel, Marker, has_markers, mark, unmark
 from .model_dumps import tidy_dump
 from .scalars import SCALARS, parse
-from .warnings import warn_once
+from .warnings import quoted, warn_once
 
 FACTORIES = {cls.__name__: cls for cls in (list, dict, set, int, float, str)}
 """The default factories of a `defaultdict` that a marker can name."""
@@ -91,7 +91,7 @@ def decode(
             message = f"the {name} does not fit its type: {name}{error.path}: {error}"
             raise CodecError(message) from None
         if channel is Channel.EXTERNAL:
-            warn_once(f"the {name} does not fit its type: {name}{error.path}: {error}")
+            warn_once(f"the {name} does not fit its type: {name}{error.path}: {quoted(error)}")
         return decode(data, Any, name, channel)
     return data
 
@@ -329,7 +329,7 @@ class Decoder:
     def _doubt(self, problem: str) -> None:
         if not self._may_guess:
             raise Doubtful(problem)
-        warn_once(f"`{self._name}` may not be the value that was sent: {problem}")
+        warn_once(f"`{self._name}` may not be the value that was sent: {quoted(problem)}")
 
     def _fitting(self, data: Any, marker: Marker, options: tuple[Any, ...]) -> abc.Iterator[Any]:
         """Yields the value for each member that accepts the data, and raises if none does."""

@@ -74,6 +74,13 @@ def encode(value: Any, name: str, *, lossy: bool = False) -> Any:
         raise CodecError(f"cannot encode {name}{error.path}: {error}") from error.__cause__
 
 
+def copy_encoded(data: Any) -> Any:
+    """Copies an already encoded value. Its strings are shared."""
+    if isinstance(data, dict):
+        return {key: it if type(it) is str else copy_encoded(it) for key, it in data.items()}
+    return list(map(copy_encoded, data)) if isinstance(data, (list, tuple)) else data
+
+
 def json_form(value: Any) -> Any:
     """Like `encode`, for a part of a value: raises `Invalid`."""
     return _encode(value, [], False)

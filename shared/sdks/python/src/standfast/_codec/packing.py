@@ -84,8 +84,13 @@ def _plain_copy(value: Any, depth: int) -> Any:
     if kind is str:
         return value if value.isascii() else json_form(value)
     if kind is dict and depth and MARKER not in value:
-        if all(type(key) is str and (key.isascii() or json_form(key)) for key in value):
-            return {key: _plain_copy(item, depth - 1) for key, item in value.items()}
+        fields = {}
+        for key, item in value.items():
+            if type(key) is not str or not (key.isascii() or json_form(key)):
+                raise _NotPlain
+            is_text = type(item) is str and item.isascii()
+            fields[key] = item if is_text else _plain_copy(item, depth - 1)
+        return fields
     elif kind is list and depth:
         return [_plain_copy(item, depth - 1) for item in value]
     elif kind is bool or value is None or (kind is int and -(2**63) <= value < 2**64):

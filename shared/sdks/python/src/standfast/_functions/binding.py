@@ -125,6 +125,10 @@ class DefinedStep(StepHandler):
             )
         return handler
 
+    def output(self, value: Any, claim: Json) -> Any:
+        # A call's copy would resolve the return annotation again.
+        return StepHandler.output(self._definition_handler, value, claim)
+
     def prepare(self, value: Any, attempt: object) -> Callable[[], Any]:
         if self.is_method and self._instance is NO_INSTANCE:
             raise Permanent(

@@ -16,6 +16,8 @@ from .identity import canonical, digest
 from .patches import share_state
 from .sharing import SHARED_BYTES_MIN, Base, best_base, share
 
+CALLBACK_SIGNAL = "standfast.callback"
+
 _ERRORS: dict[str, type[CallError]] = {"rejected": Rejected, "expired": Expired, "skipped": Skipped}
 
 
@@ -29,9 +31,12 @@ class Hint(NamedTuple):
     position: str
     label: str
     captures: Captures
+    #: Written as a plus sign before `seen`, which earlier releases can parse.
+    lists_changes: bool = False
 
     def __str__(self) -> str:
-        point = f"{self.seen} {self.events_seen} {self.time:.3f}"
+        sign = "+" if self.lists_changes else ""
+        point = f"{sign}{self.seen} {self.events_seen} {self.time:.3f}"
         return " ".join([point, self.position, self.label, *map(",".join, self.captures)])
 
     @staticmethod
@@ -40,7 +45,8 @@ class Hint(NamedTuple):
             return None
         seen, events_seen, time, position, label, *groups = parts
         captures = Captures(*(tuple(group.split(",")) if group else () for group in groups))
-        return Hint(int(seen), int(events_seen), float(time), position, label, captures)
+        point = int(seen), int(events_seen), float(time)
+        return Hint(*point, position, label, captures, seen.startswith("+"))
 
     @property
     def tokens(self) -> tuple[str, ...]:
@@ -86,6 +92,8 @@ class Call:
         self.path: tuple[str, ...] = (name,)
         #: Its place in its branch, that branch's label, and what its closure captures.
         self.position, self.label, self.captures = "", "", Captures()
+        #: Whether its own output lists its changes to an agent's context, even if there are none.
+        self.lists_changes = False
         self.hint = ""
         self.seen = 0
         self.is_cancelled = False
@@ -104,6 +112,11 @@ class Call:
     def tokens(self) -> tuple[str, ...]:
         return (self.label, *self.captures.constants, *self.captures.others)
 
+    @property
+    def is_sensitive(self) -> bool:
+        plan = self.step.get("with", {}).get("plan", self.step)
+        return bool(plan.get("sensitive"))
+
     def message(self) -> Json:
         """Returns the call as an item of a sync request."""
         step = {"id": self.id, **self.step}
@@ -116,7 +129,7 @@ class Call:
             message["hint"] = self.hint
         if self.is_interruptible:
             message["interruptible"] = True
-        if self.can_share and (base := best_base(self.bases, step["args"])):
+        if self.can_share and (base := best_base(self.bases, step["args"], self.size)):
             step["args"], shared = share(base.args, step["args"])
             if shared:
                 message |= {"base": base.id, "shared": shared}

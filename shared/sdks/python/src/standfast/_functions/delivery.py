@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from typing import NoReturn
 
+from .._worker.failure_log import log_failure
 from ..types import Json
 from .calls import Call
 from .cleanup import Cleanup
@@ -93,7 +94,7 @@ class Delivery:
 
     def _warn(self, id: str, error: BaseException) -> None:
         message = "the replay of task %s raised this before it failed to repeat %s"
-        log.warning(message, self.code.attempt.claim["task"], id, exc_info=error)
+        log_failure(self.code.attempt, error, message, self.code.attempt.claim["task"], id)
 
     def report(self, id: str, changed: Call | None) -> NoReturn:
         # A cleanup step may not send the calls of its function.

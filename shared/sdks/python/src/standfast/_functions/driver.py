@@ -158,6 +158,7 @@ class Driver:
         if not cached:
             return False
         fresh, run = self.code, cached.run
+        self._attempt.is_sensitive |= cached.attempt.is_sensitive
         cached.attempt = self._attempt
         self._use(cached)
         await self._sync({})
@@ -244,7 +245,7 @@ class Driver:
             await code.changed.wait()
         elif batch := self._batch():
             await self._send(batch)
-        elif local := self._startable_inline():
+        elif code.inline and (local := self._startable_inline()):
             # A closure's variables may have changed while it waited for its approval.
             bound = [call.message() for id in local if (call := code.inline[id]).binding]
             await self._sync({"calls": bound} if bound else {}, local)
@@ -352,6 +353,8 @@ class Driver:
     def _batch(self) -> list[Call]:
         """Selects unsent calls. Recorded ones go first, so that a mismatch starts nothing new."""
         code = self.code
+        if not code.unsent:
+            return []
         if recorded := code.unsent.keys() & code.open:
             calls = (call for call in code.unsent.values() if call.id in recorded)
             room = len(recorded)
@@ -470,6 +473,7 @@ class Driver:
             if not await self._pacing.pause():
                 return
         self.code.waits.give_up()
+        self.code.warn_of_unsent_publications()
         self._notifications = self.code.notifications
         await self._sync({"suspend": True})
         self._refusals += 1

@@ -136,7 +136,9 @@ class Events:
         self._numbers = itertools.count()
         self._alarm: asyncio.TimerHandle | None = None
         self._alarm_for: Timer | None = None
-        self._jobs = self._running_jobs = 0
+        self._jobs = 0
+        #: With their functions and arguments.
+        self.running_jobs: dict[Job, Any] = {}
         #: Every event that the code has created during a replay, even if it is over.
         self._by_position: dict[str, Event] = {}
         self._groups: defaultdict[tuple[object, ...], list[Event]] = defaultdict(list)
@@ -170,13 +172,13 @@ class Events:
             function = functools.partial(context.run, function)
         if not self.is_durable:
             return submit(executor, function, *args)
-        job = self._track(submit(executor, function, *args))
+        job = self._track(submit(executor, function, *args), (function, args))
         self.code.waits.add(job, Wait.IO)
         return job.outer
 
-    async def await_thread(self, work: Awaitable[Any]) -> Any:
+    async def await_thread(self, work: Awaitable[Any], code: Any) -> Any:
         """Awaits a thread that a library manages, and makes its end an event."""
-        job = self._track(OwnFuture(loop=self.code.loop))
+        job = self._track(OwnFuture(loop=self.code.loop), code)
         try:
             try:
                 ended = Returned(await work)
@@ -189,12 +191,12 @@ class Events:
 
     @property
     def has_running_thread(self) -> bool:
-        return self._running_jobs > self.code.waits.blocked_threads
+        return len(self.running_jobs) > self.code.waits.blocked_threads
 
-    def _track(self, inner: asyncio.Future[Any]) -> Job:
+    def _track(self, inner: asyncio.Future[Any], code: Any) -> Job:
         job = Job(self._key("job", -1), inner)
         self._jobs += 1
-        self._running_jobs += 1
+        self.running_jobs[job] = code
         self._remember(job)
         job.inner.add_done_callback(lambda _: self._job_ended(job))
         job.outer.add_done_callback(lambda _: self._job_delivered(job))
@@ -215,7 +217,7 @@ class Events:
     def _job_ended(self, job: Job) -> None:
         code = self.code
         code.waits.forget(job)
-        self._running_jobs -= 1
+        del self.running_jobs[job]
         has_rivals = self._jobs > 1 or self.timers or len(code.tasks) > 1 or code.has_calls
         if self.is_durable and has_rivals and not job.outer.done():
             self.finished[job] = None

@@ -8,6 +8,7 @@ import inspect
 import logging
 import sys
 import time
+import weakref
 from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from typing import Any
@@ -17,7 +18,7 @@ from .._transport.loops import settle
 from .._worker.state import AttemptState, Returned, current
 from ..errors import CallError, UsageError
 from ..types import Json
-from .calls import Call, Hint
+from .calls import CALLBACK_SIGNAL, Call, Hint
 from .captures import captures
 from .cleanup import Cleanup
 from .events import Events
@@ -69,6 +70,8 @@ class Execution(Scheduler):
         self.cancelled: set[str] = set()
         #: The coroutines that the code has created but not started, by call ID.
         self.unawaited: dict[str, Coroutine[Any, Any, Any]] = {}
+        #: The IDs of the calls of `publish` and `set_labels` since the last suspension.
+        self.publications: set[str] = set()
         #: The entries that have been received but not delivered.
         self.entries: deque[Json] = deque()
         self.open: set[str] = set()
@@ -197,6 +200,7 @@ class Execution(Scheduler):
     def identify(self, call: Call, path: tuple[str, ...]) -> None:
         """Numbers a call. One that brings its own ID is matched by that alone."""
         call.path = path
+        self.attempt.is_sensitive |= call.is_sensitive
         call.is_cleanup |= call.kind == "step" and call.step["uses"] in self.cleanup_steps
         if (self.cleanup or self.is_catching_up) and (error := sys.exc_info()[1]):
             self.note_error(error)  # The call is in an `except` or `finally` block.
@@ -251,7 +255,9 @@ class Execution(Scheduler):
         return self._is_unwinding and is_allowed and not self._is_closed
 
     def _is_signal(self, call: Call) -> bool:
-        return self.runtime > 1 and call.kind == "step" and call.step["uses"] == "signal"
+        """A callback's body belongs to one wait, so it is delivered like any other result."""
+        is_wait = self.runtime > 1 and call.kind == "step" and call.step["uses"] == "signal"
+        return is_wait and call.step.get("with", {}).get("name") != CALLBACK_SIGNAL
 
     @property
     def may_get_signal(self) -> bool:
@@ -262,7 +268,8 @@ class Execution(Scheduler):
         call.state = None if self.cleanup else self.state
         if self.runtime > 1:
             point = self.seen, self.events_seen, self.delivered_at
-            call.hint = str(Hint(*point, call.position, call.label, call.captures))
+            hint = Hint(*point, call.position, call.label, call.captures, call.lists_changes)
+            call.hint = str(hint)
         if self.replay.records or self.replay.unmatched:
             self.replay.add(call)
         else:
@@ -423,6 +430,16 @@ class Execution(Scheduler):
         for task in self.tasks:
             task.cancel()
 
+    def warn_of_unsent_publications(self) -> None:
+        """A forgotten `await` fails the task only when it returns, which may be weeks later."""
+        for id in self.publications & self.unawaited.keys():
+            log.warning(
+                "task %s is waiting, but clients cannot see %s, because it was never awaited",
+                self.attempt.claim["task"],
+                id,
+            )
+        self.publications.clear()
+
     def _forgotten_call(self) -> str | None:
         for id, coroutine in self.unawaited.items():
             if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
@@ -442,6 +459,16 @@ class Execution(Scheduler):
         self.events.release()
         self.clock_offset = 0
         self.cancel_tasks()
+        self._break_cycles()
+
+    def _break_cycles(self) -> None:
+        """Frees finished code without the garbage collector, which scans all running tasks."""
+        events = self.events
+        is_active = self.tasks or events.timers or events.running_jobs or self.signals.unread
+        if not is_active and hasattr(self, "main"):
+            del self.main
+            events.code = weakref.proxy(self)
+            self.signals.detach()
 
     def size(self) -> int:
         """Estimates the bytes that the code holds, assuming that it keeps every result."""

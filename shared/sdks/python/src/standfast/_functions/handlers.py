@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextvars
 import functools
 import inspect
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, cast
 
 from .._client.continuations import CONTINUED_AS, successor
@@ -15,6 +15,7 @@ from .._codec.identity import identity_of
 from .._codec.markers import MARKER
 from .._codec.packing import Packer
 from .._handlers import Handler
+from .._sensitive import Fields
 from .._worker.state import AttemptState, current
 from ..errors import Permanent, UsageError
 from ..types import Json
@@ -32,6 +33,7 @@ class StepHandler(Handler):
     def _bind(self, parameters: list[inspect.Parameter]) -> None:
         self._input, self._attempt, self.takes_attempt = None, None, False
         self.signature = inspect.Signature(parameters)
+        self._is_positional = all(p.kind is p.POSITIONAL_OR_KEYWORD for p in parameters)
         self._rest = next((p.name for p in parameters if p.kind is p.VAR_KEYWORD), "")
         if inspect.isgeneratorfunction(self.function) or inspect.isasyncgenfunction(self.function):
             raise TypeError(f"{self.name} is a generator; return a list instead")
@@ -51,6 +53,18 @@ class StepHandler(Handler):
     def _type(self, name: str) -> Any:
         return self._types.get(name, self._types.get(self._rest, Any))
 
+    def checked(self, options: Mapping[str, Any], others: Iterable[Handler] = ()) -> Json:
+        """Validates `sensitive`. A task's names may belong to the `others` that it calls."""
+        if not options.get("sensitive"):
+            return dict(options)
+        fields = Fields.of(self)
+        for other in map(Fields.of, others):
+            fields.names |= other.names
+            fields.aliases = other.aliases | fields.aliases
+        has_calls = self.defaults is not None
+        names = fields.checked(self.name, options["sensitive"], has_calls=has_calls)
+        return {**options, "sensitive": names}
+
     def announced_defaults(self) -> Json:
         """Returns the default arguments, which an approval shows and covers."""
         defaults = default_arguments(self.function, self.signature)
@@ -69,7 +83,7 @@ class StepHandler(Handler):
     def arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Json:
         """Encodes a call. Defaults are omitted, so adding a parameter does not break replay."""
         try:
-            named = self.signature.bind(*args, **kwargs).arguments
+            named = self._named(args, kwargs)
         except TypeError as error:
             raise TypeError(f"{self.name}(): {error}") from None
         named.update(named.pop(self._rest, {}))
@@ -78,6 +92,13 @@ class StepHandler(Handler):
         for name, value in named.items():
             packed[name], packed.identity[name] = self._argument(name, value, channel)
         return packed
+
+    def _named(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """Avoids the slow `Signature.bind` for a call that passes every argument by position."""
+        parameters = self.signature.parameters
+        if self._is_positional and not kwargs and len(args) == len(parameters):
+            return dict(zip(parameters, args, strict=True))
+        return self.signature.bind(*args, **kwargs).arguments
 
     def _argument(self, name: str, value: Any, channel: Channel) -> tuple[Any, Any]:
         """Returns the JSON to store, and the JSON that the fingerprint covers."""
@@ -94,7 +115,8 @@ class StepHandler(Handler):
         """Decodes the result of `arguments`."""
         value = {} if value is None else value
         try:
-            self.signature.bind(**value)
+            if type(value) is not dict or value.keys() != self.signature.parameters.keys():
+                self.signature.bind(**value)
         except TypeError as error:
             names = ", ".join(self.signature.parameters)
             detail = f": {error}" if isinstance(value, dict) else ""

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import functools
 import itertools
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from typing import NamedTuple
 
-from .._codec import encode
+from .._codec.encoding import copy_encoded
 from .._handlers import Handler
 from .._running import RunningAttempt
 from .._transport.loops import settle
@@ -28,6 +29,16 @@ WAKE_TRIES = 20
 """If the server is unavailable for longer, the function waits until one of its calls settles."""
 
 _PROGRESS = {"type": "progress", "details": True}
+
+
+class _Sync(NamedTuple):
+    """A request and its retries."""
+
+    request: Json
+    local: Local
+    future: asyncio.Future[Json]
+    delays: Iterator[float]
+    requested_at: float
 
 
 class RunningFunction(RunningAttempt):
@@ -54,7 +65,7 @@ class RunningFunction(RunningAttempt):
 
     @property
     def is_full(self) -> bool:
-        return self._link.free_slots <= 0
+        return self._link.slots.free <= 0
 
     def sync(self, request: Json, local: Local) -> asyncio.Future[Json]:
         """Called on the application's event loop."""
@@ -96,43 +107,45 @@ class RunningFunction(RunningAttempt):
         self.handle(_PROGRESS)
 
     def _sync(self, request: Json, local: Local, future: asyncio.Future[Json]) -> None:
-        delays, requested_at = backoff(longest=2.0), now_ms()
-        respond = functools.partial(self._link.executor.mailbox.post, settle, future)
-
-        def send() -> None:
-            if not self._machine.is_over and not self.cancelled:
-                self._request("sync", request, RESPONSE_SECONDS, received)
-
-        def received(response: Json | StandfastError) -> None:
-            if not isinstance(response, StandfastError):
-                self._prefers_http = False
-                self._synced(response, local, requested_at)
-                respond(response)
-            elif (answer := report_answer(response)) == "unreachable":
-                self._prefers_http = True
-                delay = response.retry_after if isinstance(response, ApiError) else None
-                self.mailbox.loop.call_later(delay or next(delays), send)
-            elif answer == "fenced":
-                received({"status": "ended"})
-            elif answer == "refused":
-                respond(Permanent(f"the server rejected a call: {response}"))
-            else:
-                respond(response)
-
+        sync = _Sync(request, local, future, backoff(longest=2.0), now_ms())
         if self._log and request.get("suspend"):
-            self._tasks.spawn(self._log.flush()).add_done_callback(lambda _: send())
+            self._tasks.spawn(self._log.flush()).add_done_callback(lambda _: self._send(sync))
         else:
             # A replay does not repeat the lines that precede a stored call.
             if self._log and request.get("calls"):
                 self._log.hurry()
-            send()
+            self._send(sync)
+
+    def _send(self, sync: _Sync) -> None:
+        if not self._machine.is_over and not self.cancelled:
+            reply = functools.partial(self._received, sync)
+            self._request("sync", sync.request, RESPONSE_SECONDS, reply)
+
+    def _received(self, sync: _Sync, response: Json | StandfastError) -> None:
+        respond = functools.partial(self._link.executor.mailbox.post, settle, sync.future)
+        if not isinstance(response, StandfastError):
+            self._prefers_http = False
+            self._synced(response, sync.local, sync.requested_at)
+            respond(response)
+        elif (answer := report_answer(response)) == "unreachable":
+            self._prefers_http = True
+            delay = response.retry_after if isinstance(response, ApiError) else None
+            self.mailbox.loop.call_later(delay or next(sync.delays), self._send, sync)
+        elif answer == "fenced":
+            self._received(sync, {"status": "ended"})
+        elif answer == "refused":
+            respond(Permanent(f"the server rejected a call: {response}"))
+        else:
+            respond(response)
 
     def _synced(self, response: Json, local: Local, requested_at: float) -> None:
         for claim in response.get("claims", ()):
             handler, args = local[claim["step"]]
             if claim.get("input") is None:
-                claim["input"] = encode(args, "args")  # A copy, because the step may change it.
+                claim["input"] = copy_encoded(args)  # The step may change it.
             claim["requested_at_ms"] = requested_at
+            if self.is_sensitive:
+                claim["sensitive"] = True
             self._calls += 1
             self._start_call(handler, claim, functools.partial(self._call_ended, claim["step"]))
         if response["status"] == "running":

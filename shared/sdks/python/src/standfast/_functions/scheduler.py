@@ -13,6 +13,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from typing import Any, Protocol
 
+from .._worker.state import AttemptState
 from .interception import intercept
 from .origins import Origin, origin
 from .tasks import FunctionTask
@@ -37,6 +38,14 @@ class Observer(Protocol):
     def after_code(self) -> None: ...
 
 
+class CallbackHook(Protocol):
+    """Is notified around the event loop's callbacks of the task's steps and graphs."""
+
+    def before_callback(self, step: AttemptState) -> None: ...
+
+    def after_callback(self, step: AttemptState) -> None: ...
+
+
 class Scheduler(ABC):
     """Owns the callbacks and tasks that are created while `current` is this object."""
 
@@ -48,6 +57,7 @@ class Scheduler(ABC):
         self.tasks: dict[FunctionTask, None] = {}
         self.waits = Waits()
         self.observers: list[Observer] = []
+        self.callback_hooks: list[CallbackHook] = []
         #: Set when the driver has something to do.
         self.changed = asyncio.Event()
         #: For callbacks that act on the function from outside.

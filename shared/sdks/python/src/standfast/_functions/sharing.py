@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import operator
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
@@ -22,19 +23,26 @@ class Base(NamedTuple):
     size: int
 
 
-def best_base(bases: Iterable[Base], args: Json) -> Base | None:
+def best_base(bases: Iterable[Base], args: Json, size: int) -> Base | None:
     """Returns the base that leaves the least to send. `==` is inexact, but fast."""
-    trials = [(base, *share(base.args, args, operator.eq)) for base in bases]
-    sizes = [(len(dumps(sent)), base) for base, sent, shared in trials if shared]
-    return min(sizes, key=operator.itemgetter(0))[1] if sizes else None
+    best, least = None, math.inf
+    for base in bases:
+        if size - base.size < least:  # A base cannot save more than its own size.
+            sent, shared = share(base.args, args, operator.eq)
+            if shared and (remaining := len(dumps(sent))) < least:
+                best, least = base, remaining
+    return best
 
 
 def _identical(one: Any, other: Any) -> bool:
     """Unlike `==`, this distinguishes `1`, `1.0` and `True`."""
+    if one is other:
+        return True
     if type(one) is not type(other):
         return False
     if type(one) is dict:
-        return one.keys() == other.keys() and all(_identical(v, other[k]) for k, v in one.items())
+        values = map(other.get, one)
+        return one.keys() == other.keys() and all(map(_identical, one.values(), values))
     if type(one) is list:
         return len(one) == len(other) and all(map(_identical, one, other))
     return bool(one == other)

@@ -14,6 +14,7 @@ import asyncio
 import copy
 import functools
 import itertools
+import weakref
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -121,6 +122,10 @@ class Signals:
         self._handed = 0
         #: True once the signals belong to the function's continuation.
         self.is_passed_on = False
+
+    def detach(self) -> None:
+        """Stops keeping the finished function alive."""
+        self._code = weakref.proxy(self._code)
 
     @property
     def moment(self) -> object:

@@ -36,6 +36,7 @@ class Branch:
         self._responses: SimpleQueue[Returned] = SimpleQueue()
         self._request: Awaitable[Any] | Returned = Returned()
         self._yielded: asyncio.Future[None]
+        self.code: Callable[[], Any]
         self._thread: threading.Thread
         self._watchdog: asyncio.TimerHandle
         self._has_turn = self._is_cancelled = False
@@ -50,7 +51,7 @@ class Branch:
         return self._responses.get().unwrap()
 
     async def run(self, code: Callable[[], Any], context: contextvars.Context) -> Any:
-        context = context.copy()
+        self.code, context = code, context.copy()
         context.run(origin.set, origin.get())
         self._thread = threading.Thread(
             target=context.run, args=[self._main, code], name="standfast-task", daemon=True

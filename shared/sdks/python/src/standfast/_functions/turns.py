@@ -7,7 +7,7 @@ import dis
 import functools
 import inspect
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
@@ -15,6 +15,7 @@ from typing import Any
 from .._codec import decode, dumps
 from .._codec.annotations import is_open, split
 from .._codec.decoding import concrete
+from .._handlers import Handler
 from ..errors import Permanent, UsageError
 from ..types import Json
 from .calls import Call
@@ -97,6 +98,18 @@ class ConversationHandler(TaskHandler):
         assert turn
         turn.message = keywords["message"]
         return {self._state.name: turn.state, self._message.name: turn.message}
+
+    def checked(self, options: Mapping[str, Any], others: Iterable[Handler] = ()) -> Json:
+        """Neither parameter is stored under its own name."""
+        checked = super().checked(options, others)
+        if isinstance(names := checked.get("sensitive"), list):
+            if self._state.name in names:
+                raise ValueError(
+                    f"`sensitive` cannot name the state of {self.name}; use its fields or True"
+                )
+            if self._message.name in names:
+                checked["sensitive"] = sorted({*names, "message"})
+        return checked
 
     def messages_call(self) -> Call:
         def read(it: Json) -> Any:

@@ -157,7 +157,7 @@ class Effects:
 
     def want_renewal(self, now: float, claim: HeldClaim) -> bool:
         """True if one waits for a claim that surely holds."""
-        return any(
+        return bool(self._known) and any(
             effect.state == "requested"
             and effect.at <= now
             and not claim.holds_for_effect(now, effect.requested_at)
@@ -177,6 +177,8 @@ class Effects:
 
     def next_retry(self, now: float) -> float:
         """Gives when the next intent or report is repeated."""
+        if not self._known:
+            return NEVER
         waiting = [e.at for e in self._known.values() if e.state in ("requested", "reporting")]
         return min([at for at in waiting if at > now], default=NEVER)
 

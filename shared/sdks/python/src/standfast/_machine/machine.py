@@ -38,16 +38,16 @@ class AttemptMachine:
             return []
         self._now = max(self._now, now)
         getattr(self, f"_on_{what['type']}")(what)
-        for step in (
-            self._end_in_time,
-            self._start,
-            self._abandon,
-            self._advance_effects,
-            self._send_report,
-            self._send_heartbeat,
-        ):
-            if not self.is_over:
-                step()
+        if self.is_over:
+            return self._actions
+        self._end_in_time()
+        self._start()
+        self._abandon()
+        if not self._effects.are_settled:
+            self._advance_effects()
+        self._send_report()
+        if not self.is_over:
+            self._send_heartbeat()
         return self._actions
 
     def next_wake(self) -> float | None:
@@ -66,7 +66,7 @@ class AttemptMachine:
                 times.append(self._report.send_at)
             if self._forced_until is not None and self._forced_until > self._now:
                 times.append(self._forced_until)
-        first = min(at for at in [*times, NEVER] if at is not None)
+        first = min([at for at in times if at is not None])
         return None if first == NEVER else first
 
     def holds_claim(self, now: float) -> bool:

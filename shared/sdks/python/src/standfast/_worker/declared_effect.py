@@ -8,10 +8,10 @@ from typing import Any
 
 from .._codec import Stored
 from .._transport.loops import settle
-from ..errors import IncompleteReceipt, LimitReached, NotSent, Permanent, RateLimited
+from ..errors import IncompleteReceipt, NotSent, Permanent
 from ..types import Json
 from .effects import EffectExchange
-from .outcomes import completion_of, failed
+from .outcomes import completion_of, failed, means_not_sent
 from .state import AttemptState, Returned
 
 HANDLER_EFFECT = "main.handler"
@@ -69,7 +69,7 @@ class DeclaredEffect:
             settle(self._sent, Returned(Stored(_receipt(completion))))
         elif isinstance(error, IncompleteReceipt):
             settle(self._sent, Returned(Stored(_receipt({"outcome": {"output": error.receipt}}))))
-        elif isinstance(error, (NotSent, RateLimited, LimitReached)) or not self._state.was_called:
+        elif means_not_sent(error) or not self._state.was_called:
             settle(self._sent, Returned(error=error if isinstance(error, NotSent) else NotSent()))
         else:
             if self._state.claim["effect"]["class"] == "checkable":

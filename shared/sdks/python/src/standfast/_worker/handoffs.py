@@ -19,6 +19,7 @@ from contextvars import ContextVar, copy_context
 from multiprocessing.process import BaseProcess
 from typing import Any
 
+from .._delegation import NO_DELEGATION, Delegation, acting, of_claim
 from .state import AttemptState, current
 
 _POOL_METHODS = ("apply_async", "_map_async", "imap", "imap_unordered")
@@ -31,6 +32,7 @@ class Handoff:
         self.is_step = isinstance(owner, AttemptState)
         claim = (owner if self.is_step else owner.attempt).claim
         self.name = f"{claim['task']}/{claim['step']}"
+        self.started_for, self.acting = of_claim(claim), acting.get()
         self._pid = os.getpid()
         self._owner: weakref.ref[Any] | None = weakref.ref(owner)
 
@@ -44,6 +46,12 @@ class Handoff:
 _handoff: ContextVar[Handoff | None] = ContextVar("standfast.handoff", default=None)
 _is_submitting = ContextVar("standfast.is_submitting", default=False)
 
+working: dict[int, Handoff] = {}
+"""The threads that are running handed-over work, by identifier."""
+
+pool_jobs: set[Future[Any]] = set()
+"""The unfinished work that tasks and steps have handed to executors, as with `to_thread`."""
+
 
 def handoff() -> Handoff | None:
     """Returns the task or step that code without a context works for, if any."""
@@ -53,6 +61,51 @@ def handoff() -> Handoff | None:
 def owner() -> Any:
     """Returns the `Execution` or `AttemptState` that the caller runs in or works for, if any."""
     return current.get() or ((found := _handoff.get()) and found.owner())
+
+
+def started_for() -> Delegation:
+    """Returns the tenant and end user of the task that the caller runs in or works for."""
+    if attempt := _own_attempt():
+        return of_claim(attempt.claim)
+    return found.started_for if (found := handoff()) else NO_DELEGATION
+
+
+def acted_for() -> Delegation:
+    """Returns the arguments of the `acting_for` blocks around the caller."""
+    found = None if _own_attempt() else handoff()
+    return found.acting if found and acting.get() is NO_DELEGATION else acting.get()
+
+
+def _own_attempt() -> AttemptState | None:
+    """A pool's forked process inherits one step's attempt, but also works for other steps."""
+    attempt = getattr(current.get(), "attempt", current.get())
+    if not isinstance(attempt, AttemptState):
+        return None
+    return None if attempt.pid != os.getpid() and handoff() else attempt
+
+
+@functools.cache
+def carry_delegation_into_pools() -> None:
+    """A pool's thread serves many callers, so each job gets the `acting_for` of its own."""
+    submit: Any = ThreadPoolExecutor.submit
+
+    @functools.wraps(submit)
+    def wrapper(self: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if (delegation := acting.get()) is NO_DELEGATION:
+            return submit(self, function, *args, **kwargs)
+        function = functools.partial(_call_for, delegation, function)
+        # Where threads inherit a context, a new one must not keep this caller's tenant.
+        return _call_for(NO_DELEGATION, submit, self, function, *args, **kwargs)
+
+    ThreadPoolExecutor.submit = wrapper  # type: ignore[method-assign]
+
+
+def _call_for(delegation: Delegation, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+    token = acting.set(delegation)
+    try:
+        return function(*args, **kwargs)
+    finally:
+        acting.reset(token)
 
 
 @functools.cache
@@ -87,15 +140,21 @@ class _Work:
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         token, inherited = _handoff.set(self._handoff), _is_submitting.set(False)
+        if is_outermost := (thread := threading.get_ident()) not in working:
+            working[thread] = self._handoff
         try:
             return self.__wrapped__(*args, **kwargs)
         finally:
+            if is_outermost:
+                del working[thread]
             _is_submitting.reset(inherited)
             _handoff.reset(token)
 
 
 def _start_thread(handoff: Handoff, start: functools.partial[None]) -> None:
     thread = start.args[0]
+    if isinstance(step := handoff.owner(), AttemptState):
+        step.has_other_threads = True
     if thread.ident is None:
         work = _Work(handoff, thread.run)
 
@@ -122,9 +181,10 @@ def _submit(handoff: Handoff, submit: Callable[..., Any], /, *args: Any, **kwarg
     elif "func" in kwargs:
         kwargs["func"] = _Work(handoff, kwargs["func"])
     job, step = _hand_over(handoff, functools.partial(submit, *args, **kwargs)), handoff.owner()
-    if isinstance(job, Future) and isinstance(step, AttemptState):
-        step.jobs.add(job)
-        job.add_done_callback(step.jobs.discard)
+    if isinstance(job, Future):
+        for jobs in (step.jobs, pool_jobs) if isinstance(step, AttemptState) else (pool_jobs,):
+            jobs.add(job)
+            job.add_done_callback(jobs.discard)
     return job
 
 
@@ -133,6 +193,7 @@ def _hand_over(handoff: Handoff, action: Callable[[], Any]) -> Any:
         # A pool starts its workers on demand, and they also serve the host application.
         _is_submitting.set(True)
         _handoff.set(None)
+        acting.set(NO_DELEGATION)
         if not handoff.is_step:  # A forked copy of a task's code could never get a result.
             current.set(None)
         return action()

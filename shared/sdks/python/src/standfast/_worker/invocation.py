@@ -16,6 +16,7 @@ from typing import Any
 
 from .._codec.classes import remember_classes
 from .._codec.salvage import salvage
+from .._delegation import NO_DELEGATION, acting
 from .._handlers import Handler
 from .._tracing import continue_trace
 from .._transport.loops import Mailbox
@@ -39,9 +40,14 @@ class Executor:
         self.mailbox = Mailbox(loop)
         self.context = contextvars.copy_context()
         self.context.run(remember_classes)
+        self.context.run(acting.set, NO_DELEGATION)  # A worker serves all tenants.
         track_handoffs()
         self._idle: deque[SimpleQueue[Invocation | None]] = deque()
         self._threads: list[SimpleQueue[Invocation | None]] = []
+
+    @property
+    def busy_threads(self) -> int:
+        return len(self._threads) - len(self._idle)
 
     def run_in_thread(self, invocation: Invocation) -> None:
         if self._idle:
@@ -80,6 +86,8 @@ class Invocation:
         done: Callable[[Returned], None],
     ) -> None:
         self._executor, self._handler, self._state, self._done = executor, handler, state, done
+        declared = handler.defaults or handler.step_defaults or {}
+        state.is_sensitive |= bool(declared.get("sensitive"))
         self._context = (handler.context or executor.context).copy()
         self._context.run(current.set, state)
         self._context.run(continue_trace, state.claim.get("traceparent"))

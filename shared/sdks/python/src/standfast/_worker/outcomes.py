@@ -24,9 +24,23 @@ from ..types import Json
 
 MESSAGE_BYTES_MAX = 2 << 10
 STACK_BYTES_MAX = 16 << 10
+_FRAME = b'\n  File "'
+_FRAME_BYTES_MAX = 1024
 """The server stores no more than these."""
 
 _SELF_EXPLANATORY = (Permanent, RateLimited, LimitReached, NotSent, AttemptEnded, CodecError)
+_INCIDENTAL = "_standfast_incidental"
+
+
+def mark_incidental(error: Exception) -> None:
+    """Notes that a limit stopped a call inside a step, which may follow the step's effect."""
+    vars(error)[_INCIDENTAL] = True
+
+
+def means_not_sent(error: BaseException | None) -> bool:
+    """Whether a handler's exception is its statement that its declared effect did not happen."""
+    is_statement = isinstance(error, (NotSent, RateLimited, LimitReached))
+    return is_statement and _INCIDENTAL not in vars(error)
 
 
 def is_fenced(error: Exception) -> bool:
@@ -108,5 +122,8 @@ def _stack(error: BaseException) -> str:
     text = "".join(parts).encode(errors="replace")
     if len(text) > STACK_BYTES_MAX:
         half = STACK_BYTES_MAX // 2 - 3
-        text = text[:half] + b"\n...\n" + text[-half:]
+        head, tail = text[:half], text[-half:]
+        # The console recognises only whole frames. A long message is cut where it is.
+        start, end = head.rfind(_FRAME, -_FRAME_BYTES_MAX), tail.find(_FRAME, 0, _FRAME_BYTES_MAX)
+        text = (head if start < 0 else head[:start]) + b"\n...\n" + tail[end + 1 :]
     return text.decode(errors="ignore")

@@ -129,7 +129,7 @@ def run_until(finished: asyncio.Future[None]) -> None:
             in_callback = any(f.f_globals.get("__name__") == "asyncio.events" for f, _ in frames)
             if os.getpid() != pid or (isinstance(loop, asyncio.BaseEventLoop) and not in_callback):
                 raise
-            log.warning("a task raised %r; the worker continues", error)
+            log.warning("a task raised %s; the worker continues", type(error).__name__)
     finished.result()
 
 

@@ -24,6 +24,7 @@ from .._transport.session import RESPONSE_SECONDS, Call, path
 from ..errors import ApiError, StandfastError, Unreachable
 from ..types import Json
 from .link import Link
+from .load import LoadMonitor
 from .schedules import DeclaredSchedules
 from .socket import Socket, now_ms
 
@@ -58,7 +59,7 @@ class Runner:
     ) -> None:
         self._cache, self._schedules = cache, schedules
         self._link, self._handlers, self._queues = link, handlers, queues
-        self._concurrency = link.free_slots
+        self._load = LoadMonitor(link)
         self._attempts: dict[tuple[str, str, int], RunningAttempt] = {}
         self._stopping = asyncio.Event()
         self._is_forced = self._is_announced = self._has_warned = False
@@ -83,8 +84,11 @@ class Runner:
         tasks = TaskSet()
         claiming = tasks.spawn(self._claim())
         claiming.add_done_callback(lambda _: self.stop(grace))
+        monitor = tasks.spawn(self._load.run()) if self._link.slots.is_auto else None
         try:
             await self._stopping.wait()
+            if monitor:
+                monitor.cancel()
             self._broadcast("shutdown")
             await asyncio.wait([tasks.spawn(self._leave())], timeout=LEAVE_SECONDS)
             await self._link.until(lambda: not self._attempts)
@@ -174,8 +178,8 @@ class Runner:
             **self._identity(),
             "queues": self._queues,
             "handlers": [{"name": name} for name in list(self._handlers)],
-            "concurrency": self._concurrency,
-            "running": self._concurrency - self._link.free_slots,
+            "concurrency": self._link.slots.limit,
+            "running": self._link.slots.used,
             "leaving": self._stopping.is_set(),
             "host": platform.node(),
             "pid": os.getpid(),
@@ -205,7 +209,7 @@ class Runner:
             return Unreachable("the handshake timed out")
         except Unreachable as error:
             return error
-        body = self._announcement()
+        body: Json = self._announcement() | {"concurrency": self._link.slots.maximum}
         self._offered = len(body["handlers"])
         held = [{"task": t, "step": s, "attempt": number} for t, s, number in self._attempts]
         socket.send({"type": "hello", "body": body, "attempts": held, "clock_ms": int(now_ms())})
@@ -229,18 +233,20 @@ class Runner:
         match message.get("type"):
             case "claim":
                 self._start(message["claim"], message["clock_ms"])
+                self._link.offer_slots()
             case "cancel":
                 key = message["task"], message["step"], message["attempt"]
                 if attempt := self._attempts.get(key):
                     attempt.handle({"type": "cancel_notice"})
             case "welcome":
                 log.info("worker %s is serving %s", self._link.worker, ", ".join(self._queues))
-                self._link.socket = socket
+                self._link.socket, self._link.slots.credit = socket, 0
+                self._link.report_limit()
                 self._expect_claims(True)
                 if self._stopping.is_set():
                     socket.send({"type": "drain"})
-                elif self._link.free_slots > 0:
-                    socket.send({"type": "credit", "slots": self._link.free_slots})
+                else:
+                    self._link.offer_slots()
                 self._broadcast("cancel_notice")  # One may have been missed while disconnected.
                 self.offer_handlers()
             case "drained":
@@ -251,7 +257,7 @@ class Runner:
         tasks.spawn(self._keep_announcing(announce_every))
         try:
             while time.monotonic() < end and not self._stopping.is_set():
-                await self._link.until(lambda: self._link.free_slots > 0 or self._stopping.is_set())
+                await self._link.until(lambda: self._link.slots.free > 0 or self._stopping.is_set())
                 await self._retry(functools.partial(self._poll, self._claim_call()))
         finally:
             await tasks.close()
@@ -286,13 +292,14 @@ class Runner:
 
     def _start(self, claim: Json, requested_at: float) -> None:
         key = claim["task"], claim["step"], claim["attempt"]
-        self._link.free_slots -= 1
+        self._link.slots.take()
         if key in self._attempts:  # A duplicate has used a credit too.
             self._link.release_slot()
             return
 
         def ended() -> None:
             del self._attempts[key]
+            self._load.ended(handler)
             self._link.changed.set()
 
         claim["requested_at_ms"] = requested_at
@@ -304,6 +311,7 @@ class Runner:
                 self._link, self._handlers, claim, ended, self._cache, self._start_call
             )
         self._attempts[key] = attempt
+        self._load.started(handler)
         self._begin(attempt, self._stopping.is_set())
 
     def _start_call(self, handler: Handler, claim: Json, done: Callable[[Json], None]) -> None:

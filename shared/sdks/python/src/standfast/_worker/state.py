@@ -61,11 +61,15 @@ class AttemptState(ABC):
     log_package: str | None = None
     #: Whether that output is appended to the attempt's log.
     captures_logs = False
+    #: True once the handler has used a thread that `jobs` does not list.
+    has_other_threads = False
 
     def __init__(self, claim: Json, mailbox: Mailbox) -> None:
         self.claim, self.mailbox = claim, mailbox
         self.pid = os.getpid()
         self.cancelled = False
+        #: Whether its job has sensitive values, which the worker's own log must not quote.
+        self.is_sensitive = claim.get("sensitive") not in (None, False)
         #: False until the input is decoded and the handler's own code runs.
         self.was_called = False
         self.effect_key: str | None = (claim.get("effect") or {}).get("key")

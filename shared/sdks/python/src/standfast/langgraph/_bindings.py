@@ -64,6 +64,15 @@ def _reads(execution: Execution, function: Any, injected: Json) -> tuple[Any, Js
     return function, whole
 
 
+def may_return_command(execution: Execution, function: Any) -> bool:
+    try:
+        called = Reach(function, (), execution.definition.function, with_code=True).code
+    except Exception:  # The application's objects can behave in any way.
+        return True
+    returned = getattr(function, "__annotations__", {}).get("return")
+    return "Command" in called or "Command" in str(returned)
+
+
 def is_config(value: Any) -> bool:
     return type(value) is dict and "configurable" in value
 

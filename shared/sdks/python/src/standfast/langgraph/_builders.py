@@ -30,7 +30,6 @@ from ._callbacks import subclass, task_names
 from ._embeddings import durable_embedding
 from ._events import watching
 from ._graphs import DurableGraph, is_agent
-from ._identifiers import cover_checkpoint_ids
 from ._internals import check_internals
 from ._messages import message_keys
 from ._models import durable_models
@@ -54,7 +53,6 @@ def durable(target: T, /, **options: Any) -> T:
     """
     check_internals()
     if isinstance(target, Pregel):
-        cover_checkpoint_ids()
         return cast(T, _durable_graph(target, options))
     if isinstance(target, BaseTool):
         return cast(T, durable_tool(target, options))

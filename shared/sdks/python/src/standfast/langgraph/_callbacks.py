@@ -9,8 +9,7 @@ from typing import Any
 from langchain_core.callbacks import BaseCallbackHandler, BaseCallbackManager
 from langchain_core.tracers.context import register_configure_hook
 
-from .._agents.langchain_hook import warn_if_budgeted
-from .._agents.metering import is_metered
+from .._agents.langchain_hook import meter_chat
 from .._functions.execution import Execution
 from .._worker.handoffs import owner
 from ..errors import CodecError
@@ -57,12 +56,12 @@ class _Guard(_Handler):
                 f"a {name} would bypass the task's budget and steps; create it as "
                 f"`durable({name}(…))`, with `durable` from `standfast.langgraph`"
             )
-        if not is_metered():
-            warn_if_budgeted(name)
+        meter_chat(name, fields)
 
     def on_llm_start(self, serialized: Any, prompts: Any, **fields: Any) -> None:
         if active.get() or isinstance(owner(), Execution):
             refuse("a text completion model cannot be metered; use a chat model")
+        meter_chat((serialized or {}).get("name", "model"), fields)
 
     def on_tool_start(self, serialized: Any, input_str: str, **fields: Any) -> None:
         name, scope = serialized["name"], active.get()

@@ -23,6 +23,7 @@ from langgraph.checkpoint.base import (
     copy_checkpoint,
     get_checkpoint_metadata,
 )
+from langgraph.runtime import Runtime
 
 from .._codec.exceptions import _SENSITIVE
 from .._functions.execution import Execution
@@ -70,12 +71,13 @@ class TaskSaver(BaseCheckpointSaver[Any]):
         self._lines: defaultdict[Line, dict[str, _Stored]] = defaultdict(dict)
         self._writes: defaultdict[str, dict[Any, Any]] = defaultdict(dict)
         self._queries: set[tuple[Line, str | None]] = set()
-        #: The threads that were left unfinished, whose subgraphs may have checkpoints.
-        self._unfinished: set[str] = set()
+        #: The threads whose subgraphs may have checkpoints: unfinished ones, and inspected ones.
+        self._with_subgraphs: set[str] = set()
         self._unsaved: defaultdict[str, dict[str, Line]] = defaultdict(dict)
         self._unsaved_ids: defaultdict[str, Json] = defaultdict(dict)
         self._known_markers: set[str] = set()
         self._saved_seeds: set[str] = set()
+        self._created: set[str] = set()
 
     @staticmethod
     def of(execution: Execution, real: Any) -> TaskSaver:
@@ -93,7 +95,7 @@ class TaskSaver(BaseCheckpointSaver[Any]):
     async def aget_tuple(self, config: Any, is_sync: bool = False) -> CheckpointTuple | None:
         line, id = _line(config), config["configurable"].get("checkpoint_id")
         if id not in self._lines[line]:
-            await self._load(line, id, is_sync)
+            await self._load(config, id, is_sync)
         id = id or max(self._lines[line], default=None)
         return self._tuple(line, id) if id in self._lines[line] else None
 
@@ -111,6 +113,7 @@ class TaskSaver(BaseCheckpointSaver[Any]):
         )
         parent = config["configurable"].get("checkpoint_id")
         self._lines[line][id] = _Stored(content, parent, new_versions)
+        self._created.add(id)
         if parent and metadata.get("source") in COPIES:
             self._histories.inherit(id, parent)
         self._unsaved[line[0]][id] = line
@@ -144,25 +147,26 @@ class TaskSaver(BaseCheckpointSaver[Any]):
         """Returns the thread's new checkpoint IDs by run, which `save` records for replays."""
         return self._unsaved_ids[_line(config)[0]]
 
-    def resume(self, run: GraphRun, config: Any, chosen: str | None, is_sync: bool) -> Resume:
-        """`chosen` is the checkpoint that the application has named, if any."""
-        line = _line(config)
+    def resume(self, run: GraphRun, config: Any, chosen: Json, is_sync: bool) -> Resume:
+        """`chosen` has the checkpoints that the application has named, by namespace."""
 
-        def start() -> Any:
+        def start(namespace: str) -> Any:
+            line = _line(config)[0], namespace
             saved = (id for id, it in self._lines[line].copy().items() if not it.is_new)
-            id = chosen or max(saved, default=None)
+            id = chosen.get(namespace) or max(saved, default=None)
             return id and _config(line, id)
 
         return Resume(
             self._asking(is_sync),
-            _config(line, None),
+            _config(_line(config), None),
             functools.cache(start),
             task=run.execution.attempt.claim["task"],
             seed=run.seed,
             senders=Journal.current().senders,
             known=self._known_markers,
             ended=self._saved_seeds,
-            is_chosen=bool(chosen),
+            created=self._created,
+            chosen={*chosen},
         )
 
     async def save(
@@ -176,15 +180,11 @@ class TaskSaver(BaseCheckpointSaver[Any]):
         async def write() -> Json:
             if resume:
                 await resume.check_save()
+                await resume.check_branch(changed)
             for id, line in changed.items():
                 await self._save(line, id, is_sync, changed, id in calls)
-            own = [id for id, line in changed.items() if line == _line(config)]
-            if resume and has_failed and own and self._lines[_line(config)][own[-1]].is_new:
-                await resume.note_failed(_config(_line(config), own[-1]))
-            if resume and own:
-                line = _line(config)
-                first = next((id for id in own if self._lines[line][id].is_new), own[-1])
-                await resume.note_saved(self._tuple(line, first), _config(line, own[-1]))
+            if resume:
+                await self._note_saved(resume, changed, has_failed)
             return ids
 
         if self._real:
@@ -192,6 +192,16 @@ class TaskSaver(BaseCheckpointSaver[Any]):
             self._saved_seeds.update([resume.seed] if resume else [])
             for id, line in changed.items():
                 self._lines[line][id].new_versions = None
+
+    async def _note_saved(self, resume: Resume, saved: dict[str, Line], has_failed: bool) -> None:
+        """The outermost graph is last, because its note lets other tasks continue."""
+        for line in sorted({*saved.values()}, reverse=True):
+            ids, lineage = [id for id in saved if saved[id] == line], self._lines[line]
+            first = next((id for id in ids if lineage[id].is_new), ids[-1])
+            last = _config(line, ids[-1])
+            if has_failed and not line[1] and lineage[ids[-1]].is_new:
+                await resume.note_failed(last)
+            await resume.within(line[1]).note_saved(self._tuple(line, first), last)
 
     def _changed_calls(self, thread: str) -> set[str]:
         """Marks the checkpoints whose nodes have made calls or finished, and returns their IDs."""
@@ -224,9 +234,12 @@ class TaskSaver(BaseCheckpointSaver[Any]):
             config = _config(line, id)
             await self._ask("put_writes", is_sync, config, writes, task, path)
 
-    async def _load(self, line: Line, id: str | None, is_sync: bool) -> None:
+    async def _load(self, config: Any, id: str | None, is_sync: bool) -> None:
         """Reads one checkpoint, the latest (`None`) or all of them (`""`)."""
-        is_new_subgraph = ":" in line[1] and line[0] not in self._unfinished
+        line, fields = _line(config), config["configurable"]
+        if ":" in line[1] and (id or not any(isinstance(it, Runtime) for it in fields.values())):
+            self._with_subgraphs.add(line[0])
+        is_new_subgraph = ":" in line[1] and line[0] not in self._with_subgraphs
         if not self._real or is_new_subgraph or (line, id) in self._queries:
             return
 
@@ -252,14 +265,15 @@ class TaskSaver(BaseCheckpointSaver[Any]):
             for task in dict.fromkeys(write[0] for write in writes):
                 own = [write[1:] for write in writes if write[0] == task]
                 self.put_writes(_config(line, checkpoint["id"]), own, task)
-                self._unfinished.update([line[0]] if id != "" else [])
+                self._with_subgraphs.update([line[0]] if id != "" else [])
             self._unsaved[line[0]].pop(checkpoint["id"], None)
         self._queries.add((line, id))
 
     async def _history(
         self, config: Any, is_sync: bool, filter: Any = None, before: Any = None, limit: Any = None
     ) -> Sequence[CheckpointTuple]:
-        await self._load(line := _line(config), "", is_sync)
+        await self._load(config, "", is_sync)
+        line = _line(config)
         only = config["configurable"].get("checkpoint_id")
         end = before and before["configurable"].get("checkpoint_id")
         ids = [id for id in self._lines[line] if only in (None, id) and (not end or id < end)]

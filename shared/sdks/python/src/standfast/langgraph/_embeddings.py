@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextvars import copy_context
 from dataclasses import dataclass
 from typing import Any
@@ -48,17 +48,14 @@ class _Request:
     kwargs: Json
 
     def __post_init__(self) -> None:
-        self.args = [list(it) if isinstance(it, Iterator) else it for it in self.args]
-        given = (*self.args, *self.kwargs.values())[0]
+        self.args, self.kwargs, self._texts = self.method.read(self.args, self.kwargs)
         self._is_query = self.method.name.endswith("query")
-        self._texts = [str(it) for it in ([given] if self._is_query else given)]
-        model = self.method.model
-        names = (getattr(model, it, None) for it in ("model", "model_name", "model_id"))
-        self._name = next((it for it in names if isinstance(it, str)), type(model).__name__)
+        self._name, self._provider = self.method.identity()
 
     async def vectors(self) -> Any:
         if not active.get():  # The application has kept the method.
-            return await self._original()
+            result = self.method.guarded()(*self.args, **self.kwargs)
+            return await finished(result, self.method.is_sync)
         if is_restoring.get() or not can_call():
             return await self._send()
         stored = map(base64.b64decode, await on_task(self._step, self.method.is_sync))
@@ -92,8 +89,7 @@ class _Request:
             return await self._original()
         # LangChain reports no usage, but a token has at least one byte.
         tokens = sum(len(it.encode(errors="replace")) for it in self._texts)
-        package = type(self.method.model).__module__.partition(".")[0].removeprefix("langchain_")
-        terms = [ModelName(self._name, package.partition("_")[0])], lambda: tokens, 1
+        terms = [ModelName(self._name, self._provider)], lambda: tokens, 1
         async with contextlib.AsyncExitStack() as stack:
             if self.method.is_sync:
                 call = stack.enter_context(metering_sync(*terms))

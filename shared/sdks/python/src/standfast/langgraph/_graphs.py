@@ -16,12 +16,16 @@ from langgraph.runtime import Runtime
 from langgraph.types import Command, StateUpdate
 
 from .._functions.context import execution_for
+from .._sensitive import field_names
 from ..errors import UsageError
 from ..types import Json
 from ._checkpoints import TaskSaver
+from ._handlers import watch_handlers
+from ._identifiers import cover_checkpoint_ids
 from ._interrupts import in_node_order, interrupts_of, resumption
 from ._journal import Journal, value
 from ._messages import MessageIds, message_keys
+from ._nodes import Node
 from ._restarts import Histories
 from ._resumes import REPEAT
 from ._runs import GraphRun, Settings, graph_runs, place_of, recordings
@@ -107,6 +111,16 @@ def _base(graph: Any) -> Any:
     return super(DurableGraph, graph)
 
 
+def _sensitive_fields(graph: Any) -> set[str]:
+    names = {name for it in graph.settings.tool_steps.values() for name in field_names(it)}
+    for node in graph.nodes.values():
+        if isinstance(node.bound, DurableGraph):
+            names |= _sensitive_fields(node.bound)
+        elif isinstance(node.bound, Node):
+            names |= node.bound.sensitive
+    return names
+
+
 def _blocking(chunks: AsyncGenerator[Any, None]) -> Iterator[Any]:
     try:
         while (chunk := drive(_next(chunks))) is not _END:
@@ -140,14 +154,16 @@ class _Invocation:
                 "thread_id": fields.get("thread_id", self._config.get("thread_id", ""))
             }
         }
-        self._checkpoint_id = given.get("checkpoint_id", self._config.get("checkpoint_id"))
-        if given.get("checkpoint_ns"):  # The ID is that of a subgraph's checkpoint.
-            self._checkpoint_id = given.get("checkpoint_map", {}).get("", self._checkpoint_id)
+        id = given.get("checkpoint_id", self._config.get("checkpoint_id"))
+        #: The checkpoints that the application has named, by namespace.
+        self._chosen = {"": id} if id and not given.get("checkpoint_ns") else {}
+        self._chosen |= given.get("checkpoint_map") or {}
         self._may_repeat = given.get(REPEAT) is True
         self._run: GraphRun
 
     async def stream(self, input: Any) -> AsyncGenerator[Any, None]:
         self._check()
+        watch_handlers()
         ids = await on_task(lambda: self._begin(input), self._is_sync)
         self._keep_in_replays(input)
         chunks, transcript = self._chunks(ids.assign(input)), self._run.transcript
@@ -231,14 +247,16 @@ class _Invocation:
         start = {"name": graph.name, "seed": uuid.uuid4().hex, "threads": _pool_size()}
         start = await slot.make(value(slot, start))
         run = self._run = GraphRun(execution_for("invoke"), slot.id, graph.settings, start["seed"])
+        run.sensitive = _sensitive_fields(graph)
         self._keep_threads(start["threads"])
         self._keep_checkpoint_ids()
-        if not outer and self._checkpoint_id:
+        if not outer and self._chosen:
             Histories.of(run.execution).forget_finished_nodes()
         if self._is_root and isinstance(saver := graph.checkpointer, TaskSaver):
-            run.resume = saver.resume(run, self._thread, self._checkpoint_id, self._is_sync)
+            run.resume = saver.resume(run, self._thread, self._chosen, self._is_sync)
             run.resume.may_repeat = self._may_repeat
-            run.resume.reruns = run.resume.is_chosen and getattr(input, "resume", None) is None
+            run.resume.answers_interrupt = isinstance(input, Command) and input.resume is not None
+            run.resume.reruns = run.resume.is_chosen and not run.resume.answers_interrupt
             run.resume.has_new_input = not (input is None or isinstance(input, Command))
         callbacks = self._config.get("callbacks") or ()
         handlers = getattr(callbacks, "handlers", callbacks)
@@ -263,6 +281,7 @@ class _Invocation:
         if not self._is_root and (outer := graph_runs()):
             run.unsaved_ids = outer[0].unsaved_ids
         elif isinstance(saver := self._graph.checkpointer, TaskSaver):
+            cover_checkpoint_ids()
             run.unsaved_ids = saver.unsaved_ids(self._thread)
 
     async def _chunks(self, input: Any) -> AsyncGenerator[Any, None]:
@@ -281,7 +300,7 @@ class _Invocation:
                 if not asks or not (state := await self._state()).tasks:
                     break
                 input = await on_task(functools.partial(resumption, state), self._is_sync)
-                self._configure(checkpoint_id=None)
+                self._configure(checkpoint_id=None, checkpoint_map=None)
         except UsageError as error:
             stop(error)
         except (Exception, GeneratorExit):
@@ -312,11 +331,9 @@ class _Invocation:
         return await finished(self._method("get_state")(self._thread), self._is_sync)
 
     async def _save(self, *, has_failed: bool = False) -> None:
-        if (
-            self._is_root
-            and can_call()
-            and isinstance(saver := self._graph.checkpointer, TaskSaver)
-        ):
+        if active.get() is not self._run:
+            return  # The garbage collector is closing an abandoned run, possibly in another task.
+        if self._is_root and isinstance(saver := self._graph.checkpointer, TaskSaver):
             await saver.save(self._thread, self._is_sync, self._run.resume, has_failed)
 
 

@@ -5,32 +5,32 @@ A run that was not saved gets new IDs, so that a rewind or fork never overwrites
 
 from __future__ import annotations
 
-import functools
 import importlib
 import uuid
 from typing import Any
+
+from langgraph.checkpoint.base.id import uuid6
 
 from ._internals import CHECKPOINT_MODULE
 from ._runs import GraphRun
 from ._scopes import active
 
 
-@functools.cache
 def cover_checkpoint_ids() -> None:
+    """Idempotent. Only a process whose tasks use a checkpointer needs it."""
     module: Any = importlib.import_module(CHECKPOINT_MODULE)
-    generate = module.uuid6
+    module.uuid6 = _next_id
 
-    def next_id(*args: Any, **kwargs: Any) -> Any:
-        if not isinstance(run := active.get(), GraphRun):
-            return generate(*args, **kwargs)
-        used, saved = run.unsaved_ids.setdefault(run.owner, []), run.saved_ids
-        if saved:
-            id = uuid.UUID(saved.popleft())
-            if not saved:  # Changed code may need more, and they must precede the next run's.
-                saved.append(str(uuid.UUID(int=id.int + 1)))
-        else:
-            id = generate(*args, **kwargs)
-        used.append(str(id))
-        return id
 
-    module.uuid6 = next_id
+def _next_id(*args: Any, **kwargs: Any) -> uuid.UUID:
+    if not isinstance(run := active.get(), GraphRun):
+        return uuid6(*args, **kwargs)
+    used, saved = run.unsaved_ids.setdefault(run.owner, []), run.saved_ids
+    if saved:
+        id = uuid.UUID(saved.popleft())
+        if not saved:  # Changed code may need more, and they must precede the next run's.
+            saved.append(str(uuid.UUID(int=id.int + 1)))
+    else:
+        id = uuid6(*args, **kwargs)
+    used.append(str(id))
+    return id

@@ -34,7 +34,7 @@ from ..errors import CallError, LimitReached, Permanent
 from ..types import Json
 from ._extras import from_output, split_extras, to_output
 from ._restarts import PastCall, note_effect, recall
-from ._runs import recordings
+from ._runs import recordings, run_seed
 from ._scopes import active, later, stop
 
 CLAIM_SECONDS = 0.5
@@ -130,7 +130,8 @@ class Journal:
 
     async def make(self, call: Call) -> Any:
         stored = from_output(await make(call))
-        if "changes" in unmark(stored)[1]:
+        changes = unmark(stored)[1].get("changes", {})
+        if changes.keys() & {"log", "shared"} or changes.get("set"):
             self._changers.update(self._lineage(call.id))
         if sender := split_extras(stored)[1].get("sender"):
             self.senders.add(sender)
@@ -198,6 +199,7 @@ class Journal:
                 is_blocking=False,
                 code=code,
                 is_skipped=True,
+                seed=run_seed(),
             )
         except CallError:
             return None  # The code has handled it.

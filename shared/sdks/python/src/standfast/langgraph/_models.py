@@ -22,6 +22,7 @@ from pydantic import ValidationError
 
 from .._agents import wire
 from .._agents.failures import StreamEnded, stored_failure
+from .._agents.langchain_usage import PROVIDERS, emit, finish_reason, record_usage
 from .._agents.metering import ModelCall, has_budget, metering, metering_sync, upper_estimate
 from .._agents.prices import ModelName
 from .._agents.runs import MODEL, MODEL_ATTEMPTS, PROMPT_BYTES_MAX
@@ -30,6 +31,7 @@ from .._agents.tokens import Parts, measure, most_tokens
 from .._codec import clip
 from .._direct import warn_once
 from .._functions.steps import step_fields
+from .._sensitive import with_names
 from .._worker.handoffs import owner
 from .._worker.state import current
 from ..errors import CallError, StandfastError
@@ -39,10 +41,10 @@ from ._journal import Journal, inline, original_error
 from ._replies import load_chunks, load_result, store_reply
 from ._runs import graph_runs
 from ._scopes import active, can_call, drive, in_thread, on_task, refuse
-from ._tools import refuse_lost_options
-from ._usage import emit, finish_reason, record_usage
+from ._tools import refuse_lost_options, sensitive_fields
 from ._values import shown
 
+_SENSITIVE = "_sensitive_tool_fields"
 _LIMITS = (
     "max_tokens",
     "max_completion_tokens",
@@ -50,7 +52,6 @@ _LIMITS = (
     "max_new_tokens",
     "num_predict",
 )
-_PROVIDERS = {"google_genai": "google", "google_vertexai": "google", "amazon_bedrock": "aws"}
 _STRICT_PROVIDERS = ("openai", "azure", "anthropic")
 """Their streams always have a finish reason."""
 
@@ -73,7 +74,16 @@ class DurableModel:
         """LangChain streams from a model only if its class overrides these methods."""
         names = ["_stream", "_astream"]
         missing = [it for it in names if getattr(base, it) is getattr(BaseChatModel, it)]
-        return {it: getattr(base, it) for it in missing if "_stream" in missing}
+
+        @functools.wraps(base.bind_tools)
+        def bind_tools(self: Any, tools: Any, *args: Any, **kwargs: Any) -> Any:
+            if fields := sensitive_fields(tools := list(tools)):
+                self = self.model_copy()
+                vars(self)[_SENSITIVE] = fields
+            return base.bind_tools(self, tools, *args, **kwargs)
+
+        inherited = {it: getattr(base, it) for it in missing if "_stream" in missing}
+        return inherited | {"bind_tools": bind_tools}
 
     def _generate(self, messages: Any, stop: Any = None, run_manager: Any = None, **kw: Any) -> Any:
         request = _Request(self, "_generate", messages, stop, run_manager, kw)
@@ -169,7 +179,7 @@ class _Request:
         self._limit = next(filter(None, map(sent.get, _LIMITS)), None)
         self._provider = self._traced.get("ls_provider")
         name = self._traced.get("ls_model_name") or type(model).__name__
-        provider = _PROVIDERS.get(self._provider, self._provider)
+        provider = PROVIDERS.get(self._provider, self._provider)
         self._name = ModelName(name, provider, sent.get("openai_api_base"), terms=terms_of(sent))
 
     @functools.cached_property
@@ -189,6 +199,8 @@ class _Request:
 
     async def _step(self) -> tuple[str, Json]:
         journal, scope, options = Journal.current(), active.get(), self._options()
+        names = {name for run in graph_runs() for name in run.sensitive}
+        options = with_names(options, names.union(vars(self._model).get(_SENSITIVE, ())))
         request = "" if scope and scope.is_sequential else repr([self._name.name, self._parts])
         slot, fields = await journal.slot(MODEL, request=request), step_fields(options)
         counted, parts = _counted.setdefault(journal, {}), None

@@ -8,18 +8,20 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 from langchain_core.runnables import Runnable
+from langgraph.prebuilt import ToolNode
 from langgraph.runtime import Runtime, get_runtime
 from langgraph.types import Command
 
 from .._agents.failures import Declined
 from .._agents.runs import FRAMEWORK
+from .._sensitive import field_names
 from ._events import watching
 from ._internals import require
 from ._messages import MessageIds
 from ._restarts import starting
 from ._runs import check_options, graph_runs, place_of
 from ._scopes import can_call, drive, finished, on_task, repeated
-from ._tools import is_guarded, refuse_lost_options
+from ._tools import is_guarded, refuse_lost_options, sensitive_fields
 from ._units import Unit
 from ._values import shown
 
@@ -51,6 +53,9 @@ class Node(Runnable[Any, Any]):
         self._source = original if can_call() else None
         #: True for the node at which an agent takes steering messages.
         self.steers = False
+        inner = getattr(original, "runnable", getattr(original, "bound", original))
+        tools = inner.tools_by_name.values() if isinstance(inner, ToolNode) else ()
+        self.sensitive = field_names(self._options) | sensitive_fields(tools)
         # LangGraph makes a synchronous function async with a `partial` of `run_in_executor`.
         function, variant = (getattr(original, it, None) for it in ("func", "afunc"))
         self._is_blocking = bool(function) and (not variant or type(variant) is functools.partial)
@@ -109,6 +114,7 @@ class Node(Runnable[Any, Any]):
         unit = unit_of(self._name, call, state, is_blocking, config, self._options)
         unit.uses = FRAMEWORK if self._role is Role.HOOK else ""
         unit.source = self._source
+        unit.updates_state = unit.has_effect  # A receipt is rarely the update.
         unit.reader = self._function if is_blocking else self._async_function
         unit.injected = {"config": config, "runtime": get_runtime()}
         unit.is_step = self._role is not Role.ROUTER

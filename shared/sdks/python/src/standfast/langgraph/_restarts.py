@@ -7,6 +7,7 @@ the node finds that start's calls in the journal. Another task finds them with t
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import weakref
 from collections.abc import Iterator, Mapping
@@ -17,6 +18,7 @@ from typing import Any
 from langgraph.errors import ParentCommand
 
 from .._functions.execution import Execution
+from ..types import Json
 from ._extras import split_extras
 from ._runs import graph_runs, place_of
 from ._scopes import active, refuse
@@ -108,18 +110,18 @@ class Histories:
 
 
 class _Start:
-    def __init__(self, history: _History, namespace: str, graph: str, root: str) -> None:
+    def __init__(self, history: _History, namespace: str, graph: str, checkpoints: Json) -> None:
         self.history, self.namespace, self.graph = history, namespace, graph
-        #: The checkpoint of the outermost graph.
-        self.root = root
+        #: The checkpoints of its graph and of those around it, by namespace.
+        self.checkpoints = checkpoints
         #: The calls of earlier starts that this one has not reached.
         self.ahead = dict(history.calls)
         #: The subgraphs that begin again. Others resume from a checkpoint, after their calls.
         self.restarted = {""}
 
-    def would_repeat(self) -> bool:
-        """A copy of the root checkpoint inherits only the calls of its own unfinished nodes."""
-        return bool(self.graph) or self.history.has_succeeded
+    def would_repeat(self, graph: str) -> bool:
+        """A copy of a graph's checkpoint inherits only the calls of its own unfinished nodes."""
+        return self.graph != graph or self.history.has_succeeded
 
 
 _starts: ContextVar[tuple[_Start, ...]] = ContextVar("standfast.langgraph.starts", default=())
@@ -146,7 +148,7 @@ def starting(name: str, config: Mapping[str, Any]) -> Iterator[None]:
         outer[-1].history.positions[position] = namespace
     checkpoints = config["configurable"]["checkpoint_map"]
     history = Histories.of(scope.execution).at(checkpoints[graph], f"{place_of(config)} {name}")
-    start = _Start(history, namespace, graph, checkpoints.get("", ""))
+    start = _Start(history, namespace, graph, checkpoints)
     token, history.has_succeeded = _starts.set((*outer, start)), False
     try:
         yield
@@ -158,11 +160,19 @@ def starting(name: str, config: Mapping[str, Any]) -> Iterator[None]:
         _starts.reset(token)
 
 
+def enclosing_graphs() -> dict[str, _Start]:
+    """Returns the namespace of each graph around the caller, with its outermost running node."""
+    return {graph: it for it in reversed(_starts.get()) for graph in it.checkpoints}
+
+
 def note_effect() -> None:
     """Tells the runs around the caller that it has sent an effect."""
     for resume in (run.resume for run in graph_runs() if run.resume):
-        resume.has_sent = True
-        resume.sending_nodes += [(it.root, it.would_repeat) for it in _starts.get()[:1]]
+        resume.sent_in.update(["", *enclosing_graphs()])
+        resume.sending_nodes += [
+            (it.checkpoints[graph], functools.partial(it.would_repeat, graph))
+            for graph, it in enclosing_graphs().items()
+        ]
 
 
 def recall(name_token: str, fingerprint: str, *, has_own_step: bool = False) -> PastCall:

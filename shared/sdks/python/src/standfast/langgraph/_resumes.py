@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import uuid
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Container, Iterable
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from langgraph.checkpoint.base import CheckpointTuple
@@ -30,7 +30,10 @@ BEGUN = "standfast:begun"
 PARTIAL = "standfast:partial"
 """A subgraph or a finished node has sent an effect, which a copy of the checkpoint may repeat."""
 
-CHANNELS = TAKEN, WITHDRAWN, SAVED, FAILED, BEGUN, PARTIAL
+BRANCHED = "standfast:branched"
+"""Is on the first checkpoint after one that the application has named."""
+
+CHANNELS = TAKEN, WITHDRAWN, SAVED, FAILED, BEGUN, PARTIAL, BRANCHED
 
 COPIES = "update", "fork"
 """The sources of checkpoints that continue the unfinished nodes of their parent."""
@@ -38,12 +41,15 @@ COPIES = "update", "fork"
 REPEAT = "repeat_effects"
 """The key of `configurable` with which a run passes all markers."""
 
+READ_BACK_DELAYS_SECONDS = 0, 0.1, 0.4, 1.5, 3
+"""The delay before each attempt to read a new marker, which a replica may not have yet."""
+
 Ask = Callable[..., Awaitable[Any]]
 """Calls a method of the application's checkpointer."""
 
 
 class ThreadTaken(NotSent, Permanent):
-    """Another run has continued from the same checkpoint."""
+    """Another run has continued, or may have continued, from the same checkpoint."""
 
 
 @dataclass
@@ -52,8 +58,8 @@ class Resume:
 
     ask: Ask
     thread: Json
-    #: Returns the configuration of the checkpoint that the run has read, if there was one.
-    start: Callable[[], Any]
+    #: Returns the configuration of the checkpoint that the run has read in a namespace, if any.
+    start_in: Callable[[str], Any]
     task: str
     #: Workers are not told their job, but its other tasks share the run's seed or a receipt.
     seed: str
@@ -62,33 +68,64 @@ class Resume:
     known: set[str]
     #: The seeds of this task's runs that have been saved.
     ended: set[str] = field(default_factory=set)
-    #: Whether the application has named the checkpoint.
-    is_chosen: bool = False
+    #: The checkpoints that this task has added to the thread.
+    created: set[str] = field(default_factory=set)
+    #: Empty, except in the copy that covers a subgraph's checkpoints.
+    namespace: str = ""
+    #: The namespaces whose checkpoint the application has named.
+    chosen: set[str] = field(default_factory=set)
     #: Whether LangGraph runs the finished nodes of that checkpoint's superstep again.
     reruns: bool = False
     may_repeat: bool = False
     has_new_input: bool = False
-    has_sent: bool = False
-    #: For each effect, its checkpoint, and a test of whether that is `PARTIAL`.
+    answers_interrupt: bool = False
+    #: The namespaces in which the run has sent an effect.
+    sent_in: set[str] = field(default_factory=set)
+    #: For each effect, its checkpoints, each with a test of whether it is `PARTIAL`.
     sending_nodes: list[tuple[str, Callable[[], bool]]] = field(default_factory=list)
-    _is_taken: bool = False
+    _taken_in: set[str] = field(default_factory=set)
     _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
-    async def take(self) -> None:
+    @property
+    def is_chosen(self) -> bool:
+        return self.namespace in self.chosen
+
+    def start(self) -> Any:
+        return self.start_in(self.namespace)
+
+    def within(self, namespace: str) -> Resume:
+        """A subgraph has its own checkpoints, which can branch while its parent's do not."""
+        if not namespace:
+            return self
+        thread = {"configurable": self.thread["configurable"] | {"checkpoint_ns": namespace}}
+        return replace(self, thread=thread, namespace=namespace, reruns=namespace in self.chosen)
+
+    async def take(self, namespaces: Iterable[str] = ()) -> None:
         """Call it in the step of an effect, so that an unanswered approval takes nothing."""
         async with self._lock:
-            if self._is_taken:
-                return
+            # The outermost graph is last, so that a refusal in a subgraph leaves no marker.
+            pending = sorted({"", *namespaces} - self._taken_in, reverse=True)
             try:
-                if self.start() and (self.is_chosen or not self.has_new_input):
-                    await self._compete(self.start())
-                for failure in await self._failures():
-                    await self._compete(failure.config)
+                for namespace in pending:
+                    await self.within(namespace)._take()
             except ThreadTaken:
                 raise
             except Exception as error:
                 raise NotSent(f"the checkpointer failed before the effect: {error!r}") from error
-            self._is_taken = self.has_sent = True
+            self._taken_in.update(pending)
+            self.sent_in.update(pending)
+
+    async def _take(self) -> None:
+        if not (start := self.start()):
+            # LangGraph starts over if it finds nothing to resume.
+            if self.answers_interrupt and not (self.namespace or self.may_repeat):
+                raise _unreadable("the interrupted run", **self.thread["configurable"])
+        elif not self.namespace and (self.is_chosen or not self.has_new_input):
+            await self._compete(start)
+        elif rival := self._rival(await self._history(), _id(start), self.has_new_input):
+            raise _taken(rival, **start["configurable"])
+        for failure in () if self.namespace else await self._failures():
+            await self._compete(failure.config)
 
     async def note_failed(self, config: Any) -> None:
         await self._write(config, FAILED, self.seed)
@@ -100,40 +137,68 @@ class Resume:
             if unread := [it for it in written(found, SAVED) if not self._has_read(it)]:
                 raise _taken(unread[0]["task"], **start["configurable"])
 
+    async def check_branch(self, saving: Container[str]) -> None:
+        """Without the history, later runs could not see which effects a branch has left behind."""
+        for line in () if self.may_repeat else map(self.within, self.chosen):
+            history, id = await line._history(), _id(line.start())
+            if id not in history and any(it > id and it not in saving for it in history):
+                raise _unreadable("the named checkpoint", **self.thread["configurable"])
+
     async def note_saved(self, first: CheckpointTuple, last: Any) -> None:
         """Takes the run's first checkpoint, and the configuration of its last one."""
         if any(id == _id(last) and would_repeat() for id, would_repeat in self.sending_nodes):
             await self._write(last, PARTIAL, True)
-        if self.has_new_input:
+        if self.is_chosen and _id(first.config) != _id(self.start()):
+            await self._write(first.config, BRANCHED, True)
+        has_sent = self.namespace in self.sent_in
+        if self.namespace:
+            if has_sent:
+                await self._write(last, TAKEN, self._marker())
+        elif self.has_new_input:
             if first.metadata.get("source") != "input":
                 await self._write(first.config, BEGUN, True)
-            if not self.has_sent:
-                return
-            await self._write(first.config, TAKEN, self._marker())
+            if has_sent:
+                await self._write(first.config, TAKEN, self._marker())
+        if (self.namespace or self.has_new_input) and not (has_sent or self.may_repeat):
+            return
         history = await self._history()
         if any(_id(it.parent_config) == _id(last) for it in history.values()):
             return  # A concurrent save has superseded this one.
-        for marker in self._unsaved(history, _id(last)):
-            if self._may_pass(marker):
-                await self._write(last, SAVED, self._marker() | {"id": marker["id"]})
+        lacking = self._unsaved(history, _id(last)) + _left_behind(history, _id(last))
+        for id in {it["id"] for it in lacking if self._may_pass(it)}:
+            await self._write(last, SAVED, self._marker() | {"id": id})
 
     async def _compete(self, start: Any) -> None:
-        """There is no conditional write, but of two that write and then read, one sees both."""
-        if not (rival := await self._rival(start)):
-            await self._write(start, TAKEN, marker := self._marker())
-            if rival := await self._rival(start):
-                await self._write(start, WITHDRAWN, marker["id"])
+        """There is no conditional write, but of two that write and then read, one sees both.
+
+        That holds for a replica too, once it returns the reader's own marker.
+        """
+        history, id = await self._history(), _id(start)
+        is_new_turn = self.has_new_input and self.is_chosen and max(history, default=id) <= id
+        if rival := self._rival(history, id, is_new_turn):
+            raise _taken(rival, **start["configurable"])
+        await self._write(start, TAKEN, marker := self._marker())
+        # A restart empties an in-memory checkpointer, and then no other task can read the run.
+        if self.may_repeat or (id in self.created and max(history, default="") < id):
+            return
+        for seconds in READ_BACK_DELAYS_SECONDS:
+            await asyncio.sleep(seconds)
+            history = await self._history()
+            if rival := self._rival(history, id, is_new_turn):
+                break
+            if id in history and marker in written(history[id], TAKEN):
+                return
+        await self._write(start, WITHDRAWN, marker["id"])
         if rival:
             raise _taken(rival, **start["configurable"])
+        raise _unreadable("this task's write to the checkpoint", **start["configurable"])
 
-    async def _rival(self, config: Any) -> str | None:
-        history, start = await self._history(), _id(config)
-        markers = self._unsaved(history, start)
+    def _rival(self, history: dict[str, CheckpointTuple], id: str, is_new_turn: bool) -> str | None:
+        """A new turn abandons the unfinished run before it."""
+        markers = [] if is_new_turn else self._unsaved(history, id)
+        markers += _left_behind(history, id)
         if self.is_chosen:
-            later = [it for id, it in history.items() if id > start]
-            if self.has_new_input and not later:
-                return None
-            markers += _markers(later)
+            markers += _markers([it for key, it in history.items() if key > id])
         return next((it["task"] for it in markers if not self._may_pass(it)), None)
 
     def _unsaved(self, history: dict[str, CheckpointTuple], id: str) -> list[Json]:
@@ -209,6 +274,23 @@ def _since_input(history: dict[str, CheckpointTuple], id: str) -> list[Checkpoin
     return path
 
 
+def _left_behind(history: dict[str, CheckpointTuple], id: str) -> list[Json]:
+    """Returns the markers of the runs that time travel has removed from a checkpoint's past."""
+    others, path = dict(history), []
+    while found := others.pop(id, None):
+        path.append(found)
+        id = _id(found.parent_config)
+    jumps = [
+        (_id(it.parent_config), _id(it.config))
+        for it in path
+        if it.metadata.get("source") in COPIES or written(it, BRANCHED)
+    ]
+    skipped = [it for key, it in others.items() if any(old < key < new for old, new in jumps)]
+    markers = _markers(skipped) + [it for found in skipped for it in written(found, SAVED)]
+    saved = {it["id"] for found in path for it in written(found, SAVED)}
+    return [it for it in markers if it["id"] not in saved]
+
+
 def _markers(checkpoints: list[CheckpointTuple]) -> list[Json]:
     withdrawn = {id for found in checkpoints for id in written(found, WITHDRAWN)}
     return [it for each in checkpoints for it in written(each, TAKEN) if it["id"] not in withdrawn]
@@ -216,7 +298,15 @@ def _markers(checkpoints: list[CheckpointTuple]) -> list[Json]:
 
 def _taken(rival: str, thread_id: str, **_: Any) -> ThreadTaken:
     return ThreadTaken(
-        f"task {rival} has also resumed thread {thread_id} or run past this checkpoint, so its "
-        "effects could be sent twice; cancel this task, let that one finish and resume without a "
-        f'`checkpoint_id`, or set `"{REPEAT}": True` in `configurable` to send them again'
+        f"task {rival} has also resumed thread {thread_id} or run on another branch of it, so its "
+        "effects could be sent twice; cancel this task and continue from that one's last "
+        f'checkpoint, or set `"{REPEAT}": True` in `configurable` to send them again'
+    )
+
+
+def _unreadable(missing: str, thread_id: str, **_: Any) -> ThreadTaken:
+    return ThreadTaken(
+        f"the checkpointer does not return {missing} of thread {thread_id}, so another task may "
+        "have sent this effect; use one that all workers share, that keeps old checkpoints and "
+        f'that reads from the primary database, or set `"{REPEAT}": True` in `configurable`'
     )

@@ -49,6 +49,8 @@ class GraphRun(Scope):
         self.settings, self.seed = settings, seed
         self.transcript: AgentTranscript | None = None
         self.resume: Resume | None = None
+        #: The sensitive fields of the graph's tools and nodes, which each model call declares.
+        self.sensitive: set[str] = set()
         #: Whether the caller receives the events of subgraphs.
         self.streams_subgraphs = False
         #: False if a replay may skip the run, together with the node or tool that started it.
@@ -93,6 +95,10 @@ class Recording(Scope):
 
     def _look(self) -> Snapshot | None:
         return snapshot_of(self.execution, self._shared, self._source)
+
+
+def run_seed() -> str:
+    return next((it.seed for it in graph_runs()), "")
 
 
 def run_context() -> Any:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import functools
-from collections.abc import Iterator, Mapping
+import json
+from collections.abc import Iterable, Iterator, Mapping
 from contextvars import Context, ContextVar
 from dataclasses import dataclass
 from typing import Any
@@ -19,12 +20,14 @@ from langgraph.store.base import BaseStore
 from langgraph.types import Command, interrupt
 
 from .._agents.failures import REFUSALS, Declined, refusal
-from .._agents.runs import options_by_name
+from .._agents.runs import lost_masking, options_by_name
+from .._functions.context import execution_for
 from .._functions.steps import guards, step_fields
+from .._sensitive import field_names, overridden, tool_options
 from .._worker.handoffs import owner
 from ..errors import CodecError, UsageError
 from ..types import Json
-from ._bindings import is_config
+from ._bindings import is_config, may_return_command
 from ._callbacks import Covered, covered
 from ._runs import check_options, graph_runs, tool_steps
 from ._scopes import can_call, drive, finished, on_task, refuse, repeated, stop
@@ -92,6 +95,8 @@ def durable_tool(tool: BaseTool, options: Mapping[str, Any] | None = None) -> An
     metadata = dict(tool.metadata or {})
     options = {**vars(tool).get(_OPTIONS, {}), **metadata.pop("standfast", {}), **(options or {})}
     check_options(f"tool {tool.name}", options)
+    function = getattr(tool, "func", None) or getattr(tool, "coroutine", None)
+    options = tool_options(tool.name, options, function)
     vars(own).update({_OPTIONS: options, "metadata": metadata or None})
     vars(own).setdefault(_IS_LOCAL, can_call())
     return own
@@ -100,7 +105,7 @@ def durable_tool(tool: BaseTool, options: Mapping[str, Any] | None = None) -> An
 @contextlib.contextmanager
 def _calling(tool: Any, input: Any, id: str | None) -> Iterator[None]:
     try:
-        options = {**vars(tool).get(_OPTIONS, {}), **options_by_name(tool_steps(), tool.name)}
+        options = overridden(vars(tool).get(_OPTIONS, {}), options_by_name(tool_steps(), tool.name))
     except UsageError as error:
         stop(error)
     if not can_call():
@@ -112,11 +117,22 @@ def _calling(tool: Any, input: Any, id: str | None) -> Iterator[None]:
         _current.reset(token)
 
 
+def sensitive_fields(tools: Iterable[Any]) -> set[str]:
+    names: set[str] = set()
+    for tool in tools:
+        if isinstance(tool, BaseTool):
+            names |= field_names(vars(tool).get(_OPTIONS, {}))
+            names |= field_names((tool.metadata or {}).get("standfast", {}))
+    return names
+
+
 def is_guarded(options: Mapping[str, Any]) -> bool:
     return "durable" not in options and bool(guards(step_fields(options)))
 
 
 def refuse_lost_options(name: str, options: Mapping[str, Any]) -> None:
+    if problem := lost_masking(name, options):
+        refuse(problem)
     if owner() is not None and is_guarded(options):
         refuse(
             f"{name} would skip its approval or effect tracking, because it runs inside a single "
@@ -155,10 +171,23 @@ class _ToolCall:
         unit.defaults = {name: it["default"] for name, it in omitted.items() if "default" in it}
         state = {k: v.state if isinstance(v, ToolRuntime) else v for k, v in injected.items()}
         unit.state, unit.declines = state or None, (ToolException,)
+        unit.with_update = self._with_update
+        unit.updates_state = lambda: (
+            (bool(state) and unit.has_effect())
+            or may_return_command(execution_for(unit.name), unit.reader)
+        )
         try:
             return await self._with_answers(unit, is_sync)
         except REFUSALS as error:
             return self._refusal(refusal(error))
+
+    def _with_update(self, result: Any, update: Json) -> Any:
+        text = result if isinstance(result, str) else json.dumps(shown(result), ensure_ascii=False)
+        if self.id:
+            reply = ToolMessage(text, tool_call_id=self.id, name=self.tool.name)
+            update = {**update, "messages": [reply, *update.get("messages", ())]}
+        command: Any = Command(update=update)
+        return command if self.tool.response_format == "content" else (command, None)
 
     async def _with_answers(self, unit: Unit, is_sync: bool) -> Any:
         """After an interrupt, LangGraph runs all tools of the node again."""

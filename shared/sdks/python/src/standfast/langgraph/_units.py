@@ -46,9 +46,10 @@ from ..types import Json
 from ._bindings import binding_for, digests, readers_of
 from ._events import repeat
 from ._extras import from_output, split_extras
+from ._handlers import watch_handlers
 from ._journal import Journal, Slot, inline, original_error, value
-from ._restarts import PastCall, note_effect, recall, reuse
-from ._runs import Recording, graph_runs, run_context
+from ._restarts import PastCall, enclosing_graphs, note_effect, recall, reuse
+from ._runs import Recording, graph_runs, run_context, run_seed
 from ._scopes import on_task, refuse, repeated, stop
 from ._subgraphs import replay_subgraph
 from ._values import INTERRUPT, TAG, Packer, apply_edits, is_interrupt, shown, unpack
@@ -85,8 +86,14 @@ class Unit:
     is_step: bool = True
     #: Exceptions with which the code says that it had no effect.
     declines: tuple[type[Exception], ...] = ()
+    #: Whether the result may update the graph's state, and how to add an operator's update to it.
+    updates_state: Callable[[], bool] = lambda: False
+    with_update: Callable[[Any, Json], Any] = lambda _, update: update
     #: False as long as the code has not used up the answers to its interrupts.
     has_run: bool = False
+
+    def has_effect(self) -> bool:
+        return bool(step_fields(self.options).get("effect", {}).get("class", "none") != "none")
 
     async def run(self, is_sync: bool) -> Any:
         if self.options == {"durable": False}:
@@ -104,6 +111,8 @@ class Unit:
         output, extras = split_extras(stored)
         try:
             result = unpack(output, self.state)
+            if "update" in extras:
+                result = self.with_update(result, unpack(extras["update"], self.state))
             apply_edits(extras.get("edits", []), self.state)
         except (LookupError, TypeError, ValueError) as error:
             refuse(f"the stored result of {self.name} no longer fits ({error!r}); rewind the task")
@@ -122,8 +131,9 @@ class _UnitCall:
     def __init__(self, unit: Unit) -> None:
         self._unit, self._context = unit, run_context()
         self._fields = step_fields(unit.options)
-        self._has_effect = self._fields.get("effect", {}).get("class", "none") != "none"
+        self._has_effect = unit.has_effect()
         self._resumes = [it.resume for it in graph_runs() if it.resume and self._has_effect]
+        self._namespaces = [*enclosing_graphs()]
         #: How the code has ended in this process, and the stored form of that.
         self.returned: Returned | None = None
         self.stored: Any = None
@@ -216,12 +226,14 @@ class _UnitCall:
 
         async def attempt(recorded: Body, args: Any) -> Any:
             for resume in self._resumes:
-                await resume.take()
+                await resume.take(self._namespaces)
             async with access.attempt():
                 if not bound:
                     return await recorded(args)
                 # The code may change the graph's state, which is not part of `access`.
                 own = dataclasses.replace(access, readers=None, is_blocking=unit.is_blocking)
+                if own.is_approved():
+                    watch_handlers()
                 with GraphWatch(own, bound, self._cancel).running() as watch:
                     watch.output = await recorded(args)
                 return watch.output
@@ -231,7 +243,17 @@ class _UnitCall:
 
         async with access.call():
             return await with_changes(
-                execution, slot.id, context, body, make, is_blocking=True, code=unit.source
+                execution,
+                slot.id,
+                context,
+                body,
+                make,
+                is_blocking=True,
+                code=unit.source,
+                tool=call,
+                may_write=lambda: access.is_writer,
+                updates_state=unit.updates_state,
+                seed=run_seed(),
             )
 
     def _cancel(self) -> None:

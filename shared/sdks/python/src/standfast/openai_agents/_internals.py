@@ -1,7 +1,8 @@
 """The functions of the SDK that it does not export, and for which it has no public hook.
 
 A tool turns its exceptions into messages before any hook sees them, but a step with an effect must
-know that it failed. Nor does a tool say publicly where it comes from.
+know that it failed. `RunConfig.tool_error_formatter` misses MCP tools, sub-agents and tools with
+their own handler. A tool's origin is public only on the run's items, not on the tool.
 """
 
 from __future__ import annotations

@@ -32,7 +32,7 @@ from ..types import Json, StepOptions
 from ._interruptions import Decided, task_handles_interruptions
 from ._runs import AgentRun, active, current_run
 from ._session_classes import cover_session_classes, durable_session
-from ._tools import definition_tool
+from ._tools import definition_tool, note_sensitive_fields
 from ._transcripts import PROVIDER_OPTIONS, AgentTranscript
 from ._turns import configure, extend, run_config
 
@@ -220,6 +220,7 @@ def _begin(
         prompt, steps = None if is_resumed else input, (model_step or {}, tool_steps or {})
         run = AgentRun(agent.name, prompt, *steps, interrupts=interrupts or is_resumed)
         run.is_implicit = is_of_sdk
+    note_sensitive_fields(run, agent)
     run.has_begun = True
     run.has_model = run.has_tools = is_resumed  # It can call tools, and end, without a new turn.
     return run

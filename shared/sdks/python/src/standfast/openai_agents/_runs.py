@@ -31,6 +31,8 @@ class AgentRun(Run):
         check_step_options("`model_step`", model_step)
         super().__init__(agent, prompt)
         self.model_step, self.tool_steps = model_step, tool_steps
+        for options in tool_steps.values():
+            self.note_tool(options)
         #: Whether the application decides approvals, as it does in a plain run.
         self.interrupts = interrupts
         #: Whether the application has started it with the SDK's own `Runner`.

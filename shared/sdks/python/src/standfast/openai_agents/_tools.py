@@ -32,11 +32,13 @@ from .._agents.runs import (
     check_step_options,
     inside,
     kept_in_task,
+    lost_masking,
     options_by_name,
 )
 from .._agents.watches import own_code
 from .._codec import encode
 from .._functions.steps import needs_approval
+from .._sensitive import overridden, tool_options
 from .._worker.state import current
 from ..definitions import Step, Task
 from ..errors import CodecError, Permanent, StandfastError, StepFailed, UsageError
@@ -59,7 +61,8 @@ def step_options(**options: Unpack[StepOptions]) -> Callable[[FunctionTool], Fun
         check_step_options(f"tool {tool.name}", options)
         is_implicit.clear()
         copied = copy.copy(tool)
-        vars(copied)[_OPTIONS] = options
+        function = getattr(tool, "__wrapped__", None)
+        vars(copied)[_OPTIONS] = tool_options(tool.name, options, function)
         return copied
 
     return decorate
@@ -86,6 +89,22 @@ def definition_tool(
     return tool
 
 
+def note_sensitive_fields(run: AgentRun, first: agents.Agent[Any]) -> None:
+    """Includes disabled tools and those of handoffs, because the history may have their calls."""
+    found = [first]
+    for agent in found:
+        targets = (it for it in agent.handoffs if isinstance(it, agents.Agent))
+        found += [it for it in targets if all(it is not known for known in found)]
+        for tool in agent.tools:
+            if isinstance(tool, FunctionTool):
+                _note_tool(run, tool)
+
+
+def _note_tool(run: AgentRun, tool: FunctionTool) -> None:
+    run.note_tool(vars(tool).get(_OPTIONS), vars(tool).get(_DEFINITION))
+    run.note_tool(run.tool_steps.get(tool.qualified_name), getattr(tool, "__wrapped__", None))
+
+
 def durable_tool(tool: Tool) -> Tool:
     if not (run := current_run()):
         return _within_step(tool) if isinstance(tool, FunctionTool) else tool
@@ -93,6 +112,7 @@ def durable_tool(tool: Tool) -> Tool:
         raise UsageError("a replay would repeat a ComputerTool; run its agent in an @app.step")
     if not isinstance(tool, FunctionTool):
         return durable_local_tool(tool)
+    _note_tool(run, tool)
 
     async def invoke(context: ToolContext[Any], arguments: str) -> Any:
         latest = current_run() or run  # A resumed run may have kept this copy.
@@ -129,6 +149,8 @@ def _within_step(tool: FunctionTool) -> FunctionTool:
 
     async def invoke(context: ToolContext[Any], arguments: str) -> Any:
         call = ToolCall("", tool.name, {}, vars(tool).get(_OPTIONS, {}))
+        if problem := lost_masking(f"tool {tool.name}", call.options):
+            raise UsageError(problem)
         is_covered = getattr(current.get(), "claim", {}).get("effect")
         if needs_approval(call.fields()) or (call.has_effect and not is_covered):
             raise UsageError(
@@ -165,7 +187,7 @@ class _Invocation:
         self._noted = dict(vars(context))
         self._timeout: ToolTimeoutError | None = None
         named = options_by_name(run.tool_steps, tool.qualified_name)
-        options = {**vars(tool).get(_OPTIONS, {}), **named}
+        options = overridden(vars(tool).get(_OPTIONS, {}), named)
         id = run.tool_id(tool.name, context.tool_call_id)
         self._call = ToolCall(id, tool.qualified_name, {}, options, context=context.context)
         function = getattr(tool, "__wrapped__", None)

@@ -45,7 +45,7 @@ from ._backend import Backend
 from ._errors import is_misuse
 from ._guards import METADATA_KEY, refuse_skipped_guards, runs_in_task, tool_options
 from ._models import LIVE_MODEL, MeteredModel
-from ._readers import function_of, with_code
+from ._readers import function_of, note_sensitive_fields, with_code
 from ._relay import RELAY_ID, Relay, refuse_nested_call, relayed_call, relaying
 from ._runs import AgentRun, date_requests, end_run, new_run_id, run_of
 from ._tools import approved_args, executing, shown_args
@@ -218,6 +218,7 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
         if self.in_durable_context:
             run_of(ctx).raise_misuse()
             run_of(ctx).serving_model = request_context.model
+            note_sensitive_fields(ctx, self._tool_steps)
         return request_context
 
     async def after_model_request(

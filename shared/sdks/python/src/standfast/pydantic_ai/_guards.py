@@ -8,8 +8,9 @@ from typing import Any
 from pydantic_ai import RunContext, ToolCallPart, ToolDefinition
 from pydantic_ai.capabilities import AbstractCapability
 
-from .._agents.runs import check_step_options, options_by_name
+from .._agents.runs import check_step_options, lost_masking, options_by_name
 from .._functions.steps import guards, step_fields
+from .._sensitive import overridden
 from .._worker.state import AttemptState, current
 from ..errors import UsageError
 
@@ -21,7 +22,7 @@ ToolSteps = Mapping[str, Mapping[str, Any]]
 def tool_options(tool_def: ToolDefinition, name: str, tool_steps: ToolSteps) -> dict[str, Any]:
     declared = (tool_def.metadata or {}).get(METADATA_KEY) or {}
     check_step_options(f"tool {name}", declared)
-    return {**declared, **options_by_name(tool_steps, name)}
+    return overridden(declared, options_by_name(tool_steps, name))
 
 
 def runs_in_task(tool_def: ToolDefinition) -> bool:
@@ -32,7 +33,10 @@ def runs_in_task(tool_def: ToolDefinition) -> bool:
 def refuse_skipped_guards(tool_def: ToolDefinition, tool_steps: ToolSteps) -> None:
     if not isinstance(state := current.get(), AttemptState):
         return
-    for option in guards(step_fields(tool_options(tool_def, tool_def.name, tool_steps))):
+    options = tool_options(tool_def, tool_def.name, tool_steps)
+    if problem := lost_masking(f"tool {tool_def.name}", options):
+        raise UsageError(problem)
+    for option in guards(step_fields(options)):
         if not (option == "effect" and state.claim.get("effect")):
             raise UsageError(
                 f"the `{option}` of tool {tool_def.name} cannot apply inside step "

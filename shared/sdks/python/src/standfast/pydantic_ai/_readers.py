@@ -20,7 +20,9 @@ from pydantic_ai.toolsets import DynamicToolset
 from .._agents.bindings import whole_context, with_context
 from .._agents.objects import is_application
 from .._agents.runs import ToolCall
-from ._toolsets import Fixed, is_mcp
+from ._guards import METADATA_KEY, ToolSteps
+from ._runs import run_of
+from ._toolsets import Fixed, is_mcp, leaves_of
 
 _CTX_POSITION = 2
 """In `call_tool(name, tool_args, ctx, tool)`."""
@@ -51,7 +53,24 @@ def with_code(call: ToolCall, ctx: RunContext[Any], tool: Any, name: str) -> Too
 
 
 def function_of(ctx: RunContext[Any], call: ToolCallPart) -> Any:
-    leaf, name = _leaf(ctx, call.tool_name)
+    return _function(ctx, call.tool_name)
+
+
+def note_sensitive_fields(ctx: RunContext[Any], tool_steps: ToolSteps) -> None:
+    """Includes the tools that this request omits, because the history may have their calls."""
+    run, manager = run_of(ctx), ctx.tool_manager
+    for options in tool_steps.values():
+        run.note_tool(options)
+    for leaf in leaves_of(ctx.agent) if ctx.agent else ():
+        for own in leaf.tools.values() if isinstance(leaf, FunctionToolset) else ():
+            run.note_tool((own.metadata or {}).get(METADATA_KEY), own.function)
+    for name, tool in (manager.tools or {}).items() if manager else ():
+        for given in (tool.tool_def.metadata or {}).get(METADATA_KEY), tool_steps.get(name):
+            run.note_tool(given, _function(ctx, name))
+
+
+def _function(ctx: RunContext[Any], name: str) -> Any:
+    leaf, name = _leaf(ctx, name)
     declared = leaf.tools.get(name) if isinstance(leaf, FunctionToolset) else None
     return declared and declared.function
 

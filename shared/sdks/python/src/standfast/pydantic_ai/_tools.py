@@ -105,7 +105,7 @@ async def run_tool(
             with run.changes.watch(ctx, notes) as own:
                 outcome = await invoke(replace(params, tool_args=given, ctx=own, **noting))
         except NeedsTask:
-            if call.options.keys() - {"approval"}:
+            if call.options.keys() - {"approval", "sensitive"}:
                 raise
             discard_changes(execution, call.id)
             return {OUTCOME_FIELD: {_IN_TASK: approved, **approved_values(execution, step)}}

@@ -13,7 +13,7 @@ from .._codec import encode
 from .._functions.steps import needs_approval
 from .._handlers import Handler
 from .._worker.costs import COUNTED
-from .._worker.outcomes import completion_of, failed
+from .._worker.outcomes import completion_of, failed, means_not_sent
 from .._worker.state import Perform, Returned
 from ..errors import LimitReached, NotSent, Permanent, RateLimited
 from ..types import Json
@@ -37,12 +37,15 @@ class StepAttempt(LocalAttempt):
 
     def __init__(self, step: HandlerStep, previous: StepAttempt | None) -> None:
         super().__init__(step.fields.get("args"), {"number": step.number})
-        self._step = step
+        self._step, self.is_sensitive = step, bool(step.fields.get("sensitive"))
+        self.is_sensitive |= bool(step.task.function.fields.get("sensitive"))
         self._lease = step.task.lease if step.group == "main" else None
         self.claim |= {
+            **step.world.delegation,
             "task": step.task.id,
             "step": step.id,
             "encoding": step.fields.get("encoding"),
+            "approved": needs_approval(step.fields),
         }
         self.claim["limited"] = self._lease.limited() if self._lease else []
         self.effect_key = None if step.effect == "none" else self.key_of("main")
@@ -235,7 +238,7 @@ class HandlerStep(Attempted):
         outcome = self._interruption or outcome_of(returned or Returned())
         has_succeeded = outcome["status"] == "succeeded"
         was_sent = self.effect != "none" and attempt.was_called and not attempt.has_own_effects
-        was_sent &= not isinstance(error, _UNSENT)
+        was_sent &= not means_not_sent(error)
         cost = self._record(attempt, self._cost(attempt, error), was_sent, has_succeeded)
         self.release(cost, outcome)
         if on_end := self._on_attempt_end:

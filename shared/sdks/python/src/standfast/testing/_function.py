@@ -6,7 +6,7 @@ import functools
 from collections import deque
 from collections.abc import Callable
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from .._functions.cache import Cache
 from .._functions.driver import Local
@@ -55,6 +55,7 @@ class FunctionStep(Attempted):
                 "open": [],
             }
         )
+        cast(Json, self._memory.journal).update(task.world.delegation)
         self.journal: Journal = self._memory.journal
         #: The open calls.
         self.calls: dict[str, Step] = {}
@@ -112,6 +113,7 @@ class FunctionStep(Attempted):
         task, clock = self.task, self.world.clock
         self.journal["input"] = self.fields["args"]  # An approver may have changed it.
         claim = {"task": task.id, "step": self.id, "attempt": self.number, "queue": task.queue}
+        claim |= self.world.delegation
         claim["limited"] = task.lease.limited() if self.group == "main" else []
         self._host = MemoryHost(
             claim | {"input": self.journal["input"], "encoding": self.fields.get("encoding")},
@@ -191,6 +193,9 @@ class FunctionStep(Attempted):
             raise InvalidCall(
                 f"a task can have {STEPS_MAX} steps; use continue-as-new or child tasks for more"
             )
+        if publications := [it["step"]["args"] for it in calls if it.get("kind") == "publish"]:
+            if problem := self.task.published.problem(publications):
+                raise InvalidCall(problem)
         for fields in (call["step"].get("with", {}) for call in calls):
             try:
                 parse_duration(fields.get("for", fields.get("expires", 0)))

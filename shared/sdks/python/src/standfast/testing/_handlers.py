@@ -17,6 +17,7 @@ from typing_extensions import TypedDict, Unpack
 
 from .._client.plans import NO_INPUT, check_options
 from .._codec import decode, encode
+from .._delegation import OMITTED, Delegation, Id, acting
 from .._handlers import Handler
 from .._transport.loops import Mailbox, background_loop, settle
 from .._worker.invocation import Executor, Invocation
@@ -50,6 +51,9 @@ class RunOptions(TypedDict, total=False):
     data: Sequence[str]
     #: The directory for `attempt.workspace`. The default is a temporary one.
     workspace: str | os.PathLike[str]
+    #: The task's tenant and end user. The defaults are those of `acting_for`.
+    tenant: Id
+    user: Id
 
 
 @dataclass
@@ -93,6 +97,7 @@ async def run_handler_async(
     """Like `run_handler`, on the current event loop."""
     check_options(options, RunOptions)
     target, state = Handler.of(handler), LocalAttempt(input, options)
+    state.claim |= scripted_delegation(options)
     with tempfile.TemporaryDirectory(prefix="standfast-") as folder:
         state.workspace = Path(options.get("workspace", folder)).absolute()
         returned = await invoke(target, state)
@@ -209,6 +214,13 @@ class LocalAttempt(AttemptState):
         if returned.error is None:
             self.run.receipts[name] = encode(returned.value, "receipt")
         return returned
+
+
+def scripted_delegation(options: Mapping[str, Any]) -> Json:
+    """Returns the `tenant` and `user` of a test's claims."""
+    given = Delegation.of(options.get("tenant", OMITTED), options.get("user", OMITTED), None)
+    found = given.within(acting.get())
+    return {name: it for name, it in (("tenant", found.tenant), ("user", found.user)) if it}
 
 
 def matches(patterns: Sequence[str], name: str) -> bool:

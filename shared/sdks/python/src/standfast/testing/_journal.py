@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, cast
 
 from .._codec import encode
+from .._codec.warnings import quoted
 from .._functions.cache import Cache
 from .._functions.driver import Driver, Local
 from .._handlers import Handler
@@ -97,9 +98,10 @@ class MemoryJournal:
             return step
         if self._fingerprints[id] != call["fingerprint"]:
             was = f", recorded {self._args[id]!r:.500}" if id in self._args else ""
+            values = quoted(f"now {step.get('args')!r:.500}{was}")
             raise ReplayMismatch(
                 id,
-                f"has different arguments: now {step.get('args')!r:.500}{was}; compute values "
+                f"has different arguments: {values}; compute values "
                 "that vary in a step, or guard a code change with `patched`",
             )
         return None

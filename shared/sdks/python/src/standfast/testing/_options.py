@@ -25,6 +25,9 @@ _IRRELEVANT = {
     "approval": "by quorum owner remind unattended says scope evidence uncertain consequences",
     "effect": "target says",
     "lease": "standing",
+    # A run has one tenant.
+    "concurrency": "shared",
+    "rate": "shared",
     # A worker is always free, and no other task is submitted.
     "start": "expires",
     "debounce": "key",

@@ -35,8 +35,8 @@ class Modify:
 class After:
     """Delays a scripted item: `After("2h", payload)`.
 
-    A signal or message is sent that long after the task starts. An approval or an answer is given
-    that long after its request, and a fake takes that long.
+    A signal or message is sent that long after the task starts. An approval, an answer or a
+    callback arrives that long after its wait begins, and a fake takes that long.
     """
 
     delay: Duration
@@ -63,6 +63,11 @@ class Script(TypedDict, total=False):
     signals: Mapping[str, Sequence[Any]]
     #: The successive answers to input requests.
     inputs: Sequence[Any]
+    #: The body that is posted to each callback, or `EXPIRE`, in the order of their waits.
+    callbacks: Sequence[Any]
+    #: The task's tenant and end user. The defaults are those of `acting_for`.
+    tenant: str | int | UUID
+    user: str | int | UUID
     #: When to cancel the task. The run then ends with the status `cancelled` instead of raising.
     cancel: Duration | Cancel
     #: The time at which the task starts.
@@ -101,6 +106,9 @@ class TaskRun:
     effects: list[StepRun] = field(default_factory=list)
     #: The detached tasks that were started. They are not run.
     started: list[StepRun] = field(default_factory=list)
+    #: The published values and the labels at the end, without those of child tasks.
+    published: dict[str, Any] = field(default_factory=dict)
+    labels: dict[str, str] = field(default_factory=dict)
     checkpoints: list[str] = field(default_factory=list)
     #: The next action of the last checkpoint.
     next_action: str | None = None

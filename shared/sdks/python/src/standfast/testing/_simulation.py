@@ -17,6 +17,7 @@ from ._durations import parse_duration, parse_time
 from ._function import FunctionStep
 from ._lease import Exceeded, Lease
 from ._options import check_fields
+from ._published import Published
 from ._script import NotSimulated, TaskStuck
 from ._steps import Step
 from ._workspace import LocalWorkspace
@@ -53,6 +54,7 @@ class Simulation:
             plan.get("lease", {}), parent.lease if parent else None, self._at_limit
         )
         self.workspace = LocalWorkspace()
+        self.published = Published(dict(plan.get("labels", {})))
         #: The files of its successful steps, by `STEP/NAME`.
         self.artifacts: dict[str, bytes] = {}
         #: Set once its outcome is decided.
@@ -109,7 +111,7 @@ class Simulation:
         task = Simulation(self.world, id, self.handler, plan, input, self._on_end)
         task.generation, task._since = self.generation + 1, self._since
         task.lease, task.workspace, task.undos = self.lease, self.workspace, self.undos
-        task.lease.on_limit = task._at_limit
+        task.lease.on_limit, task.published = task._at_limit, self.published
         by_id = {entry["step"]: entry for entry in entries}
         unread = (*(by_id[it] for it in call.get("unread", ())), *entries[call["seen"] :])
         signals = (it for it in unread if it["step"] in self.signal_names)

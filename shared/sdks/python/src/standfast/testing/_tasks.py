@@ -30,7 +30,7 @@ from ..definitions import Task
 from ..errors import CallError, TaskCancelled, TaskFailed
 from ..types import Duration, Journal, Json
 from ._durations import parse_duration
-from ._handlers import invoke
+from ._handlers import invoke, scripted_delegation
 from ._journal import MemoryHost, MemoryJournal
 from ._script import Cancel, NotSimulated, ReplayMismatch, Script, TaskRun, TaskStuck
 from ._simulation import Simulation
@@ -128,6 +128,7 @@ async def replay_async(task: Testable, recorded: Journal | str | os.PathLike[str
 
     claim = {"step": journal.get("step", "main"), "attempt": 2, "input": journal["input"]}
     claim |= start_encoding(journal["input"])
+    claim |= scripted_delegation(journal)
     host = MemoryHost(claim, app._handlers, Cache(), sync)
     error = (await invoke(handler, host)).error
     if mismatches:
@@ -161,6 +162,7 @@ async def _simulate(
         last = await _run_chain(world, handler, plan, handler.arguments((), input), cancel)
         run.journal, run.elapsed = last.function.journal, world.clock.now - world.start
         run.status, run.error = last.status or "blocked", last.exception
+        run.published, run.labels = last.published.values, last.published.labels
         if world.turn:
             run.state = world.turn.state(run.status, has_effects=bool(run.effects or run.started))
             world.turn.check_budget(run.cost)
@@ -209,7 +211,7 @@ async def _run_chain(
         if not await world.clock.run_until(lambda: not world.tasks or last.status == "blocked"):
             raise TaskStuck(
                 f"the task waits for {', '.join(id for it in world.tasks for id in it.waits())}; "
-                "script a response in `approvals`, `signals` or `inputs`"
+                "script a response in `approvals`, `signals`, `inputs` or `callbacks`"
             )
     finally:
         await world.clock.close()
@@ -226,6 +228,7 @@ def _observed(run: TaskRun) -> dict[str, Any]:
     calls = {"effects": run.effects, "steps": run.steps, "started tasks": run.started}
     ordered = {k: sorted(v, key=lambda call: canonical(*call)) for k, v in calls.items()}
     outcome = {"error": repr(run.error), "status": run.status, "result": run.output}
+    outcome |= {"published values": run.published, "labels": run.labels}
     return {**outcome, **ordered, "state": comparable(run.state)}
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from .._functions.calls import CALLBACK_SIGNAL
 from .._worker.outcomes import failed
 from ..types import Json
 from ._durations import parse_duration, parse_time
@@ -20,6 +21,20 @@ class Value(Step):
         if "checkpoint" in self.fields:
             self.task.checkpoint(self.fields["checkpoint"], self.fields.get("next_action"))
         self.settle("succeeded", output=self.world.value(self.fields))
+
+
+class Publication(Step):
+    def begin(self) -> None:
+        self.task.published.apply(self.fields["args"])
+        self.settle("succeeded")
+
+
+class CallbackUrl(Step):
+    def begin(self) -> None:
+        path = f"/v1/callbacks/{self.task.id}.{self.id}"
+        signal = {"name": CALLBACK_SIGNAL, "key": f"{self.task.id}/{self.id}"}
+        output = {"path": path, "url": f"https://standfast.invalid{path}", "signal": signal}
+        self.settle("succeeded", output=output)
 
 
 class TurnCall(Step):
@@ -42,6 +57,12 @@ class Sleep(Step):
 
 class SignalWait(Step):
     def begin(self) -> None:
+        if self.fields["with"]["name"] == CALLBACK_SIGNAL:
+            return self.ask(
+                self.fields["with"],
+                self.world.answer("callbacks", "callback"),
+                lambda body: self.settle("succeeded", output=external(body, "callback")),
+            )
         self.task.signal_names[self.id] = self.fields["with"]["name"]
         self.ask(self.fields["with"], EXPIRE, lambda _: None)
         self.world.await_signal(self.fields["with"]["name"], self)
@@ -95,6 +116,8 @@ class ChildCall(Step):
 
 KINDS: dict[str, type[Step]] = {
     "value": Value,
+    "publish": Publication,
+    "callback": CallbackUrl,
     "continue": Continuation,
     "state": TurnCall,
     "messages": TurnCall,

@@ -19,6 +19,7 @@ from ..types import Json
 from ._clock import Clock
 from ._durations import parse_duration
 from ._flow import Flow
+from ._handlers import scripted_delegation
 from ._script import EXPIRE, After, Modify, Reject, Script, TaskRun, TaskStuck, UnusedScript
 from ._turns import ScriptedTurn
 from ._values import Fake, external
@@ -34,6 +35,7 @@ START = datetime(2030, 1, 1, tzinfo=timezone.utc)
 class World:
     def __init__(self, handlers: Mapping[str, Handler], script: Script, crash_at: int) -> None:
         self.handlers, self.run = handlers, TaskRun()
+        self.delegation = scripted_delegation(script)
         self.start = script.get("now", START).astimezone(timezone.utc)
         self.clock = Clock(self.start)
         #: How far the default start is from the time at which a test computes a task's options.
@@ -57,6 +59,7 @@ class World:
             "approvals": _by_name(script.get("approvals", {})),
             "signals": dict(script.get("signals", {})),
             "inputs": {"input": script.get("inputs", [])},
+            "callbacks": {"callback": script.get("callbacks", [])},
         }
         self._used: Counter[tuple[str, str]] = Counter()
         self._random = random.Random(0)
@@ -91,7 +94,7 @@ class World:
         unused = self.missed + [f"a signal {name!r}" for name, it in self._carried.items() if it]
         if self.turn and self.turn.waiting:
             unused.append(f"{[it.value for it in self.turn.waiting]!r:.200} in `messages`")
-        for table in ("approvals", "signals", "inputs"):
+        for table in ("approvals", "signals", "inputs", "callbacks"):
             for key in self._tables[table]:
                 items = [it for it in self._unused(table, key) if it is not EXPIRE]
                 unused += [f"{items!r:.200} for {key!r} in `{table}`"] if items else []

@@ -66,6 +66,7 @@ from ._responses import (
     WorkerInfo,
 )
 from ._streams import ChunkEvent, EndEvent, GapEvent, RetryEvent, StreamEvent
+from ._tenants import TaskTokenOptions, TenantBudget, TokenOptions
 
 __all__ = [
     "AcceptanceOptions",
@@ -132,6 +133,9 @@ __all__ = [
     "TaskOptions",
     "TaskResult",
     "TaskState",
+    "TaskTokenOptions",
+    "TenantBudget",
+    "TokenOptions",
     "Trigger",
     "Triggered",
     "VerifyReport",

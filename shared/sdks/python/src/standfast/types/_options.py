@@ -16,6 +16,8 @@ class ConcurrencyLimit(TypedDict):
     max: int
     #: The default is the handler's name. Templates can read `args.NAME` and `input.NAME`.
     key: NotRequired[str]
+    #: One limit for all tenants together. By default, each tenant has its own.
+    shared: NotRequired[bool]
 
 
 class RateLimit(TypedDict):
@@ -31,6 +33,8 @@ class RateLimit(TypedDict):
     burst: NotRequired[int]
     #: The weight of one attempt, or a template for it. The default is 1.
     weight: NotRequired[int | str]
+    #: One limit for all tenants together. By default, each tenant has its own.
+    shared: NotRequired[bool]
 
 
 class Singleton(TypedDict, total=False):
@@ -133,6 +137,9 @@ class _AnnouncedOptions(_StepFlow, total=False):
     effect: str | Mapping[str, Any]
     #: Gives the step the task's directory as `attempt.workspace`.
     workspace: bool
+    #: Masks values for operators: `True` for all, or field names at any depth. `args` and `result`
+    #: stand for all arguments and the whole result.
+    sensitive: bool | Sequence[str]
 
 
 class _StepFields(_AnnouncedOptions, total=False):
@@ -168,6 +175,8 @@ class TaskOptions(_PlanOptions, total=False):
     #: A duration limits how long the function's own code may run between calls.
     timeout: Duration | Mapping[str, Any]
     approval: bool | Mapping[str, Any]
+    #: As for a step. `True` and field names also apply to its calls.
+    sensitive: bool | Sequence[str]
     #: By default, a function that fails blocks its task until an operator decides.
     on_failure: Literal["fail", "pause"]
     #: Accept handlers that no worker has announced yet. The default for `Task.start` is true.

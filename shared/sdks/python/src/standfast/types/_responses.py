@@ -24,6 +24,8 @@ class Journal(TypedDict):
     step: NotRequired[str]
     #: The version of the replay rules under which it was recorded. The default is 1.
     runtime: NotRequired[int]
+    tenant: NotRequired[str]
+    user: NotRequired[str]
 
 
 class Submission(TypedDict):
@@ -183,6 +185,7 @@ class Task(TypedDict):
     cost_usd_micros: int
     holds: list[Hold]
     ended_at: NotRequired[str]
+    tenant: NotRequired[str]
     stalled: NotRequired[bool]
     waiting_for: NotRequired[str]
     operators: NotRequired[list[str]]
@@ -366,6 +369,7 @@ class Question(TypedDict):
     owner: bool
     since: str
     approved_by: NotRequired[list[str]]
+    for_caller: NotRequired[bool]
     #: The keys of the effects that an earlier run has confirmed. An approval does not repeat them.
     confirmed_effects: NotRequired[list[str]]
     #: With `evidence: "workspace"`, the latest changes to the files, each as `step` and `diff`.

@@ -6,7 +6,10 @@ from typing import Any
 
 from langchain_core.outputs import ChatGeneration, ChatGenerationChunk, ChatResult
 
-from .._agents.metering import ModelCall
+from .metering import ModelCall
+
+PROVIDERS = {"google_genai": "google", "google_vertexai": "google", "amazon_bedrock": "aws"}
+"""LangChain's names of providers, where those of `genai-prices` differ."""
 
 _FINISH_FIELDS = ("finish_reason", "stop_reason", "stopReason", "done_reason", "status")
 _TRUNCATED = ("length", "max_tokens", "max_output_tokens")

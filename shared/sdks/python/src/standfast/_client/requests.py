@@ -1,0 +1,121 @@
+"""Builds requests, and sends them for the caller's tenant and end user."""
+
+from __future__ import annotations
+
+import copy
+import json
+from collections.abc import AsyncIterator, Callable
+from typing import Any, TypeVar, cast
+
+from typing_extensions import Self
+
+from .. import types
+from .._codec import Channel, dumps, encode, pack
+from .._delegation import NO_DELEGATION, Delegation
+from .._transport.endpoint import Target
+from .._transport.session import RESPONSE_SECONDS, Call, path
+from ..errors import ApiError, StandfastError
+from ..types import Json
+from .connections import Connections
+from .delegating import binds_at_call, resolve
+from .plans import (
+    task_id,
+)
+from .results import timed_out
+from .submissions import batch_item
+
+T = TypeVar("T")
+
+
+def _given(**fields: Any) -> Json:
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def _get(*segments: str, **params: Any) -> Call:
+    query = encode(_given(**params), "query")
+    query = {k: json.dumps(v) if isinstance(v, bool) else v for k, v in query.items()}
+    timeout = RESPONSE_SECONDS + query.get("wait_ms", 0) / 1000
+    return Call("GET", path(*segments), params=query, timeout=timeout)
+
+
+def _field(value: Any, name: str) -> Any:
+    if name == "payload":
+        return pack(value, Any, name, Channel.EXTERNAL)
+    if name in ("input", "output", "receipt"):
+        # This refuses secrets. Its result would escape the markers of an edited, stored value.
+        pack(value, Any, name)
+    return encode(value, name)
+
+
+def _post(*segments: str, **fields: Any) -> Call:
+    body = {name.rstrip("_"): _field(value, name) for name, value in _given(**fields).items()}
+    return Call("POST", path(*segments), dumps(body))
+
+
+@binds_at_call
+class Requests:
+    """Bound copies share the connections of their client."""
+
+    def __init__(
+        self, target: Target, patience: float, delegation: Delegation = NO_DELEGATION
+    ) -> None:
+        self._connections = Connections(target, patience)
+        self._delegation, self._is_bound = delegation, False
+
+    def _bound(self) -> Self:
+        """Returns a copy that keeps the current tenant and user."""
+        return self if self._is_bound else self._acting(resolve(self._delegation))
+
+    def _acting(self, delegation: Delegation) -> Self:
+        bound = copy.copy(self)
+        bound._delegation, bound._is_bound = delegation, True
+        return bound
+
+    async def close(self) -> None:
+        """Closes the connections. Calls that are still waiting raise `StandfastError`."""
+        await self._connections.close()
+
+    async def _send(self, _: type[T], call: Call) -> T:
+        call.headers = {**(call.headers or {}), **self._delegation.headers()}
+        return cast(T, await (await self._connections.get()).send(call))
+
+    async def _items(self, name: str, *segments: str, **params: Any) -> AsyncIterator[Any]:
+        while True:
+            page = await self._send(Json, _get(*segments, **params))
+            for item in page[name]:
+                yield item
+            if page.get("next_cursor") is None:
+                return
+            params["cursor"] = page["next_cursor"]
+
+    async def _submit(self, item: bytes) -> types.Submission:
+        return await (await self._connections.get()).submissions(self._delegation).submit(item)
+
+    async def _start(
+        self, plan: Json, key: str | None, released_input: Callable[[], Json | None]
+    ) -> types.Submission:
+        """Submits a function. A key may have been used by an SDK that sent another input form."""
+        try:
+            return await self._submit(batch_item(plan, key))
+        except ApiError as error:
+            if error.type != "key_reused" or (released := released_input()) is None:
+                raise
+        return await self._submit(batch_item({**plan, "input": released}, key))
+
+    async def _submit_all(self, items: list[bytes]) -> list[types.Submission | StandfastError]:
+        return await (await self._connections.get()).submissions(self._delegation).submit_all(items)
+
+    async def _masked_status(self, task: str, *, follow: bool = True) -> types.TaskResult:
+        """For callers that do not use the output, and so need no permission to reveal it."""
+        call = _get("tasks", task, "result", follow=follow)
+        call.headers = {"standfast-reveal": "false"}
+        return await self._send(types.TaskResult, call)
+
+    async def _result(self, task: str, timeout: float | None) -> types.TaskResult:
+        if timeout is None or timeout > 0:
+            results = (await self._connections.get()).results(self._delegation)
+            return await results.wait(task_id(task), timeout)
+        result = await self._send(types.TaskResult, _get("tasks", task, "result", follow=True))
+        if result["status"] == "pending":
+            raise timed_out(task, timeout)
+        return result

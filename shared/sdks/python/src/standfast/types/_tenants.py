@@ -1,0 +1,40 @@
+"""The budgets of tenants, and the options of scoped tokens."""
+
+from collections.abc import Sequence
+from typing import Literal
+from uuid import UUID
+
+from typing_extensions import NotRequired, TypedDict
+
+from ._options import Duration
+from ._responses import Limit
+
+
+class TenantBudget(TypedDict):
+    """A tenant's budget, and its usage in the current period."""
+
+    tenant: str
+    #: Empty if the tenant has no budget.
+    limits: list[Limit]
+    per: NotRequired[Literal["day", "month"]]
+    resets_at: NotRequired[str]
+
+
+class TokenOptions(TypedDict, total=False):
+    """Options of a scoped token or an approval link."""
+
+    #: Any of `read`, `stream`, `send`, `stop`, `answer` and `modify`. The default is the first two.
+    #: A link can `answer`, and optionally `modify`.
+    can: Sequence[str]
+    #: The end user who holds it. The default is the user of the handle or of `acting_for`.
+    user: str | int | UUID
+    groups: Sequence[str | int | UUID]
+    #: By default 15 minutes and at most a day. For a link, 7 and 30 days.
+    expires: Duration
+
+
+class TaskTokenOptions(TokenOptions, total=False):
+    """Options of a task's scoped token."""
+
+    #: With `send`, the names of the signals that the token may send.
+    signals: Sequence[str]
