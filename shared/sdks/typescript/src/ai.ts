@@ -1,12 +1,13 @@
 // Runs the model calls and tool calls of the Vercel AI SDK as steps.
 
 import type { generateText, LanguageModel, ToolSet } from "ai";
-import { IS_V7, installGuard } from "./ai/guard.js";
+import { IS_V7, installGuard, SENSITIVE } from "./ai/guard.js";
 import { durableModel, MODEL_STEP, type ModelOptions } from "./ai/model.js";
 import type { Model } from "./ai/provider-types.js";
 import { convertToolApproval } from "./ai/tool-approval.js";
 import { type DurableTools, type ToolSetOptions, wrapTools } from "./ai/tools.js";
 import { checkOptions } from "./plan.js";
+import { mergeSensitive } from "./values/sensitive.js";
 
 export { delegate } from "./ai/delegate.js";
 export { durableModel, type ModelOptions } from "./ai/model.js";
@@ -46,8 +47,9 @@ export function durable<Tools extends ToolSet = Record<never, never>>(
   const { model, ...rest } = options;
   const { toolApproval } = agent as { toolApproval?: unknown };
   const tools = wrapTools(agent.tools ?? ({} as Tools), rest, model?.name ?? MODEL_STEP);
+  const sensitive = Object.values(tools).flatMap((it) => Object(it)[SENSITIVE] ?? []);
   return {
-    model: durableModel(agent.model, model),
+    model: durableModel(agent.model, { ...model, ...mergeSensitive(model ?? {}, { sensitive }) }),
     tools,
     ...(toolApproval !== undefined && {
       toolApproval: rest.interruptions ? toolApproval : convertToolApproval(toolApproval, tools),

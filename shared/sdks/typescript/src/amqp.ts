@@ -14,6 +14,13 @@ import {
   type Plan,
   type StartOptions,
 } from "./plan.js";
+import {
+  type ActingOptions,
+  activeDelegation,
+  type Delegation,
+  delegationOf,
+  headersOf,
+} from "./tenancy.js";
 import { activeTraceparent } from "./tracing.js";
 import { cleanToken } from "./transport/address.js";
 import {
@@ -37,7 +44,7 @@ const REPLIES = "amq.rabbitmq.reply-to";
 /** Matches the reply code with which a broker rejects a user or virtual host. */
 const REFUSED = / (4\d\d|530) \(/;
 
-export interface AmqpPublisherOptions {
+export interface AmqpPublisherOptions extends ActingOptions {
   /** The broker, such as `amqp://user:password@host:5672/%2f`. */
   url: string;
   /** Publishes as this token's principal rather than as the broker's user. */
@@ -74,6 +81,7 @@ export class AmqpPublisher {
   // Truly private, so that logging a publisher does not reveal its credentials.
   readonly #url: URL;
   readonly #token: string;
+  private readonly delegation: Delegation;
   private readonly exchange: string;
   private readonly patienceMs: number;
   private channel: Promise<ConfirmChannel> | undefined;
@@ -88,7 +96,7 @@ export class AmqpPublisher {
   private consumer: Promise<unknown> | undefined;
 
   /** Connects on first use, and reconnects automatically. */
-  constructor({ url, token, exchange, patienceMs }: AmqpPublisherOptions) {
+  constructor({ url, token, exchange, patienceMs, ...acting }: AmqpPublisherOptions) {
     // The URL may hold a password, so no error repeats it.
     if (!/^amqps?:/.test(url) || !URL.canParse(url)) {
       throw new TypeError("url: expected a broker URL such as amqp://user@host");
@@ -97,6 +105,7 @@ export class AmqpPublisher {
     const { searchParams } = this.#url;
     if (!searchParams.has("heartbeat")) searchParams.set("heartbeat", HEARTBEAT_SECONDS);
     this.#token = cleanToken(token);
+    this.delegation = delegationOf(acting);
     this.exchange = exchange ?? "standfast";
     this.patienceMs = patienceMs ?? PATIENCE_MS;
   }
@@ -146,7 +155,7 @@ export class AmqpPublisher {
 
   /** Sends a signal to one task, or by key, like `client.signal`. */
   async signal(name: string, options: SendSignalOptions = {}): Promise<Schemas["MessageResponse"]> {
-    const { id, ...message } = signalFields(name, options);
+    const { id, ...message } = signalFields(name, options, this.sender);
     return this.request("signal", message, { id });
   }
 
@@ -163,7 +172,11 @@ export class AmqpPublisher {
   ): Promise<void> {
     if (kind === "signal") {
       const { name, ...options } = message as Messages["signal"];
-      const { id: chosen, ...fields } = signalFields(name, { ...options, ...(id && { id }) });
+      const { id: chosen, ...fields } = signalFields(
+        name,
+        { ...options, ...(id && { id }) },
+        this.sender,
+      );
       await this.send(kind, fields, { id: chosen, wantsReply: false });
     } else await this.send(kind, message, { id, wantsReply: false });
   }
@@ -177,6 +190,10 @@ export class AmqpPublisher {
     // If the connection is already lost, the queue expires instead.
     if (this.consumer) await channel?.deleteQueue(this.resultQueue).catch(() => {});
     if (this.channel) await channel?.close();
+  }
+
+  private get sender(): Delegation {
+    return activeDelegation(this.delegation);
   }
 
   private async request<T>(
@@ -203,6 +220,7 @@ export class AmqpPublisher {
       messageId: id ?? `ts-${randomUUID()}`,
       correlationId,
       headers: {
+        ...headersOf(this.sender),
         ...(token && { "standfast-token": token }),
         ...(resultTo && { "standfast-result-to": resultTo }),
         ...(traceparent && { traceparent }),

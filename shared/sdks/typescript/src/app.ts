@@ -23,6 +23,7 @@ import {
   type Registry,
   type Result,
   type Returns,
+  type SensitiveOption,
   type StepDefinitionOptions,
   type StepFunction,
   type Stored,
@@ -45,6 +46,7 @@ import { call, callMethod, runDirectly } from "./functions/steps.js";
 import type { Handler } from "./handler.js";
 import { STEP_FIELDS } from "./plan.js";
 import type { Schema, SchemaInput, SchemaOutput } from "./values/schema.js";
+import { checkSensitive } from "./values/sensitive.js";
 import { unpack } from "./values/unpack.js";
 import { checkName } from "./worker/attempt.js";
 import { Sources } from "./worker/build.js";
@@ -91,17 +93,20 @@ export class App {
     name: string,
     body: Handler<SchemaOutput<In>, Output>,
     options: StepDefinitionOptions<Result<NoInfer<Stored<Output, Out>>>> &
-      ValueOptions<In, Out> & { input: In },
+      ValueOptions<In, Out> &
+      SensitiveOption<SchemaInput<In> | Result<Stored<Output, Out>>> & { input: In },
   ): StepFunction<SchemaInput<In>, Stored<Output, Out>>;
   /** Defines a step: a unit of work that is retried on failure, and whose result is recorded. */
   step<Input, Output extends Returns<Out>, Out extends OutputOption = undefined>(
     name: string,
     body: Handler<Input, Output>,
     options?: StepDefinitionOptions<Result<NoInfer<Stored<Output, Out>>>> &
-      ValueOptions<undefined, Out>,
+      ValueOptions<undefined, Out> &
+      SensitiveOption<Input | Result<Stored<Output, Out>>>,
   ): StepFunction<Input, Stored<Output, Out>>;
   step(name: string, body: Handler, all: StepDefinitionOptions & AnyValueOptions = {}): unknown {
     checkBody("step", body);
+    checkSensitive(all.sensitive, body);
     const { contract, rest } = splitContract(name, all);
     const { options, isCleanup } = splitCleanup(rest);
     // Outside a function, no code could handle the step's failure.
@@ -147,6 +152,7 @@ export class App {
     const wrap = (method: unknown) => {
       if (typeof method !== "function")
         throw new TypeError("app.method(): expected an async method");
+      checkSensitive(options.sensitive, method as AsyncMethod);
       this.reserve("step", name);
       return function (this: unknown, ...values: unknown[]) {
         return callMethod({ name, options }, method as () => unknown, this, values, registry);
@@ -166,7 +172,8 @@ export class App {
     name: string,
     body: TaskBody<SchemaOutput<In>, Output>,
     options: TaskDefinitionOptions<Result<NoInfer<Stored<Output, Out>>>> &
-      ValueOptions<In, Out> & { input: In },
+      ValueOptions<In, Out> &
+      SensitiveOption<SchemaInput<In> | Result<Stored<Output, Out>>> & { input: In },
   ): TaskFunction<SchemaInput<In>, Stored<Output, Out>>;
   /**
    * Defines a durable function. After a wait or a crash its code may be replayed against the recorded
@@ -180,7 +187,8 @@ export class App {
     name: string,
     body: TaskBody<Input, Output>,
     options?: TaskDefinitionOptions<Result<NoInfer<Stored<Output, Out>>>> &
-      ValueOptions<undefined, Out>,
+      ValueOptions<undefined, Out> &
+      SensitiveOption<Input | Result<Stored<Output, Out>>>,
   ): TaskFunction<Input, Stored<Output, Out>>;
   task(
     name: string,
@@ -188,6 +196,7 @@ export class App {
     all: TaskDefinitionOptions & AnyValueOptions = {},
   ): unknown {
     checkBody("task", body);
+    checkSensitive(all.sensitive, body);
     const { contract, rest } = splitContract(name, all);
     const task: TaskDefinition = {
       name,
@@ -220,7 +229,11 @@ export class App {
     name: string,
     body: ConversationBody<State, SchemaOutput<In>, Output>,
     options: ConversationOptions<State, Result<NoInfer<Stored<Output, Out>>>> &
-      StateOption<NoInfer<State>> & { message: In; output?: Out },
+      StateOption<NoInfer<State>> &
+      SensitiveOption<{ message: SchemaInput<In> } | State | Result<Stored<Output, Out>>> & {
+        message: In;
+        output?: Out;
+      },
   ): Conversation<State, SchemaInput<In>, Result<Stored<Output, Out>>>;
   /**
    * Defines a conversation: a task that runs once for each message of a key, one turn at a time. It
@@ -235,7 +248,11 @@ export class App {
     name: string,
     body: ConversationBody<State, Message, Output>,
     options: ConversationOptions<State, Result<NoInfer<Stored<Output, Out>>>> &
-      StateOption<NoInfer<State>> & { message?: undefined; output?: Out },
+      StateOption<NoInfer<State>> &
+      SensitiveOption<{ message: Message } | State | Result<Stored<Output, Out>>> & {
+        message?: undefined;
+        output?: Out;
+      },
   ): Conversation<State, Message, Result<Stored<Output, Out>>>;
   /** Defines a conversation whose state starts as an empty array. */
   conversation<Item, Message, Output>(
@@ -251,7 +268,7 @@ export class App {
     this.reserve("task", name);
     this.sources.add(body, this.conversation);
     this.registry.tasks.set(name, definition);
-    return new Conversation(this.client.connection, name, definition);
+    return new Conversation(() => this.client.connection, name, definition);
   }
 
   /**

@@ -13,7 +13,7 @@ const DEPTH_MAX = 64;
 const INTEGER_MIN = -(2n ** 63n);
 const INTEGER_MAX = 2n ** 64n - 1n;
 /** Matches strings that need escaping or a check for lone surrogates. */
-const SPECIAL = /[^ !#-[\]-\ud7ff]/;
+export const SPECIAL = /[^ !#-[\]-\ud7ff]/;
 
 declare const EXACT: unique symbol;
 
@@ -123,7 +123,8 @@ class Encoder {
         return "null";
       case "object":
         if (value === null) return "null";
-        return value instanceof Snapshot ? value.json : this.nested(value);
+        // The first test avoids the slow `instanceof` of a branded class.
+        return "json" in value && value instanceof Snapshot ? value.json : this.nested(value);
       default:
         throw new Error(`expected data, found a ${typeof value}`);
     }

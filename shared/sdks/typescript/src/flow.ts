@@ -7,6 +7,8 @@ export interface ConcurrencyLimit {
   /** The default is the handler's name. Templates can read `args.NAME` and `input.NAME`. */
   key?: string;
   max: number;
+  /** Counts all tenants together. By default each has its own limit. */
+  shared?: boolean;
 }
 
 /** Limits how often steps with the same key start, across all tasks and workers. */
@@ -21,6 +23,8 @@ export interface RateLimit {
   burst?: number;
   /** The weight of one attempt, or a template for it. The default is 1. */
   weight?: number | string;
+  /** Counts all tenants together. By default each has its own limit. */
+  shared?: boolean;
 }
 
 /** If another task has the key: throw `AlreadyRunning`, cancel that task, or return its handle. */

@@ -11,7 +11,14 @@ export type {
   TaskHandle,
 } from "./client/handle.js";
 export type { Key, SendSignalOptions } from "./client/messages.js";
+export type { Published, WatchOptions } from "./client/published.js";
 export type { StreamEvent, StreamOptions } from "./client/stream.js";
+export type {
+  ApprovalLinkOptions,
+  Capability,
+  TaskTokenOptions,
+  TokenOptions,
+} from "./client/tokens.js";
 export type { ResultOptions } from "./client/waiting.js";
 export type { Decoded, Exact } from "./codec.js";
 export type { Conversation, SendOptions } from "./conversations/conversation.js";
@@ -35,6 +42,7 @@ export type {
 } from "./flow.js";
 export { propose } from "./functions/acceptance.js";
 export type { CacheLimits } from "./functions/cache.js";
+export { type Callback, type CallbackOptions, callback } from "./functions/callback-urls.js";
 export { continueAsNew } from "./functions/children.js";
 export { currentAttempt } from "./functions/context.js";
 export type {
@@ -71,12 +79,15 @@ export {
   waitForSignal,
 } from "./functions/operations.js";
 export type { Journal, JournalEntry } from "./functions/protocol.js";
+export { publish, setLabels } from "./functions/publish.js";
 export { call, runStep } from "./functions/steps.js";
 export { defineHandler, type Handler, type HandlerDefinition } from "./handler.js";
 export type { FunctionPlan, LeaseTerms, Plan, StartOptions, Step } from "./plan.js";
+export { type ActingOptions, actingFor, currentTenant, currentUser } from "./tenancy.js";
 export type { Address } from "./transport/address.js";
 export type { Schemas } from "./types.js";
 export type { Schema } from "./values/schema.js";
+export type { Sensitive } from "./values/sensitive.js";
 export { Attempt, type Effect } from "./worker/attempt.js";
 export type { Cost } from "./worker/costs.js";
 export { type ServeOptions, Worker, type WorkerOptions } from "./worker/worker.js";

@@ -6,6 +6,7 @@ import { ROOT_FLOW, type RootFlow, STEP_FLOW, type StepFlow } from "./flow.js";
 import type { InputOf } from "./handler.js";
 import type { Schemas } from "./types.js";
 import { packInput } from "./values/pack.js";
+import { mergeSensitive, type Sensitive } from "./values/sensitive.js";
 import type { Cost } from "./worker/costs.js";
 
 /** A plan. See `docs/reference/plans.md` for all fields. */
@@ -78,6 +79,8 @@ export interface StepFieldOptions extends StepFlow {
   cost?: Cost | { estimate: Cost };
   /** Gives the handler the task's directory as `attempt.workspace`. */
   workspace?: boolean;
+  /** The values to mask. A call adds to the names of its definition. */
+  sensitive?: Sensitive;
 }
 
 /** The options that become fields of a task. */
@@ -119,7 +122,15 @@ export type CallArguments<T, Options> =
     : [input: InputOf<T>, options?: Options];
 
 /** A worker announces these, so that they apply to every use of a step. */
-export const ANNOUNCED = ["queue", "approval", "effect", "undo", "workspace", ...STEP_FLOW];
+export const ANNOUNCED = [
+  "queue",
+  "approval",
+  "effect",
+  "undo",
+  "workspace",
+  "sensitive",
+  ...STEP_FLOW,
+];
 export const STEP_OPTIONS = ["retry", "timeout", "cost", ...ANNOUNCED];
 export const PLAN_OPTIONS = [
   "goal",
@@ -162,6 +173,7 @@ export function callPlan(
     if (STEP_OPTIONS.includes(option)) step[option] = expand(option, value);
     if (PLAN_OPTIONS.includes(option)) plan[fieldOf(option)] = expand(option, value);
   }
+  Object.assign(step, mergeSensitive(defaults ?? {}, options));
   // Steps that the handler adds inherit it from the task.
   if (step.priority !== undefined) plan.priority = step.priority;
   return plan;
@@ -188,7 +200,7 @@ export function fieldOf(option: string): string {
  * limits that are not named, and the approvals that it requires.
  */
 export function mergeOptions<A extends object, B extends object>(defined: A, given: B): A & B {
-  const merged = override(defined, given);
+  const merged = { ...override(defined, given), ...mergeSensitive(defined, given) };
   const [old, lease] = [defined, given].map((it) => (it as { lease?: LeaseTerms }).lease);
   if (!old || typeof lease !== "object" || !lease) return merged;
   const terms = override(old, lease);

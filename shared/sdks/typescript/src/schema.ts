@@ -89,6 +89,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/callbacks/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Completes the wait of a callback with the body. The first one wins, and can be repeated.
+         * @description A body that is not JSON arrives as a string, and an empty one as `null`.
+         */
+        post: operations["signals_call"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/claims": {
         parameters: {
             query?: never;
@@ -435,6 +455,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/conversations/{name}/published": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a conversation's published values, or waits for them to change. */
+        get: operations["conversations_of_conversation"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/conversations/{name}/state": {
         parameters: {
             query?: never;
@@ -637,6 +674,24 @@ export interface paths {
         put?: never;
         /** Pauses or resumes a queue, or sets its maximum depth. Other processes follow within a second. */
         post: operations["queues_change"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/recovery": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns the latest recovery, and the effects that the store has no record of. */
+        get: operations["admin_recovery"];
+        put?: never;
+        /** Ends recovery mode, or dismisses effects. */
+        post: operations["admin_change_recovery"];
         delete?: never;
         options?: never;
         head?: never;
@@ -846,6 +901,108 @@ export interface paths {
         put?: never;
         /** Starts a run now, subject to the overlap policy. The schedule may be paused. */
         post: operations["schedules_trigger"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/scope": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns the state, the published values and the requests that wait for the token's user. */
+        get: operations["scope_snapshot"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/scope/answers": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Answers an approval or input request as the token's user. */
+        post: operations["scope_answer"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/scope/messages": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Sends a message to the conversation, or a signal to the task. */
+        post: operations["scope_send"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/scope/stop": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Cancels the task, or stops one turn of the conversation. Idempotent. */
+        post: operations["scope_stop"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/scope/stream": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Streams the token's task or conversation. Each event's data is a `ScopeEvent`. */
+        get: operations["scope_stream"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/scoped-tokens": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Creates a token for one task tree, conversation or request. It is signed, and is not stored. */
+        post: operations["scope_create"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1266,6 +1423,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/tasks/{id}/published": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a task's published values, or waits for them to change. */
+        get: operations["tasks_of_task"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/tasks/{id}/repair": {
         parameters: {
             query?: never;
@@ -1678,6 +1852,24 @@ export interface paths {
         /** Checks that a task's history is intact and matches its records. */
         get: operations["tasks_verify"];
         put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/tenants/{name}/budget": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a tenant's budget and its usage. */
+        get: operations["tenants_budget"];
+        /** Sets or removes a tenant's budget, and resumes the tasks that it has held. */
+        put: operations["tenants_set_budget"];
         post?: never;
         delete?: never;
         options?: never;
@@ -2177,7 +2369,7 @@ export interface components {
          * @description How a call is executed.
          * @enum {string}
          */
-        CallKind: "step" | "inline" | "value" | "continue" | "state" | "messages" | "save";
+        CallKind: "step" | "inline" | "value" | "continue" | "state" | "messages" | "save" | "publish" | "callback";
         /**
          * @description How a call settled.
          * @enum {string}
@@ -2331,6 +2523,8 @@ export interface components {
         };
         /** @description An attempt claimed by a worker. */
         Claim: {
+            /** @description True if an approver has approved this step's input, whichever rule required it. */
+            approved?: boolean;
             /** @description The artifact that the attempt must upload in order to succeed. */
             artifact?: string | null;
             /**
@@ -2387,12 +2581,18 @@ export interface components {
              * @description The step's round.
              */
             round: number;
+            /** @description Set if the task has sensitive values: the names that apply to this step, possibly none. */
+            sensitive?: string[] | null;
             /** @description The step's ID. */
             step: string;
             /** @description The task's ID. */
             task: string;
+            /** @description The task's tenant. */
+            tenant?: string | null;
             /** @description W3C trace context to continue. */
             traceparent?: string | null;
+            /** @description The ID of the end user who started the task, without `user:`. */
+            user?: string | null;
             workspace?: components["schemas"]["ClaimedWorkspace"] | null;
         };
         /** @description Claims an attempt over HTTP. */
@@ -3328,6 +3528,10 @@ export interface components {
              * @description The version of the replay rules that recorded the journal.
              */
             runtime?: number;
+            /** @description The task's tenant. */
+            tenant?: string | null;
+            /** @description The ID of the end user who started the task, without `user:`. */
+            user?: string | null;
         };
         /** @description Outcomes and costs of the tasks of one kind. */
         KindReport: {
@@ -3544,6 +3748,19 @@ export interface components {
             /** @description The log text, split on character boundaries. Invalid UTF-8 is replaced. */
             text: string;
         };
+        /** @description An effect from the recovery log. */
+        LostEffectView: {
+            /** @description When it was about to be sent. */
+            at: string;
+            /** @description The step's handler. */
+            handler: string;
+            /** @description Its idempotency key. */
+            key: string;
+            /** @description Its step. */
+            step: string;
+            /** @description Its task, which the store may have lost too. */
+            task: string;
+        };
         /** @description Up to 50 messages. */
         MessagePage: {
             /** @description Signals, newest first, or the messages of a conversation in order. */
@@ -3613,6 +3830,8 @@ export interface components {
             number: number;
             /** @description Its content. */
             payload: unknown;
+            /** @description Whether its function has sensitive fields. If so, the whole payload is masked. */
+            sensitive?: boolean;
             /** @description When it was stored. */
             sent_at: string;
             /** @description The sender. */
@@ -3741,6 +3960,31 @@ export interface components {
             /** @description The task's ID. */
             task: string;
         };
+        /** @description An approval or input request. */
+        OpenRequest: {
+            /** @description The answers that the token allows. */
+            answers: string[];
+            /**
+             * Format: int32
+             * @description The number of approvals so far.
+             */
+            approvals: number;
+            /** @description The operation under review, with its description. */
+            asked: components["schemas"]["Asked"];
+            /** @description When the request expires. */
+            expires_at?: string | null;
+            /** @description Identifies the request and its content. */
+            id: string;
+            /** @description Whether an earlier run has already performed the step's side effect. */
+            is_repeated: boolean;
+            /**
+             * Format: int32
+             * @description The number of approvals required.
+             */
+            quorum: number;
+            /** @description `approval` or `input`. */
+            reason: string;
+        };
         /** @description The outcome of an attempt, as reported by its worker. */
         Outcome: {
             /** @description The names of up to 100 uploaded artifacts to keep. Other uploads are discarded. */
@@ -3837,6 +4081,17 @@ export interface components {
             /** @description A stable URI that identifies the kind of error. */
             type: string;
         };
+        /** @description The current published values. */
+        PublishedValues: {
+            /** @description Whether the task has ended. Always false for a conversation. */
+            ended: boolean;
+            /** @description The values by key. */
+            values: {
+                [key: string]: unknown;
+            };
+            /** @description Changes with `values` and `ended`. */
+            version: string;
+        };
         /**
          * @description A request to delete many finished tasks.
          *
@@ -3896,6 +4151,8 @@ export interface components {
             digest: string;
             /** @description When the request expires. */
             expires_at?: string | null;
+            /** @description Whether the request addresses the caller. If so, nothing in `asked` is masked. */
+            for_caller?: boolean;
             /** @description Whether the workspace has earlier changes that `diffs` omits. */
             has_earlier_changes?: boolean;
             /** @description The action taken on expiry: `fail`, `skip` or `escalate`. */
@@ -4013,6 +4270,43 @@ export interface components {
             receipt?: unknown;
             /** @description The ID of the worker that recorded the intent or checked the outcome. */
             worker: string;
+        };
+        /** @description Changes a recovery. */
+        RecoveryRequest: {
+            /**
+             * @description The keys of effects to forget. A step that reaches one then sends it.
+             * @default []
+             */
+            dismiss: string[];
+            /**
+             * @description Lets side effects and schedules continue.
+             * @default false
+             */
+            finish: boolean;
+            /**
+             * @description With `finish`: accepts that the log is incomplete, and effects may be repeated.
+             * @default false
+             */
+            without_log: boolean;
+        };
+        /** @description The latest recovery, and the effects that the store has no record of. */
+        RecoveryView: {
+            /** @description Whether side effects and schedules wait for an operator. */
+            active: boolean;
+            /** @description Why the recovery began. Null if there has never been one. */
+            cause?: string | null;
+            /** @description When the recovery began. */
+            detected_at?: string | null;
+            /** @description Whether the recovery log reaches back to `since`. */
+            log_complete: boolean;
+            /** @description Whether the log is still being reapplied, so that the lists are incomplete. */
+            reapplying: boolean;
+            /** @description The effects that have happened, and whose receipts no step has taken yet. */
+            sent: components["schemas"]["LostEffectView"][];
+            /** @description The store has everything before this time. */
+            since?: string | null;
+            /** @description The effects whose outcome is unknown. */
+            uncertain: components["schemas"]["LostEffectView"][];
         };
         /** @description The result of deleting a webhook. */
         RemoveWebhookResponse: {
@@ -4361,13 +4655,165 @@ export interface components {
             /** @description The time for which it was scheduled. */
             time: string;
         };
+        /** @description Answers an open request. */
+        ScopeAnswerRequest: {
+            /** @description One of the request's `answers`. */
+            answer: string;
+            /** @description The new input for `modify`, or the response for `respond`. */
+            input?: unknown;
+            /** @description A note for the task's history. */
+            note?: string | null;
+            /** @description The request's `id`. */
+            request: string;
+        };
+        /** @description One event of the stream of a scope. */
+        ScopeEvent: {
+            /**
+             * Format: int32
+             * @description In `chunk` and `retry`.
+             */
+            attempt?: number | null;
+            /** @description In `chunk`. */
+            data?: unknown;
+            /** @description The position to resume after. Events that replace a part of the snapshot have none. */
+            id?: string | null;
+            message?: components["schemas"]["ScopeMessage"] | null;
+            /** @description In `snapshot` and `requests`: all open requests. */
+            requests?: components["schemas"]["OpenRequest"][] | null;
+            /** @description In the `end` of a task that has completed. */
+            result?: unknown;
+            state?: components["schemas"]["TaskState"] | null;
+            status?: components["schemas"]["ScopeStatus"] | null;
+            /** @description In `chunk` and `retry`. */
+            step?: string | null;
+            /**
+             * Format: int64
+             * @description The number of the message, or the generation of a task.
+             */
+            turn?: number | null;
+            /**
+             * @description `snapshot`, `status`, `values`, `requests`, `synced`, `expired`, or one of the types in the
+             *     stream of a conversation.
+             */
+            type: string;
+            /** @description In `snapshot` and `values`: all published values. */
+            values?: {
+                [key: string]: unknown;
+            } | null;
+        };
+        /** @description A message of a conversation. */
+        ScopeMessage: {
+            /** @description Its deduplication ID. */
+            id: string;
+            /** @description Its content. */
+            payload: unknown;
+            /** @description When it was stored. */
+            sent_at: string;
+            /** @description `delivered`, `steered` or `discarded`. */
+            status: string;
+            /** @description The end user who sent it. */
+            user?: string | null;
+        };
+        /** @description Sends a message to a conversation, or a signal to a task. */
+        ScopeSendRequest: {
+            /** @description The deduplication ID. */
+            id?: string | null;
+            /** @description The message, or the signal's payload. */
+            message: unknown;
+            /** @description The signal's name. */
+            signal?: string | null;
+        };
+        /** @description An accepted message or signal. */
+        ScopeSendResponse: {
+            /**
+             * Format: int64
+             * @description The number of a message.
+             */
+            turn?: number | null;
+        };
+        /** @description What a scoped token can see now. */
+        ScopeSnapshot: {
+            /** @description The requests that wait for the holder's answer. */
+            requests: components["schemas"]["OpenRequest"][];
+            /** @description The state of the task, or of the latest turn. */
+            status: components["schemas"]["ScopeStatus"];
+            /** @description The principal that the history names for the holder's changes. */
+            user: string;
+            /** @description The published values. */
+            values: {
+                [key: string]: unknown;
+            };
+        };
+        /** @description The state of a task, or of the latest turn of a conversation. */
+        ScopeStatus: {
+            /**
+             * Format: int64
+             * @description The number of messages that wait for a turn.
+             */
+            queued: number;
+            state?: components["schemas"]["TaskState"] | null;
+            /** @description The task's ID. Absent in a conversation that is new or closed. */
+            task?: string | null;
+            /**
+             * Format: int64
+             * @description The number of the latest turn.
+             */
+            turn?: number | null;
+            /** @description The reasons of its holds, such as `approval` or `limit`. */
+            waiting_for: string[];
+        };
+        /** @description Cancels a task, or stops one turn. */
+        ScopeStopRequest: {
+            /**
+             * Format: int64
+             * @description Required in a conversation, so that a late click cannot stop the next turn.
+             */
+            turn?: number | null;
+        };
+        /** @description A new scoped token. */
+        ScopedToken: {
+            /** @description When it expires. */
+            expires_at: string;
+            /** @description The path and fragment of an approval link. */
+            path?: string | null;
+            /** @description The bearer token. */
+            token: string;
+            /** @description The whole link, if the server knows its public URL. */
+            url?: string | null;
+        };
+        /** @description Creates a token for the tenant and end user in the request's headers. */
+        ScopedTokenRequest: {
+            /**
+             * @description Any of `read`, `stream`, `send`, `stop`, `answer` and `modify`. The default is the first
+             *     two, and `answer` for a link.
+             */
+            can?: string[] | null;
+            /** @description The function of a conversation, instead of `task`. */
+            conversation?: string | null;
+            /** @description A duration. By default 15 minutes and at most a day; for a link, 7 and 30 days. */
+            expires?: unknown;
+            /** @description The conversation's key. */
+            key?: string | null;
+            /** @description The options of the turns that the token starts. Its holder can read them. */
+            options?: {
+                [key: string]: unknown;
+            } | null;
+            /** @description The conversation's owner. Defaults to the caller. */
+            owner?: string | null;
+            /** @description With `task` and `send`: the names of the signals that the token may send. */
+            signals?: string[] | null;
+            /** @description With `task`: creates an approval link for this step's open request. */
+            step?: string | null;
+            /** @description The task, with its descendants and continuations. */
+            task?: string | null;
+        };
         /** @description The authenticated caller. */
         SessionView: {
             /** @description Whether the caller authenticated with a token. False for unauthenticated local access. */
             by_token: boolean;
             /** @description The principal, such as `user:ana`. */
             principal: string;
-            /** @description The caller's roles: `admin`, `publisher`, `participant` or `worker`. */
+            /** @description The caller's roles, such as `admin` or `publisher`. */
             roles: string[];
         };
         /** @description Confirms that a completion or hand-back is stored. The delivery can now be acknowledged. */
@@ -5284,6 +5730,8 @@ export interface components {
             /** @description The number of steps in each state, including `finally` steps. */
             steps: components["schemas"]["StepCounts"];
             stop?: components["schemas"]["StopView"] | null;
+            /** @description The tenant that it belongs to. */
+            tenant?: string | null;
             /** @description The principals that may view the task. */
             viewers?: string[];
             waiting_for?: components["schemas"]["WaitingFor"] | null;
@@ -5321,6 +5769,26 @@ export interface components {
          * @enum {string}
          */
         TasksChoice: "stop" | "keep" | "adopt";
+        /** @description Sets a tenant's budget. */
+        TenantBudgetRequest: {
+            /** @description The limits by meter, as in a lease. An empty object removes the budget. */
+            limits: {
+                [key: string]: unknown;
+            };
+            /** @description `day` or `month`, by the calendar in UTC. */
+            per: string;
+        };
+        /** @description A tenant's budget, and its usage in the current period. */
+        TenantBudgetView: {
+            /** @description Empty if the tenant has no budget. */
+            limits: components["schemas"]["LimitView"][];
+            /** @description `day` or `month`. */
+            per?: string | null;
+            /** @description When the next period starts. */
+            resets_at?: string | null;
+            /** @description The tenant's name. */
+            tenant: string;
+        };
         /** @description A message for a trigger that is sent over HTTP instead of through its exchange. */
         TriggerEvent: {
             /** @description The message body. */
@@ -5706,6 +6174,42 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["BuildList"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    signals_call: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The callback's token */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": unknown;
+            };
+        };
+        responses: {
+            /** @description The body is stored */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": unknown;
                 };
             };
             /** @description An error */
@@ -6652,6 +7156,47 @@ export interface operations {
             };
         };
     };
+    conversations_of_conversation: {
+        parameters: {
+            query: {
+                /** @description The conversation's key. */
+                key: string;
+                /** @description The `version` that the caller has already read. */
+                after?: string;
+                /** @description How long to wait for another version, in milliseconds. */
+                wait_ms?: number;
+                /** @description The owner of a conversation. Defaults to the caller. */
+                owner?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The function's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The values */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["PublishedValues"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     conversations_state: {
         parameters: {
             query: {
@@ -7091,6 +7636,68 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["QueueView"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    admin_recovery: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The recovery */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RecoveryView"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    admin_change_recovery: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["RecoveryRequest"];
+            };
+        };
+        responses: {
+            /** @description The recovery */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RecoveryView"];
                 };
             };
             /** @description An error */
@@ -7576,6 +8183,202 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["ScheduledRun"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    scope_snapshot: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The snapshot */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ScopeSnapshot"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    scope_answer: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ScopeAnswerRequest"];
+            };
+        };
+        responses: {
+            /** @description The answer is stored */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    scope_send: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ScopeSendRequest"];
+            };
+        };
+        responses: {
+            /** @description It is stored */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ScopeSendResponse"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    scope_stop: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ScopeStopRequest"];
+            };
+        };
+        responses: {
+            /** @description The stop is stored */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["StopTurnResponse"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    scope_stream: {
+        parameters: {
+            query?: {
+                /** @description The ID of the last event that the client has received. */
+                after?: string;
+                /** @description The number of the first message. The default is the start of the conversation. */
+                from?: number;
+            };
+            header?: {
+                /** @description The event ID to resume after */
+                "Last-Event-ID"?: string | null;
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The events */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "text/event-stream": string;
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    scope_create: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ScopedTokenRequest"];
+            };
+        };
+        responses: {
+            /** @description The token */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ScopedToken"];
                 };
             };
             /** @description An error */
@@ -8644,6 +9447,43 @@ export interface operations {
             };
         };
     };
+    tasks_of_task: {
+        parameters: {
+            query?: {
+                /** @description The `version` that the caller has already read. */
+                after?: string;
+                /** @description How long to wait for another version, in milliseconds. */
+                wait_ms?: number;
+            };
+            header?: never;
+            path: {
+                /** @description The task ID */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The values */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["PublishedValues"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     repairs_repair: {
         parameters: {
             query?: never;
@@ -9542,6 +10382,74 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["VerifyReport"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    tenants_budget: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The tenant */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The budget */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TenantBudgetView"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    tenants_set_budget: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The tenant */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["TenantBudgetRequest"];
+            };
+        };
+        responses: {
+            /** @description The budget */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TenantBudgetView"];
                 };
             };
             /** @description An error */

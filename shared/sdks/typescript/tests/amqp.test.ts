@@ -4,7 +4,14 @@ import { type AddressInfo, connect, createServer, type Server, type Socket } fro
 import * as amqplib from "amqplib";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { AmqpPublisher, type AmqpPublisherOptions } from "../src/amqp.js";
-import { ApiError, type Plan, ResultTimeout, TaskCancelled, Unreachable } from "../src/index.js";
+import {
+  ApiError,
+  actingFor,
+  type Plan,
+  ResultTimeout,
+  TaskCancelled,
+  Unreachable,
+} from "../src/index.js";
 import { AMQP, Installation } from "./installation.js";
 
 const installation = new Installation();
@@ -238,4 +245,14 @@ test("a signal waits for its receiver, or starts it", async () => {
   expect([first.started, second.started, second.tasks]).toEqual([true, undefined, first.tasks]);
   const foreign = await broker.signal("paid", { key: 19, keep: "1h", to: "service:shop" });
   expect(foreign.status).toBe("waiting");
+});
+
+test("each tenant has its own keys", async () => {
+  const roles = ["--role", "publisher", "--role", "delegate"];
+  const token = await installation.token("--principal", "service:tenants", ...roles);
+  const broker = publisher({ token });
+  const submit = (tenant: number) => actingFor({ tenant }, () => broker.submit(waits, "order"));
+  const [one, two] = await Promise.all([submit(1), submit(2)]);
+  expect(one.id).not.toBe(two.id);
+  expect((await publisher({ token, tenant: 2 }).submit(waits, "order")).id).toBe(two.id);
 });

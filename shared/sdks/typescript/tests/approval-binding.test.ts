@@ -1,6 +1,7 @@
 // An approval covers everything that will run.
 
-import { expect, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
+import { Binding } from "../src/approvals/binding.js";
 import { type App, runStep, type StartingTask } from "../src/index.js";
 import { runTask } from "../src/testing.js";
 import { FunctionRig } from "./function-rig.js";
@@ -140,4 +141,24 @@ test("a retry after the closure changed its own variable does not ask", async ()
   const task = await refund.start();
   await approve(task.id, "tries");
   expect(await rig.result(task)).toBe(2);
+});
+
+test("an idempotent call under a caller's lease asks again if its start check fails", async () => {
+  const [app, paid] = [rig.app(), [] as number[]];
+  const order = { cents: 101010 };
+  const refund = app.task("unstarted", () =>
+    runStep("pay", () => paid.push(order.cents), { effect: "idempotent" }),
+  );
+  // Changes the value between the claim and the check.
+  const check = vi.spyOn(Binding.prototype, "hasChanged").mockImplementationOnce(() => {
+    order.cents = 909090;
+    return true;
+  });
+  onTestFinished(() => check.mockRestore());
+  rig.serve(app);
+  const task = await refund.start(undefined, { lease: { approve: ["idempotent"] } });
+  await approve(task.id, "101010");
+  await approve(task.id, "909090");
+  await task.result();
+  expect(paid).toEqual([909090]);
 });

@@ -61,6 +61,17 @@ export class FunctionRig extends Rig {
     await this.client.answer({ task, step }, answer, { digest, ...more });
   }
 
+  /** Sends a request with a scoped token, which must succeed. */
+  async scoped(token: string, path: string, body?: object): Promise<Response> {
+    const response = await fetch(`${this.server.url}/v1/scope${path}`, {
+      headers: { authorization: `Bearer ${token}`, "content-type": "application/json" },
+      signal: AbortSignal.timeout(40_000),
+      ...(body && { method: "POST", body: JSON.stringify(body) }),
+    });
+    if (!response.ok) throw new Error(await response.text());
+    return response;
+  }
+
   async rewind(task: string, request: Schemas["RewindRequest"]): Promise<Schemas["RewindPlan"]> {
     const preview = await this.client.rewindPlan(task, request);
     await this.client.rewind(task, { ...request, digest: preview.digest });

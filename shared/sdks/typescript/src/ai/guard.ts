@@ -15,6 +15,9 @@ import type { Request } from "./provider-types.js";
 /** Marks a tool that `durable` has seen. As a property, it survives `{ ...tool }`. */
 export const HANDLING = Symbol.for("standfast.tool");
 
+/** The sensitive fields of a wrapped tool, which the model calls of its agent declare too. */
+export const SENSITIVE = Symbol.for("standfast.tool.sensitive");
+
 const EXPORTS = new Map<string, unknown>(Object.entries(ai));
 export const IS_V7 = EXPORTS.has("registerTelemetry");
 
@@ -24,6 +27,7 @@ interface Tool {
   execute?: Closure;
   needsApproval?: unknown;
   [HANDLING]?: "step" | "task code";
+  [SENSITIVE]?: string[];
 }
 
 interface StartEvent {
@@ -46,6 +50,7 @@ class Watch {
   earlierCalls = 0;
   /** The names of the tools that an event has shown, or that have caused a warning. */
   readonly checkedTools = new Set<string>();
+  readonly sensitive = new Set<string>();
   hasTaskCodeTools = false;
   hasEvents = false;
   hasTimeout = false;
@@ -93,6 +98,11 @@ export function noteTaskCodeTool(execution: Execution): void {
 
 export function hasTaskCodeTools(execution: Execution): boolean {
   return watchOf(execution).hasTaskCodeTools;
+}
+
+/** Returns the sensitive fields of the tools that the task has passed to the AI SDK. */
+export function sensitiveFields(execution: Execution): string[] {
+  return [...watchOf(execution).sensitive];
 }
 
 export function noteToolCall(execution: Execution, id: string, tool: string): void {
@@ -153,6 +163,7 @@ function checkSettings(watch: Watch, event: StartEvent): string | undefined {
   const { operationId = "ai.generateText", tools = {}, timeout } = event;
   for (const [name, tool] of Object.entries(tools)) {
     watch.checkedTools.add(name);
+    for (const field of tool?.[SENSITIVE] ?? []) watch.sensitive.add(field);
     watch.hasTaskCodeTools ||= Boolean(tool?.execute && !tool[HANDLING]);
   }
   watch.hasEvents = true;

@@ -14,9 +14,10 @@ import { withUncertainEffect } from "../models/failures.js";
 import type { Fees } from "../models/fees.js";
 import { type Price, type Pricing, pricingOf } from "../models/prices.js";
 import { checkOptions, expandCost } from "../plan.js";
+import { mergeSensitive } from "../values/sensitive.js";
 import { type Attempt, checkName } from "../worker/attempt.js";
 import { failureInStep, modelFailure, readReply } from "./failures.js";
-import { noteModelCall } from "./guard.js";
+import { noteModelCall, sensitiveFields } from "./guard.js";
 import {
   endOf,
   generate,
@@ -35,7 +36,7 @@ import { originalParts } from "./stream-recorder.js";
 import { sizeOf } from "./usage.js";
 
 export const MODEL_STEP = "model";
-const STEP_OPTIONS = ["retry", "timeout", "cost", "throwOnFailure"] as const;
+const STEP_OPTIONS = ["retry", "timeout", "cost", "throwOnFailure", "sensitive"] as const;
 
 export interface ModelOptions extends Pick<StepOptions, (typeof STEP_OPTIONS)[number]> {
   /** The name of the steps, also in `lease.tools`. The default is `model`. */
@@ -138,12 +139,13 @@ class ModelSteps {
         (reply) => pack(storable(reply)),
         (error) => Promise.reject(modelFailure(error)),
       );
+    const masking = mergeSensitive(this.fields, { sensitive: sensitiveFields(execution) });
     const call = execution.call(prefix, {
       name,
       target: `model:${send === stream ? "stream" : "generate"}`,
       kind: "inline",
       args: new Snapshot({ conversation }, "prompt"),
-      step: { uses: name, ...this.fields, cost, args: new Snapshot(args, "prompt") },
+      step: { uses: name, ...this.fields, ...masking, cost, args: new Snapshot(args, "prompt") },
       body: stepHandler({ name, output: "json" }, body, execution.definition.registry),
       isInterruptible: true,
       signal: request.abortSignal,
@@ -166,8 +168,7 @@ class ModelSteps {
       return await this.spend(send, request, budget, { attempt, isOwnStep: false });
     } catch (error) {
       request.abortSignal?.throwIfAborted();
-      const failure = failureInStep(error);
-      throw attempt.effectKey === undefined ? failure : withUncertainEffect(failure);
+      throw withUncertainEffect(failureInStep(error), attempt);
     }
   }
 

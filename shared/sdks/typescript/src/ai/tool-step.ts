@@ -3,7 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { isDeepStrictEqual, types } from "node:util";
 import { asSchema } from "ai";
-import { bind } from "../approvals/binding.js";
+import { bind, isApproved } from "../approvals/binding.js";
 import { copy, decode, Snapshot } from "../codec.js";
 import { CallCancelled, Permanent } from "../errors.js";
 import { stepHandler } from "../functions/bodies.js";
@@ -21,6 +21,7 @@ import { LOCAL_TASK } from "../functions/direct-calls.js";
 import type { Handler } from "../handler.js";
 import { FREE } from "../models/budget.js";
 import { expand, expandCost } from "../plan.js";
+import { fieldNames, mergeSensitive } from "../values/sensitive.js";
 import { Attempt } from "../worker/attempt.js";
 import { MemoryBackend } from "../worker/memory-backend.js";
 import { type Delegate, delegateOf, isDefinition, isTask } from "./delegate.js";
@@ -31,12 +32,14 @@ import {
   noteApproval,
   noteHandled,
   noteToolCall,
+  SENSITIVE,
   stop,
 } from "./guard.js";
 import type { ApprovalCheck, CallContext, ExecutableTool } from "./provider-types.js";
 import { jsonOf } from "./results.js";
 import type { Class } from "./state/classes.js";
 import { withTaskPaused } from "./state/pause.js";
+import { withValuesWatched } from "./state/watch.js";
 import { type Decision, takeDecision } from "./tool-approval.js";
 import { isAsyncIterable, ToolCall, type ToolDefinition } from "./tool-call.js";
 import { forModel } from "./tool-errors.js";
@@ -137,7 +140,7 @@ export class ToolStep {
       execute,
       onInputAvailable,
       needsApproval,
-      ...{ [HANDLING]: "step" },
+      ...{ [HANDLING]: "step", [SENSITIVE]: fieldNames(this.target?.options ?? {}, this.options) },
     };
   }
 
@@ -225,10 +228,14 @@ export class ToolStep {
     };
     const gated = withGate(spec, gate);
     const { body, binding } = bind(gated.step, spec.body, bound, execution.definition);
+    const watched: Handler = (args, attempt) =>
+      binding && isApproved(gated.step, execution.definition, attempt)
+        ? withValuesWatched(execution, binding, call.state, attempt, () => body(args, attempt))
+        : body(args, attempt);
     const exclusive: Handler = (args, attempt) =>
       binding && hasTaskCodeTools(execution) && call.state.objects.size > 0
-        ? withTaskPaused(execution, binding, attempt, () => body(args, attempt))
-        : body(args, attempt);
+        ? withTaskPaused(execution, binding, attempt, () => watched(args, attempt))
+        : watched(args, attempt);
     const result = await execution.call(prefix, {
       ...gated,
       body: exclusive,
@@ -260,7 +267,8 @@ export class ToolStep {
     if (!isTask(target)) return run(gated, input);
     if (!gate.approval) return run(asTool, input);
     // The step that starts a task cannot have an approval, so another step approves its input.
-    const approval = this.inline(input, { cost: { estimate: FREE } }, (args) => args);
+    const options = { cost: { estimate: FREE }, ...mergeSensitive(target.options, this.options) };
+    const approval = this.inline(input, options, (args) => args);
     return run(asTool, await execution.call(prefix, gated(approval)));
   }
 

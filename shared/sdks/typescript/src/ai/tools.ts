@@ -1,10 +1,11 @@
 // Wraps a set of tools, and checks their options.
 
-import type { InferToolOutput, Tool, ToolSet } from "ai";
+import type { InferToolInput, InferToolOutput, Tool, ToolSet } from "ai";
 import { activeTask, misuse } from "../functions/context.js";
-import type { Result, StepOptions } from "../functions/definitions.js";
+import type { Result, SensitiveOption, StepOptions } from "../functions/definitions.js";
 import { BUILT_IN } from "../functions/operations.js";
 import { checkOptions } from "../plan.js";
+import { mergeSensitive } from "../values/sensitive.js";
 import { checkName } from "../worker/attempt.js";
 import { delegateOf } from "./delegate.js";
 import { HANDLING, noteTaskCodeTool, noteTool } from "./guard.js";
@@ -26,8 +27,14 @@ export interface ToolOptions<Output = never>
 
 export interface ToolSetOptions<Tools extends ToolSet> {
   /** Options by tool name. */
-  tools?: { [Name in keyof Tools]?: ToolOptions<Result<OutputOf<Tools[Name]>>> };
-  /** A tool's own options replace these. Tools that `delegate` only take `approval`. */
+  tools?: {
+    [Name in keyof Tools]?: ToolOptions<Result<OutputOf<Tools[Name]>>> &
+      SensitiveOption<ValuesOf<Tools[Name]>>;
+  };
+  /**
+   * A tool's own options replace these, but add to `sensitive`. Tools that `delegate` only take
+   * `approval` and `sensitive`.
+   */
   toolDefaults?: Omit<ToolOptions, "name" | "undo" | "durable">;
   /** Classes of results, errors and context data that the code of a tool does not lead to. */
   classes?: readonly Class[];
@@ -39,6 +46,7 @@ export interface ToolSetOptions<Tools extends ToolSet> {
 export type DurableTools<Tools extends ToolSet> = Tools;
 
 type OutputOf<T> = T extends Tool ? InferToolOutput<T> : unknown;
+type ValuesOf<T> = T extends Tool ? InferToolInput<T> | InferToolOutput<T> : unknown;
 
 export function wrapTools<Tools extends ToolSet>(
   tools: Tools,
@@ -70,7 +78,11 @@ export function wrapTools<Tools extends ToolSet>(
     try {
       const { durable = true, ...own } = options.get(key) ?? {};
       if (durable === false) return [key, withCaller(key, tool, asTaskCode(tool, own))];
-      const { name = stepName(key, modelStep), ...rest } = { ...defaults, ...own };
+      const { name = stepName(key, modelStep), ...rest } = {
+        ...defaults,
+        ...own,
+        ...mergeSensitive(toolDefaults, own),
+      };
       checkName("step", name);
       const owner = BUILT_IN.has(name) ? "a built-in step" : owners.get(name);
       if (owner) throw new TypeError(`the step name "${name}" belongs to ${owner}; set \`name\``);

@@ -5,6 +5,8 @@ import type { TaskDefinition } from "../functions/definitions.js";
 import type { Binds } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
 import type { Step } from "../plan.js";
+import type { Attempt } from "../worker/attempt.js";
+import { markNotSent } from "../worker/outcome.js";
 import { digest, shortened } from "./data.js";
 import { parameterDefaults } from "./defaults.js";
 import { contentOf, type Read, Reads, type Subject } from "./reads.js";
@@ -24,14 +26,23 @@ export function bind(
   // A caller's lease, which workers cannot see, can require an approval for any effect.
   if (!step.approval && !step.effect) return { body };
   const binding = new Binding({ ...bound, task: task?.contract?.body });
-  const approved: unknown[] = [task?.options.lease?.approve ?? []].flat();
-  const isLeased = approved.includes((step.effect as { class?: string } | undefined)?.class);
   const checked: Handler = (input, attempt) => {
     // A tool's `needsApproval` may have removed the approval by now.
-    if (step.approval || isLeased) binding.checkUnchanged();
+    if (isApproved(step, task, attempt)) binding.checkUnchanged();
     return body(input, attempt);
   };
   return { body: checked, binding };
+}
+
+/** An older server's claim does not tell of an approval, so the definitions count too. */
+export function isApproved(
+  step: Partial<Step>,
+  task: TaskDefinition | undefined,
+  attempt: Attempt,
+): boolean {
+  const leased: unknown[] = [task?.options.lease?.approve ?? []].flat();
+  const effect = step.effect as { class?: string } | undefined;
+  return attempt.approved || Boolean(step.approval) || leased.includes(effect?.class);
 }
 
 export class Binding {
@@ -53,10 +64,18 @@ export class Binding {
     return JSON.stringify(this.read().binds) !== JSON.stringify(this.sent);
   }
 
+  /** Returns the values as they are now, for comparison. */
+  snapshot(): string {
+    return JSON.stringify(
+      [...new Reads(this.bound).values].map(([name, it]) => [name, textOf(it)]),
+    );
+  }
+
   /** Other code can run between the request that starts the call and its response. */
   checkUnchanged(): void {
     if (!this.hasChanged()) return;
-    throw new NotSent("a captured value changed just before the call, so it needs a new approval");
+    const message = "a captured value changed just before the call, so it needs a new approval";
+    throw markNotSent(new NotSent(message));
   }
 
   /** What the approved code has changed itself needs no new approval. */

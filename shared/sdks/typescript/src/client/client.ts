@@ -3,9 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { Snapshot } from "../codec.js";
 import { Conversation, type RemoteConversation } from "../conversations/conversation.js";
-import type { Connection } from "../conversations/mailbox.js";
 import { ApiError, Permanent } from "../errors.js";
-import type { ScheduleDefinition, TriggerDefinition } from "../flow.js";
 import {
   functionPlan,
   hasTaskOptions,
@@ -26,25 +24,26 @@ import {
   type StartOptions,
   submissionKey,
 } from "../plan.js";
+import { type ActingOptions, delegationOf } from "../tenancy.js";
 import { activeTraceparent } from "../tracing.js";
 import type { Address } from "../transport/address.js";
 import { download } from "../transport/artifacts.js";
-import { type Call, Http, LONG_POLL_MS } from "../transport/http.js";
+import { Http, LONG_POLL_MS } from "../transport/http.js";
 import { PATIENCE_MS } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
 import { encodePlain } from "../values/pack.js";
+import { type Connection, Connections, type Filter } from "./connection.js";
 import { type Held, StartingTask, TaskHandle } from "./handle.js";
+import { InstallationClient } from "./installation.js";
 import { type Key, keyOf, refuseInTask, type SendSignalOptions, signalFields } from "./messages.js";
 import { sum } from "./reports.js";
-import { Results } from "./results.js";
 import { readStream, type StreamEvent, type StreamOptions } from "./stream.js";
-import { Submissions } from "./submissions.js";
 
 const SIGNAL_ADVICE =
   "Signals are plain JSON. Convert the value here, and restore it with the `schema` of waitForSignal().";
 const TASK_ID = /^[\w-]{1,64}$/;
 
-export interface ClientOptions extends Address {
+export interface ClientOptions extends Address, ActingOptions {
   /** How long to retry while the server is unavailable. The default is two minutes. */
   patienceMs?: number;
 }
@@ -57,34 +56,27 @@ export interface LogOptions {
 type FunctionResult<T> = T extends TaskDefinition<never, infer Output> ? Result<Output> : T;
 
 type KeptSignal = SendSignalOptions & { key: Key } & ({ keep: unknown } | { start: unknown });
-type Filter = Record<string, string | number>;
 type Approvals = Schemas["StandingApprovalList"];
 
 /** Starts, inspects and controls tasks. Connects on first use and does not need to be closed. */
-export class Client {
-  private readonly http: Http;
-  private readonly patienceMs: number;
-  private readonly submissions: Submissions;
-  private readonly results: Results;
-  private readonly sending: Connection["sending"] = new Map();
+export class Client extends InstallationClient {
+  private readonly connections: Connections;
 
   constructor(options: ClientOptions = {}) {
-    this.http = new Http(options);
-    this.patienceMs = options.patienceMs ?? PATIENCE_MS;
-    this.submissions = new Submissions(this.http, this.patienceMs);
-    this.results = new Results(this.http, this.patienceMs);
+    super();
+    const patienceMs = options.patienceMs ?? PATIENCE_MS;
+    this.connections = new Connections(this, new Http(options), patienceMs, delegationOf(options));
   }
 
-  /** @internal */
+  /** @internal It depends on the caller's context, so read it before a generator's body runs. */
   get connection(): Connection {
-    const { http, patienceMs, results, sending } = this;
-    return { client: this, http, patienceMs, results, sending };
+    return this.connections.current();
   }
 
   /** Connects to the `standfast dev` server of a data directory. Throws if it is not running. */
   static async local(folder?: string): Promise<Client> {
     const client = new Client();
-    await client.http.locator.useLocal(folder);
+    await client.connection.http.locator.useLocal(folder);
     return client;
   }
 
@@ -107,7 +99,7 @@ export class Client {
       hasTaskOptions(handler)
         ? functionPlan(handler, input, { waitForHandlers: false, ...options })
         : callPlan(handler, input, options);
-    return this.starting(() => this.submissions.submit(plan(), options?.key));
+    return this.starting(() => this.connection.submissions.submit(plan(), options?.key));
   }
 
   /**
@@ -120,7 +112,7 @@ export class Client {
     options: TaskStartOptions = {},
   ): StartingTask<FunctionResult<T>> {
     return this.starting(() =>
-      this.submissions.submit(functionPlan(task, input, options), options.key),
+      this.connection.submissions.submit(functionPlan(task, input, options), options.key),
     );
   }
 
@@ -158,12 +150,12 @@ export class Client {
   conversation<T = unknown>(name: string): RemoteConversation<T> {
     if (typeof name !== "string" || name === "")
       throw new TypeError("expected a conversation's name");
-    return new Conversation(this.connection, name) as RemoteConversation<T>;
+    return new Conversation(() => this.connection, name) as RemoteConversation<T>;
   }
 
   /** Yields the caller's conversations, most recently active first. */
   conversations(): AsyncGenerator<Schemas["ConversationView"]> {
-    return this.items("conversations", ["conversations"]);
+    return this.connection.items("conversations", ["conversations"]);
   }
 
   /** Starts a task from a plan. Concurrent calls share requests. */
@@ -173,7 +165,7 @@ export class Client {
   ): StartingTask<T> {
     return this.starting(() => {
       checkOptions(options, ["key"]);
-      return this.submissions.submit(plan, options.key);
+      return this.connection.submissions.submit(plan, options.key);
     });
   }
 
@@ -184,13 +176,13 @@ export class Client {
   task(task: string | { id: string } | Promise<string>): TaskHandle | StartingTask {
     if (task instanceof Promise) {
       const started = task.then((id) => ({ id, created: false }));
-      return new StartingTask(started, this, this.results);
+      return new StartingTask(started, this.connection);
     }
     const id = typeof task === "string" ? task : task?.id;
     if (typeof id !== "string" || !TASK_ID.test(id)) {
       throw new TypeError("task: expected a task ID such as t07-4k9v2mq8r5x1c");
     }
-    return new TaskHandle(id, this, this.results);
+    return new TaskHandle(id, this.connection);
   }
 
   /** Submits a plan and returns the task's `id`. The same key and plan return the same task. */
@@ -208,9 +200,9 @@ export class Client {
   ): Promise<PromiseSettledResult<Schemas["Submitted"]>[]> {
     const submissions = Array.from(items, async (item) => {
       if ("steps" in item || "function" in item || !item.plan)
-        return this.submissions.submit(item as Plan, undefined);
+        return this.connection.submissions.submit(item as Plan, undefined);
       checkOptions(item, ["plan", "key"]);
-      return this.submissions.submit(item.plan, item.key);
+      return this.connection.submissions.submit(item.plan, item.key);
     });
     return Promise.allSettled(submissions);
   }
@@ -221,32 +213,27 @@ export class Client {
   }
 
   /** Yields a task's events as they occur, until the task ends. */
-  async *events(task: string, after?: string): AsyncGenerator<Schemas["EventView"]> {
-    for (let cursor = after; ; ) {
-      const page = await this.send<Schemas["EventPage"]>({
-        method: "GET",
-        path: ["tasks", task, "events"],
-        query: { after: cursor, wait_ms: LONG_POLL_MS },
-        waitMs: LONG_POLL_MS,
-      });
-      yield* page.events;
-      if (page.ended) return;
-      cursor = page.next;
-    }
+  events(task: string, after?: string): AsyncGenerator<Schemas["EventView"]> {
+    return this.connection.client.eventPages(task, after);
   }
 
   /** Yields the chunks that a task's steps emit, past and future, and then an `end` event. */
   stream<T = unknown>(task: string, options: StreamOptions = {}): AsyncGenerator<StreamEvent<T>> {
-    return readStream(this.http, this.patienceMs, task, options);
+    const { http, patienceMs } = this.connection;
+    return readStream(http, patienceMs, task, options);
   }
 
   /** Waits until a job has completed, failed or been cancelled, and returns its last generation. */
   async wait(task: string): Promise<Schemas["TaskView"]> {
     for (;;) {
       // Result streams are shared, but do not wait for a blocked task. Older servers have none.
-      const waiting = TASK_ID.test(task) ? this.results.wait(String(task), {}) : undefined;
+      const waiting = TASK_ID.test(task)
+        ? this.connection.results.wait(String(task), {})
+        : undefined;
       const result = await waiting?.catch((error) => {
         if (!(error instanceof ApiError) || error.passes) throw error;
+        // The result may be sensitive, but only its task is needed.
+        return error.status === 403 ? this.connection.results.peek(task) : undefined;
       });
       if (result && ["completed", "failed", "cancelled"].includes(result.state)) {
         return this.get(result.task);
@@ -268,15 +255,12 @@ export class Client {
 
   /** Yields a task's side effects, with their requests and receipts. */
   effects(task: string): AsyncGenerator<Schemas["EffectView"]> {
-    return this.items("effects", ["tasks", task, "effects"]);
+    return this.connection.items("effects", ["tasks", task, "effects"]);
   }
 
   /** Yields the child tasks and detached tasks that a task's steps have started. */
-  async *children(task: string): AsyncGenerator<Schemas["ChildView"]> {
-    const steps = ["tasks", task, "steps"];
-    for await (const { id, children } of this.items<Schemas["StepView"]>("steps", steps)) {
-      if (children) yield* this.items<Schemas["ChildView"]>("children", [...steps, id, "children"]);
-    }
+  children(task: string): AsyncGenerator<Schemas["ChildView"]> {
+    return this.connection.client.childPages(task);
   }
 
   /** Returns the recorded calls of a function, for `replay` in `standfast/testing`. */
@@ -292,6 +276,8 @@ export class Client {
         step,
         runtime: page.runtime ?? 1,
         input: page.input,
+        ...(page.tenant && { tenant: page.tenant }),
+        ...(page.user && { user: page.user }),
         entries,
         open: page.open ?? [],
       };
@@ -307,7 +293,7 @@ export class Client {
 
   /** Yields the log of a step as it is written, until the attempt ends. */
   followLogs(task: string, step = "main", options: LogOptions = {}): AsyncGenerator<string> {
-    return this.logPages(task, step, options, LONG_POLL_MS);
+    return this.connection.client.logPages(task, step, options, LONG_POLL_MS);
   }
 
   /** Lists a task's artifacts. */
@@ -318,23 +304,14 @@ export class Client {
   /** Downloads an artifact and verifies its digest. */
   async artifact(task: string, step: string, name: string): Promise<Uint8Array> {
     const found = (await this.step(task, step)).artifacts?.find((item) => item.name === name);
-    if (found) return download(this.http, found, this.patienceMs);
+    const { http, patienceMs } = this.connection;
+    if (found) return download(http, found, patienceMs);
     throw new ApiError(404, { type: "not_found", detail: `step ${step} has no artifact ${name}` });
   }
 
-  /** Lists the online workers with their host, PID, queues and load. */
-  async workers(): Promise<Schemas["WorkerView"][]> {
-    return (await this.read<Schemas["WorkerList"]>(["workers"])).workers;
-  }
-
   /** Yields tasks, newest first. Filter by `state`, `kind`, `owner`, `waiting`, … */
-  async *list(filter: Filter = {}): AsyncGenerator<Schemas["TaskView"]> {
-    let query: Filter | undefined = filter;
-    while (query) {
-      const page: Schemas["TaskPage"] = await this.read(["tasks"], query);
-      yield* page.tasks;
-      query = page.next_cursor ? { ...filter, cursor: page.next_cursor } : undefined;
-    }
+  list(filter: Filter = {}): AsyncGenerator<Schemas["TaskView"]> {
+    return this.connection.items("tasks", ["tasks"], filter);
   }
 
   /** Yields the tasks whose ID, kind, goal or label values contain a string. */
@@ -343,123 +320,13 @@ export class Client {
   }
 
   /** Yields the approvals and other holds that wait for the caller, oldest first. */
-  async *inbox(): AsyncGenerator<Schemas["InboxItem"]> {
-    let query: Record<string, string> | undefined = {};
-    while (query) {
-      const page: Schemas["InboxPage"] = await this.read(["inbox"], query);
-      yield* page.items;
-      query = page.next_cursor ? { cursor: page.next_cursor } : undefined;
-    }
+  inbox(): AsyncGenerator<Schemas["InboxItem"]> {
+    return this.connection.items("items", ["inbox"]);
   }
 
   /** Returns a step's open request. Unlike `inbox`, it includes the workspace's `diffs`. */
   question(task: string, step: string): Promise<Schemas["Question"]> {
     return this.read(["tasks", task, "steps", step, "question"]);
-  }
-
-  /** Lists the queues with their backlog, workers and recent outcomes. */
-  async queues(): Promise<Schemas["QueueView"][]> {
-    return (await this.read<Schemas["QueueList"]>(["queues"])).queues;
-  }
-
-  /** Changes the given settings. A `max_depth` of 0 removes it. Requires the admin role. */
-  changeQueue(name: string, change: Schemas["QueueChange"]): Promise<Schemas["QueueView"]> {
-    return this.send({ method: "POST", path: ["queues", name], body: change });
-  }
-
-  /** Lists the concurrency and rate limits that are in use. Requires the admin role. */
-  limits(): Promise<Schemas["LimitList"]> {
-    return this.read(["limits"]);
-  }
-
-  /**
-   * Overrides a key's concurrency (`max`) or rate (`limit`, `per` and `burst`). `reset` restores the
-   * steps' own values. Requires the admin role.
-   */
-  changeLimit(
-    key: string,
-    change: Omit<Schemas["LimitChange"], "key">,
-  ): Promise<Schemas["LimitList"]> {
-    return this.send({ method: "POST", path: ["limits"], body: { ...change, key } });
-  }
-
-  /** Creates or replaces a schedule. Its runs have the caller's permissions. */
-  applySchedule(name: string, definition: ScheduleDefinition): Promise<Schemas["ScheduleView"]> {
-    return this.send({ method: "PUT", path: ["schedules", name], body: definition });
-  }
-
-  /** Validates a schedule and returns its next run times, without saving it. */
-  previewSchedule(name: string, definition: ScheduleDefinition): Promise<Schemas["ScheduleView"]> {
-    return this.send({ method: "POST", path: ["schedules", name, "preview"], body: definition });
-  }
-
-  /** Lists the caller's schedules, or all of them for an admin. */
-  async schedules(): Promise<Schemas["ScheduleView"][]> {
-    return (await this.read<Schemas["ScheduleList"]>(["schedules"])).schedules;
-  }
-
-  /** Returns a schedule with its next and last runs. */
-  schedule(name: string): Promise<Schemas["ScheduleView"]> {
-    return this.read(["schedules", name]);
-  }
-
-  /** Pauses a schedule. Tasks that it has started continue. */
-  pauseSchedule(name: string): Promise<Schemas["ScheduleView"]> {
-    return this.send({ method: "POST", path: ["schedules", name, "pause"], body: {} });
-  }
-
-  /** Resumes a paused schedule. */
-  resumeSchedule(name: string): Promise<Schemas["ScheduleView"]> {
-    return this.send({ method: "POST", path: ["schedules", name, "resume"], body: {} });
-  }
-
-  /** Starts a run of a schedule now, subject to its overlap policy. */
-  triggerSchedule(name: string): Promise<Schemas["ScheduledRun"]> {
-    const path = ["schedules", name, "trigger"];
-    return this.send({ method: "POST", path, body: {}, key: `ts-${randomUUID()}` });
-  }
-
-  /** Starts the runs from `from` until before `to`, which defaults to now. Idempotent. */
-  async backfillSchedule(
-    name: string,
-    range: { from: Date | string; to?: Date | string },
-  ): Promise<Schemas["ScheduledRun"][]> {
-    const call: Call = { method: "POST", path: ["schedules", name, "backfill"], body: range };
-    return (await this.send<Schemas["BackfillResponse"]>(call)).runs;
-  }
-
-  /** Deletes a schedule, and returns whether it existed. */
-  deleteSchedule(name: string): Promise<boolean> {
-    return this.delete(["schedules", name]);
-  }
-
-  /**
-   * Creates or replaces a trigger, which starts or signals a task for each matching event. All
-   * trigger methods require the admin role.
-   */
-  applyTrigger(name: string, definition: TriggerDefinition): Promise<Schemas["TriggerView"]> {
-    return this.send({ method: "PUT", path: ["triggers", name], body: definition });
-  }
-
-  /** Lists the event triggers. */
-  async triggers(): Promise<Schemas["TriggerView"][]> {
-    return (await this.read<Schemas["TriggerList"]>(["triggers"])).triggers;
-  }
-
-  /** Sends a message to a trigger over HTTP. `id` is the message ID, which deduplicates it. */
-  sendEvent(
-    trigger: string,
-    body: unknown,
-    options: Omit<Schemas["TriggerEvent"], "body"> = {},
-  ): Promise<Schemas["TriggerEventResponse"]> {
-    const event = { ...options, body, id: options.id ?? `ts-${randomUUID()}` };
-    const path = ["triggers", trigger, "events"];
-    return this.send({ method: "POST", path, body: event, traceparent: activeTraceparent() });
-  }
-
-  /** Deletes a trigger, and returns whether it existed. */
-  deleteTrigger(name: string): Promise<boolean> {
-    return this.delete(["triggers", name]);
   }
 
   /**
@@ -524,11 +391,6 @@ export class Client {
     return this.send({ method: "DELETE", path: ["tasks", task], idempotent: false });
   }
 
-  /** Announces a version. Tasks that have read another are blocked before their next side effect. */
-  announceSource(name: string, version: string): Promise<Schemas["AnnouncedSource"]> {
-    return this.send({ method: "POST", path: ["sources"], body: { name, version } });
-  }
-
   /** Stores a signal until one task with its key receives it. */
   signal(name: string, options: KeptSignal): Promise<Schemas["MessageResponse"]>;
   /** Sends a signal to one task, or to all tasks that wait for it. */
@@ -545,14 +407,14 @@ export class Client {
       more.payload === undefined
         ? undefined
         : encodePlain(more.payload, "payload", name, SIGNAL_ADVICE);
-    const body = signalFields(name, { ...more, payload });
+    const body = signalFields(name, { ...more, payload }, this.connection.delegation);
     return this.send({ method: "POST", path, body, traceparent: activeTraceparent() });
   }
 
   /** Yields the caller's kept signals that are waiting (the default) or have expired, newest first. */
   signals(filter: { status?: "waiting" | "expired" } = {}): AsyncGenerator<Schemas["MessageView"]> {
     checkOptions(filter, ["status"]);
-    return this.items("messages", ["signals"], filter);
+    return this.connection.items("messages", ["signals"], filter);
   }
 
   /** Previews a `stop`, and returns the `digest` that confirms it. */
@@ -668,8 +530,34 @@ export class Client {
 
   /** Reports invalid arguments through the handle, like all other errors. */
   private starting<T>(submit: () => Promise<{ id: string; created: boolean }>): StartingTask<T> {
+    const { connection } = this;
     const started = async () => submit();
-    return new StartingTask(started(), this, this.results);
+    return new StartingTask(started(), connection);
+  }
+
+  private async *eventPages(task: string, after?: string): AsyncGenerator<Schemas["EventView"]> {
+    for (let cursor = after; ; ) {
+      const page = await this.send<Schemas["EventPage"]>({
+        method: "GET",
+        path: ["tasks", task, "events"],
+        query: { after: cursor, wait_ms: LONG_POLL_MS },
+        waitMs: LONG_POLL_MS,
+      });
+      yield* page.events;
+      if (page.ended) return;
+      cursor = page.next;
+    }
+  }
+
+  private async *childPages(task: string): AsyncGenerator<Schemas["ChildView"]> {
+    const steps = ["tasks", task, "steps"];
+    for await (const { id, children } of this.connection.items<Schemas["StepView"]>(
+      "steps",
+      steps,
+    )) {
+      if (children)
+        yield* this.connection.items<Schemas["ChildView"]>("children", [...steps, id, "children"]);
+    }
   }
 
   private async *logPages(task: string, step: string, { attempt }: LogOptions, waitMs: number) {
@@ -704,29 +592,5 @@ export class Client {
       if (!next_cursor) return all as T;
       cursor = next_cursor;
     }
-  }
-
-  /** Yields the items of a paged list, which each page has in the field `name`. */
-  private async *items<T>(name: string, path: string[], filter: Filter = {}): AsyncGenerator<T> {
-    let query: Filter | undefined = filter;
-    while (query) {
-      const page: Record<string, unknown> = await this.read(path, query);
-      yield* page[name] as T[];
-      query = page.next_cursor ? { ...filter, cursor: page.next_cursor as string } : undefined;
-    }
-  }
-
-  private read<T>(path: string[], query?: Filter): Promise<T> {
-    return this.send({ method: "GET", path, ...(query && { query }) });
-  }
-
-  private async delete(path: string[]): Promise<boolean> {
-    return (await this.send<Schemas["DeleteResponse"]>({ method: "DELETE", path })).deleted;
-  }
-
-  private async send<T>(call: Call): Promise<T> {
-    // The caller may change its arguments before the request is sent or retried.
-    if (call.body) call.body = new Snapshot(call.body, "request");
-    return this.http.send<T>(call, this.patienceMs);
   }
 }

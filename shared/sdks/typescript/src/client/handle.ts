@@ -1,11 +1,15 @@
 // Typed handles of tasks.
 
-import { ApiError } from "../errors.js";
+import { ApiError, ConfigurationError } from "../errors.js";
 import { continuationOf } from "../functions/protocol.js";
+import { checkOptions } from "../plan.js";
 import type { Schemas } from "../types.js";
+import { MASK } from "../values/unpack.js";
 import type { Client, LogOptions } from "./client.js";
-import type { Results } from "./results.js";
+import type { Connection } from "./connection.js";
+import { type Published, PublishedReader, type WatchOptions } from "./published.js";
 import type { StreamEvent, StreamOptions } from "./stream.js";
+import { type ApprovalLinkOptions, createToken, type TaskTokenOptions } from "./tokens.js";
 import { outputOf, type ResultOptions } from "./waiting.js";
 
 type Started = Pick<Schemas["Submitted"], "id" | "created">;
@@ -47,19 +51,18 @@ function stopRequest({ preview, ...request }: CancelOptions): Schemas["StopReque
 export class TaskHandle<T = unknown, Id extends string | Promise<string> = string> {
   // Truly private, so that logging or encoding a handle does not reveal the client's token.
   readonly #client: Client;
-  readonly #results: Results;
+  readonly #connection: Connection;
   /** The job's first task, once that is known. It is retained as long as any later one. */
   #anchor: string | Promise<string>;
 
   constructor(
     /** The task's ID. */
     readonly id: Id,
-    client: Client,
-    results: Results,
+    connection: Connection,
   ) {
     this.#anchor = id;
-    this.#client = client;
-    this.#results = results;
+    this.#client = connection.client;
+    this.#connection = connection;
   }
 
   /**
@@ -67,7 +70,7 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
    * or `ResultTimeout`. A `timeoutMs` of 0 checks once without waiting.
    */
   async result(options: ResultOptions = {}): Promise<T> {
-    return outputOf<T>(await this.#results.wait(this.#anchor, options));
+    return outputOf<T>(await this.#connection.results.wait(this.#anchor, options));
   }
 
   /** Waits until the job has completed, failed or been cancelled, and returns its last generation. */
@@ -115,15 +118,55 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
     for (let task: string = await this.#anchor; ; ) {
       const view: Schemas["TaskView"] | undefined =
         task === (await this.#anchor) ? await this.#client.get(task) : await this.#find(task);
+      if (Object.values(view?.lineage ?? {}).includes(MASK)) {
+        throw new Error(`cannot follow task ${task}: the ID of one of its generations is masked`);
+      }
       this.#anchor = view?.lineage?.first ?? this.#anchor;
       let latest = view ? (view.lineage?.latest ?? task) : await this.#anchor;
       // An earlier SDK names its successor only in its result.
       if (latest === task && view?.state === "completed") {
-        latest = (await this.#results.peek(task)).task;
+        latest = (await this.#connection.results.peek(task)).task;
       }
       if (view && latest === task) return view;
       task = latest;
     }
+  }
+
+  /** Returns the values that the task has published. No worker is needed. */
+  published<Values extends object = Published>(): Promise<Values> {
+    return this.#published().read();
+  }
+
+  /**
+   * Waits until the task has published a key, and returns its value. Throws if it ends without it.
+   */
+  waitPublished<Value = unknown>(key: string, options: ResultOptions = {}): Promise<Value> {
+    return this.#published().wait(key, options);
+  }
+
+  /**
+   * Yields all published values now and after changes, until the job ends. It can skip brief ones.
+   */
+  watchPublished<Values extends object = Published>(
+    options: WatchOptions = {},
+  ): AsyncGenerator<Values> {
+    return this.#published().watch(options);
+  }
+
+  /** Returns a token with which a browser can use only this job and its child tasks. */
+  async token({ signals, ...options }: TaskTokenOptions = {}): Promise<string> {
+    const scope = { task: await this.#anchor, signals };
+    return (await createToken(this.#connection, scope, options)).token;
+  }
+
+  /** Returns a URL at which one approver can answer one open request. */
+  async approvalLink(given: ApprovalLinkOptions = {}): Promise<string> {
+    checkOptions(given, ["step", "user", "groups", "can", "expires"]);
+    const { step, ...options } = given;
+    const scope = step ? { task: await this.#latest(), step } : await this.#onlyRequest();
+    const { url } = await createToken(this.#connection, scope, options);
+    if (url) return url;
+    throw new ConfigurationError("for approval links, start the API with --public-url");
   }
 
   /** Returns the log of a step of the current generation. */
@@ -251,6 +294,25 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
     return this.#onLatest((task) => this.#client.resume(task, reason));
   }
 
+  #published(): PublishedReader {
+    return new PublishedReader(
+      this.#connection,
+      async () => ({ method: "GET", path: ["tasks", await this.#anchor, "published"] }),
+      () => this.result(),
+    );
+  }
+
+  async #onlyRequest(): Promise<{ task: string; step: string }> {
+    const open = (await this.holds()).flatMap(({ task, question }) =>
+      question ? { task, step: question.step } : [],
+    );
+    if (open[0] && open.length === 1) return open[0];
+    const detail = open[0]
+      ? `the task has several open requests; set \`step\` to one of: ${open.map((it) => it.step)}`
+      : "the task has no open request; for that of a child task, use the child's handle";
+    throw new ApiError(409, { type: "not_applicable", detail });
+  }
+
   async #latest(): Promise<string> {
     return (await this.status()).id;
   }
@@ -329,8 +391,8 @@ function unlessGone<T>(response: Promise<T>, statuses = [404]): Promise<T | unde
 export class StartedTask<T = unknown> extends TaskHandle<T> {
   readonly #created: boolean;
 
-  constructor({ id, created }: Started, client: Client, results: Results) {
-    super(id, client, results);
+  constructor({ id, created }: Started, connection: Connection) {
+    super(id, connection);
     this.#created = created;
   }
 
@@ -350,14 +412,13 @@ export class StartingTask<T = unknown>
 {
   readonly #handle: () => Promise<StartedTask<T>>;
 
-  constructor(started: Promise<Started>, client: Client, results: Results) {
+  constructor(started: Promise<Started>, connection: Connection) {
     super(
       started.then(({ id }) => id),
-      client,
-      results,
+      connection,
     );
     // Waiting on `id` marks its rejection as handled.
-    this.#handle = () => this.id.then(async () => new StartedTask(await started, client, results));
+    this.#handle = () => this.id.then(async () => new StartedTask(await started, connection));
   }
 
   // biome-ignore lint/suspicious/noThenProperty: this class is a promise

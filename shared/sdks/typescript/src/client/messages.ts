@@ -9,6 +9,7 @@ import { activeAttempt, activeTask } from "../functions/context.js";
 import { digest } from "../functions/identity.js";
 import { type Duration, durationOf } from "../functions/operations.js";
 import type { FunctionPlan, Plan } from "../plan.js";
+import type { Delegation } from "../tenancy.js";
 import type { Attempt } from "../worker/attempt.js";
 
 const ID_DIGITS = 32;
@@ -47,12 +48,17 @@ export function keyOf(name: string, key: Key): string {
 }
 
 /** In a step, the default ID is the same in every attempt, so that a retry sends nothing twice. */
-export function messageId(given: Key | undefined, content: unknown): string {
+export function messageId(
+  given: Key | undefined,
+  content: unknown[],
+  { tenant }: Delegation,
+): string {
   if (given !== undefined && given !== null) return keyOf("id", given);
   const attempt = activeAttempt();
   if (!attempt) return `ts-${randomUUID()}`;
   const sent = counts.get(attempt) ?? new Map<string, number>();
-  const hash = digest(encode([attempt.task, attempt.step, content], "message"), ID_DIGITS);
+  const addressed = tenant ? [...content, tenant] : content;
+  const hash = digest(encode([attempt.task, attempt.step, addressed], "message"), ID_DIGITS);
   const count = (sent.get(hash) ?? 0) + 1;
   counts.set(attempt, sent.set(hash, count));
   return `step-${hash}-${count}`;
@@ -66,12 +72,16 @@ export function refuseInTask(callee: string): void {
 }
 
 /** Returns a signal as it is sent. */
-export function signalFields(name: string, options: SendSignalOptions): { id: string } {
+export function signalFields(
+  name: string,
+  options: SendSignalOptions,
+  sender: Delegation,
+): { id: string } {
   const { id, key, payload, start, to } = options;
   const keep = options.keep === undefined ? undefined : durationOf(options.keep);
   const fields = { ...options, name, keep };
   if (keep === undefined && !start)
     return { ...fields, id: keyOf("id", id ?? `ts-${randomUUID()}`) };
   refuseInTask("signal");
-  return { ...fields, id: messageId(id, [name, key, to, payload]) };
+  return { ...fields, id: messageId(id, [name, key, to, payload], sender) };
 }

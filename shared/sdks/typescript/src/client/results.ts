@@ -49,9 +49,9 @@ export class Results {
     });
   }
 
-  /** Returns the result so far. Its `task` is the job's current generation. */
-  peek(task: string): Promise<Schemas["TaskResult"]> {
-    return this.http.send(resultCall(task), this.patienceMs);
+  /** Returns the job's current generation and its state. */
+  peek(task: string): Promise<Pick<Schemas["TaskResult"], "task" | "state">> {
+    return this.http.send({ ...resultCall(task), acceptsMasks: true }, this.patienceMs);
   }
 
   private async check(task: string | Promise<string>, signal: AbortSignal | undefined) {

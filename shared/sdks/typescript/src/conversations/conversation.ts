@@ -1,6 +1,10 @@
 // The object that `app.conversation` and `client.conversation` return.
 
+import type { Connection } from "../client/connection.js";
 import { type Key, keyOf, messageId, refuseInTask } from "../client/messages.js";
+import type { Published, WatchOptions } from "../client/published.js";
+import type { TokenOptions } from "../client/tokens.js";
+import type { ResultOptions } from "../client/waiting.js";
 import { decode, Snapshot } from "../codec.js";
 import { taskFields } from "../functions/definitions.js";
 import { checkOptions, mergeOptions } from "../plan.js";
@@ -9,12 +13,7 @@ import { encodePlain, packInput } from "../values/pack.js";
 import { validate } from "../values/schema.js";
 import { unpack } from "../values/unpack.js";
 import { type ConversationDefinition, checkTurnOptions, type TurnOptions } from "./definition.js";
-import {
-  type Connection,
-  type ConversationEvent,
-  type ConversationStreamOptions,
-  Mailbox,
-} from "./mailbox.js";
+import { type ConversationEvent, type ConversationStreamOptions, Mailbox } from "./mailbox.js";
 import { initialState } from "./state.js";
 import { type Sent, StartingTurn } from "./turn.js";
 
@@ -41,11 +40,11 @@ interface Overrides {
 /** Handles the messages of each key one turn at a time, and keeps a state between turns. */
 export class Conversation<State = unknown, Message = unknown, Output = unknown> {
   // Truly private, so that logging a conversation does not reveal the client's token.
-  readonly #connection: Connection;
+  readonly #connection: () => Connection;
   readonly #overrides: Overrides;
 
   constructor(
-    connection: Connection,
+    connection: () => Connection,
     readonly name: string,
     /** The task that runs its turns, if this process defines it. */
     readonly definition?: ConversationDefinition,
@@ -96,12 +95,42 @@ export class Conversation<State = unknown, Message = unknown, Output = unknown> 
    * Yields the messages and chunks of all turns, past and future, until the conversation is closed.
    * The stream reconnects automatically.
    */
-  async *stream<Chunk = unknown>(
+  stream<Chunk = unknown>(
     key: Key,
     options: ConversationStreamOptions = {},
   ): AsyncGenerator<ConversationEvent<Message, Chunk>> {
-    checkOptions(options, ["after", "fromTurn", "signal"]);
-    yield* this.#mailbox("stream", key).stream<Message, Chunk>(options);
+    return this.#mailbox("stream", key).stream<Message, Chunk>(options);
+  }
+
+  /** Returns the values that the turns have published. No worker is needed. */
+  async published<Values extends object = Published>(key: Key): Promise<Values> {
+    return this.#mailbox("published", key).published().read();
+  }
+
+  /** Waits until a turn has published `name`, and returns its value. */
+  async waitPublished<Value = unknown>(
+    key: Key,
+    name: string,
+    options: ResultOptions = {},
+  ): Promise<Value> {
+    return this.#mailbox("waitPublished", key).published().wait(name, options);
+  }
+
+  /** Yields all published values now and after changes, until you stop. It can skip brief ones. */
+  watchPublished<Values extends object = Published>(
+    key: Key,
+    options: WatchOptions = {},
+  ): AsyncGenerator<Values> {
+    return this.#mailbox("watchPublished", key).published().watch(options);
+  }
+
+  /**
+   * Returns a token with which a browser can use only the conversation of this key.
+   *
+   * @example await chat.token(ticket, { can: ["read", "stream", "send", "stop"], user: "u-17" })
+   */
+  async token(key: Key, options: TokenOptions = {}): Promise<string> {
+    return this.#mailbox("token", key).token(this.fields, options);
   }
 
   /** Returns a copy that uses the keys of one of your groups. An admin can name any principal. */
@@ -138,7 +167,7 @@ export class Conversation<State = unknown, Message = unknown, Output = unknown> 
 
   #mailbox(method: string, key: Key): Mailbox {
     refuseInTask(`${this.name}.${method}`);
-    return new Mailbox(this.#connection, this.name, keyOf("key", key), this.#overrides.owner);
+    return new Mailbox(this.#connection(), this.name, keyOf("key", key), this.#overrides.owner);
   }
 
   async #send(key: Key, given: Message, options: SendOptions): Promise<Sent> {
@@ -151,7 +180,11 @@ export class Conversation<State = unknown, Message = unknown, Output = unknown> 
     const pack = (value: unknown) =>
       definition ? packInput(value, path) : encodePlain(value, "message", name, PLAIN_ADVICE);
     const message = pack(given);
-    const id = messageId(options.id, [name, mailbox.key, this.#overrides.owner, message]);
+    const id = messageId(
+      options.id,
+      [name, mailbox.key, this.#overrides.owner, message],
+      mailbox.connection.delegation,
+    );
     const body = new Snapshot({ message, id, options: this.fields }, "request");
     // Once stored, an invalid message would block its turn and all later ones.
     const schema = definition?.conversation.message;

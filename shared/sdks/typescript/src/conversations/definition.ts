@@ -15,6 +15,7 @@ import {
 import { type Duration, durationOf } from "../functions/operations.js";
 import { checkOptions, type LeaseTerms } from "../plan.js";
 import { checkSchema, type Schema, validate } from "../values/schema.js";
+import { checkSensitive } from "../values/sensitive.js";
 import { reassignedParameter } from "./assignments.js";
 import { asTurn, newMessages, requireTurn } from "./running-turn.js";
 
@@ -102,6 +103,7 @@ export function defineConversation(
 ): ConversationDefinition {
   checkBody(name, body);
   checkTurnOptions(all, OWN_OPTIONS);
+  checkSensitive(all.sensitive, body, ["message"]);
   const { state = () => [], busy = "queue", budget, expires, message, onFailure, ...options } = all;
   if (typeof state !== "function") {
     throw new TypeError(

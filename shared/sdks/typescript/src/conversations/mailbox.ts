@@ -1,23 +1,15 @@
 // The requests of one conversation.
 
-import type { Client } from "../client/client.js";
-import type { Results } from "../client/results.js";
+import type { Connection } from "../client/connection.js";
+import { PublishedReader } from "../client/published.js";
 import { readEvents, type StreamEvent } from "../client/stream.js";
+import { createToken, type TokenOptions } from "../client/tokens.js";
 import { ApiError, TaskCancelled } from "../errors.js";
+import { checkOptions } from "../plan.js";
 import { activeTraceparent } from "../tracing.js";
-import { type Call, type Http, LONG_POLL_MS } from "../transport/http.js";
+import { type Call, LONG_POLL_MS } from "../transport/http.js";
 import type { Schemas } from "../types.js";
 import { unpack } from "../values/unpack.js";
-
-/** The parts of a client that its conversations use. */
-export interface Connection {
-  readonly client: Client;
-  readonly http: Http;
-  readonly patienceMs: number;
-  readonly results: Results;
-  /** By mailbox, the latest message that is being sent. */
-  readonly sending: Map<string, Promise<unknown>>;
-}
 
 export interface ConversationStreamOptions {
   /** The `id` of the last event that you have. */
@@ -80,6 +72,23 @@ export class Mailbox {
     return this.get(this.call(["state"]));
   }
 
+  published(): PublishedReader {
+    return new PublishedReader(this.connection, () => this.call(["published"]));
+  }
+
+  /** `fields` are the options of the turns that the token starts. */
+  async token(fields: object, options: TokenOptions): Promise<string> {
+    const { name: conversation, key, owner } = this;
+    // The holder can read them, so a token that starts no turns has none.
+    const scope = {
+      conversation,
+      key,
+      owner,
+      ...(options.can?.includes("send") && { options: fields }),
+    };
+    return (await createToken(this.connection, scope, options)).token;
+  }
+
   info(): Promise<Schemas["ConversationView"] | undefined> {
     return this.get<Schemas["ConversationView"]>(this.call([])).catch((error) => {
       if (error instanceof ApiError && error.type === "not_found") return undefined;
@@ -100,7 +109,9 @@ export class Mailbox {
     return true;
   }
 
-  async *stream<Message, Chunk>({ after, fromTurn, signal }: ConversationStreamOptions) {
+  async *stream<Message, Chunk>(options: ConversationStreamOptions) {
+    checkOptions(options, ["after", "fromTurn", "signal"]);
+    const { after, fromTurn, signal } = options;
     const { http, patienceMs } = this.connection;
     const call = this.call(["stream"], { from: fromTurn, after });
     const source = { call, last: "closed", name: `conversation ${this.name}` };

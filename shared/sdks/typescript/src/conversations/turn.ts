@@ -39,8 +39,8 @@ class TurnHandle<T> {
 
   /** Waits for the turn to start. Its task has its stream, approvals and effects. */
   task(options: ResultOptions = {}): Promise<TaskHandle<T>> {
-    return this.#wait(options, async (findTask, { connection: { client, results } }) => {
-      return new TaskHandle<T>(await findTask(), client, results);
+    return this.#wait(options, async (findTask, { connection }) => {
+      return new TaskHandle<T>(await findTask(), connection);
     });
   }
 

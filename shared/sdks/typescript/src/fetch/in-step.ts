@@ -53,7 +53,7 @@ class LiveCall {
   }
 
   forStep(error: unknown): unknown {
-    return this.attempt.effectKey === undefined ? error : withUncertainEffect(error);
+    return withUncertainEffect(error, this.attempt);
   }
 
   private stream(finished: Promise<Response>): ReadableStream {
@@ -69,7 +69,7 @@ class LiveCall {
       if (event === undefined) break;
       yield event;
     }
-    await finished;
+    await finished.catch((error) => Promise.reject(this.forStep(error)));
     yield* this.exchange.unread;
   }
 }

@@ -21,10 +21,10 @@ import { readReply, storedError, storedReply } from "./records.js";
 import type { ModelRequest, Outgoing } from "./request.js";
 import { failedResponse, responseOf, streamOf } from "./responses.js";
 
-export const STEP_OPTIONS = ["name", "retry", "timeout", "cost", "throwOnFailure"];
+export const STEP_OPTIONS = ["name", "retry", "timeout", "cost", "throwOnFailure", "sensitive"];
 
 export interface ModelStepOptions
-  extends Pick<StepOptions, "retry" | "timeout" | "cost" | "throwOnFailure"> {
+  extends Pick<StepOptions, "retry" | "timeout" | "cost" | "throwOnFailure" | "sensitive"> {
   /** The name of the steps, also in `lease.tools`. The default is `model`. */
   name?: string;
 }

@@ -28,12 +28,16 @@ export interface Footprint {
 }
 
 export interface CallSpec {
+  /** The whole ID of a callback's wait. Other calls are numbered. */
+  id?: string;
   /** The name in the call's ID. */
   name: string;
   /** The inputs of the fingerprint. */
   target: string;
   args?: Snapshot;
   step: Partial<Step>;
+  /** The option of a child task. That of another call is in `step`. */
+  sensitive?: unknown;
   kind?: CallKind;
   /** Further fields of its message. */
   fields?: Pick<CallMessage, "next_action" | "unread" | "kind">;

@@ -68,8 +68,8 @@ export class Calls {
   }
 
   /** Whether the server has the next call of this name. */
-  isRecorded(name: string): boolean {
-    const stem = this.ids.stem(name);
+  isRecorded(name: string, id?: string): boolean {
+    const stem = this.ids.stem(name, id);
     const next = this.ids.peek(stem);
     return this.recorded.ids.has(next) || this.kept.has(next);
   }
@@ -85,7 +85,7 @@ export class Calls {
 
   add(name: string, spec: CallSpec, receiver: Receiver): Call {
     const { position } = this.host;
-    const stem = this.ids.stem(name);
+    const stem = this.ids.stem(name, spec.id);
     const stored = this.sharesArguments ? this.host.conversation?.base : undefined;
     const call = new Call(name, stem, spec, receiver, this.trace(), position, this.bases, stored);
     const next = this.ids.peek(stem);

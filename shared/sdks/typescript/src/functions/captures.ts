@@ -1,9 +1,9 @@
 // Digests the values that a closure captures, so that replay can tell it from its siblings.
 
-import { createHash } from "node:crypto";
 import type { Session } from "node:inspector";
 import { createRequire } from "node:module";
 import { types } from "node:util";
+import { digest } from "./identity.js";
 
 /** These bound the work for one variable. Values that differ only beyond them count as equal. */
 const VALUES_MAX = 200;
@@ -76,7 +76,7 @@ export function internalsOf(value: object): Internals | undefined {
 }
 
 export function shortDigest(text: string): string {
-  return createHash("sha256").update(text).digest("base64url").slice(0, 7);
+  return digest(text, 7, "base64url");
 }
 
 /** Reads data only, so that no getter or proxy runs. */

@@ -3,6 +3,7 @@
 import { ChildFailed, Permanent } from "../errors.js";
 import { ROOT_FLOW } from "../flow.js";
 import { mergeOptions } from "../plan.js";
+import { refuseChangeInTask } from "../tenancy.js";
 import { unpack } from "../values/unpack.js";
 import { type CallSpec, outputOf } from "./call.js";
 import { requireTask, type TaskScope } from "./context.js";
@@ -38,11 +39,8 @@ export function callChild(
   input: unknown,
   { signal, ...options }: ChildOptions & Cancellable,
 ): Promise<unknown> {
-  return execution.call(prefix, {
-    ...spec(execution, task, input, options, "child task"),
-    signal,
-    read: result,
-  });
+  const call = spec(execution, task, input, options, "child task");
+  return execution.call(prefix, Object.assign(call, { signal, read: result }));
 }
 
 /** Starts a detached task and returns its ID. */
@@ -89,6 +87,7 @@ function spec(
   options: TaskOptions,
   relation: keyof typeof IGNORED,
 ): CallSpec {
+  refuseChangeInTask(); // A middleware may have called `actingFor`.
   const args = taskInput(name, input, runtime);
   const fields = taskFields(mergeOptions(defaults, options));
   const join = relation === "child task" ? "all" : "none";
@@ -104,7 +103,14 @@ function spec(
   if (join !== "none") fields.retention = undefined;
   const plan = { function: name, wait_for_handlers: true, ...fields };
   const step = { uses: "task", join, with: { plan }, args: { input: args } };
-  return { name, target: `task:${name}`, args, step, read: (entry) => childOf(entry).task };
+  return {
+    name,
+    target: `task:${name}`,
+    args,
+    step,
+    sensitive: fields.sensitive,
+    read: (entry) => childOf(entry).task,
+  };
 }
 
 function childOf(entry: JournalEntry): ChildResult {

@@ -50,7 +50,8 @@ export class Cleanup {
     });
   }
 
-  allows({ kind, isHandler, target }: CallSpec): boolean {
+  allows({ kind, isHandler, target, fields }: CallSpec): boolean {
+    if (fields?.kind === "callback") return false; // Its URL would already be closed.
     return kind === "value" || (isHandler === true && this.steps.includes(target));
   }
 

@@ -4,6 +4,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { shared } from "../copies.js";
 import { CallFailed, Permanent } from "../errors.js";
 import type { Handler } from "../handler.js";
+import { TransientSet } from "../transient.js";
 import type { Attempt } from "../worker/attempt.js";
 import type { Execution } from "./execution.js";
 
@@ -19,7 +20,7 @@ const contexts = shared(
 );
 
 /** The functions that the workers of this process are running or have cached. */
-export const executions = shared("executions", () => new Set<Execution>());
+export const executions = shared("executions", () => new TransientSet<Execution>());
 
 /** The last `misuse` in each attempt, which its code may have caught. */
 export const misuses = shared("misuses", () => new WeakMap<Attempt, Permanent>());

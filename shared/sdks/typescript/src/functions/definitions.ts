@@ -31,13 +31,14 @@ import {
   type SchemaInput,
   type SchemaOutput,
 } from "../values/schema.js";
+import type { Sensitive } from "../values/sensitive.js";
 import type { Middleware } from "./middleware.js";
 import { RUNTIME } from "./protocol.js";
 
 /** The options of a task. Values are written as in a plan; durations look like `30s`. */
 export type TaskOptions = PlanOptions &
   StepFlow &
-  Pick<StepFieldOptions, "queue" | "retry" | "timeout" | "approval">;
+  Pick<StepFieldOptions, "queue" | "retry" | "timeout" | "approval" | "sensitive">;
 
 /** The conditions for a task's result. Set `check`, `review` or both. */
 export interface AcceptanceOptions<Output = never> {
@@ -102,6 +103,11 @@ export interface ValueOptions<In extends Schema | undefined, Out extends OutputO
    * validates and converts it. Otherwise it arrives as plain JSON; see `Decoded`.
    */
   output?: Out;
+}
+
+/** Limits the names in `sensitive` to the fields of `Values`. */
+export interface SensitiveOption<Values> {
+  sensitive?: NoInfer<Sensitive<Values>>;
 }
 
 /** What a body may return. */
@@ -207,6 +213,7 @@ export const TASK_OPTIONS = [
   "retry",
   "timeout",
   "approval",
+  "sensitive",
   ...STEP_FLOW,
   ...PLAN_OPTIONS,
 ];

@@ -28,6 +28,10 @@ export function directly<T>(body: () => T): T {
   return activeTask() ? body() : state.origins.run("direct", body);
 }
 
+export function isDirectCall(): boolean {
+  return state.origins.getStore() === "direct";
+}
+
 export function inMiddleware<T>(body: () => T): T {
   return state.origins.run("middleware", body);
 }

@@ -3,8 +3,10 @@
 import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 import { decode } from "../codec.js";
 import type { Handler } from "../handler.js";
+import type { TaskOrigin } from "../tenancy.js";
 import type { Schemas } from "../types.js";
 import { describe } from "../worker/diagnostics.js";
+import type { Cancellation } from "../worker/handler-call.js";
 import { runOutsideScope } from "../worker/process-guard.js";
 import type { Call } from "./call.js";
 import type { Cleanup } from "./cleanup.js";
@@ -42,8 +44,9 @@ const STALL_MS = 1000;
 
 /** The server and worker as a function sees them. `standfast/testing` provides them in memory. */
 export interface FunctionHost {
-  readonly claim: Pick<Schemas["Claim"], "task" | "step" | "attempt" | "input" | "limited">;
-  readonly signal: AbortSignal;
+  readonly claim: Pick<Schemas["Claim"], "task" | "step" | "attempt" | "input" | "limited"> &
+    TaskOrigin & { sensitive?: unknown };
+  readonly signal: Pick<Cancellation, "aborted" | "reason" | "addEventListener">;
   readonly isDraining: boolean;
   handler(name: string): Handler | undefined;
   sync(request: SyncRequest): Promise<SyncResponse>;
@@ -165,7 +168,8 @@ export class Driver implements Runner {
   }
 
   private newExecution(): Execution {
-    return new Execution(this.definition, this.host.claim.task, this.host.claim.step);
+    const { task, step, tenant, user } = this.host.claim;
+    return new Execution(this.definition, task, step, { tenant, user });
   }
 
   private async start(hasJournal: boolean): Promise<void> {
@@ -179,9 +183,11 @@ export class Driver implements Runner {
     for (const id of new Set([...this.open, ...Object.keys(this.described)])) {
       execution.noteOpen(id, this.described[id] ?? {});
     }
-    execution.limited = this.host.claim.limited ?? [];
+    const { limited, input, sensitive } = this.host.claim;
+    execution.limited = limited ?? [];
+    execution.masker.addInput(input, sensitive, this.definition.options.sensitive);
     this.onStart?.(execution);
-    execution.attach(this, this.host.claim.input);
+    execution.attach(this, input);
     this.onActivity();
   }
 
@@ -201,8 +207,9 @@ export class Driver implements Runner {
     if (inserted) return this.reportMismatch(inserted.id, inserted);
     const unmade = ending && "error" in ending && this.callOfOtherBuild();
     if (unmade) {
-      console.warn(`standfast: ${execution.task}: replay threw before ${unmade}:`, ending.error);
-      const { type, message } = describe(ending.error);
+      const { type, message, stack } = describe(ending.error);
+      const shown = execution.masker.error(stack, type);
+      console.warn(`standfast: ${execution.task}: replay threw before ${unmade}: ${shown}`);
       return this.sync({ missing: unmade, error: `${type}: ${message}` });
     }
     if (ending && ("error" in ending || cleanup)) return this.flush(ending) ?? this.leave(ending);
@@ -435,6 +442,7 @@ export class Driver implements Runner {
     const { execution, offered, running } = this;
     const { timers, runtime } = execution;
     const { inline, cancelled, unsent } = execution.calls;
+    if (unsent.size + inline.size + timers.outbox.length === 0) return undefined;
     if (unsent.size > 0) timers.record();
     if (timers.outbox.length >= BATCH_MAX) return this.recordTimers();
     const calls = this.nextBatch(timers.outbox.length);
@@ -477,7 +485,7 @@ export class Driver implements Runner {
   private nextBatch(reserved: number): Call[] {
     const { unsent, pending } = this.execution.calls;
     if (unsent.size === 0) return [];
-    const known = [...this.open].flatMap((id) => pending.get(id) ?? []);
+    const known = [...this.open].map((id) => pending.get(id)).filter((it) => it !== undefined);
     let calls = take(known, BATCH_MAX - reserved, (call) => unsent.has(call));
     if (calls.length === 0) {
       calls = take(unsent, Math.min(BATCH_MAX, OPEN_MAX - this.open.size) - reserved);
@@ -625,6 +633,7 @@ export class Driver implements Runner {
     if (!call || this.running.has(call.id)) return;
     const { id, fingerprint, hint, spec, isRecorded } = call;
     claim.input ??= spec.args && decode(spec.args.json);
+    this.execution.masker.add("args", claim.input, spec.step.sensitive); // It may be modified.
     call.hasStarted = true;
     this.running.add(id);
     this.refusedSuspensions = 0;

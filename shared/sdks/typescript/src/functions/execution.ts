@@ -6,7 +6,9 @@
 import { setImmediate, setTimeout } from "node:timers";
 import type { RunningTurn } from "../conversations/running-turn.js";
 import { AttemptEnded, CallCancelled, Permanent } from "../errors.js";
+import type { TaskOrigin } from "../tenancy.js";
 import { describe } from "../worker/diagnostics.js";
+import { Masker } from "../worker/masker.js";
 import { runInScope, type Scope } from "../worker/process-guard.js";
 import { Activity, afterMicrotasks } from "./activity.js";
 import type { Call, CallSpec, Receiver } from "./call.js";
@@ -14,10 +16,11 @@ import { Calls } from "./calls.js";
 import { Cleanup } from "./cleanup.js";
 import { checkDoubtfulHandovers, refuseMixedContext, retain } from "./contention.js";
 import { executions, runInTask, runOutsideTask } from "./context.js";
-import type { TaskDefinition } from "./definitions.js";
+import type { TaskContext, TaskDefinition } from "./definitions.js";
 import { CallIds } from "./identity.js";
 import { watchModelRequests } from "./model-requests.js";
 import {
+  announceAsync,
   currentOrigin,
   markAsRead,
   observeCallers,
@@ -51,6 +54,7 @@ export interface Runner {
 
 export class Execution implements Scope {
   readonly activity = new Activity(this);
+  readonly masker = new Masker();
   calls: Calls;
   timers: Timers;
   /** Set in a cleanup step. */
@@ -69,6 +73,8 @@ export class Execution implements Scope {
   isCurrent = true;
   /** The meters that the leases of the task limit. */
   limited: readonly string[] = [];
+  /** Called before the code reacts to an event. */
+  readonly turnListeners = new Set<() => void>();
   ending: Ending | undefined;
   /** The number of calls, cancellations and timers of the code. */
   actions = 0;
@@ -115,7 +121,7 @@ export class Execution implements Scope {
   /** In a cleanup step, its own open calls. */
   private ownOpen: [string, Description][] = [];
   private runner: Runner | undefined;
-  private controller: AbortController | undefined;
+  private readonly taskSignal = new TaskSignal();
   private amend: ((spec: CallSpec) => CallSpec) | undefined;
   private deliveredBytes = 0;
   /** The length of the journal when the attempt began, and at the last suspension. */
@@ -130,6 +136,7 @@ export class Execution implements Scope {
     readonly definition: TaskDefinition,
     readonly task: string,
     readonly step: string,
+    readonly origin: TaskOrigin,
   ) {
     this.calls = new Calls(this, new CallIds(step), true);
     this.timers = new Timers(this, step);
@@ -280,13 +287,7 @@ export class Execution implements Scope {
     this.state = "running";
     if (!isNew) return;
     this.deliveredBytes = sizeOf(input);
-    const controller = () => this.abortController();
-    const context = {
-      id: this.task,
-      get signal() {
-        return controller().signal;
-      },
-    };
+    const context = this.taskSignal.context(this.task);
     const main = async () => {
       try {
         const output = await this.definition.body(input as never, context);
@@ -296,7 +297,11 @@ export class Execution implements Scope {
         this.end({ error });
       }
     };
-    this.turn(() => this.inTask(() => markAsRead(main())));
+    const start = () => {
+      announceAsync("main");
+      markAsRead(main());
+    };
+    this.turn(() => this.inTask(start));
   }
 
   /** Warns once about each approval that would run a call which the code no longer awaits. */
@@ -328,6 +333,7 @@ export class Execution implements Scope {
       this.floatingCall = undefined;
       this.followRaces();
     });
+    for (const listener of this.turnListeners) listener();
     startBranch(cause, event);
     this.onResumed();
   }
@@ -352,7 +358,7 @@ export class Execution implements Scope {
   }
 
   abort(reason: unknown): void {
-    this.inTask(() => this.abortController().abort(reason));
+    this.inTask(() => this.taskSignal.abortController().abort(reason));
   }
 
   /** Calls `listener` when the execution is discarded, whether or not its code has ended. */
@@ -383,9 +389,12 @@ export class Execution implements Scope {
     const spec = this.amend?.(given) ?? given;
     const result = this.newResult(spec.read);
     const name = prefix + spec.name;
+    if (spec.kind !== "value")
+      this.masker.add("args", spec.args, spec.sensitive ?? spec.step.sensitive);
     if (spec.target.startsWith("model:")) this.modelCalls++;
     if (this.runtime > 1) observeCallers();
-    if (this.runtime > 1 && spec.step.uses === "signal") this.signals.wait(name, spec, result);
+    if (this.runtime > 1 && spec.step.uses === "signal" && !spec.id)
+      this.signals.wait(name, spec, result);
     else {
       const earlier = currentOrigin()?.onCall(spec, result.promise);
       if (earlier) result.resolve(earlier);
@@ -449,6 +458,8 @@ export class Execution implements Scope {
     this.calls.recorded.delete(entry.step);
     if (!call) return;
     this.deliveredBytes += sizeOf(entry.output);
+    const { fields, step, sensitive = step.sensitive } = call.spec;
+    if (fields?.kind !== "publish") this.masker.add("result", entry.output, sensitive);
     const { node } = call.receiver;
     const isFloating = this.runtime > 1 && node?.isFloating;
     const isDropped = entry.status === "cancelled" && !call.isCancelled;
@@ -561,7 +572,7 @@ export class Execution implements Scope {
   }
 
   warn(message: string): void {
-    console.warn(`standfast: ${this.task}: ${message}`);
+    console.warn(`standfast: ${this.task}: ${this.masker.mask(message)}`);
     this.log(message);
   }
 
@@ -601,7 +612,7 @@ export class Execution implements Scope {
       // The signal of the task itself is aborted by now.
       if (spec.signal?.aborted) spec = { ...spec, signal: undefined };
     }
-    const isDropped = this.isDiscarded || (this.ending && !this.calls.isRecorded(name));
+    const isDropped = this.isDiscarded || (this.ending && !this.calls.isRecorded(name, spec.id));
     if (this.fresh.push({ name, spec, receiver, ...(isDropped && { isDropped }) }) === 1) {
       if (this.state !== "running") runOutsideTask(() => setImmediate(() => this.review()));
     }
@@ -677,9 +688,25 @@ export class Execution implements Scope {
   private inTask(run: () => unknown): void {
     runInScope(this, () => runInTask({ execution: this, prefix: "" }, run));
   }
+}
+
+/** V8 keeps a getter until a full garbage collection, so it must not capture the execution. */
+class TaskSignal {
+  private controller: AbortController | undefined;
+
+  /** The approval of a closure that reads `signal` covers the source of these two functions. */
+  context(id: string): TaskContext {
+    const controller = () => this.abortController();
+    return {
+      id,
+      get signal() {
+        return controller().signal;
+      },
+    };
+  }
 
   /** Created on demand: it is expensive, and most functions never use it. */
-  private abortController(): AbortController {
+  abortController(): AbortController {
     this.controller ??= new AbortController();
     return this.controller;
   }

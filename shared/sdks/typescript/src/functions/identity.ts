@@ -1,11 +1,16 @@
 // The IDs and fingerprints by which replay recognizes a call.
 
-import { createHash } from "node:crypto";
+import crypto from "node:crypto";
+import { SPECIAL } from "../codec.js";
 
 /** Leaves room for a counter within the 64 characters of a step ID. */
 const STEM_CHARS_MAX = 53;
 const SUFFIX_DIGITS = 8;
 const FINGERPRINT_DIGITS = 16;
+/** Follows the ID of a callback in that of its wait, which has no counter of its own. */
+export const WAIT_SUFFIX = ".wait";
+/** Starts the stem of such an ID. No name can produce it. */
+const WHOLE = "=";
 
 export class CallIds {
   /** By stem, the number up to which all are taken. */
@@ -23,7 +28,8 @@ export class CallIds {
   }
 
   /** Returns the part of an ID before its counter, for a name that includes its scopes. */
-  stem(name: string): string {
+  stem(name: string, id?: string): string {
+    if (id) return stemOf(id);
     let stem = (this.prefix + name).replace(/[^\w.-]/gu, "_");
     if (!/^[A-Za-z0-9]/.test(stem)) stem = `x${stem}`;
     if (stem.length > STEM_CHARS_MAX) {
@@ -34,6 +40,7 @@ export class CallIds {
 
   /** Returns the lowest ID that is free, and not among `reserved`. */
   peek(stem: string, reserved?: Set<string>): string {
+    if (stem.startsWith(WHOLE)) return stem.slice(WHOLE.length);
     for (let count = (this.counters.get(stem) ?? 0) + 1; ; count++) {
       const id = `${stem}-${count}`;
       if (!this.early.has(id) && !reserved?.has(id)) return id;
@@ -55,7 +62,7 @@ export class CallIds {
 }
 
 export function stemOf(id: string): string {
-  return id.slice(0, id.lastIndexOf("-"));
+  return id.endsWith(WAIT_SUFFIX) ? WHOLE + id : id.slice(0, id.lastIndexOf("-"));
 }
 
 /** Digests a target and its decoded arguments, ignoring the order of keys. */
@@ -64,15 +71,23 @@ export function fingerprint(target: string, args: unknown): string {
 }
 
 function canonical(value: unknown): string {
-  if (typeof value === "string") return JSON.stringify(value);
+  if (typeof value === "string") return SPECIAL.test(value) ? JSON.stringify(value) : `"${value}"`;
   if (typeof value !== "object" || value === null) return String(value);
   if (Array.isArray(value)) return `[${value.map(canonical).join(",")}]`;
   const fields = Object.keys(value)
     .sort()
-    .map((key) => `${JSON.stringify(key)}:${canonical((value as Record<string, unknown>)[key])}`);
+    .map((key) => `${canonical(key)}:${canonical((value as Record<string, unknown>)[key])}`);
   return `{${fields.join(",")}}`;
 }
 
-export function digest(text: string, digits: number): string {
-  return createHash("sha256").update(text).digest("hex").slice(0, digits);
+export function digest(
+  text: string,
+  digits: number,
+  encoding: "hex" | "base64url" = "hex",
+): string {
+  // `hash` is three times faster for short texts, but needs Node 20.12.
+  const whole =
+    crypto.hash?.("sha256", text, encoding) ??
+    crypto.createHash("sha256").update(text).digest(encoding);
+  return whole.slice(0, digits);
 }

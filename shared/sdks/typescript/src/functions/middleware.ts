@@ -3,7 +3,6 @@
 import { AsyncResource } from "node:async_hooks";
 import { Permanent } from "../errors.js";
 import type { Attempt } from "../worker/attempt.js";
-import { describe } from "../worker/diagnostics.js";
 import { runInTask, runOutsideTask, type TaskScope } from "./context.js";
 import { inMiddleware } from "./direct-calls.js";
 
@@ -97,7 +96,9 @@ export async function runTaskMiddleware(
     result.catch((error) => {
       entered.resolve(undefined);
       if (!isAbandoned) return;
-      console.warn(`standfast: a middleware of ${name} failed: ${describe(error).stack}`);
+      console.warn(
+        `standfast: a middleware of ${name} failed: ${execution.masker.exception(error)}`,
+      );
     });
     return { entered, code, result };
   });

@@ -6,6 +6,7 @@ import { Permanent } from "../errors.js";
 import { checkOptions } from "../plan.js";
 import { answerSchemaOf } from "../values/json-schema.js";
 import { checkSchema, isSchema, type Schema, validate } from "../values/schema.js";
+import type { Sensitive } from "../values/sensitive.js";
 import { type CallSpec, outputOf } from "./call.js";
 import { activeTask, callingTask, requireTask, runInTask, runOutsideTask } from "./context.js";
 import type { Cancellable } from "./definitions.js";
@@ -18,6 +19,8 @@ export interface WaitOptions extends Cancellable {
   timeout?: Duration;
   /** Who may respond, such as `user:ana` or `group:finance`. */
   by?: string | string[];
+  /** The parts of the response to mask. */
+  sensitive?: Sensitive;
 }
 
 /** The values of `uses` that the server interprets itself. */
@@ -47,10 +50,15 @@ export function waitForSignal<T = unknown>(
   options: WaitOptions & { key?: string; schema?: Schema<unknown, T> } = {},
 ): Promise<T> {
   return durable("waitForSignal", () => {
-    checkOptions(options, ["key", "schema", "timeout", "by", "signal"]);
-    const { key, schema, signal } = options;
+    checkOptions(options, ["key", "schema", "timeout", "by", "sensitive", "signal"]);
+    const { key, schema, sensitive, signal } = options;
     checkSchema("schema", schema);
-    const step = { uses: "signal", with: { name, ...waitFields(options) }, args: { key } };
+    const step = {
+      uses: "signal",
+      with: { name, ...waitFields(options) },
+      args: { key },
+      sensitive,
+    };
     const args = new Snapshot(key, "key");
     const read = reader(schema, `${name}.payload`);
     return { name: `signal.${name}`, target: `signal:${name}`, args, step, read, signal };
@@ -72,14 +80,15 @@ export function requestInput(
   options: WaitOptions & { schema?: object; suggested?: unknown } = {},
 ): Promise<unknown> {
   return durable("requestInput", () => {
-    checkOptions(options, ["schema", "suggested", "timeout", "by", "signal"]);
-    const { schema: given = {}, suggested, signal } = options;
+    checkOptions(options, ["schema", "suggested", "timeout", "by", "sensitive", "signal"]);
+    const { schema: given = {}, suggested, sensitive, signal } = options;
     const standard = isSchema(given) ? given : undefined;
     const schema = standard ? answerSchemaOf(standard) : given;
     const step = {
       uses: "input",
       with: { says: question, ...waitFields(options) },
       args: new Snapshot({ schema, suggested }, "options"),
+      sensitive,
     };
     return {
       name: "input",
@@ -184,13 +193,13 @@ function timer(fields: object, options: Cancellable): CallSpec {
   };
 }
 
-function reader(schema: Schema | undefined, name: string): NonNullable<CallSpec["read"]> {
+export function reader(schema: Schema | undefined, name: string): NonNullable<CallSpec["read"]> {
   return schema
     ? (entry) => runOutsideTask(() => validate(schema, outputOf(entry), name))
     : outputOf;
 }
 
-function waitFields({ timeout, by }: WaitOptions): object {
+export function waitFields({ timeout, by }: WaitOptions): object {
   return { by, expires: timeout === undefined ? undefined : durationOf(timeout) };
 }
 

@@ -30,6 +30,9 @@ type Kind =
   /** The result of `then`, or the continuation of an `await` in an unknown function. */
   | "unknown";
 
+/** A stack frame, or the name that `announceAsync` has provided instead. */
+type Frame = { getFileName(): string | null | undefined; getPosition(): number } | string;
+
 export class PromiseNode {
   isSettled = false;
   /** Whether it has ever had a reader, even after it settled. */
@@ -48,13 +51,15 @@ export class PromiseNode {
   callback: Callback | undefined;
   /** For the promise of an async function that has not ended: itself, and the function's frame. */
   promise: Promise<unknown> | undefined;
-  frame: { getFileName(): string | null | undefined; getPosition(): number } | undefined;
+  frame: Frame | undefined;
   /** Inherited by the promises that its job creates. */
   origin: Origin | undefined = currentOrigin();
   beforeSettling: (() => void) | undefined;
   /** Called for each reader that it gains once it has settled. */
   onLateRead: ((reader: PromiseNode) => void) | undefined;
   private watchers: (() => void)[] | undefined;
+  /** Marks it as visited, which is cheaper than a set for each search. */
+  private lastSearch = 0;
 
   constructor(
     readonly activity: Activity | undefined,
@@ -94,7 +99,7 @@ export class PromiseNode {
   /** Identifies the code of an async function that has not ended. */
   get site(): string | undefined {
     const { frame } = this;
-    return frame && `${frame.getFileName()}:${frame.getPosition()}`;
+    return typeof frame === "object" ? `${frame.getFileName()}:${frame.getPosition()}` : frame;
   }
 
   /** Returns this promise and the nearest unsettled ones that it leads to, in order of distance. */
@@ -120,13 +125,18 @@ export class PromiseNode {
     return this.reaches((node) => matches(node) || ++visits > VISITS_MAX);
   }
 
-  /** Whether this promise, or one that it leads to, matches. */
+  /** Whether this promise, or one that it leads to, matches. Searches cannot be nested. */
   private reaches(matches: (node: PromiseNode) => boolean, onlyUnsettled = false): boolean {
-    const visited = new Set<PromiseNode>([this]);
-    for (const node of visited) {
+    const search = ++searches;
+    const queue: PromiseNode[] = [this];
+    this.lastSearch = search;
+    for (const node of queue) {
       if (onlyUnsettled && node.isSettled) continue;
       if (matches(node)) return true;
-      for (const reader of node.readers) visited.add(reader);
+      for (const reader of node.readers) {
+        if (reader.lastSearch !== search) queue.push(reader);
+        reader.lastSearch = search;
+      }
     }
     return false;
   }
@@ -191,6 +201,8 @@ let isAdoption = false;
 let cause = "";
 /** The number of ranks that this job has assigned. */
 let ranks = 0;
+/** The number of searches of the graph so far. */
+let searches = 0;
 /** The async functions that this job has entered, and the last manual promise that it created. */
 let entered: Promise<unknown>[] = [];
 let lastManual: PromiseNode | undefined;
@@ -200,6 +212,8 @@ let awaited: object | undefined;
 let combining: { result?: PromiseNode } | undefined;
 /** The kind of the next promise, where the caller knows it. `null` leaves it out of the graph. */
 let forced: Kind | null | undefined;
+/** The name of the SDK's own async function that creates the next promise. */
+let announced: string | undefined;
 
 /** A promise whose readers are all known, since `await` cannot bypass its `then`. */
 export class ObservedPromise<T = unknown> extends Promise<T> {
@@ -239,6 +253,14 @@ export function creating<T>(kind: Kind | null, create: () => T): T {
   } finally {
     forced = undefined;
   }
+}
+
+/**
+ * Names the async function of the SDK that the caller is about to call, which saves reading the
+ * stack for its promise. No other promise may be created in between.
+ */
+export function announceAsync(name: string): void {
+  if (currentActivity) announced = name;
 }
 
 /** Notes a reader outside the task. */
@@ -300,7 +322,8 @@ export function followPromises(activity: () => Activity | undefined): void {
 
 function onInit(promise: Promise<unknown>, parent: Promise<unknown> | undefined): void {
   const isWrapper = awaited !== undefined && parent !== undefined && parent !== awaited;
-  awaited = undefined;
+  const name = announced;
+  awaited = announced = undefined;
   if (forced === null) return;
   const activity = currentActivity?.();
   const source = parent && nodeOf(parent);
@@ -323,7 +346,8 @@ function onInit(promise: Promise<unknown>, parent: Promise<unknown> | undefined)
   } else if (forced || combining) {
     node = new PromiseNode(activity, forced ?? "async");
     if (combining) combining.result ??= node;
-  } else node = classify(promise, activity, framesBelow(onInit, 3));
+  } else if (name) node = enter(promise, activity, name);
+  else node = classify(promise, activity, framesBelow(onInit, 3));
   new Tagged(promise, node);
 }
 
@@ -333,13 +357,7 @@ function classify(
   [top, ...callers]: NodeJS.CallSite[],
 ): PromiseNode {
   if (!top || !isPromiseConstructor(top)) {
-    const node = new PromiseNode(activity, "async");
-    if (top && isCode(top)) {
-      entered.push(promise);
-      node.promise = promise;
-      node.frame = top;
-    }
-    return node;
+    return top && isCode(top) ? enter(promise, activity, top) : new PromiseNode(activity, "async");
   }
   lastManual = new PromiseNode(activity, "manual");
   const files = callers.map((frame) => frame.getFileName()).join();
@@ -349,6 +367,15 @@ function classify(
   // `fetch` creates no resource when it reuses a connection.
   if (files.includes("node:internal/deps/undici")) activity.explain(lastManual, "io");
   return lastManual;
+}
+
+/** Creates the node of an async function that has just been called. */
+function enter(promise: Promise<unknown>, activity: Activity, frame: Frame): PromiseNode {
+  const node = new PromiseNode(activity, "async");
+  entered.push(promise);
+  node.promise = promise;
+  node.frame = frame;
+  return node;
 }
 
 function onSettled(promise: Promise<unknown>): void {

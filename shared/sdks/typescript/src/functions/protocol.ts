@@ -1,6 +1,7 @@
 // The messages and limits of `docs/reference/function-protocol.md`.
 
 import type { Step } from "../plan.js";
+import type { TaskOrigin } from "../tenancy.js";
 import type { Schemas } from "../types.js";
 
 /** The highest version of the replay rules that this SDK implements. */
@@ -58,7 +59,7 @@ export interface CallMessage {
   step: Partial<Step> & { id: string };
   seen: number;
   fingerprint: string;
-  kind?: CallKind | TurnKind;
+  kind?: CallKind | TurnKind | "publish" | "callback";
   interruptible?: true;
   /** Returned with the call's entry. It identifies the branch that made the call. */
   hint?: string;
@@ -153,7 +154,7 @@ export interface JournalEntry extends Description {
 }
 
 /** The recorded history of a function. */
-export interface Journal {
+export interface Journal extends TaskOrigin {
   function: string;
   /** The ID of the recorded task. */
   task?: string;

@@ -154,8 +154,7 @@ function inline({ name, options = {} }: Callee, body: Handler, bound: Bound): Ca
 }
 
 function stepCall<T>(callee: string, spec: (runtime: number) => CallSpec): Promise<T> {
-  return durable(callee, () => ({
-    ...spec(requireTask(callee).execution.runtime),
-    read: resultOf,
-  }));
+  return durable(callee, () =>
+    Object.assign(spec(requireTask(callee).execution.runtime), { read: resultOf }),
+  );
 }

@@ -1,6 +1,8 @@
 // The parts of error classification that all model clients share.
 
 import { LimitReached, RateLimited } from "../errors.js";
+import type { Attempt } from "../worker/attempt.js";
+import { markMaybeSent } from "../worker/outcome.js";
 
 /** A model call failed, and may succeed when its step is retried. */
 export class ModelError extends Error {
@@ -11,9 +13,11 @@ export class ModelError extends Error {
  * `RateLimited` and `LimitReached` tell the worker that the step's effect was not sent. A model
  * call in the middle of that step cannot know this.
  */
-export function withUncertainEffect(error: unknown): unknown {
-  const impliesNotSent = error instanceof RateLimited || error instanceof LimitReached;
-  return impliesNotSent ? new ModelError(error.message, { cause: error }) : error;
+export function withUncertainEffect(error: unknown, { effectKey }: Attempt): unknown {
+  if (!(error instanceof RateLimited || error instanceof LimitReached)) return error;
+  // The step may rethrow the cause, or be a plain function inside a handler that has an effect.
+  markMaybeSent(error);
+  return effectKey === undefined ? error : new ModelError(error.message, { cause: error });
 }
 
 export function retryAfterMs(headers: Record<string, string> = {}): number | undefined {

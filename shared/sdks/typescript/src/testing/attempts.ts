@@ -6,6 +6,7 @@ import { LimitReached, NotSent, Permanent } from "../errors.js";
 import { stepHandler } from "../functions/bodies.js";
 import { stepDefaults } from "../functions/definitions.js";
 import type { Handler } from "../handler.js";
+import { runInTenant } from "../tenancy.js";
 import { unpack } from "../values/unpack.js";
 import { Attempt, type Effect } from "../worker/attempt.js";
 import type { Cost, Headroom } from "../worker/costs.js";
@@ -33,6 +34,7 @@ class StepBackend extends MemoryBackend {
     const limits = Object.fromEntries(lease?.limited.map((meter) => [meter, Infinity]) ?? []);
     super({ ...options, limits }, { task: step.task.id, step: step.id });
     this.lease = lease;
+    this.claim.approved = Boolean(step.fields.approval);
   }
 
   override async reserve(cost: Cost): Promise<void> {
@@ -196,7 +198,9 @@ export class HandlerStep extends Attempted {
     const work = async (signal: AbortSignal) => {
       signal.addEventListener("abort", () => controller.abort(signal.reason));
       try {
-        const output = await handler(copy(input, "input"), new Attempt(backend, key));
+        const output = await runInTenant(world.origin, () =>
+          handler(copy(input, "input"), new Attempt(backend, key)),
+        );
         const lost = backend.additions.effectCalls.find((call) => call.isLost);
         return { outcome: lost ? thrown(lost.notAwaited()) : returned(output) };
       } catch (cause) {

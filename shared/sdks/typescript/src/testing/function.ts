@@ -76,7 +76,7 @@ export class FunctionStep extends Attempted {
     const { entries, described, delivered } = this;
     const { uses, args: input } = this.fields;
     const page = { runtime: RUNTIME, entries, open: [...this.calls.keys()], described, delivered };
-    return { function: uses, task: this.task.id, input, ...page };
+    return { function: uses, task: this.task.id, input, ...this.world.origin, ...page };
   }
 
   /** Discards the code, and stops all calls except for running cleanup steps. */
@@ -118,7 +118,14 @@ export class FunctionStep extends Attempted {
     const input = copy(this.fields.args, "input");
     const limited = task.lease?.limited ?? [];
     const host: Omit<FunctionHost, "signal"> = {
-      claim: { task: task.id, step: this.id, attempt: this.number, input, limited },
+      claim: {
+        task: task.id,
+        step: this.id,
+        attempt: this.number,
+        input,
+        limited,
+        ...world.origin,
+      },
       isDraining: false,
       clock: () => world.clock.now,
       log: (line) => void world.record.logs.push(line),
@@ -220,6 +227,8 @@ export class FunctionStep extends Attempted {
         `a task can have ${STEPS_MAX} steps; use continue-as-new or child tasks for more`,
       );
     }
+    const added = calls.filter((it) => it.kind === "publish" && !this.known.has(it.step.id));
+    added.reduce((published, { step }) => published.with(step.args), this.task.published);
     for (const { step } of calls) {
       const { for: duration, expires } = (step as StepFields).with ?? {};
       durationMs(duration ?? expires);

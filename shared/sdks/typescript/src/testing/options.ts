@@ -41,6 +41,7 @@ interface Options {
 
 export interface TaskPlan extends Options {
   function: string;
+  labels?: Record<string, string>;
   lease?: Terms;
   artifacts?: string[];
   complete_when?: string;
@@ -92,6 +93,9 @@ const IRRELEVANT: Record<string, string> = {
   approval: "by quorum owner remind unattended says scope evidence uncertain consequences",
   effect: "target says",
   lease: "standing",
+  // A run has only one tenant.
+  concurrency: "shared",
+  rate: "shared",
   // A worker is always free, and no other task is submitted.
   start: "expires",
   debounce: "key",

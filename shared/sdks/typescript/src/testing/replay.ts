@@ -34,13 +34,13 @@ export async function replay(
     typeof recorded === "string" ? decode(recorded) : recorded,
     "journal",
   );
-  const { entries, input, step = "main", runtime = 1, described = {} } = journal;
+  const { entries, input, tenant, user, step = "main", runtime = 1, described = {} } = journal;
   if (journal.function !== task.name) {
     throw new TypeError(`journal: expected a run of ${task.name}, found ${journal.function}`);
   }
   const settled = new Set(entries.map((entry) => entry.step));
   const host: FunctionHost = {
-    claim: { task: journal.task ?? "test", step, attempt: 2, input },
+    claim: { task: journal.task ?? "test", step, attempt: 2, input, tenant, user },
     signal: new AbortController().signal,
     isDraining: false,
     handler: () => undefined,

@@ -5,6 +5,7 @@ import type { Key } from "../client/messages.js";
 import type { Duration } from "../functions/operations.js";
 import type { Journal } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
+import type { ActingOptions } from "../tenancy.js";
 import type { Cost } from "../worker/costs.js";
 import { durationMs } from "./duration.js";
 
@@ -54,7 +55,7 @@ function isApproval(value: unknown): boolean {
 }
 
 /** The world around a task. A wait without a scripted response expires, or else fails the test. */
-export interface Scenario {
+export interface Scenario extends Omit<ActingOptions, "groups"> {
   /** Replaces steps, other handlers and child tasks by name. All others run their real code. */
   fakes?: Record<string, Timed<Handler>>;
   /** Decisions by step ID or name. A list is used in order. */
@@ -63,6 +64,8 @@ export interface Scenario {
   signals?: Record<string, unknown[]>;
   /** The answers to `requestInput`, in order. */
   inputs?: unknown[];
+  /** The bodies posted to callback URLs, in order of creation. A delay counts from then. */
+  callbacks?: unknown[];
   /**
    * How long after its start the task is cancelled. The run then resolves with the status
    * `cancelled`. With the mode `undo`, the task's effects are undone first.
@@ -90,6 +93,9 @@ export interface TaskRun<Output> {
   /** The detached tasks. They are not run. */
   started: { name: string; input: unknown }[];
   checkpoints: string[];
+  /** The task's own published values and labels at its end. */
+  published: Record<string, unknown>;
+  labels: Record<string, string>;
   /** The next action of the last checkpoint. */
   nextAction?: string | undefined;
   /** The files that steps and checkpoints stored, by `STEP/NAME`. */

@@ -11,6 +11,7 @@ import { blocked, NotSimulated, notDefined } from "./errors.js";
 import { FunctionStep } from "./function.js";
 import { Lease } from "./lease.js";
 import { checkFields, type StepFields, type TaskPlan, type When } from "./options.js";
+import { PublishedState } from "./published.js";
 import type { TaskRun } from "./scenario.js";
 import type { Settlement, Step } from "./steps.js";
 import { LocalWorkspace } from "./workspace.js";
@@ -38,6 +39,7 @@ export class Simulation {
   /** Set once its outcome is decided. */
   status: TaskRun<never>["status"] | undefined;
   output: unknown = null;
+  published: PublishedState;
   reason = "";
   /** The stored exception of the step that failed. */
   error: Settlement["error"];
@@ -68,6 +70,7 @@ export class Simulation {
     if (previous && plan.lease) this.lease.narrow(plan.lease);
     if (plan.conversation?.budget) this.lease.narrow({ limits: plan.conversation.budget });
     this.workspace = previous?.workspace ?? new LocalWorkspace();
+    this.published = new PublishedState(previous?.published.values, plan.labels);
     this.undos = previous?.undos ?? [];
     const { now } = world.clock;
     const deadlineAt = plan.deadline ? now + this.msUntil(plan.deadline) : Infinity;
@@ -126,7 +129,7 @@ export class Simulation {
       "options",
     );
     const { deadline, complete_when, artifacts } = this.plan;
-    const kept = { queue, deadline, complete_when, artifacts };
+    const kept = { queue, deadline, complete_when, artifacts, labels: this.published.labels };
     const plan = { ...defined, ...kept, ...continuation.plan } as TaskPlan;
     return new Simulation(
       world,

@@ -30,7 +30,18 @@ import { SimulatedTurn } from "./turns.js";
 import { World } from "./world.js";
 
 const CANCEL = "the test cancelled it";
-const SCENARIO = ["fakes", "approvals", "signals", "inputs", "cancel", "now", "check"];
+const SCENARIO = [
+  "fakes",
+  "approvals",
+  "signals",
+  "inputs",
+  "callbacks",
+  "tenant",
+  "user",
+  "cancel",
+  "now",
+  "check",
+];
 
 /** The code under test. */
 export type Subject = TaskDefinition | Conversation;
@@ -148,6 +159,8 @@ async function run<Output>(
         status,
         output: unpack<Output>(output, "output"),
         elapsedMs,
+        published: last.published.values,
+        labels: last.published.labels,
         journal,
       };
     },
@@ -185,7 +198,7 @@ async function runChain(subject: Subject, given: unknown, world: World): Promise
     if (!(await clock.runUntil(() => tasks.size === 0 || last.status === "blocked"))) {
       throw new TaskStuck(
         `the task would wait forever for ${[...tasks].flatMap((it) => it.waits).join(", ")}; ` +
-          "add a response to the scenario's `approvals`, `signals` or `inputs`",
+          "add a response to the scenario's `approvals`, `signals`, `callbacks` or `inputs`",
       );
     }
   } finally {

@@ -5,9 +5,11 @@ import type { TurnKind } from "../functions/protocol.js";
 import { unpack } from "../values/unpack.js";
 import { durationMs } from "./duration.js";
 import type { TaskPlan } from "./options.js";
+import { After, undelayed } from "./scenario.js";
 import type { Simulation } from "./simulation.js";
 import { Step } from "./steps.js";
 
+const CALLBACK_SIGNAL = "standfast.callback";
 const NOW = fingerprint("value:now", null);
 const RANDOM = [fingerprint("value:random", null), fingerprint("value:uuid", null)];
 
@@ -19,6 +21,30 @@ class Value extends Step {
     if (checkpoint) this.task.checkpoint(checkpoint, this.fields.next_action);
     if (RANDOM.includes(fingerprint) && !values.has(key)) values.set(key, args);
     this.succeed(fingerprint === NOW ? new Date(clock.now) : (values.get(key) ?? args));
+  }
+}
+
+class Publication extends Step {
+  begin(): void {
+    this.task.published = this.task.published.with(this.fields.args);
+    this.succeed();
+  }
+}
+
+class CallbackUrl extends Step {
+  begin(): void {
+    const { world } = this;
+    const key = `${this.task.id}/${this.id}`;
+    for (const post of world.take("callbacks", "callbacks")) {
+      const at = world.clock.now + (post instanceof After ? post.ms : 0);
+      world.posts.set(key, { at, body: undelayed(post) });
+    }
+    const path = `/v1/callbacks/${key}`;
+    this.succeed({
+      path,
+      url: `https://standfast.invalid${path}`,
+      signal: { name: CALLBACK_SIGNAL, key },
+    });
   }
 }
 
@@ -44,6 +70,12 @@ class SignalWait extends Step {
   begin(): void {
     const request = this.fields.with ?? {};
     this.ask(request, [], () => {});
+    if (request.name === CALLBACK_SIGNAL) {
+      const { posts, clock } = this.world;
+      const post = posts.get((this.fields.args as { key: string }).key);
+      if (post) this.after(Math.max(0, post.at - clock.now), () => this.succeed(post.body));
+      return;
+    }
     this.task.signalNames.set(this.id, request.name ?? "");
     this.world.awaitSignal(request.name ?? "", this);
   }
@@ -51,7 +83,7 @@ class SignalWait extends Step {
 
 class InputRequest extends Step {
   begin(): void {
-    this.ask(this.fields.with ?? {}, this.world.take("inputs", "input"), (it) => this.succeed(it));
+    this.ask(this.fields.with ?? {}, this.world.take("inputs", "inputs"), (it) => this.succeed(it));
   }
 }
 
@@ -93,6 +125,8 @@ class ChildCall extends Step {
 /** The recorded values, by the kind of their call. */
 export const VALUES = new Map<string | undefined, typeof Sleep>([
   ["value", Value],
+  ["publish", Publication],
+  ["callback", CallbackUrl],
   ["state", TurnValue],
   ["messages", TurnValue],
   ["save", TurnValue],

@@ -3,6 +3,7 @@
 import type { Registry } from "../functions/definitions.js";
 import type { JournalEntry } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
+import { activeDelegation, delegationOf, nest, type TaskOrigin } from "../tenancy.js";
 import { Clock } from "./clock.js";
 import { Flow } from "./flow.js";
 import { After, type Approval, type Scenario, type TaskRun, undelayed } from "./scenario.js";
@@ -10,10 +11,13 @@ import type { Simulation } from "./simulation.js";
 import type { Step } from "./steps.js";
 import type { SimulatedTurn } from "./turns.js";
 
-type Table = "approvals" | "signals" | "inputs";
+type Table = "approvals" | "signals" | "inputs" | "callbacks";
 
 export class World {
-  readonly record: Omit<TaskRun<never>, "status" | "output" | "journal" | "elapsedMs"> = {
+  readonly record: Omit<
+    TaskRun<never>,
+    "status" | "output" | "journal" | "elapsedMs" | "published" | "labels"
+  > = {
     calls: [],
     effects: [],
     started: [],
@@ -27,6 +31,9 @@ export class World {
   };
   readonly clock: Clock;
   readonly flow: Flow;
+  readonly origin: TaskOrigin;
+  /** The scripted posts to callback URLs, by signal key. */
+  readonly posts = new Map<string, { at: number; body: unknown }>();
   /** Set if the task is a turn of a conversation. */
   turn: SimulatedTurn | undefined;
   /** The tasks that have not ended. */
@@ -52,6 +59,8 @@ export class World {
     readonly values = new Map<string, unknown>(),
     readonly crashAt = 0,
   ) {
+    const { groups: _, ...origin } = nest(activeDelegation({}), delegationOf(scenario));
+    this.origin = origin;
     this.clock = new Clock(startedAt);
     this.flow = new Flow(this.clock);
     for (const name of Object.keys(this.table("signals"))) {
@@ -109,7 +118,7 @@ export class World {
   /** Only warns if the outcome is right regardless, because tests often share a scenario. */
   checkUnused(): void {
     const unused = [...this.missed, ...this.returned.map(({ name }) => `a signal "${name}"`)];
-    for (const table of ["approvals", "signals", "inputs"] as const) {
+    for (const table of ["approvals", "signals", "inputs", "callbacks"] as const) {
       for (const key of Object.keys(this.table(table))) {
         const items = this.unused(table, key);
         if (items.length === 0) continue;
@@ -120,7 +129,7 @@ export class World {
               "set `approval: true` on it, or `approve` in the task's lease",
           );
         }
-        unused.push(`${items.length} of \`${table}\`${table === "inputs" ? "" : ` for "${key}"`}`);
+        unused.push(`${items.length} of \`${table}\`${table === key ? "" : ` for "${key}"`}`);
       }
     }
     if (unused.length > 0) this.warn(`the task never used ${unused.join(", ")}`);
@@ -131,7 +140,8 @@ export class World {
   }
 
   private table(name: Table): Record<string, unknown> {
-    return name === "inputs" ? { input: this.scenario.inputs ?? [] } : (this.scenario[name] ?? {});
+    const isList = name === "inputs" || name === "callbacks";
+    return isList ? { [name]: this.scenario[name] ?? [] } : (this.scenario[name] ?? {});
   }
 
   private count(table: Table, key: string): number {

@@ -20,6 +20,8 @@ export interface Call {
   path: string[] | string;
   query?: Record<string, string | number | undefined>;
   body?: unknown;
+  /** Set if the caller ignores the values in a result, and so needs no permission to read them. */
+  acceptsMasks?: true;
   /** The trace context of a task that the call may start. */
   traceparent?: string | undefined;
   /** Raw text or bytes to send instead of a JSON body. */
@@ -45,18 +47,30 @@ export interface Call {
 
 export class Http {
   readonly locator: Locator;
-  /** Once a call has succeeded, the setup is right, and TLS errors or redirects mean an outage. */
-  private hasConnected = false;
-  private hasWarned = false;
+  private readonly health = {
+    /**
+     * Once a call has succeeded, the setup is right, and TLS errors or redirects mean an outage.
+     */
+    hasConnected: false,
+    hasWarned: false,
+  };
+  private readonly headers: Record<string, string> = {};
 
   constructor(address: Address) {
     this.locator = new Locator(address);
   }
 
+  /** Returns a view that sends these headers instead, and shares all other state. */
+  withHeaders(headers: Record<string, string>): Http {
+    return Object.create(this, { headers: { value: headers } });
+  }
+
   /** Sends a call without retries. Returns the decoded response, or `undefined` for a 204. */
   async once<T>(call: Call, signal?: AbortSignal): Promise<T> {
     const endpoint = await this.locator.endpoint();
-    const response = await this.exchange(endpoint, requestOf(endpoint, call, signal));
+    const request = requestOf(endpoint, call, signal);
+    request.headers = { ...request.headers, ...this.headers };
+    const response = await this.exchange(endpoint, request);
     if (response.status === 401) {
       this.locator.invalidate();
       const { headers } = await this.locator.endpoint();
@@ -69,8 +83,8 @@ export class Http {
       value = objectOf(response);
       if (!value) throw this.rejection(endpoint, response);
     }
-    this.hasConnected = true;
-    this.hasWarned = false;
+    this.health.hasConnected = true;
+    this.health.hasWarned = false;
     return value as T;
   }
 
@@ -93,8 +107,8 @@ export class Http {
 
   /** Logs an outage once. */
   warn(error: unknown): void {
-    if (!this.hasWarned) console.warn(`standfast: ${(error as Error).message}; retrying`);
-    this.hasWarned = true;
+    if (!this.health.hasWarned) console.warn(`standfast: ${(error as Error).message}; retrying`);
+    this.health.hasWarned = true;
   }
 
   private async exchange({ origin }: Endpoint, request: Request): Promise<Response> {
@@ -113,7 +127,7 @@ export class Http {
       const message = `cannot reach ${origin.origin}: ${cause.message.trim() || cause.code}`;
       const isNotHttp = cause.code?.startsWith("HPE_");
       const advice = isNotHttp ? "check the URL's scheme and port" : tlsAdvice(cause);
-      if (!advice || this.hasConnected) throw new Unreachable(message, { cause });
+      if (!advice || this.health.hasConnected) throw new Unreachable(message, { cause });
       throw new ConfigurationError(`${message}; ${advice}`, { cause });
     }
   }
@@ -132,7 +146,7 @@ export class Http {
       ? `${origin.origin} redirects to ${location.split("?")[0]}; set \`url\` to the API's address`
       : `${origin.origin} returned status ${status}, but not a Standfast response`;
     const isSetup = status < 400 || [400, 401, 403, 407].includes(status);
-    if (isSetup && !this.hasConnected) return new ConfigurationError(detail);
+    if (isSetup && !this.health.hasConnected) return new ConfigurationError(detail);
     return new ApiError(status, { detail });
   }
 }
@@ -141,6 +155,7 @@ function requestOf(endpoint: Endpoint, call: Call, signal: AbortSignal | undefin
   const { data, onValue, waitMs = 0 } = call;
   const headers = { ...endpoint.headers };
   if (call.traceparent) headers.traceparent = call.traceparent;
+  if (call.acceptsMasks) headers["standfast-reveal"] = "false";
   if (call.key) headers["Idempotency-Key"] = keyHeader(call.key);
   if (typeof data === "string") headers["Content-Type"] = "text/plain; charset=utf-8";
   else if (data || call.upload) headers["Content-Type"] = "application/octet-stream";

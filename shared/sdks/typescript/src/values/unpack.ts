@@ -7,6 +7,9 @@ export type TypeTags = Record<string, TypeTag>;
 
 type Fields = Record<string, unknown>;
 
+/** What the server shows instead of a sensitive value. */
+export const MASK = "[masked]";
+
 const NUMBER_ARRAYS = {
   ...{ Int8Array, Uint8ClampedArray, Int16Array, Uint16Array, Int32Array, Uint32Array },
   ...{ Float32Array, Float64Array, BigInt64Array, BigUint64Array },
@@ -95,6 +98,9 @@ function restore(json: unknown, tags: TypeTags, pointer: string, path: string): 
   }
   const tag = tags[pointer];
   if (tag === undefined || (value === null && tag !== "undefined")) return value;
+  // Errors and streams can have masks, which are not valid dates or bytes.
+  const isContainer = tag === "Set" || Array.isArray(tag);
+  if (!isContainer && [value, Object(value).data].flat().includes(MASK)) return MASK;
   try {
     if (typeof tag === "string") return TYPES.get(tag)?.(value);
     return map(value, tag.slice(1), (key) => tags[pointerTo(pointer, key)] === "undefined");

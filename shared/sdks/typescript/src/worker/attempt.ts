@@ -8,6 +8,7 @@ import { CHUNK_BYTES_MAX } from "./chunk-writer.js";
 import { type Cost, Costs, type Headroom, less } from "./costs.js";
 import { diagnostic } from "./diagnostics.js";
 import { EffectCall } from "./effect-call.js";
+import type { Masker } from "./masker.js";
 
 /** The API's limit on progress details. */
 const PROGRESS_BYTES_MAX = 4096;
@@ -54,10 +55,12 @@ export interface AttemptBackend {
     | "inputs"
     | "traceparent"
     | "limited"
+    | "approved"
   >;
   /** The task's directory, if the step has `workspace`. */
   readonly workspacePath: string | undefined;
   readonly additions: Additions;
+  readonly call?: { readonly masker: Masker };
   readonly signal: AbortSignal;
   readonly holdsClaim: boolean;
   log(line: string): void;
@@ -94,6 +97,8 @@ export class Attempt {
   readonly idempotencyKey: string;
   /** The meters that the task's lease limits, such as `usd`. */
   readonly limited: readonly string[];
+  /** Whether an approver has approved this step. Older servers do not report it. */
+  readonly approved: boolean;
 
   constructor(
     private readonly backend: AttemptBackend,
@@ -111,6 +116,7 @@ export class Attempt {
     this.traceparent = claim.traceparent ?? undefined;
     this.idempotencyKey = `${this.task}/${this.step}/${this.round}`;
     this.limited = claim.limited ?? [];
+    this.approved = claim.approved ?? false;
   }
 
   /** The directory that the task's steps share. Changes are saved if this attempt succeeds. */
@@ -134,6 +140,11 @@ export class Attempt {
    */
   get holdsClaim(): boolean {
     return this.backend.holdsClaim;
+  }
+
+  /** @internal */
+  get masker(): Masker | undefined {
+    return this.backend.call?.masker;
   }
 
   /** Appends a line to the attempt's log. */

@@ -3,6 +3,7 @@
 import type { WebSocket } from "ws";
 import { decode, encode } from "../codec.js";
 import { ApiError, Unreachable } from "../errors.js";
+import { TransientMap } from "../transient.js";
 import type { Endpoint } from "../transport/address.js";
 import type { Schemas } from "../types.js";
 import type { AttemptRequest } from "./running-attempt.js";
@@ -51,15 +52,15 @@ export class Connection {
   readonly closed: Promise<Error>;
   wasWelcomed = false;
   isDrained = false;
+  /** The number of claims that the API may still push. */
+  credit = 0;
 
   private readonly socket: WebSocket;
   private readonly ticker = setInterval(() => this.tick(), TICK_MS);
-  private readonly pending = new Map<number, Pending>();
+  private readonly pending = new TransientMap<number, Pending>();
   private onClosed: (reason: Error) => void = () => {};
   private isClosed = false;
   private nextId = 0;
-  /** The number of claims that the API may still push. */
-  private credit = 0;
   private frame = "";
   private silentMs = 0;
 
@@ -91,6 +92,11 @@ export class Connection {
     this.credit = freeSlots;
   }
 
+  /** Reports a changing limit of slots, which the API only displays. */
+  reportLimit(slots: number): void {
+    if (this.isOpen) this.send({ type: "concurrency", slots });
+  }
+
   /** Sends a request. Returns `undefined` if HTTP must be used instead. */
   request({ task, step }: AttemptId, request: AttemptRequest): Promise<unknown> | undefined {
     if (!this.isOpen) return undefined;
@@ -119,7 +125,7 @@ export class Connection {
     this.socket.close(1000);
     this.socket.terminate(); // a dead peer would never complete the closing handshake
     const lost = new Unreachable(`lost the connection to the API: ${reason.message}`);
-    for (const { reject } of this.pending.values()) reject(lost);
+    for (const [, { reject }] of this.pending) reject(lost);
     this.onClosed(reason);
   }
 

@@ -49,10 +49,11 @@ function capture(method: Method, write: Write, args: unknown[]): void {
     const text = method === "dir" ? inspect(args[0], args[1] as object) : format(...args);
     source.log(stripVTControlCharacters(text).toWellFormed());
     const label = `[${source.task}/${source.step}]`;
-    const [first, ...rest] = args;
-    if (method === "dir") console.log(label, text);
-    else if (text.startsWith(`standfast: ${source.task}`)) write(...args);
-    else if (isJsonObject(text)) write(withIds(text, source));
+    const masked = source.masker?.mask(text) ?? text;
+    const [first, ...rest] = masked === text ? args : [masked];
+    if (method === "dir") console.log(label, masked);
+    else if (text.startsWith(`standfast: ${source.task}`)) write(first, ...rest);
+    else if (isJsonObject(masked)) write(withIds(masked, source));
     else if (typeof first === "string") write(`${label} ${first}`, ...rest);
     else write(label, ...args);
   });

@@ -26,6 +26,10 @@ export function less(budget: Cost, cost: Cost): Cost {
   return Object.fromEntries(Object.entries(budget).map(left));
 }
 
+export function unlessEmpty(cost: Cost): Cost | undefined {
+  return Object.keys(cost).length > 0 ? cost : undefined;
+}
+
 export function fromMicros(micros: Record<string, number>): Cost {
   return Object.fromEntries(Object.entries(micros).map(([meter, it]) => [meter, it / MILLION]));
 }

@@ -46,7 +46,10 @@ export class Functions {
       if (isSuspending) this.suspending.set(key, done);
       else this.suspending.delete(key);
     });
-    const driver = new Driver(host, definition, this.cache.take(key), (it) => executions.add(it));
+    const driver = new Driver(host, definition, this.cache.take(key), (it) => {
+      executions.add(it);
+      attempt.call.masker = it.masker;
+    });
     const timer = reportProgress(attempt, driver);
     const done: ReturnType<Driver["run"]> = driver.run();
     const exit = await done;
@@ -69,7 +72,7 @@ function reportProgress(attempt: RunningAttempt, driver: Driver): NodeJS.Timeout
   let reported = 0;
   const check = () => {
     const { received } = driver.execution;
-    if (attempt.signal.aborted) clearInterval(timer);
+    if (attempt.call.cancellation.aborted) clearInterval(timer);
     else if (received > reported || driver.running.size > 0) {
       attempt.progress(`${received} calls settled`);
     }
@@ -82,7 +85,7 @@ function reportProgress(attempt: RunningAttempt, driver: Driver): NodeJS.Timeout
 
 class WorkerHost implements FunctionHost {
   readonly claim: Schemas["Claim"];
-  readonly signal: AbortSignal;
+  readonly signal: FunctionHost["signal"];
   private requestedAt = 0;
 
   constructor(
@@ -91,7 +94,7 @@ class WorkerHost implements FunctionHost {
     private readonly onSuspending: (isSuspending: boolean) => void,
   ) {
     this.claim = attempt.claim;
-    this.signal = attempt.signal;
+    this.signal = attempt.call.cancellation;
   }
 
   get isDraining(): boolean {
@@ -103,7 +106,7 @@ class WorkerHost implements FunctionHost {
   }
 
   runCall(claim: Schemas["Claim"], handler: Handler | undefined): Promise<Completion | undefined> {
-    return this.pool.startCall(claim, handler, this.requestedAt);
+    return this.pool.startCall(claim, handler, this.requestedAt, this.attempt.call.masker);
   }
 
   log(line: string): void {
@@ -143,16 +146,17 @@ class WorkerHost implements FunctionHost {
         if (answer === "refused") {
           throw new Permanent(`the server rejected a call: ${(error as Error).message}`);
         }
-        this.signal.throwIfAborted();
+        this.attempt.signal.throwIfAborted();
         this.pool.http.warn(error);
-        await pause(backoffMs(retries, error), this.signal);
+        await pause(backoffMs(retries, error), this.attempt.signal);
       }
     }
   }
 
   private sendOverSocket(request: SyncRequest): Promise<unknown> | undefined {
     const { attempt, pool } = this;
-    const body = { ...attempt.holder, ...request };
+    // In Node 20, a literal that starts with a spread and adds fields is over ten times slower.
+    const body = Object.assign({}, attempt.holder, request);
     return pool.request(attempt, { type: "sync", body, timeoutMs: RESPONSE_MS, release: false });
   }
 }

@@ -2,7 +2,8 @@
 
 import { setMaxListeners } from "node:events";
 import { AttemptEnded } from "../errors.js";
-import { describe } from "./diagnostics.js";
+import type { TaskOrigin } from "../tenancy.js";
+import { Masker } from "./masker.js";
 import { type Outcome, returned, thrown } from "./outcome.js";
 import { runInScope, type Scope } from "./process-guard.js";
 
@@ -24,7 +25,28 @@ export interface CallListener {
   onSettled(outcome?: Outcome): void;
 }
 
+/** The part of an `AbortSignal` that a function's driver needs. A real one is slow to create. */
+export class Cancellation {
+  aborted = false;
+  reason: unknown;
+  private readonly listeners: (() => void)[] = [];
+
+  addEventListener(_type: "abort", listener: () => void): void {
+    this.listeners.push(listener);
+  }
+
+  abort(reason: unknown): void {
+    if (this.aborted) return;
+    this.aborted = true;
+    this.reason = reason;
+    for (const listener of this.listeners.splice(0)) listener();
+  }
+}
+
 export class HandlerCall implements Scope {
+  readonly origin: TaskOrigin;
+  /** Aborted together with `signal`. */
+  readonly cancellation = new Cancellation();
   isRunning = false;
   /** Stays true after a stray error has cost the handler its slot, because it may still act. */
   isUnsettled = false;
@@ -36,7 +58,13 @@ export class HandlerCall implements Scope {
   /** Dropped when the handler settles, since sockets that it opened keep this object alive. */
   private listener: CallListener | undefined;
 
-  constructor(private readonly label: string) {}
+  constructor(
+    private readonly label: string,
+    { tenant, user }: TaskOrigin = {},
+    public masker = new Masker(),
+  ) {
+    this.origin = { tenant, user };
+  }
 
   get signal(): AbortSignal {
     return this.abortController().signal;
@@ -54,7 +82,11 @@ export class HandlerCall implements Scope {
 
   /** Aborts the handler's signal. Its listeners are the handler's code, and may throw. */
   cancel(reason: string): void {
-    runInScope(this, () => this.abortController().abort(new AttemptEnded(reason)));
+    runInScope(this, () => {
+      const error = new AttemptEnded(reason);
+      this.cancellation.abort(error);
+      this.abortController().abort(error);
+    });
   }
 
   /** Stops waiting for a handler that ignores its signal. */
@@ -71,7 +103,9 @@ export class HandlerCall implements Scope {
   onStrayError(error: unknown): void {
     if (this.hasOutcome) {
       if (error === this.stray) return; // `process.exit` both reports and throws its error
-      console.error(`${this.label}: uncaught error after the attempt: ${describe(error).stack}`);
+      console.error(
+        `${this.label}: uncaught error after the attempt: ${this.masker.exception(error)}`,
+      );
       return;
     }
     this.hasOutcome = true;

@@ -108,7 +108,7 @@ export class Intake {
     const { pool } = this;
     return {
       hello: () => ({
-        body: this.announcement(false),
+        body: { ...this.announcement(false), concurrency: pool.concurrencyMax },
         attempts: [...pool.attempts].map(({ claim: { task, step, attempt } }) => ({
           task,
           step,
@@ -118,7 +118,7 @@ export class Intake {
       onWelcome: () => {
         // Cancellations may have been missed while there was no connection.
         for (const attempt of pool.attempts) attempt.handle({ type: "cancel_notice" });
-        pool.changed();
+        pool.publishLimit();
       },
       onClaim: (claim, requestedAt) => pool.start(claim, requestedAt),
       onCancel: (attempt) => pool.cancel(attempt),

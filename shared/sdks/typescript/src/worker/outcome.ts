@@ -28,6 +28,13 @@ export function markNotSent(error: unknown): unknown {
   return error;
 }
 
+const maybeSent = shared("maybeSent", () => new WeakSet<object>());
+
+/** Notes that a refusal concerns only a part of a step, which may have sent its effect before. */
+export function markMaybeSent(error: object): void {
+  maybeSent.add(error);
+}
+
 const responses = shared("responses", () => new WeakMap<object, () => unknown>());
 
 /**
@@ -46,6 +53,8 @@ export interface Failure {
   error?: Schemas["ErrorDetails"];
   /** Set if the error says that nothing was sent. Not part of the report. */
   notSent?: NotSent | undefined;
+  /** Set if the step's body has not started. */
+  effect?: { not_landed: "not_sent" } | undefined;
 }
 
 export type Outcome = { status: "succeeded"; output: Snapshot } | Failure;
@@ -78,7 +87,9 @@ export function thrown(value: unknown): Failure {
     const policy = responses.get((value as Response | undefined)?.headers ?? {})?.() ?? value;
     const delay = policy instanceof RateLimited ? Math.ceil(Number(policy.retryAfterMs)) : NaN;
     const retry = delay >= 0 && { retry_after_ms: Math.min(delay, RETRY_AFTER_MS_MAX) };
-    return { ...failed(classOf(policy, type), text), ...retry, error, notSent: asNotSent(value) };
+    const effect = unsent.has(value as object) && { effect: { not_landed: "not_sent" } as const };
+    const notSent = asNotSent(value);
+    return { ...failed(classOf(policy, type), text), ...retry, ...effect, error, notSent };
   } catch {
     return failed("retryable", "the handler threw a value that cannot be inspected");
   }
@@ -88,9 +99,8 @@ function asNotSent(value: unknown): NotSent | undefined {
   // The mark is removed, because code may throw the same object again later.
   const isUnsent = unsent.delete(value as object);
   if (value instanceof NotSent) return value;
-  return isUnsent || value instanceof RateLimited || value instanceof LimitReached
-    ? new NotSent()
-    : undefined;
+  const isRefusal = value instanceof RateLimited || value instanceof LimitReached;
+  return isUnsent || (isRefusal && !maybeSent.has(value)) ? new NotSent() : undefined;
 }
 
 function classOf(value: unknown, type: string): Schemas["FailureClass"] {

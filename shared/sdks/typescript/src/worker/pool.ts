@@ -4,24 +4,34 @@ import { randomUUID } from "node:crypto";
 import type { CacheLimits } from "../functions/cache.js";
 import type { Completion } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
+import { TransientMap, TransientSet } from "../transient.js";
 import type { Http } from "../transport/http.js";
 import type { Schemas } from "../types.js";
 import { Workspaces } from "../workspace/workspaces.js";
+import { AutoSlots } from "./auto-slots.js";
 import type { AttemptId, Connection } from "./connection.js";
 import { Functions } from "./functions.js";
+import { Masker } from "./masker.js";
 import { type AttemptHost, type AttemptRequest, RunningAttempt } from "./running-attempt.js";
+import { SLOTS_MAX } from "./slot-limit.js";
+
+/** Credit cannot be revoked, so a worker whose limit may shrink leaves at most this much unused. */
+const AUTO_CREDIT_MAX = 256;
+/** It offers less than that, so that completions can still pass their slots to the next steps. */
+const AUTO_OFFER_MAX = 128;
 
 export class Pool implements AttemptHost {
   readonly id = `ts-${randomUUID()}`;
   readonly handlers = new Map<string, Handler>();
   /** The announced options of the steps that have any. */
-  readonly stepDefaults = new Map<string, object>();
+  readonly stepDefaults = new Map<string, { sensitive?: unknown }>();
   readonly functions: Functions;
   readonly workspaces: Workspaces;
+  readonly concurrencyMax: number;
   /** The attempts that are running or not yet reported. */
-  readonly attempts = new Set<RunningAttempt>();
+  readonly attempts = new TransientSet<RunningAttempt>();
   /** The same attempts by key. A store failover can lose a claim and then issue it again. */
-  private readonly running = new Map<string, RunningAttempt>();
+  private readonly running = new TransientMap<string, RunningAttempt>();
   connection: Connection | undefined;
   isOldServer = false;
   /** `draining` starts no attempts. `forced` also hands back the running ones. */
@@ -31,14 +41,20 @@ export class Pool implements AttemptHost {
    * The attempts that occupy a slot. An attempt can leave before its report is confirmed, and stays
    * after that if its handler is still running.
    */
-  private readonly occupants = new Set<RunningAttempt>();
+  private readonly occupants = new TransientSet<RunningAttempt>();
+  /** The attempts whose slots return to the API with a report that is not confirmed yet. */
+  private readonly releasing = new TransientSet<RunningAttempt>();
+  private readonly auto: AutoSlots | undefined;
   private readonly watchers = new Set<() => void>();
 
   constructor(
     readonly http: Http,
-    readonly concurrency: number,
+    concurrency: number | "auto",
     cache?: CacheLimits,
   ) {
+    this.concurrencyMax = concurrency === "auto" ? SLOTS_MAX : concurrency;
+    const used = () => this.occupants.size + this.releasing.size;
+    if (concurrency === "auto") this.auto = new AutoSlots(used, () => this.publishLimit());
     this.functions = new Functions(this, cache);
     this.workspaces = new Workspaces(http);
   }
@@ -48,8 +64,18 @@ export class Pool implements AttemptHost {
     return [...new Set([...this.handlers.keys(), ...this.functions.definitions.keys()])];
   }
 
+  /** The current limit of slots. */
+  get concurrency(): number {
+    return this.auto?.limit ?? this.concurrencyMax;
+  }
+
+  /** Negative if the limit has shrunk below the slots in use. */
   get freeSlots(): number {
     return this.concurrency - this.occupants.size;
+  }
+
+  private get credit(): number {
+    return this.connection?.credit ?? 0;
   }
 
   /** Runs a claimed attempt, or hands it back during shutdown. */
@@ -62,9 +88,17 @@ export class Pool implements AttemptHost {
     const handler = task
       ? () => this.functions.run(task, attempt)
       : this.handlers.get(claim.handler);
-    const attempt: RunningAttempt = new RunningAttempt(this, claim, handler, requestedAt);
+    const masker = new Masker();
+    masker.addInput(
+      claim.input,
+      Reflect.get(claim, "sensitive"),
+      this.stepDefaults.get(claim.handler)?.sensitive,
+    );
+    const attempt: RunningAttempt = new RunningAttempt(this, claim, handler, requestedAt, masker);
     this.occupants.add(attempt);
     this.launch(attempt, this.state === "working" && handler !== undefined);
+    this.auto?.observe();
+    if (this.auto && this.credit <= AUTO_OFFER_MAX / 2) this.changed();
   }
 
   /** Runs a call in the slot of its function. Resolves when the call's attempt has ended. */
@@ -72,11 +106,12 @@ export class Pool implements AttemptHost {
     claim: Schemas["Claim"],
     handler: Handler | undefined,
     requestedAt: number,
+    masker: Masker,
   ): Promise<Completion | undefined> {
     if (this.running.has(attemptKey(claim))) return Promise.resolve(undefined);
     return new Promise((resolve) => {
       this.launch(
-        new RunningAttempt(this, claim, handler, requestedAt, resolve),
+        new RunningAttempt(this, claim, handler, requestedAt, masker, resolve),
         handler !== undefined,
       );
     });
@@ -108,8 +143,12 @@ export class Pool implements AttemptHost {
 
   request(attempt: RunningAttempt, request: AttemptRequest): Promise<unknown> | undefined {
     request.release &&= this.state === "working" && this.occupants.has(attempt);
+    if (this.auto) request.release &&= this.credit < Math.min(this.freeSlots + 1, AUTO_CREDIT_MAX);
     const response = this.connection?.request(attempt.claim, request);
-    if (response && request.release) this.occupants.delete(attempt);
+    if (response && request.release) {
+      this.occupants.delete(attempt);
+      this.releasing.add(attempt);
+    }
     return response;
   }
 
@@ -119,14 +158,22 @@ export class Pool implements AttemptHost {
 
   onEnded(attempt: RunningAttempt): void {
     this.attempts.delete(attempt);
+    this.releasing.delete(attempt);
     this.running.delete(attemptKey(attempt.claim));
+    this.changed();
+  }
+
+  /** Applies the limit to the connection, when either is new. */
+  publishLimit(): void {
+    if (this.auto && this.state === "working") this.connection?.reportLimit(this.concurrency);
     this.changed();
   }
 
   /** Offers free slots to the API, and closes a drained connection after the last report. */
   changed(): void {
     const { connection } = this;
-    if (this.state === "working") connection?.offer(this.freeSlots);
+    const offered = Math.min(this.freeSlots, this.auto ? AUTO_OFFER_MAX : Infinity);
+    if (this.state === "working") connection?.offer(offered);
     else if (connection?.isDrained && this.attempts.size === 0) connection.close();
     for (const watcher of this.watchers) watcher();
   }

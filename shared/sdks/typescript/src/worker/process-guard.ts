@@ -2,10 +2,12 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import { syncBuiltinESMExports } from "node:module";
-import { describe } from "./diagnostics.js";
+import { runInTenant, type TaskOrigin } from "../tenancy.js";
+import { Masker } from "./masker.js";
 
 /** Receives the errors that escape from one handler call. */
 export interface Scope {
+  readonly origin: TaskOrigin;
   onStrayError(error: unknown, isRejection?: boolean): void;
 }
 
@@ -23,7 +25,7 @@ let delegated: Scope | undefined;
 
 /** Runs a function so that the timers, callbacks and promises it creates belong to the scope. */
 export function runInScope<T>(scope: Scope, run: () => T): T {
-  return workers.size > 0 ? scopes.run(scope, run) : run();
+  return runInTenant(scope.origin, () => (workers.size > 0 ? scopes.run(scope, run) : run()));
 }
 
 export function runOutsideScope<T>(run: () => T): T {
@@ -90,6 +92,7 @@ function contain(error: unknown, hasOtherListeners: boolean, isRejection = false
   if (scope || hasOtherListeners) return true;
   // A handler's callback has no scope when a shared connection or emitter calls it.
   if (![...workers].some((isBusy) => isBusy())) return false;
-  console.error(`standfast: uncaught error while handlers were running: ${describe(error).stack}`);
+  const shown = Masker.process.exception(error);
+  console.error(`standfast: uncaught error while handlers were running: ${shown}`);
   return true;
 }

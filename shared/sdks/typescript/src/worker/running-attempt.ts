@@ -25,10 +25,11 @@ import { Additions, Attempt, type AttemptBackend, type Effect } from "./attempt.
 import { AttemptLog } from "./attempt-log.js";
 import { AttemptWorkspace } from "./attempt-workspace.js";
 import { ChunkWriter } from "./chunk-writer.js";
-import { type Cost, fromMicros, type Headroom } from "./costs.js";
+import { type Cost, fromMicros, type Headroom, unlessEmpty } from "./costs.js";
 import { DeclaredEffect, HANDLER_EFFECT } from "./declared-effect.js";
 import { EffectExchange } from "./effect-exchange.js";
 import { type CallListener, HandlerCall } from "./handler-call.js";
+import type { Masker } from "./masker.js";
 import { type Failure, failed, type Outcome, thrown } from "./outcome.js";
 import { runInScope } from "./process-guard.js";
 
@@ -71,7 +72,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
 
   private readonly label: string;
   private readonly machine: AttemptMachine;
-  private readonly call: HandlerCall;
+  readonly call: HandlerCall;
   /** The effects in progress, by name. */
   private readonly effects = new Map<string, EffectExchange>();
   private readonly artifacts = new Set<string>();
@@ -104,11 +105,12 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     readonly claim: Schemas["Claim"],
     private readonly handler: Handler | undefined,
     requestedAt: number,
+    masker: Masker,
     /** Receives the response to a successful completion, if any, when the attempt ends. */
     private readonly onEnded?: (completion: Completion | undefined) => void,
   ) {
     this.label = `standfast: ${claim.task}/${claim.step}`;
-    this.call = new HandlerCall(this.label);
+    this.call = new HandlerCall(this.label, claim, masker);
     this.holder = { worker: host.id, attempt: claim.attempt, epoch: claim.epoch };
     const retry_jitter_permille = Math.floor(Math.random() * 250);
     const terms = {
@@ -188,7 +190,10 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   private endHandler(outcome: Outcome, awaitsEffects: boolean): void {
     this.outcome = outcome;
     if (outcome.status === "failed" && outcome.class !== "cancelled" && !this.isCancelled) {
-      const text = outcome.error?.stack ?? outcome.message;
+      const text = this.call.masker.error(
+        outcome.error?.stack ?? outcome.message,
+        outcome.error?.type,
+      );
       console.warn(`${this.label}: attempt ${this.claim.attempt} failed: ${text}`);
     }
     const end = () => this.handle({ type: "handler_ended", result: outcome });
@@ -512,7 +517,8 @@ export class RunningAttempt implements AttemptBackend, CallListener {
       const response = await (sent ?? this.post([type.replace("_", "-")], body));
       if (sent && isSuccess) this.completed = response as Completion;
       for (const { pointer, message } of (response as Schemas["Settled"])?.errors ?? []) {
-        console.warn(`${this.label}: an added step was rejected: ${pointer}: ${message}`);
+        const shown = this.call.masker.error(message);
+        console.warn(`${this.label}: an added step was rejected: ${pointer}: ${shown}`);
       }
     } catch (error) {
       answer = reportAnswer(error);
@@ -532,7 +538,8 @@ export class RunningAttempt implements AttemptBackend, CallListener {
       answer === "fenced" && !this.signal.aborted && !this.holdsClaim
         ? " The claim expired. If a handler blocks the event loop, move that work to a worker thread."
         : "";
-    console.warn(`${this.label}: the outcome was not stored: ${error.message}.${hint}`);
+    const shown = answer === "refused" ? this.call.masker.error(error.message) : error.message;
+    console.warn(`${this.label}: the outcome was not stored: ${shown}.${hint}`);
   }
 
   private completion(ending: Outcome): object {
@@ -543,7 +550,9 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     const cost_usd_micros = Math.round((usd ?? 0) * 1_000_000);
     const { worker, attempt, epoch } = this.holder;
     if (ending.status === "failed") {
-      const outcome = { ...ending, error: undefined, notSent: undefined, cost_usd_micros };
+      // The other classes have an intent, which their exchange withdraws.
+      const effect = this.claim.effect?.class === "idempotent" ? ending.effect : undefined;
+      const outcome = { ...ending, error: undefined, notSent: undefined, effect, cost_usd_micros };
       const error = this.host.isOldServer ? undefined : this.errorOf(ending);
       return { worker, attempt, epoch, outcome, cost, error };
     }
@@ -583,8 +592,4 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     };
     return failed(failure.class, messages[failure.cause]);
   }
-}
-
-function unlessEmpty(cost: Cost): Cost | undefined {
-  return Object.keys(cost).length > 0 ? cost : undefined;
 }

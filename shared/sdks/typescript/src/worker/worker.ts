@@ -13,17 +13,19 @@ import { withHandlerContext } from "./handler-context.js";
 import { Intake } from "./intake.js";
 import { Pool } from "./pool.js";
 import { guardProcess } from "./process-guard.js";
+import { SLOTS_MAX } from "./slot-limit.js";
 
 /** Below the 30 seconds after which container platforms kill a process. */
 const GRACE_MS = 20_000;
-/** The number of slots that `concurrency: Infinity` stands for. */
-const UNLIMITED_SLOTS = 10_000;
 
 export interface WorkerOptions extends Address {
   /** The queues to serve. The default is `["default"]`. */
   queues?: string[];
-  /** The maximum number of handlers that run at once, across all queues. The default is 8. */
-  concurrency?: number;
+  /**
+   * The maximum number of handlers that run at once, across all queues. The default is 8. `"auto"`
+   * admits between 8 and 10,000, depending on event loop lag and free memory.
+   */
+  concurrency?: number | "auto";
   /** How long running attempts may continue during shutdown. The default is 20 seconds. */
   graceMs?: number;
   /**
@@ -64,9 +66,9 @@ export class Worker {
 
   constructor(options: WorkerOptions = {}) {
     const queues = [options.queues ?? "default"].flat();
-    const slots = options.concurrency === Infinity ? UNLIMITED_SLOTS : (options.concurrency ?? 8);
-    if (!Number.isInteger(slots) || slots < 1) {
-      throw new RangeError("concurrency must be at least 1, and an integer");
+    const slots = options.concurrency === Infinity ? SLOTS_MAX : (options.concurrency ?? 8);
+    if (slots !== "auto" && (!Number.isInteger(slots) || slots < 1)) {
+      throw new RangeError('concurrency must be at least 1 and an integer, or "auto"');
     }
     if (queues.length === 0) throw new RangeError("queues: expected at least one queue name");
     this.build = chosenBuild(options.build);

@@ -7,7 +7,7 @@ import { pack, unpack } from "../../src/ai/packing.js";
 import { Prompt } from "../../src/ai/prompt.js";
 import { durable, durableModel } from "../../src/ai.js";
 import { copy } from "../../src/codec.js";
-import { runStep, waitForSignal } from "../../src/index.js";
+import { publish, runStep, waitForSignal } from "../../src/index.js";
 import { pricingOf } from "../../src/models/prices.js";
 import { ReplayMismatch, replay, runTask } from "../../src/testing.js";
 import { gate, until } from "../rig.js";
@@ -194,6 +194,25 @@ test("a model that fails inside a tool retries the tool, but never its effect", 
   expect(inner.requests).toHaveLength(3);
 });
 
+test("a tool's effect is uncertain if the budget then refuses its model call", async () => {
+  const { model } = await scripted(calling(["read", { page: 1 }]));
+  const costly = durable({ model }, { model: { price: { input: 0, output: 100 } } });
+  let sent = 0;
+  const read = { ...tools.read, execute: async () => `${++sent} ${await ask(costly)}` };
+  const agent = durable(
+    { model, tools: { read } },
+    {
+      model: { price: { input: 0, output: 0 } },
+      toolDefaults: { effect: "irreversible", retry: AT_ONCE },
+    },
+  );
+  const task = await rig.start(() => ask(agent), { lease: { limits: { usd: 0.001 } } });
+  await rig.held(task.id);
+  await rig.client.answer({ task: task.id }, "grant", { input: { usd: 100 } });
+  await expect(task.result()).rejects.toMatchObject({ reason: "uncertain_effect" });
+  expect(sent).toBe(1);
+});
+
 test("returning interrupts a model call that has lost a race", async () => {
   const { model, requests } = await scripted(() => gate().opened.then(() => ({})));
   const task = await rig.start(() =>
@@ -296,4 +315,11 @@ test.each(MODES)("%s is charged after a timeout, unless it never connected", asy
     const { task } = await rig.run(body, { lease: { limits: { usd: 1 } } });
     expect((await task.status()).cost_usd_micros > 0).toBe(name === "HeadersTimeoutError");
   }
+});
+
+test("a tool that publishes stops the task", async () => {
+  const { model } = await scripted(calling(["read", { page: 1 }]));
+  const read = { ...tools.read, execute: () => publish("status", 1).then(String) };
+  const task = await rig.start(() => ask(durable({ model, tools: { read } })));
+  await expect(task.result()).rejects.toThrow("cannot be recorded");
 });

@@ -104,6 +104,21 @@ test.each<[string, Change]>([
   expect(() => stateOf(unrecorded(context)).apply(changes)).not.toThrow();
 });
 
+test("a connection that is opened on demand stays, and is not recorded", () => {
+  class Services {
+    pool?: Pool;
+    uses = 0;
+    database(): Pool {
+      this.uses++;
+      this.pool ??= new Pool();
+      return this.pool;
+    }
+  }
+  const [first, replayed] = [new Services(), new Services()];
+  stateOf(replayed).apply(record(first, (it) => it.database()));
+  expect([first.pool, replayed.pool, replayed.uses]).toEqual([new Pool(), undefined, 1]);
+});
+
 test("clients and unrecorded objects keep their own state", () => {
   const context = { pool: new Pool(), cache: unrecorded(new Map()) };
   expect(record(context, (it) => it.cache.set(1, it.pool.query()))).toEqual({});

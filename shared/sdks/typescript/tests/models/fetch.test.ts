@@ -5,13 +5,13 @@ import { readFileSync } from "node:fs";
 import { Readable } from "node:stream";
 import { createOpenAI } from "@ai-sdk/openai";
 import Anthropic from "@anthropic-ai/sdk";
-import { generateText } from "ai";
+import { generateText, streamText } from "ai";
 import OpenAI from "openai";
 import { describe, expect, onTestFinished, test, vi } from "vitest";
 import { durableModel } from "../../src/ai.js";
 import { readEvents } from "../../src/fetch/events.js";
 import { App, durableFetch, type FetchOptions } from "../../src/fetch.js";
-import { ApiError, LimitReached, runStep, TaskCancelled } from "../../src/index.js";
+import { ApiError, type Attempt, LimitReached, runStep, TaskCancelled } from "../../src/index.js";
 import { pricingOf } from "../../src/models/prices.js";
 import { runHandler, runTask } from "../../src/testing.js";
 import { Http } from "../../src/transport/http.js";
@@ -340,5 +340,65 @@ describe("failures", () => {
     const { output } = await rig.run(async () => (await ask()).json());
     expect(output).toMatchObject({ status: "completed" });
     expect(requests).toEqual([body, body]);
+  });
+});
+
+describe("a step that has sent its effect before a model call", () => {
+  const CLIENTS = ["fetch", "fetch stream", "generateText", "streamText"] as const;
+
+  async function asking(client: (typeof CLIENTS)[number], script = hello) {
+    const { send, stream, settings } = await clients(script, OUTPUT_ONLY);
+    const model = durableModel(createOpenAI({ ...settings, fetch }).chat("gpt-5.2"), OUTPUT_ONLY);
+    const request = { model, prompt: "Hi" };
+    return {
+      fetch: send,
+      "fetch stream": stream,
+      generateText: () => generateText(request),
+      streamText: () => streamText(request).text,
+    }[client];
+  }
+
+  async function paying(pay: (attempt: Attempt) => Promise<void>) {
+    const options = { effect: "irreversible", retry: AT_ONCE } as const;
+    const task = await rig.start(() => runStep("pay", pay, options), limit(0.001));
+    const held = await until(async () =>
+      (await task.holds()).find((it) => it.hold.reason === "limit"),
+    );
+    await task.answer(held, "grant", { input: { usd: 100 } });
+    return task;
+  }
+
+  test.each(CLIENTS)("%s: is uncertain if the budget refuses the call", async (client) => {
+    const [ask, pay] = [await asking(client), vi.fn()];
+    const task = await paying(async () => {
+      pay();
+      await ask();
+    });
+    await expect(task.result()).rejects.toMatchObject({ reason: "uncertain_effect" });
+    expect(pay).toHaveBeenCalledOnce();
+  });
+
+  test("is uncertain if it rethrows the refusal itself", async () => {
+    const [ask, pay] = [await asking("fetch"), vi.fn()];
+    const task = await paying(async () => {
+      pay();
+      await ask().then(undefined, (error) => Promise.reject(error.cause));
+    });
+    await expect(task.result()).rejects.toMatchObject({ reason: "uncertain_effect" });
+    expect(pay).toHaveBeenCalledOnce();
+  });
+
+  test("is uncertain if a step that it calls as a plain function is rate limited", async () => {
+    const [ask, pay] = [await asking("generateText", () => ({ status: 429 })), vi.fn()];
+    await rig.work({ payAndAsk: () => pay() ?? runStep("ask", async () => void (await ask())) });
+    const task = rig.client.start("payAndAsk", {}, { effect: "irreversible", retry: AT_ONCE });
+    await expect(task.result()).rejects.toMatchObject({ reason: "uncertain_effect" });
+    expect(pay).toHaveBeenCalledOnce();
+  });
+
+  test("a refusal of its own reserve() still means that nothing was sent", async () => {
+    const pay = vi.fn();
+    await rig.result(await paying((attempt) => attempt.reserve({ usd: 1 }).then(pay)));
+    expect(pay).toHaveBeenCalledOnce();
   });
 });

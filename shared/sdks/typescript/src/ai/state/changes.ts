@@ -22,7 +22,7 @@ import {
   isEmpty,
   isObject,
 } from "./kinds.js";
-import { isUnrecorded } from "./liveness.js";
+import { isSetOnDemand, isUnrecorded } from "./liveness.js";
 import { ARROW_ADVICE, invisibleAssignments } from "./losses.js";
 
 export interface Changes {
@@ -55,7 +55,7 @@ export class ToolState implements Footprint {
 
   constructor(
     private readonly tool: string,
-    subject: Subject,
+    private readonly subject: Subject,
     private readonly classes: Classes,
     private readonly execution: Execution,
   ) {
@@ -148,7 +148,7 @@ export class ToolState implements Footprint {
     ).length;
   }
 
-  private inventory(): Inventory {
+  inventory(): Inventory {
     const { access } = this;
     const own = [...access.variables].filter(
       ([name, it]) => name === CONTEXT || !this.isShared(it),
@@ -171,8 +171,9 @@ export class ToolState implements Footprint {
     const writer = new GraphWriter({ classes: this.classes, known, isLive, allowsSecrets: false });
     const edits: Changes["edits"] = [];
     this.reverted = [];
-    for (const [object, before] of known.contents) {
+    for (const [object, old] of known.contents) {
       const after = entriesOf(object);
+      const before = this.withLazyConnections(object, old, after);
       const edit = difference(before, after);
       if (isEmpty(edit)) continue;
       const at = known.pathOf(object) as Path;
@@ -188,6 +189,18 @@ export class ToolState implements Footprint {
     for (const { object, undo } of this.reverted) applyEdit(object, undo);
     if (edits.length === 0) return undefined;
     return writer.nodes.length > 0 ? { edits, nodes: writer.nodes } : { edits };
+  }
+
+  /** A connection that the code opens on demand stays in place, and a replay does without it. */
+  private withLazyConnections(object: object, before: Entries, after: Entries): Entries {
+    const opened = [...after].filter(
+      ([key, it]) =>
+        before.get(key) == null &&
+        isObject(it) &&
+        this.access.isLive(it) &&
+        isSetOnDemand(object, key, this.subject.execute),
+    );
+    return opened.length > 0 ? new Map([...before, ...opened]) : before;
   }
 
   /** An object can outlive the execution, and the next replay must find it unchanged. */

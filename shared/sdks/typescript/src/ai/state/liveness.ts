@@ -48,6 +48,15 @@ export function isClient(value: object): boolean {
   return classesOf(value).some(isAsynchronous) || fields.some(isEventSource);
 }
 
+/** Whether a tool or the holder's class has `it.key ??= …` or `if (!it.key) it.key = …`. */
+export function isSetOnDemand(holder: object, key: unknown, tool: object): boolean {
+  if (typeof key !== "string" || !/^\w+$/.test(key)) return false;
+  const field = `[\\w$.]*\\.${key}`;
+  const pattern = new RegExp(`\\.${key}(\\?\\?|\\|\\|)=|if\\(!${field}\\)\\{?${field}=`);
+  const code = [tool, ...classesOf(holder).map((it) => it.constructor)];
+  return code.some((it) => pattern.test(String(it).replace(/\s/g, "")));
+}
+
 /** Finds an own or inherited property without running its getter. */
 export function propertyOf(value: object, key: string): PropertyDescriptor | undefined {
   const owner = [value, ...classesOf(value)].find((it) => Object.hasOwn(it, key));

@@ -2,9 +2,9 @@
 
 import { setTimeout } from "node:timers/promises";
 import type { Binding } from "../../approvals/binding.js";
-import { misuse } from "../../functions/context.js";
 import type { Execution } from "../../functions/execution.js";
 import type { Attempt } from "../../worker/attempt.js";
+import { changedMeanwhile } from "./watch.js";
 
 /** The call may itself be waiting for the task's code, for example for a lock or a timeout. */
 const PAUSE_MS_MAX = 10_000;
@@ -32,11 +32,4 @@ export async function withTaskPaused(
     if (hasResumed) binding.attemptEnded();
     if (hasResumed && binding.hasChanged()) execution.fail(changedMeanwhile(step));
   }
-}
-
-function changedMeanwhile(step: string): Error {
-  return misuse(
-    `the task's code changed a value that ${step} reads while it was running; check what the ` +
-      "call did, and retry the task to continue. Make such changes in a tool that is a step",
-  );
 }
