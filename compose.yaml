@@ -76,6 +76,9 @@ services:
       - "yes"
       - --appendfsync
       - always
+      # Near this limit, Standfast rejects new tasks. Without one, the kernel would kill Redis.
+      - --maxmemory
+      - ${REDIS_MAXMEMORY:-1gb}
       - --maxmemory-policy
       - noeviction
       - --save

@@ -19,10 +19,43 @@ groups:
 
       - alert: StandfastReplicaMissing
         expr: max(standfast_store_replicas_missing) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A Redis replica is missing. Replace it before another node fails.
+
+      - alert: StandfastWritesUnconfirmed
+        expr: max(standfast_store_unreplicated) == 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: A Redis replica is missing, so writes that need its confirmation wait.
+          summary: Too few Redis replicas confirm writes, so requests fail and side effects wait. Run `standfast doctor`.
+
+      - alert: StandfastDurabilityRelaxed
+        expr: max(standfast_store_durability_relaxed) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A Redis crash or failover can lose acknowledged writes. Run `standfast doctor`.
+
+      - alert: StandfastDataLost
+        expr: max(standfast_store_data_lost) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: Redis has lost the installation's data. Restore a backup.
+
+      - alert: StandfastRecoveryMode
+        expr: max(standfast_recovery_mode) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: The store may have lost writes, so side effects and schedules wait. Run `standfast recovery`.
+
+      - alert: StandfastBlobsFailing
+        expr: standfast_blobs_failing == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the blob store. Run `standfast doctor`."
 
       - alert: StandfastBrokerUnavailable
         expr: min by (instance) (standfast_rabbitmq_connected) == 0 or max by (instance) (standfast_rabbitmq_blocked) == 1
@@ -52,9 +85,10 @@ groups:
         annotations:
           summary: "Steps on queue {{ $labels.queue }} wait for more than five minutes."
 
-      # Approvals and requests for input are expected to wait for people.
+      # Approvals and requests for input are expected to wait for people. The causes of `store`
+      # holds have their own alerts.
       - alert: StandfastTasksNeedAnOperator
-        expr: max by (reason) (standfast_holds{reason!~"timer|task|signal|approval|input|taken|paused"}) > 0
+        expr: max by (reason) (standfast_holds{reason!~"timer|task|signal|approval|input|taken|paused|store"}) > 0
         for: 15m
         labels: { severity: warning }
         annotations:

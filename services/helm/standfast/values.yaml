@@ -10,6 +10,10 @@ redis:
   urlSecret: { name: standfast, key: redis-url }
   # Sets STANDFAST_REDIS_REPLICAS: the number of replicas that can be promoted.
   replicas: 0
+  # Which nodes confirm a write: `all`, or a `quorum`, which is recommended with two replicas.
+  confirm: all
+  # Declares that a service without an append-only file always promotes a replica.
+  managed: false
 
 amqp:
   # The Secret with the RabbitMQ URL, or several separated by commas.

@@ -26,6 +26,10 @@ class ComposeTest(unittest.TestCase):
     def test_the_rabbitmq_health_check_does_not_run_as_root(self) -> None:
         self.assertEqual(SERVICES["rabbitmq"].get("user"), "rabbitmq")
 
+    def test_redis_has_a_memory_limit_and_evicts_nothing(self) -> None:
+        command = " ".join(SERVICES["redis"]["command"])
+        self.assertRegex(command, r"--maxmemory [1-9]\w+ --maxmemory-policy noeviction")
+
     def test_any_password_reaches_the_processes_in_a_valid_url(self) -> None:
         password = SERVICES["rabbitmq"]["environment"]["RABBITMQ_DEFAULT_PASS"]
         self.assertIn("/", password)

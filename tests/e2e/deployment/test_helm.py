@@ -70,6 +70,8 @@ class ChartTest(unittest.TestCase):
             )
             self.assertEqual(env(name)["STANDFAST_AMQP"], {"name": "standfast", "key": "amqp-url"})
             self.assertEqual(env(name)["STANDFAST_REDIS_REPLICAS"], "2")
+            self.assertEqual(env(name)["STANDFAST_REDIS_CONFIRM"], "quorum")
+            self.assertEqual(env(name)["STANDFAST_REDIS_MANAGED"], "true")
             self.assertEqual(env(name)["STANDFAST_BLOBS"], "s3://tasks/production")
             self.assertEqual(
                 container(name)["envFrom"], [{"secretRef": {"name": "s3-credentials"}}]
@@ -79,6 +81,12 @@ class ChartTest(unittest.TestCase):
                 self.assertIn(container(name)[probe]["httpGet"]["port"], ports)
         self.assertEqual(env("scheduler")["STANDFAST_ARCHIVE_AFTER"], "1h")
         self.assertEqual(env("api")["STANDFAST_LOG_FORMAT"], "text")
+
+    def test_zero_replicas_are_declared(self) -> None:
+        for name in SERVERS:
+            variables = env(name, "--set", "redis.replicas=0,redis.managed=false")
+            self.assertEqual(variables["STANDFAST_REDIS_REPLICAS"], "0")
+            self.assertNotIn("STANDFAST_REDIS_MANAGED", variables)
 
     def test_sdk_workers_get_the_api_and_a_token_but_no_server_credentials(self) -> None:
         self.assertEqual(render()["Service", "api"]["metadata"]["name"], "standfast-api")
@@ -145,6 +153,7 @@ class ChartTest(unittest.TestCase):
             ("blobs.existingClaim=both", "blobs.existingClaim"),
             ("blobs.url=/var/blobs", "url"),
             ("redis.url=redis://inline", "url"),
+            ("redis.confirm=most", "confirm"),
             ("workers.new.replicas=1", "workers.new.image"),
             ("workers.new.image=new", "workers.new.tokenSecret"),
             ("workers.Not_A_Name.builtin=true", "Not_A_Name"),

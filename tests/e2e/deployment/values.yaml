@@ -1,6 +1,6 @@
 # Values that use every feature of the chart.
 image: { repository: registry.example.com/standfast }
-redis: { replicas: 2 }
+redis: { replicas: 2, confirm: quorum, managed: true }
 blobs: { url: s3://tasks/production }
 server:
   envFrom: [{ secretRef: { name: s3-credentials } }]

@@ -17,7 +17,7 @@ prepare_directory() {
     mkdir node_modules
     ln -s "$DOCS_ROOT/shared/sdks/typescript" node_modules/standfast
     ln -s standfast/node_modules/{ai,zod,@ai-sdk} node_modules/
-    cp -R "$DOCS_ROOT/examples" .
+    tar -c -f - -C "$DOCS_ROOT" --exclude node_modules examples | tar -x -f -
     git init --quiet
     git -c user.name=test -c user.email=test@example.com -c commit.gpgsign=false \
         commit --quiet --allow-empty --message "Initial commit"

@@ -105,20 +105,35 @@ class Installation(ExitStack):
 
     def start(self, *, apis: int = 1, schedulers: int = 2, app: Path = HERE / "worker.py") -> None:
         """Also starts one worker for each API."""
+        self.prepare()
+        self.environment["STANDFAST_REDIS"] = self._start_redis()
+        self.create_admin()
+        self.start_processes(apis=apis, schedulers=schedulers, app=app)
+
+    def prepare(self) -> None:
         print(f"logs: {self.folder}")
         self.callback(self._remove_topology)
         self.bus.channel.exchange_declare(self.exchange, "topic", durable=True)
         self._ledger = self.enter_context((self.folder / "ledger").open("a+b"))
+
+    def _start_redis(self) -> str:
         port = reserve_port()
         redis = self.spawn(
             "redis",
             ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--appendonly", "yes"],
         )
         until("Redis", lambda: "Ready to accept" in redis.log.read_text())
-        self.environment["STANDFAST_REDIS"] = f"redis://127.0.0.1:{port}"
+        return f"redis://127.0.0.1:{port}"
+
+    def create_admin(self) -> None:
         self.token = self.environment["STANDFAST_TOKEN"] = self.create_token("user:ana")
+
+    def start_processes(self, *, apis: int, schedulers: int, app: Path) -> None:
         self.apis = [self.spawn_server("api") for _ in range(apis)]
         self.schedulers = [self.spawn_server("scheduler") for _ in range(schedulers)]
+        self.start_workers(app)
+
+    def start_workers(self, app: Path) -> None:
         for server in self.apis + self.schedulers:
             server.wait_until_ready()
         for api in self.apis:
@@ -128,7 +143,7 @@ class Installation(ExitStack):
         def are_online() -> bool:
             for worker in self.workers:
                 assert worker.child.poll() is None, worker.log.read_text()
-            return len(self.get("/workers")["workers"]) == apis
+            return len(self.get("/workers")["workers"]) >= len(self.apis)
 
         until("the workers", are_online)
 

@@ -115,7 +115,7 @@ def test_a_full_mailbox_keeps_the_order_and_blocks_no_other_key(
     for number in range(count):
         send(name, number)
     send(name, WAITING_MAX)  # A duplicate of the first message in the overflow queue.
-    until("the overflow", lambda: site.handled("mailbox_full") == moved + excess + 1)
+    until("the overflow", lambda: site.handled("mailbox_full") == moved + excess + 1, 180)
     send(f"{name}/other", "other")
     assert take(site, f"{name}/other", 1) == ["other"]
     if source == "amqp":

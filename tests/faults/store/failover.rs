@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use standfast_protocol::tasks::TaskState;
 use standfast_tests::private_redis::SYSTEM_REDIS;
 use standfast_tests::processes::ServiceInstallation;
@@ -72,13 +72,14 @@ async fn assert_nothing_is_acknowledged(
     round: u32,
 ) {
     let order = format!("unreplicated-{round}");
-    let purchase = shop.start("purchase", &order).await;
-    let delivery = shop.client.task::<Value>(delivery);
+    let submitted =
+        shop.client.start_function::<Value>("purchase", json!({ "order": order })).await;
+    assert!(submitted.is_err_and(|error| error.to_string().contains("0 of 1 replicas")));
+    let handle = shop.client.task::<Value>(delivery);
     let explained = wait::until("an explanation", async || {
-        let explanation = shop.client.explain(&purchase).await.ok()?;
-        explanation.why.unreplicated.filter(|_| !explanation.open.in_flight.is_empty())
+        shop.client.explain(delivery).await.ok()?.why.unreplicated
     });
-    let (reason, cancelled) = tokio::join!(explained, delivery.cancel());
+    let (reason, cancelled) = tokio::join!(explained, handle.cancel());
     assert!(reason.contains("0 of 1 replicas"), "{reason}");
     assert!(cancelled.unwrap_err().to_string().contains("0 of 1 replicas"));
     assert!(!installation.start_counts().keys().any(|entry| entry.contains(&order)));

@@ -2,7 +2,7 @@
 
 // The documented commands are for a Linux server, and run under `timeout`.
 #[cfg(target_os = "linux")]
-mod backup;
+mod availability;
 mod failover;
 mod long_outages;
 mod memory_pressure;

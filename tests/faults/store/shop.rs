@@ -86,7 +86,6 @@ impl<'i> Shop<'i> {
         drop(orders.open);
         let (orders, mut uncertain) = (orders.submitting.await.unwrap(), 0);
         for order in 0..orders {
-            // A failover can lose a submission, which its sender then repeats.
             let (task, name) = start_order(&self.client, order).await;
             if self.completes(&task).await {
                 let ledger = self.installation.start_counts();

@@ -88,6 +88,7 @@ prefetch() {
     use_python
     npm_install shared/sdks/typescript
     npm_install services/console
+    npm_install examples/web-chat
     npm_install tests/e2e/events
     require_chromium
     require_shellcheck

@@ -138,7 +138,7 @@ def changed(files: list[str], packages: list[Any]) -> Iterator[str]:
         yield "module e2e sdks::events::"
     if touches(TYPESCRIPT_SDK, *VECTORS):
         yield f"node {TYPESCRIPT_SDK}"
-    if touches(CONSOLE, f"{TYPESCRIPT_SDK}/src"):
+    if touches(CONSOLE, f"{TYPESCRIPT_SDK}/src", "examples/web-chat/"):
         yield f"node {CONSOLE}"
     if any(file.endswith(".md") for file in files) or touches("tests/e2e/docs/"):
         yield "module e2e docs::"

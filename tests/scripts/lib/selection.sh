@@ -55,6 +55,7 @@ node_tests() { # FOLDER [FILE]…
     build_typescript_sdk
     npm_install "$1"
     use_python
+    if [ "$1" = "$CONSOLE" ]; then npm_install "$WEB_CHAT"; fi
     if [ "$1" = "$CONSOLE" ]; then require_chromium; else use_rabbitmq; fi
     build_binary
     npm --prefix "$1" test -- "${@:2}" 2>&1 | tee "$log"

@@ -4,6 +4,8 @@
 PYTHON_SDK=shared/sdks/python
 TYPESCRIPT_SDK=shared/sdks/typescript
 CONSOLE=services/console
+# The console's tests have the browser, so they also run this example.
+WEB_CHAT=examples/web-chat
 
 stage_tools() {
     command -v cargo >/dev/null || fail "cargo is not on the PATH; install Rust 1.95 or newer"
@@ -124,6 +126,8 @@ check_node_package() { # FOLDER
     npm_install "$1"
     npm --prefix "$1" run check
     [ "$1" = "$CONSOLE" ] || return 0
+    npm_install "$WEB_CHAT"
+    "$CONSOLE/node_modules/.bin/tsc" --project "$WEB_CHAT"
     # The console's built files are committed.
     npm --prefix "$CONSOLE" run build -- --outDir "$TARGET/console" --emptyOutDir
     diff -r "$CONSOLE/dist" "$TARGET/console" ||
@@ -151,7 +155,7 @@ stage_scripts() {
     local sdk=$PYTHON_SDK
     require_shellcheck
     shellcheck --external-sources --check-sourced .ci/run tests/run services/release/build \
-        examples/support-agent/run tests/scripts/lib/rustc-wrapper
+        examples/support-agent/run "$WEB_CHAT/run" tests/scripts/lib/rustc-wrapper
     find tests/scripts -maxdepth 1 -type f -exec shellcheck --external-sources {} +
     find examples -name node_modules -prune -o -name '*.sh' -exec shellcheck --severity=warning {} +
     use_python

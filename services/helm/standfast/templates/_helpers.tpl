@@ -38,9 +38,13 @@ labels:
 - name: STANDFAST_REDIS
   valueFrom:
     secretKeyRef: {{ toJson .Values.redis.urlSecret }}
-{{- with .Values.redis.replicas }}
 - name: STANDFAST_REDIS_REPLICAS
-  value: {{ quote . }}
+  value: {{ quote .Values.redis.replicas }}
+- name: STANDFAST_REDIS_CONFIRM
+  value: {{ .Values.redis.confirm }}
+{{- if .Values.redis.managed }}
+- name: STANDFAST_REDIS_MANAGED
+  value: "true"
 {{- end }}
 - name: STANDFAST_AMQP
   valueFrom:

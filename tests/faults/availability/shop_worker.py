@@ -1,0 +1,101 @@
+"""The application under test. Its payment provider is a ledger that does not deduplicate."""
+
+import asyncio
+import json
+import time
+from pathlib import Path
+
+import standfast as sf
+
+#: Long enough for faults to interrupt payments.
+PAYMENT_SECONDS = 0.05
+#: The provider takes this amount, but never responds.
+UNANSWERED_CENTS = 1300
+#: Above the size at which an output moves to the blob store.
+DOCUMENT_CHARACTERS = 300_000
+#: An outage that outlasts a claim costs an attempt.
+ATTEMPTS = 10
+app = sf.App()
+
+
+# An operator can answer `not_happened` only after the timeout.
+@app.step(effect="irreversible", retry=ATTEMPTS, timeout="30s")
+async def pay(order: str, cents: int) -> str:
+    receipt = f"{order}@{time.time_ns()}"
+    entry = {"kind": "payment", "order": order, "receipt": receipt, "at": time.time()}
+    with Path("ledger").open("a") as ledger:
+        ledger.write(json.dumps(entry) + "\n")
+    await asyncio.sleep(3600 if cents == UNANSWERED_CENTS else PAYMENT_SECONDS)
+    return receipt
+
+
+@app.step(retry=ATTEMPTS)
+async def quote() -> int:
+    return 500
+
+
+@app.step(approval=True, retry=ATTEMPTS)
+async def review() -> None:
+    pass
+
+
+@app.task(retry=ATTEMPTS)
+async def purchase(order: str, cents: int = 500) -> str:
+    with sf.scope(f"price-{cents}"):  # Another price gives the effect another key.
+        return await pay(order, cents)
+
+
+@app.task(retry=ATTEMPTS)
+async def reviewed(order: str) -> str:
+    await review()
+    return await pay(order, 500)
+
+
+@app.task(retry=ATTEMPTS)
+async def delivery(order: str) -> str:
+    cents = await quote()
+    await sf.wait_for_signal("go", key=order)
+    return await pay(order, cents)
+
+
+@app.step(effect="irreversible", retry=1)
+async def refund(receipt: str) -> None:
+    if receipt.startswith("declined"):
+        raise sf.NotSent("the provider has declined the refund")
+
+
+@app.step(effect="irreversible", undo=refund)
+async def deposit(order: str) -> str:
+    return order
+
+
+@app.task
+async def rental(order: str) -> str:
+    await sf.wait_for_signal("go", key=order)
+    return await deposit(order)
+
+
+@app.task
+async def document(order: str) -> str:
+    return order.ljust(DOCUMENT_CHARACTERS, ".")
+
+
+@app.step
+async def scan() -> str:
+    return "." * DOCUMENT_CHARACTERS
+
+
+@app.task
+async def filing(order: str) -> int:
+    page = await scan()
+    await sf.wait_for_signal("go", key=order)
+    return len(page)
+
+
+@app.task
+async def tick() -> None:
+    pass
+
+
+if __name__ == "__main__":
+    app.run(concurrency=8)
