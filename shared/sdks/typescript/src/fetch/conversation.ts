@@ -33,9 +33,10 @@ export class Conversation {
     let tokens = TEMPLATE_TOKENS + (this.history ? (counts.get(this.history) ?? FILE_TOKENS) : 0);
     for (const piece of [settings, ...this.messages]) {
       const digest = fingerprint("", piece);
-      const added = this.measure(piece);
+      // A count includes the reply, so it applies only to a request that continues after it.
+      const before = this.history ? undefined : counts.get(this.key);
+      tokens = (before ?? tokens) + this.measure(piece);
       this.key = fingerprint(this.key, digest);
-      tokens = (this.history ? undefined : counts.get(this.key)) ?? tokens + added;
       const isInstruction = piece === settings || ["system", "developer"].includes(piece.role);
       if (!isInstruction) identity = fingerprint(identity, digest);
     }
