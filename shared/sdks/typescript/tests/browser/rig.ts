@@ -36,7 +36,8 @@ export async function conversation() {
       attempt.signal.addEventListener("abort", () => fail(attempt.signal.reason));
       calls.push({ emit, finish, fail });
     });
-  const think = app.step("think", stream, {
+  // With a shared name, this worker could receive a step that an earlier test has left open.
+  const think = app.step(`think-${randomUUID()}`, stream, {
     retry: { max_attempts: 3, backoff: "1ms" },
   });
   const pay = app.step("pay", (cents: number) => `paid ${cents}`, { approval: true });
