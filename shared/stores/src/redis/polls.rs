@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ::redis::Value;
+use ::redis::{RedisWrite, Value};
 use standfast_domain::commit::IndexScope;
 use standfast_domain::ids::Partition;
 use standfast_ports::{IndexRange, Store, StoreError};
@@ -72,17 +72,28 @@ impl RedisStore {
                 return Ok(Some(first.clone()));
             }
         }
-        let range = |it| IndexRange { limit: 1, ..IndexRange::first_page(it, index) };
-        let ranges = Vec::from_iter(Partition::all().map(range));
-        let pages = self.read_ranges(&ranges).await?.into_iter().zip(ranges);
-        let first: FirstMembers = Arc::new(
-            pages.filter_map(|(mut page, it)| Some((it.index_scope, page.pop()?))).collect(),
-        );
+        let first = self.read_first_members(index).await?;
         let mut cache = self.poll_cache();
         if cache.version == version {
             cache.indexes.insert(index.to_owned(), (Instant::now(), first.clone()));
         }
         Ok(Some(first))
+    }
+
+    async fn read_first_members(&self, index: &str) -> Result<FirstMembers, StoreError> {
+        // Most indexes of an idle installation are empty, and so have no keys.
+        let mut exists = ::redis::cmd("EXISTS");
+        for partition in Partition::all() {
+            exists.write_arg_fmt(self.prefix.index(IndexScope::Partition(partition), index));
+        }
+        if self.send(IndexScope::Installation, exists).await? == Value::Int(0) {
+            return Ok(FirstMembers::default());
+        }
+        let range = |it| IndexRange { limit: 1, ..IndexRange::first_page(it, index) };
+        let ranges = Vec::from_iter(Partition::all().map(range));
+        let pages = self.read_ranges(&ranges).await?.into_iter().zip(ranges);
+        let first = pages.filter_map(|(mut page, it)| Some((it.index_scope, page.pop()?)));
+        Ok(Arc::new(first.collect()))
     }
 
     fn poll_cache(&self) -> MutexGuard<'_, PollCache> {
