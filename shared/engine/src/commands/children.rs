@@ -49,6 +49,17 @@ impl ChildrenStep {
     }
 }
 
+/// What an action on a step's child tasks has achieved.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    /// Nothing has changed, and nothing can be done now.
+    Stalled,
+    /// The step may need more work.
+    Partial,
+    /// The step needed no more work after the commit, so it need not be read again.
+    Done,
+}
+
 impl Engine {
     /// Creates, joins, stops or detaches a step's child tasks, as its state requires. Returns false
     /// if there was nothing to do.
@@ -67,10 +78,11 @@ impl Engine {
                 _ if !own.children.needs_work() && driver.is_wanted_again() => continue,
                 _ if !own.children.needs_work() => return Ok(moved),
                 JoinStatus::Reached if own.header.phase == Phase::Main => {
-                    if !self.join_children(task, step, &own).await? {
-                        return Ok(moved);
+                    match self.join_children(task, step, &own).await? {
+                        Progress::Stalled => return Ok(moved),
+                        Progress::Done if !driver.is_wanted_again() => return Ok(true),
+                        Progress::Partial | Progress::Done => moved = true,
                     }
-                    moved = true;
                     continue;
                 }
                 _ => {}
@@ -81,9 +93,11 @@ impl Engine {
                 (planned, family) = (Some((own.round, definition.await?)), None);
             }
             let Some((_, definition)) = &planned else { return Ok(moved) };
-            let goes_on = match (own.header.phase, own.children.join) {
+            let progress = match (own.header.phase, own.children.join) {
                 // New tasks must not overlap with those that they replace.
-                (Phase::Main, JoinStatus::Waiting) if own.header.lineage().is_collecting => false,
+                (Phase::Main, JoinStatus::Waiting) if own.header.lineage().is_collecting => {
+                    Progress::Stalled
+                }
                 (Phase::Main, JoinStatus::Waiting) => {
                     start_children(self, task, definition, &own, &mut family).await?
                 }
@@ -92,8 +106,12 @@ impl Engine {
                 {
                     // Another process may still be creating child tasks. They must exist before
                     // they can be stopped.
-                    self.command_children(task, step, ChildrenCommand::Cut).await?
-                        || start_children(self, task, definition, &own, &mut family).await?
+                    match self.command_children(task, step, ChildrenCommand::Cut).await? {
+                        Progress::Stalled => {
+                            start_children(self, task, definition, &own, &mut family).await?
+                        }
+                        progress => progress,
+                    }
                 }
                 (_, JoinStatus::Stopping | JoinStatus::Finishing | JoinStatus::Detaching) => {
                     stop_or_detach_children(self, task, step, &own).await?;
@@ -101,9 +119,10 @@ impl Engine {
                 }
                 _ => self.command_children(task, step, ChildrenCommand::Leave).await?,
             };
-            moved |= goes_on;
-            if !goes_on {
-                return Ok(moved);
+            match progress {
+                Progress::Stalled => return Ok(moved),
+                Progress::Done if !driver.is_wanted_again() => return Ok(true),
+                Progress::Partial | Progress::Done => moved = true,
             }
         }
     }
@@ -113,11 +132,17 @@ impl Engine {
         task: &TaskId,
         step: &StepId,
         command: ChildrenCommand,
-    ) -> Result<bool, EngineError> {
+    ) -> Result<Progress, EngineError> {
         let command = Command::Children { step: step.clone(), command };
         // Without this hint, a batch for many steps is decided again for each missing record.
-        let wants = vec![Key::Children(step.clone(), 0)];
-        Ok(self.execute(task, command, Principal::system(), wants).await?.changed)
+        let wants = vec![Key::Children(step.clone(), 0), Key::Step(step.clone())];
+        let done = self.execute(task, command, Principal::system(), wants).await?;
+        let state = done.records.step(step).ok();
+        Ok(match state.as_ref().and_then(|state| state.children.as_ref()) {
+            _ if !done.changed => Progress::Stalled,
+            Some(children) if !children.needs_work() => Progress::Done,
+            _ => Progress::Partial,
+        })
     }
 
     /// Returns true if a rewind or retry may have replaced the child tasks since `own` was read.
@@ -164,7 +189,7 @@ impl Engine {
         task: &TaskId,
         step: &StepId,
         own: &ChildrenStep,
-    ) -> Result<bool, EngineError> {
+    ) -> Result<Progress, EngineError> {
         let mut output = self.joined_output(task, step, &own.children).await?;
         if let Some(command) = self.yield_to_singleton(task, step, own, &mut output).await? {
             return self.command_children(task, step, own.fence(command)).await;

@@ -25,7 +25,7 @@ use standfast_expressions::json_bytes;
 
 use super::leftovers::claim_id;
 use super::predecessors::EarlierTasks;
-use super::{ChildrenStep, buffered};
+use super::{ChildrenStep, Progress, buffered};
 use crate::commands::children::predecessors::{
     earlier_tasks, inherit, predecessors, stop_detached,
 };
@@ -60,25 +60,25 @@ pub(super) struct Family {
     cancelled: Option<CancelledTask>,
 }
 
-/// Creates and records the next batch of a step's child tasks. Returns false if it cannot continue:
-/// another process is ahead, an ancestor forbids it, or an ID is not free yet.
+/// Creates and records the next batch of a step's child tasks. It stalls if another process is
+/// ahead, an ancestor forbids it, or an ID is not free yet.
 pub(super) async fn start_children(
     engine: &Engine,
     task: &TaskId,
     definition: &Definition,
     own: &ChildrenStep,
     cached: &mut Option<Family>,
-) -> Result<bool, EngineError> {
+) -> Result<Progress, EngineError> {
     let step = &definition.plan.id;
     if cached.is_none() {
         *cached = read_family(engine, task, definition, own).await?;
     }
-    let Some(family) = cached.as_ref() else { return Ok(false) };
+    let Some(family) = cached.as_ref() else { return Ok(Progress::Stalled) };
     let from = own.children.started;
     let through = own.children.total.min(from + CHILDREN_STARTED_MAX);
     let places = engine.open_children(task, step, from, CHILDREN_STARTED_MAX as usize).await?;
     if places.iter().any(|it| it.start > 1) && engine.is_replaced(task, step, own).await? {
-        return Ok(true);
+        return Ok(Progress::Partial);
     }
     let places: Vec<_> = places.into_iter().filter(|it| it.index < through).collect();
     let is_withdrawn = own.children.is_withdrawn_start(family.plan.join);
@@ -124,8 +124,9 @@ pub(super) async fn start_children(
     for created in buffered(creations, at_once).await {
         match created {
             Ok(true) => {}
-            Ok(false) => return Ok(false),
-            Err(EngineError::Refused(CommandRejection::ParentNotOpen(..))) => return Ok(false),
+            Ok(false) | Err(EngineError::Refused(CommandRejection::ParentNotOpen(..))) => {
+                return Ok(Progress::Stalled);
+            }
             Err(error) => return Err(error),
         }
     }

@@ -57,12 +57,8 @@ impl Engine {
     async fn mark_steered(
         &self,
         parent: &TaskId,
-        step: &StepId,
         ended: &mut [EndedChild],
     ) -> Result<(), EngineError> {
-        if !self.query(parent, |view| Ok(is_guard(&view.definition(step)?.plan))).await? {
-            return Ok(());
-        }
         let tasks = Vec::from_iter(ended.iter().map(|child| child.position.task(parent)));
         let checks = tasks
             .into_iter()
@@ -119,13 +115,11 @@ impl Engine {
         &self,
         parent: &TaskId,
         step: &StepId,
-        ended: &[EndedChild],
+        records: Vec<Record>,
     ) -> Result<(), EngineError> {
-        let completed = ended.iter().filter(|child| child.outcome == TaskOutcome::Completed);
-        let wants = Vec::from_iter(completed.map(|it| (it.position.task(parent), Key::Sources)));
         let mut oldest: BTreeMap<String, (String, Time)> = BTreeMap::new();
-        for record in self.read_each(&wants).await? {
-            let Some(Record::Sources(sources)) = record else { continue };
+        for record in records {
+            let Record::Sources(sources) = record else { continue };
             for (name, version, since) in sources.unaccepted() {
                 if oldest.get(name).is_none_or(|(_, known)| since < *known) {
                     oldest.insert(name.clone(), (version.clone(), since));
@@ -155,11 +149,15 @@ impl Engine {
             return Ok(false);
         }
         let children = page.iter().filter_map(|member| parse_notice_member(member));
-        let wants: Vec<_> = children.map(|(_, child)| (child, Key::Notice)).collect();
-        let mut ended: BTreeMap<StepId, Vec<EndedChild>> = BTreeMap::new();
-        for record in self.read_each(&wants).await? {
-            let Some(Record::Notice(notice)) = record else { continue };
-            ended.entry(notice.position.step.clone()).or_default().push(EndedChild {
+        let keys = |(_, child): (_, TaskId)| [(child.clone(), Key::Notice), (child, Key::Sources)];
+        let mut records =
+            self.read_each(&Vec::from_iter(children.flat_map(keys))).await?.into_iter();
+        let mut by_step: BTreeMap<StepId, (Vec<EndedChild>, Vec<Record>)> = BTreeMap::new();
+        while let (Some(notice), Some(own_sources)) = (records.next(), records.next()) {
+            let Some(Record::Notice(notice)) = notice else { continue };
+            let (ended, sources) = by_step.entry(notice.position.step.clone()).or_default();
+            sources.extend(own_sources.filter(|_| notice.outcome == TaskOutcome::Completed));
+            ended.push(EndedChild {
                 position: notice.position,
                 outcome: notice.outcome,
                 message: notice.message,
@@ -169,11 +167,16 @@ impl Engine {
                 is_steered: false,
             });
         }
-        let steps = ended.into_iter().map(|(step, mut ended)| async move {
-            self.mark_steered(parent, &step, &mut ended).await?;
+        let keys = Vec::from_iter(by_step.keys().cloned().map(Key::Definition));
+        let view = &self.view(parent, &keys).await?;
+        let steps = by_step.into_iter().map(|(step, (mut ended, sources))| async move {
+            // The command rejects a step that has no definition.
+            if view.definition(&step).is_ok_and(|it| is_guard(&it.plan)) {
+                self.mark_steered(parent, &mut ended).await?;
+            }
             self.add_error(parent, &step, &mut ended).await?;
             self.add_advice(parent, &mut ended).await?;
-            self.pass_on_sources(parent, &step, &ended).await?;
+            self.pass_on_sources(parent, &step, sources).await?;
             self.command_children(parent, &step, ChildrenCommand::End(ended)).await
         });
         for taken in buffered(steps, BATCH_MAX).await {
