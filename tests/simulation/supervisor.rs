@@ -114,6 +114,7 @@ impl SimulatedProcessParts {
             claim_length: world.claim_length,
             timers_every: world.random_duration(500, 2_000),
             archive_after: world.workload.as_ref().and_then(|workload| workload.archive_after()),
+            compress_after: world.workload.as_ref().and_then(|workload| workload.compress_after()),
             ..standfast_scheduler::SchedulerSettings::new(self.id())
         };
         let mut scheduler = Scheduler::new(self.engine.clone(), world.blobs.clone(), settings);

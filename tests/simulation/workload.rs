@@ -34,6 +34,9 @@ pub trait Workload: Send + Sync {
     /// Returns the schedulers' archive delay, if they archive.
     fn archive_after(&self) -> Option<Span>;
 
+    /// Returns the schedulers' compression delay, if they compress.
+    fn compress_after(&self) -> Option<Span>;
+
     /// Returns true if schedulers start the runs of schedules.
     fn has_schedules(&self) -> bool;
 

@@ -1,4 +1,4 @@
-//! Finds the tasks that are due for archiving, and archives them with their child tasks.
+//! Finds the tasks that are due for archiving or compression, and moves them with their child tasks.
 //!
 //! Finishing a task writes nothing for this job. Instead, a cursor in each partition follows the
 //! `tasks` index, one archive delay behind the present. A task that it passes too early goes into
@@ -12,14 +12,12 @@ use standfast_domain::ids::{Partition, TaskId};
 use standfast_domain::state::index::{TASKS, parse_task_member, task_member, time_key};
 use standfast_domain::time::{Span, Time};
 use standfast_engine::EngineError;
-use standfast_engine::archive::{ArchiveOutcome, FORMAT, FinishedTask, QUEUE, TaskLocation};
+use standfast_engine::archive::{ArchiveOutcome, FORMAT, FinishedTask, QUEUE, TaskLocation, Tier};
 use standfast_engine::ports::{IndexRange, LoadRequest};
 use tokio::sync::Semaphore;
 
 use crate::context::{PeriodicTask, SchedulerContext};
 
-/// The partition record with the last member of [`TASKS`] that was handled.
-const CURSOR: &str = "archive-cursor";
 /// Entries of one index per round. Two pages and their new entries fit into one commit.
 const PAGE: usize = 100;
 /// Tasks that are copied concurrently. Each is held in memory.
@@ -30,6 +28,7 @@ const BACKOFF_MAX: Span = Span::from_secs(60 * 60);
 
 /// The archiving job.
 pub(crate) struct Archiver {
+    tier: Tier,
     after: Span,
     permits: Semaphore,
     is_failing: bool,
@@ -38,6 +37,7 @@ pub(crate) struct Archiver {
 /// One pass over a scheduler's partitions.
 struct Round<'a> {
     shared: &'a SchedulerContext,
+    tier: Tier,
     permits: &'a Semaphore,
     now: Time,
     /// Tasks that ended before this time are due.
@@ -62,15 +62,16 @@ impl PeriodicTask for Archiver {
 }
 
 impl Archiver {
-    pub fn new(after: Span) -> Self {
-        Self { after, permits: Semaphore::new(CONCURRENCY), is_failing: false }
+    pub fn new(tier: Tier, after: Span) -> Self {
+        Self { tier, after, permits: Semaphore::new(CONCURRENCY), is_failing: false }
     }
 
     async fn drain(&self, shared: &SchedulerContext) -> Result<(), EngineError> {
         loop {
             let now = shared.engine.now().await?;
             let cutoff = Time(now.0.saturating_sub_unsigned(self.after.0));
-            if !(Round { shared, permits: &self.permits, now, cutoff }).run().await? {
+            let round = Round { shared, tier: self.tier, permits: &self.permits, now, cutoff };
+            if !round.run().await? {
                 return Ok(());
             }
         }
@@ -78,6 +79,14 @@ impl Archiver {
 }
 
 impl Round<'_> {
+    /// Returns the partition record with the last member of [`TASKS`] that was handled.
+    fn cursor_field(&self) -> &'static str {
+        match self.tier {
+            Tier::Compressed => "compress-cursor",
+            Tier::Blob => "archive-cursor",
+        }
+    }
+
     /// Returns true if more entries may be due.
     async fn run(&self) -> Result<bool, EngineError> {
         let (store, partitions) = (self.shared.engine.store(), self.shared.partitions());
@@ -86,7 +95,7 @@ impl Round<'_> {
         }
         let load = |partition: &Partition| LoadRequest {
             scope: Scope::Partition(*partition),
-            fields: vec![CURSOR.to_owned()],
+            fields: vec![self.cursor_field().to_owned()],
         };
         let loads: Vec<LoadRequest> = partitions.iter().map(load).collect();
         let mut ranges = Vec::new();
@@ -128,7 +137,7 @@ impl Round<'_> {
         let handled = queued.iter().map(|member| IndexChange::remove((QUEUE, member)));
         let mut commit = self.new_commit(partition).change_indexes(handled.chain(postponed));
         if let Some(last) = new.last() {
-            commit = commit.put(CURSOR, format!("{FORMAT} {last}"));
+            commit = commit.put(self.cursor_field(), format!("{FORMAT} {last}"));
         }
         self.shared.engine.commit_raw(commit).await.map(drop)
     }
@@ -176,7 +185,8 @@ impl Round<'_> {
                 Ok(None)
             }
             Ok(ArchiveOutcome::Busy) => Ok(Some(backoff(found.ended_at, self.cutoff))),
-            Ok(ArchiveOutcome::TooLarge) => {
+            Ok(ArchiveOutcome::Skipped) if self.tier == Tier::Compressed => Ok(None),
+            Ok(ArchiveOutcome::Skipped) => {
                 tracing::warn!(%task, "the task is too large to archive and stays in the store");
                 Ok(None)
             }
@@ -201,7 +211,7 @@ impl Round<'_> {
             }
         }
         let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
-        engine.archive_task(found).await
+        engine.archive_task(found, self.tier).await
     }
 
     /// Archiving frees memory, so it must make progress in a full store.

@@ -33,6 +33,8 @@ pub struct SchedulerSettings {
     pub allow_private_addresses: bool,
     /// How long after its end a task moves to the blob store. `None` disables archiving.
     pub archive_after: Option<Span>,
+    /// How long after its end a function is compressed, unless archiving is enabled.
+    pub compress_after: Option<Span>,
 }
 
 impl SchedulerSettings {
@@ -46,6 +48,7 @@ impl SchedulerSettings {
             artifacts: None,
             allow_private_addresses: false,
             archive_after: None,
+            compress_after: None,
         }
     }
 }

@@ -7,6 +7,7 @@ use async_recursion::async_recursion as boxed;
 use futures::FutureExt;
 use standfast_engine::Engine;
 use standfast_engine::EngineError;
+use standfast_engine::archive::Tier;
 use standfast_engine::blobs::BlobStore;
 use standfast_engine::dispatch::registry::WorkerRegistry;
 use tokio::task::JoinSet;
@@ -31,6 +32,7 @@ use crate::work_sweep::WorkSweep;
 /// The longest wait after failures in a row: how late a store that came back may be noticed.
 /// Calls to one that is away cost next to nothing, since all share one attempt to connect.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+const ARCHIVE_INTERVAL_MAX: Duration = Duration::from_secs(60);
 const LOG_RETENTION_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
 
 /// A scheduler process.
@@ -91,9 +93,14 @@ impl Scheduler {
             duties.spawn(run_periodically(StoreHolds::default(), timers_every * 5, job()));
             duties.spawn(run_periodically(LogRetention, LOG_RETENTION_INTERVAL, job()));
         }
-        if let Some(after) = shared.settings.archive_after {
+        let archiving = shared.settings.archive_after.map(|after| (Tier::Blob, after));
+        let compression = shared.settings.compress_after.map(|after| (Tier::Compressed, after));
+        if let Some((tier, after)) = archiving.or(compression) {
+            // Each round reads all partitions, so a long delay gets few rounds.
+            let interval = Duration::from_millis(after.0 / 5).min(ARCHIVE_INTERVAL_MAX);
+            let interval = interval.max(timers_every * 5);
             // A backlog can take hours, and archiving is safe to interrupt.
-            let archiver = run_periodically(Archiver::new(after), timers_every * 5, job());
+            let archiver = run_periodically(Archiver::new(tier, after), interval, job());
             duties.spawn(shutdown.clone().run_until_cancelled_owned(archiver).map(drop));
         }
         if let Some(schedules) = self.schedules {

@@ -10,8 +10,11 @@
 //!
 //! The `archive` record marks the last two states, and commits require it to be absent. Each
 //! transition is one guarded write, so a task is always complete in the store or in its blob.
+//!
+//! A compressed task goes through the same states, but its stub holds the archive.
 
 mod cache;
+mod deflate;
 mod format;
 mod reads;
 mod store;
@@ -22,13 +25,17 @@ mod writes;
 use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::Scope;
 use standfast_domain::ids::TaskId;
-use standfast_domain::state::record::Key;
+use standfast_domain::state::record::{CLEANUP_FORMAT, Key};
 
 pub use self::format::FORMAT;
 pub(crate) use self::format::MARKER;
 pub(crate) use self::store::ArchivingStore;
-pub use self::transfer::{ArchiveOutcome, FinishedTask, QUEUE, TaskLocation};
+pub use self::transfer::{ArchiveOutcome, FinishedTask, QUEUE, TaskLocation, Tier};
+use crate::runtime::versioned;
 use crate::{Engine, EngineError};
+
+/// A task with more steps is too large to compress, so it is not even read.
+const COMPRESSED_STEPS_MAX: u32 = 200;
 
 impl Engine {
     /// Returns where each task is stored. It reads no blobs.
@@ -37,14 +44,32 @@ impl Engine {
         Ok(self.core.archives.locate(tasks).await?)
     }
 
-    /// Moves one task to the blob store, without its child tasks.
+    /// Moves one task to a tier, without its child tasks.
     #[boxed]
-    pub async fn archive_task(&self, found: &FinishedTask) -> Result<ArchiveOutcome, EngineError> {
+    pub async fn archive_task(
+        &self,
+        found: &FinishedTask,
+        tier: Tier,
+    ) -> Result<ArchiveOutcome, EngineError> {
+        if tier == Tier::Compressed && !self.is_compressible(found).await? {
+            return Ok(ArchiveOutcome::Skipped);
+        }
         // Commits that hold a claim skip the marker, so a task with a claim must not be frozen.
         if !self.claimed_steps(&found.task).await?.is_empty() {
             return Ok(ArchiveOutcome::Busy);
         }
-        Ok(self.core.archives.archive(found).await?)
+        Ok(self.core.archives.archive(found, tier).await?)
+    }
+
+    /// Compression is on by default, so it must not take a task away from an earlier release that
+    /// is still running. It applies only to functions in a format that those cannot read anyway.
+    async fn is_compressible(&self, found: &FinishedTask) -> Result<bool, EngineError> {
+        if found.compressed.is_some() || found.header.steps > COMPRESSED_STEPS_MAX {
+            return Ok(false);
+        }
+        let scope = Scope::Task(found.task.clone());
+        let [main] = self.load_stored(scope, ["step/main".to_owned()]).await?;
+        Ok(main.and_then(|it| versioned::format(&it.bytes)) >= Some(CLEANUP_FORMAT))
     }
 
     /// Returns whether a task is an archived one whose deletion has begun, or `None` if it exists.

@@ -28,6 +28,11 @@ async def echo(value: Any) -> Any:
     return value
 
 
+@app.task
+async def relay(value: Any) -> Any:
+    return await echo(value)
+
+
 @app.task(publish_result=True)
 async def announce(value: Any) -> Any:
     return value

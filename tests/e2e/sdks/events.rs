@@ -35,6 +35,11 @@ fn mailboxes_keep_the_order_of_amqp_messages() {
 }
 
 #[test]
+fn compressed_functions_behave_as_before() {
+    run(&["test_compression.py"]);
+}
+
+#[test]
 fn events_survive_failovers_and_crash_points() {
     run(&["test_failover.py"]);
 }

@@ -15,7 +15,7 @@ use standfast_domain::rules::permissions::Identity;
 use standfast_domain::state::index::TIMERS;
 use standfast_domain::state::record::{Key, TaskState};
 use standfast_domain::time::Span;
-use standfast_engine::archive::{ArchiveOutcome, TaskLocation};
+use standfast_engine::archive::{ArchiveOutcome, TaskLocation, Tier};
 use standfast_engine::commands::purge::{Purge, Purged};
 use standfast_engine::ports::{BATCH_MAX, LoadRequest, ScopeContents, Store, StoreError};
 use standfast_engine::queries::listing::filter::TaskFilter;
@@ -128,7 +128,7 @@ impl Fixture {
     async fn archive(&self, task: &TaskId) -> ArchiveOutcome {
         let engine = &self.world.engine;
         match engine.locate_tasks(std::slice::from_ref(task)).await.unwrap().remove(0) {
-            TaskLocation::Finished(found) => engine.archive_task(&found).await.unwrap(),
+            TaskLocation::Finished(found) => engine.archive_task(&found, Tier::Blob).await.unwrap(),
             other => panic!("{task} is {other:?}"),
         }
     }

@@ -21,6 +21,11 @@ pub fn applies_to(seed: u64) -> bool {
     seed % 2 == 1
 }
 
+/// Returns true if a seed compresses finished functions. Such a seed does not archive.
+pub fn compresses(seed: u64) -> bool {
+    !applies_to(seed) && !seed.is_multiple_of(10)
+}
+
 /// Waits until a task is being archived or has been, so that the next command meets either state.
 pub async fn wait_for_archive(client: &Client, task: usize) {
     let accepts_frozen = client.world.chance(400);
@@ -91,7 +96,9 @@ impl Journal {
             Some(archived) => ("restored", archived == *after),
             None => {
                 task.archived = Some(before);
-                ("archived", !task.is_open())
+                let is_inline =
+                    after.records.iter().any(|it| it.1.bytes.starts_with(b"19 compressed"));
+                (if is_inline { "compressed" } else { "archived" }, !task.is_open())
             }
         };
         task.is_frozen = false;

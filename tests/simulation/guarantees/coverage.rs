@@ -103,8 +103,9 @@ table! {
 }
 
 /// Other cases that every run must reach.
-const FEATURES: [&str; 11] = [
+const FEATURES: [&str; 12] = [
     "task archived",
+    "task compressed",
     "child archived",
     "task restored",
     "task purged",

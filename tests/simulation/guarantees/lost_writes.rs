@@ -77,6 +77,10 @@ impl Workload for Shop {
         Some(&self.replica)
     }
 
+    fn compress_after(&self) -> Option<Span> {
+        None
+    }
+
     fn archive_after(&self) -> Option<Span> {
         None
     }

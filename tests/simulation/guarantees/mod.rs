@@ -55,6 +55,7 @@ pub struct Installation {
     mail: Mutex<Journal>,
     endpoints: Mutex<Vec<Endpoint>>,
     has_archives: bool,
+    compresses: bool,
     /// How the application is started, if this run has one.
     entry: Option<Entry>,
 }
@@ -80,6 +81,10 @@ impl Workload for Installation {
             journal.record_commit(process, commit);
         }
         mail::check_overlap(&mut self.mail.lock().unwrap());
+    }
+
+    fn compress_after(&self) -> Option<Span> {
+        self.compresses.then_some(Span::from_secs(1))
     }
 
     fn archive_after(&self) -> Option<Span> {
@@ -118,7 +123,9 @@ pub fn run_seed(seed: u64) -> SimulationResult {
 
 async fn run(seed: u64) -> SimulationResult {
     let (has_archives, entry) = (archives::applies_to(seed), app::entry_of(seed));
-    let installation = Arc::new(Installation { has_archives, entry, ..Installation::default() });
+    let compresses = archives::compresses(seed);
+    let installation =
+        Arc::new(Installation { has_archives, compresses, entry, ..Installation::default() });
     installation.journal.lock().unwrap().has_agents = agents::applies_to(seed);
     installation.mail.lock().unwrap().is_mail = true;
     let world = new_simulation(seed, installation.clone());

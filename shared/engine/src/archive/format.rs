@@ -1,10 +1,12 @@
 //! The stored forms of an archived task: its blob, and the stub that stays in the store.
 //!
 //! Both are gzip streams of frames. A frame is a decimal length, a newline, that many bytes and
-//! another newline, so `zcat` shows an archive.
+//! another newline, so `zcat` shows an archive. The stub of a compressed task holds the frames of
+//! the archive itself.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
+use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
 use flate2::Compression;
@@ -12,7 +14,9 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use standfast_domain::commit::{CommitId, StoredRecord};
 use standfast_domain::ids::TaskId;
+use standfast_domain::state::record::{self, Key};
 
+use super::deflate;
 use crate::ports::{ScopeContents, StoreError};
 
 /// The storage format that introduced archives.
@@ -23,6 +27,8 @@ pub(crate) const MARKER: &str = "archive";
 pub(super) const FROZEN: &[u8] = b"12 frozen";
 /// Precedes the compressed part of a stub's marker.
 const STUB_PREFIX: &[u8] = b"12 stub ";
+/// The same for a stub that holds its archive.
+pub(super) const COMPRESSED_PREFIX: &[u8] = b"19 compressed ";
 /// The `header` of a stub. Its format makes older versions reject the task.
 pub(super) const STUB_HEADER: &[u8] = b"12 archived";
 /// Bytes compressed or decompressed between two yields: a few milliseconds of work.
@@ -33,18 +39,40 @@ const CHUNK_BYTES: usize = 64 * 1024;
 pub(super) struct Stub {
     /// The version of its `header` and its marker. No record of the task has it.
     pub version: CommitId,
-    /// The name of the archive, which ends in its SHA-256.
-    pub blob: String,
+    pub archive: Archive,
     /// Copies of some records by field name. `None` means that the task has no such record.
     pub kept: BTreeMap<String, Option<StoredRecord>>,
 }
 
+/// Where a stub's task is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Archive {
+    /// In the blob with this name, which ends in its SHA-256.
+    Blob(String),
+    /// In the stub.
+    Inline(Arc<ScopeContents>),
+}
+
 impl Stub {
+    /// Creates the stub of a compressed task.
+    pub fn inline(version: CommitId, contents: Arc<ScopeContents>) -> Self {
+        let header = find(&contents, &Key::Header.field()).cloned();
+        let kept = [(Key::Header.field(), header)].into();
+        Self { version, archive: Archive::Inline(contents), kept }
+    }
+
     /// Returns the marker's bytes.
     #[boxed]
-    pub async fn encode(&self) -> Vec<u8> {
+    pub async fn encode(&self, task: &TaskId) -> Vec<u8> {
+        let blob = match &self.archive {
+            Archive::Blob(name) => name,
+            Archive::Inline(contents) => {
+                let frames = archive_frames(task, self.version, contents);
+                return [COMPRESSED_PREFIX, &deflate::compress(&frames)].concat();
+            }
+        };
         let mut frames = Vec::new();
-        push_frame(&mut frames, &[self.blob.as_bytes()]);
+        push_frame(&mut frames, &[blob.as_bytes()]);
         for (field, record) in &self.kept {
             push_record(&mut frames, field, record.as_ref());
         }
@@ -54,6 +82,10 @@ impl Stub {
     #[boxed]
     pub async fn decode(task: &TaskId, marker: &StoredRecord) -> Result<Self, StoreError> {
         let decoded = async {
+            if let Some(compressed) = marker.bytes.strip_prefix(COMPRESSED_PREFIX) {
+                let contents = parse_archive(task, &deflate::decompress(compressed)?)?;
+                return Some(Self::inline(marker.version, Arc::new(contents)));
+            }
             let bytes = decompress(marker.bytes.strip_prefix(STUB_PREFIX)?).await?;
             let mut frames = Frames(&bytes);
             let (blob, mut kept) = (frames.text()?.to_owned(), BTreeMap::new());
@@ -61,11 +93,12 @@ impl Stub {
                 let (field, record) = frames.record()?;
                 kept.insert(field, record);
             }
-            Some(Self { version: marker.version, blob, kept })
+            Some(Self { version: marker.version, archive: Archive::Blob(blob), kept })
         };
         decoded.await.ok_or_else(|| {
             StoreError::Corrupt(format!(
-                "record `{MARKER}` of task {task} is damaged, or newer than format {FORMAT}"
+                "record `{MARKER}` of task {task} is damaged, or newer than format {}",
+                record::FORMAT
             ))
         })
     }
@@ -77,6 +110,10 @@ pub(super) async fn encode_archive(
     freeze: CommitId,
     contents: &ScopeContents,
 ) -> Vec<u8> {
+    compress(&archive_frames(task, freeze, contents)).await
+}
+
+fn archive_frames(task: &TaskId, freeze: CommitId, contents: &ScopeContents) -> Vec<u8> {
     let mut frames = Vec::new();
     push_frame(&mut frames, &[title(task).as_bytes()]);
     push_frame(&mut frames, &[&freeze.text()]);
@@ -87,13 +124,16 @@ pub(super) async fn encode_archive(
     for event in &contents.events {
         push_frame(&mut frames, &[event]);
     }
-    compress(&frames).await
+    frames
 }
 
 /// Returns `None` if the bytes are not an archive of this task.
 pub(super) async fn decode_archive(task: &TaskId, blob: &[u8]) -> Option<ScopeContents> {
-    let bytes = decompress(blob).await?;
-    let mut frames = Frames(&bytes);
+    parse_archive(task, &decompress(blob).await?)
+}
+
+fn parse_archive(task: &TaskId, bytes: &[u8]) -> Option<ScopeContents> {
+    let mut frames = Frames(bytes);
     if frames.text()? != title(task) {
         return None;
     }
@@ -210,13 +250,23 @@ mod tests {
     async fn a_damaged_stub_is_never_read_as_another_one() {
         let task = TaskId::random([1; 16]);
         let kept = [("header".to_owned(), Some(record(1, b"1 {}"))), ("lease".to_owned(), None)];
-        let stub = Stub { version: CommitId(2), blob: "name".to_owned(), kept: kept.into() };
-        let marker = record(2, &stub.encode().await);
-        assert_eq!(Stub::decode(&task, &marker).await.unwrap(), stub);
-        for index in 0..marker.bytes.len() {
-            let mut damaged = marker.clone();
-            damaged.bytes[index] ^= 1;
-            assert!(Stub::decode(&task, &damaged).await.ok().is_none_or(|read| read == stub));
+        let archive = Archive::Blob("name".to_owned());
+        let records = vec![("header".to_owned(), record(1, b"1 {}"))];
+        let contents = ScopeContents { records, events: vec![b"\xff\n".to_vec()] };
+        for stub in [
+            Stub { version: CommitId(2), archive, kept: kept.into() },
+            Stub::inline(CommitId(2), Arc::new(contents)),
+        ] {
+            let marker = record(2, &stub.encode(&task).await);
+            assert_eq!(Stub::decode(&task, &marker).await.unwrap(), stub);
+            for index in 0..marker.bytes.len() {
+                let mut flipped = marker.clone();
+                flipped.bytes[index] ^= 1;
+                for damaged in [flipped, record(2, &marker.bytes[..index])] {
+                    let read = Stub::decode(&task, &damaged).await;
+                    assert!(read.ok().is_none_or(|read| read == stub));
+                }
+            }
         }
     }
 }

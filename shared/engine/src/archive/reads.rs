@@ -9,7 +9,7 @@ use standfast_domain::ids::TaskId;
 use standfast_domain::state::record::{Key, Record};
 use standfast_domain::time::Time;
 
-use super::format::{FROZEN, MARKER, Stub, decode_archive, find};
+use super::format::{Archive, FROZEN, MARKER, Stub, decode_archive, find};
 use super::store::ArchivingStore;
 use super::summary::META_SUMMARY;
 use crate::ports::{LoadRequest, ScopeContents, StoreError};
@@ -138,8 +138,12 @@ impl ArchivingStore {
         task: &TaskId,
         stub: &Stub,
     ) -> Result<Option<Arc<ScopeContents>>, StoreError> {
-        let download = self.download(task, &stub.blob);
-        let damage = match self.cache.get(&stub.blob, self.clock.monotonic(), download).await {
+        let blob = match &stub.archive {
+            Archive::Blob(name) => name,
+            Archive::Inline(contents) => return Ok(Some(contents.clone())),
+        };
+        let download = self.download(task, blob);
+        let damage = match self.cache.get(blob, self.clock.monotonic(), download).await {
             Err(error @ StoreError::Corrupt(_)) => error,
             result => return result.map(Some),
         };

@@ -1,4 +1,6 @@
-//! Moves a task from the store to a blob, and back.
+//! Moves a task from the store to a blob or a compressed record, and back.
+
+use std::sync::Arc;
 
 use standfast_domain::commit::{Commit, CommitId, Guard, IndexChange, Scope, StoredRecord};
 use standfast_domain::ids::TaskId;
@@ -6,7 +8,9 @@ use standfast_domain::state::index::task_member;
 use standfast_domain::state::record::{Header, Key, Phase, Record};
 use standfast_domain::time::{Span, Time};
 
-use super::format::{FROZEN, MARKER, STUB_HEADER, Stub, encode_archive, find, size};
+use super::format::{
+    Archive, COMPRESSED_PREFIX, FROZEN, MARKER, STUB_HEADER, Stub, encode_archive, find, size,
+};
 use super::store::{ArchivingStore, StoredState};
 use super::summary::kept_records;
 use crate::ports::crash;
@@ -15,10 +19,28 @@ use crate::ports::{BATCH_MAX, ScopeContents, StoreError};
 /// The index of tasks to check again, with members `SINCE|TASK`. An entry is due once the
 /// scheduler's archive delay has passed since its time.
 pub const QUEUE: &str = "unarchived";
-/// Bytes of the largest task that is archived. A restore is one call that blocks the store.
-const TASK_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Prefixes of records that indicate work in progress. A task is not archived while it has any.
 const PENDING_PREFIXES: [&str; 3] = ["claim/", "outgoing/", "delivery/"];
+
+/// Where finished tasks go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tier {
+    /// Into one compressed record in the store.
+    Compressed,
+    Blob,
+}
+
+impl Tier {
+    /// Returns the size of the largest task that it takes.
+    fn task_bytes_max(self) -> usize {
+        match self {
+            // Every read decompresses the whole task, also for a list.
+            Self::Compressed => 256 * 1024,
+            // A restore is one call that blocks the store.
+            Self::Blob => 64 * 1024 * 1024,
+        }
+    }
+}
 
 /// Where a task is stored.
 #[derive(Clone, Debug)]
@@ -32,7 +54,7 @@ pub enum TaskLocation {
     Open {
         created_at: Time,
     },
-    /// In the store, and it can be archived.
+    /// In the store, possibly compressed, and it can be archived.
     Finished(Box<FinishedTask>),
 }
 
@@ -45,6 +67,8 @@ pub struct FinishedTask {
     version: CommitId,
     /// The version of an existing freeze, left by a concurrent or earlier archiving attempt.
     freeze: Option<CommitId>,
+    /// Its contents, if it is compressed. `version` is then that of the stub.
+    pub(super) compressed: Option<Arc<ScopeContents>>,
 }
 
 /// The result of archiving a task.
@@ -54,8 +78,8 @@ pub enum ArchiveOutcome {
     Archived,
     /// It changed meanwhile, or it has undelivered messages. Try again later.
     Busy,
-    /// It stays in the store until it is deleted.
-    TooLarge,
+    /// It is too large for the tier or otherwise unsuitable, and stays as it is.
+    Skipped,
 }
 
 impl ArchivingStore {
@@ -63,7 +87,11 @@ impl ArchivingStore {
         let mut found = Vec::with_capacity(tasks.len());
         for part in tasks.chunks(BATCH_MAX / 2) {
             match self.states(part).await {
-                Ok(states) => found.extend(part.iter().zip(states).map(|(it, s)| location(it, s))),
+                Ok(states) => {
+                    for (task, state) in part.iter().zip(states) {
+                        found.push(location(task, state).await);
+                    }
+                }
                 Err(StoreError::Corrupt(_) | StoreError::Unversioned(_)) => {
                     for task in part {
                         found.push(self.locate_one(task).await?);
@@ -78,35 +106,68 @@ impl ArchivingStore {
     async fn locate_one(&self, task: &TaskId) -> Result<TaskLocation, StoreError> {
         match self.state(task).await {
             Err(StoreError::Corrupt(_) | StoreError::Unversioned(_)) => Ok(TaskLocation::Damaged),
-            state => Ok(location(task, state?)),
+            state => Ok(location(task, state?).await),
         }
     }
 
     /// Any write removes the freeze first. If the freeze still exists at the replacement, the
     /// copy is therefore complete, although it was not read atomically.
-    pub(super) async fn archive(&self, found: &FinishedTask) -> Result<ArchiveOutcome, StoreError> {
-        let (task, scope) = (&found.task, Scope::Task(found.task.clone()));
+    pub(super) async fn archive(
+        &self,
+        found: &FinishedTask,
+        tier: Tier,
+    ) -> Result<ArchiveOutcome, StoreError> {
+        let task = &found.task;
+        if let Some(contents) = &found.compressed {
+            // A restore and a deletion both change the stub's header.
+            let guard = (Key::Header.field(), found.version);
+            return self.replace_with_stub(found, contents.clone(), guard, tier).await;
+        }
         let Some(freeze) = self.freeze(found).await? else { return Ok(ArchiveOutcome::Busy) };
         crash::point("archive.frozen");
-        let contents = match self.copy(found).await? {
-            Ok(contents) => contents,
-            Err(outcome) => return self.unfreeze(task, freeze).await.map(|()| outcome),
+        match self.copy(found, tier.task_bytes_max()).await? {
+            Ok(contents) => {
+                let guard = (MARKER.to_owned(), freeze);
+                self.replace_with_stub(found, Arc::new(contents), guard, tier).await
+            }
+            Err(outcome) => self.unfreeze(task, freeze).await.map(|()| outcome),
+        }
+    }
+
+    /// `guard` is the field and version of a record that any change to the task replaces.
+    async fn replace_with_stub(
+        &self,
+        found: &FinishedTask,
+        contents: Arc<ScopeContents>,
+        guard: (String, CommitId),
+        tier: Tier,
+    ) -> Result<ArchiveOutcome, StoreError> {
+        let task = &found.task;
+        let (field, version) = guard;
+        let stub = match tier {
+            Tier::Compressed => Stub::inline(self.new_version(), contents.clone()),
+            Tier::Blob => {
+                let archive = encode_archive(task, version, &contents).await;
+                let archive = Archive::Blob(self.blobs()?.put_archive(task, archive.into()).await?);
+                crash::point("archive.uploaded");
+                let kept = kept_records(&found.header, &contents);
+                Stub { version: self.new_version(), archive, kept }
+            }
         };
-        let archive = encode_archive(task, freeze, &contents).await;
-        let blob = self.blobs()?.put_archive(task, archive.into()).await?;
-        crash::point("archive.uploaded");
-        let kept = kept_records(&found.header, &contents);
-        let stub = Stub { version: self.new_version(), blob, kept };
         let stored = |bytes: Vec<u8>| StoredRecord { version: stub.version, bytes };
         let mut records = vec![
-            (MARKER.to_owned(), stored(stub.encode().await)),
+            (MARKER.to_owned(), stored(stub.encode(task).await)),
             (Key::Header.field(), stored(STUB_HEADER.to_vec())),
         ];
         let gate = Key::Gate.field();
         records.extend(find(&contents, &gate).map(|record| (gate.clone(), record.clone())));
         let replacement = ScopeContents { records, events: Vec::new() };
-        if !self.store.replace(&scope, &Guard::new(MARKER, Some(freeze)), &replacement).await? {
-            return self.discard(task, &stub.blob).await.map(|()| ArchiveOutcome::Busy);
+        let guard = Guard::new(field, Some(version));
+        if !self.store.replace(&Scope::Task(task.clone()), &guard, &replacement).await? {
+            if let Archive::Blob(blob) = &stub.archive {
+                self.discard(task, blob).await?;
+            }
+            return Ok(ArchiveOutcome::Busy);
         }
         crash::point("archive.stored");
         Ok(ArchiveOutcome::Archived)
@@ -134,6 +195,7 @@ impl ArchivingStore {
     async fn copy(
         &self,
         found: &FinishedTask,
+        bytes_max: usize,
     ) -> Result<Result<ScopeContents, ArchiveOutcome>, StoreError> {
         let scope = Scope::Task(found.task.clone());
         let mut records = self.store.read_records(&scope).await?;
@@ -146,14 +208,14 @@ impl ArchivingStore {
             return Ok(Err(ArchiveOutcome::Busy));
         }
         let (mut bytes, mut is_complete) = (size(&contents), false);
-        while !is_complete && bytes <= TASK_BYTES_MAX {
+        while !is_complete && bytes <= bytes_max {
             let from = contents.events.len() as u64;
             let page = self.store.read_events(&scope, from, BATCH_MAX).await?;
             is_complete = page.len() < BATCH_MAX;
             bytes += page.iter().map(Vec::len).sum::<usize>();
             contents.events.extend(page);
         }
-        Ok(if bytes > TASK_BYTES_MAX { Err(ArchiveOutcome::TooLarge) } else { Ok(contents) })
+        Ok(if bytes > bytes_max { Err(ArchiveOutcome::Skipped) } else { Ok(contents) })
     }
 
     /// Deletes an upload whose freeze is gone, so that nothing outlives a deleted task. Another
@@ -187,19 +249,27 @@ impl ArchivingStore {
     }
 }
 
-fn location(task: &TaskId, state: StoredState) -> TaskLocation {
+async fn location(task: &TaskId, state: StoredState) -> TaskLocation {
     let Some(stored) = &state.header else { return TaskLocation::Missing };
-    if state.stub().is_some() {
-        return TaskLocation::Archived;
-    }
-    let Ok(Record::Header(header)) = Record::decode(&Key::Header, &stored.bytes) else {
+    let compressed = match state.stub() {
+        None => None,
+        Some(marker) if !marker.bytes.starts_with(COMPRESSED_PREFIX) => {
+            return TaskLocation::Archived;
+        }
+        Some(marker) => match Stub::decode(task, marker).await {
+            Ok(Stub { archive: Archive::Inline(contents), .. }) => Some(contents),
+            _ => return TaskLocation::Damaged,
+        },
+    };
+    let own = compressed.as_ref().and_then(|it| find(it, &Key::Header.field())).unwrap_or(stored);
+    let Ok(Record::Header(header)) = Record::decode(&Key::Header, &own.bytes) else {
         return TaskLocation::Damaged;
     };
     match header.phase {
         Phase::Ended { at, .. } if !header.has_stale_entries && header.cascade.is_none() => {
             let (task, version) = (task.clone(), stored.version);
             let freeze = state.marker.map(|marker| marker.version);
-            let found = FinishedTask { task, header, ended_at: at, version, freeze };
+            let found = FinishedTask { task, header, ended_at: at, version, freeze, compressed };
             TaskLocation::Finished(Box::new(found))
         }
         _ => TaskLocation::Open { created_at: header.created_at },

@@ -12,6 +12,11 @@ pub(crate) fn encode(format: u32, record: &impl Serialize) -> Vec<u8> {
     bytes
 }
 
+/// Returns the format of any record.
+pub(crate) fn format(bytes: &[u8]) -> Option<u32> {
+    std::str::from_utf8(bytes.split(|byte| *byte == b' ').next()?).ok()?.parse().ok()
+}
+
 pub(crate) fn decode<T: DeserializeOwned>(field: &str, bytes: &[u8]) -> Result<T, StoreError> {
     let malformed = |reason: String| DecodeError::Malformed { field: field.to_owned(), reason };
     let text = String::from_utf8_lossy(bytes);

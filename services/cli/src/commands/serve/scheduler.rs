@@ -14,7 +14,7 @@ use crate::failure::CliError;
 use crate::wiring::claims::ClaimArgs;
 use crate::wiring::embedded::process_id;
 use crate::wiring::processes::{InstallationArgs, InstallationProcess, START_WAIT};
-use crate::wiring::retention::{RetainArgs, archive_delay};
+use crate::wiring::retention::{CompressionDelay, RetainArgs, archive_delay, compression_delay};
 
 /// The arguments of `standfast scheduler`.
 #[derive(Args, Debug)]
@@ -32,6 +32,11 @@ pub struct SchedulerArgs {
     #[arg(long, env = "STANDFAST_ARCHIVE_AFTER", value_name = "DURATION", hide_env_values = true)]
     #[arg(value_parser = archive_delay)]
     archive_after: Option<Span>,
+    /// Compress functions in Redis this long after they finish, or `never`. It does not apply with
+    /// --archive-after
+    #[arg(long, env = "STANDFAST_COMPRESS_AFTER", value_name = "DURATION", hide_env_values = true)]
+    #[arg(value_parser = compression_delay, default_value = "5m")]
+    compress_after: CompressionDelay,
     #[command(flatten)]
     claim: ClaimArgs,
     /// Accept messages only from RabbitMQ users registered with `token create --amqp-user`. By
@@ -65,6 +70,7 @@ pub async fn execute(args: SchedulerArgs) -> Result<Exit, CliError> {
         claim_length: args.claim.length,
         allow_private_addresses: args.allow_private_addresses,
         archive_after: args.archive_after,
+        compress_after: args.compress_after.0,
         ..SchedulerSettings::new(process_id("s"))
     };
     let scheduler = Scheduler::new(parts.engine.clone(), parts.blobs.clone(), settings)

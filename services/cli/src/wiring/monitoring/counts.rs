@@ -145,7 +145,7 @@ fn of_scheduler(
             &gauges.outgoing_republished,
         ),
         ("standfast_scheduler_tasks_removed", "Tasks removed after retention", &gauges.removed),
-        ("standfast_scheduler_tasks_archived", "Tasks moved to the blob store", &gauges.archived),
+        ("standfast_scheduler_tasks_archived", "Tasks archived or compressed", &gauges.archived),
     ] {
         page.counter(name, help, read(count))?;
     }

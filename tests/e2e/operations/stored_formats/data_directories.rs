@@ -1,0 +1,119 @@
+//! The formats from 13 on, whose samples are data directories.
+
+use serde_json::{Value, json};
+
+use super::{runner, sample};
+
+#[test]
+fn tasks_continue_from_a_data_directory_in_format_13() {
+    let run = runner("format-13/embedded");
+    let page: Value = serde_json::from_str(&run(&["list", "--json"])).unwrap();
+    let [cancelled, waiting] = ["cancelled", "waiting"].map(|state| {
+        let task = page["tasks"].as_array().unwrap().iter().find(|task| task["state"] == state);
+        let id = task.unwrap()["id"].as_str().unwrap();
+        assert!(run(&["verify", id]).contains("the hash chain is intact"));
+        assert!(run(&["steps", id, "--json"]).contains("sold_out"), "the data of an error");
+        id
+    });
+    assert!(run(&["cancel", cancelled, "--report"]).contains("release-1: succeeded"));
+    assert!(run(&["cancel", waiting, "--preview"]).contains("may call release"));
+    run(&["signal", "go", "--task", waiting]);
+    run(&["take", &format!("{waiting}/main")]);
+    run(&["settle", &format!("{waiting}/main"), "--output", "13"]);
+    assert_eq!(run(&["result", waiting]).trim(), "13");
+    assert!(run(&["verify", waiting]).contains("the hash chain is intact"));
+}
+
+#[test]
+fn a_chain_continues_from_a_data_directory_in_format_14() {
+    let run = runner("format-14/embedded");
+    let page: Value =
+        serde_json::from_str(&run(&["list", "--state", "blocked", "--json"])).unwrap();
+    let lineage = &page["tasks"][0]["lineage"];
+    let [first, latest] = ["first", "latest"].map(|field| lineage[field].as_str().unwrap());
+    assert_eq!(lineage["generation"], 2);
+    let explanation = run(&["explain", latest]);
+    assert!(explanation.contains(r#"{"cents":20}"#), "the request of a replaced generation");
+    run(&["answer", &format!("{latest}/pay-1"), "keep"]);
+    assert!(run(&["steps", latest, "--json"]).contains("succeeded"));
+    run(&["pause", first]);
+    assert!(run(&["status", latest]).contains("paused"));
+    for task in [first, latest] {
+        assert!(run(&["verify", task]).contains("the hash chain is intact"));
+    }
+}
+
+#[test]
+fn blocked_tasks_continue_from_a_data_directory_in_format_15() {
+    let run = runner("format-15/embedded");
+    let [function, manual] = ["support", "manual"].map(|kind| {
+        let page: Value = serde_json::from_str(&run(&["list", "--kind", kind, "--json"])).unwrap();
+        assert_eq!(page["tasks"][0]["state"], "blocked");
+        page["tasks"][0]["id"].as_str().unwrap().to_owned()
+    });
+    assert!(run(&["explain", &function]).contains("called by build `v2`"));
+    run(&["rewind", &format!("{function}/refund-1"), "--yes"]);
+    assert!(!run(&["list", "--state", "blocked"]).contains(&function));
+    run(&["answer", &format!("{manual}/pay"), "keep"]);
+    assert!(run(&["result", &manual]).contains("wire"));
+    for task in [function, manual] {
+        assert!(run(&["verify", &task]).contains("the hash chain is intact"));
+    }
+}
+
+#[test]
+fn mailboxes_continue_from_a_data_directory_in_format_16() {
+    let run = runner("format-16/embedded");
+    let read = |arguments: &[&str]| serde_json::from_str::<Value>(&run(arguments)).unwrap();
+    assert_eq!(read(&["conversation", "state", "chat", "k"]), json!(["a".repeat(300), "second"]));
+    let shown = read(&["conversation", "show", "chat", "k", "--json"]);
+    assert_eq!(shown["messages"][3]["status"], "waiting");
+    let turns = [0, 1, 2].map(|number| shown["messages"][number]["task"].as_str().unwrap());
+    run(&["approve", turns[2], "--yes"]);
+    for turn in turns {
+        assert!(run(&["verify", turn]).contains("the hash chain is intact"));
+    }
+    assert!(run(&["trigger", "list"]).contains("/v1/hooks/paid"));
+    let order = sample("format-16/plans/order.yaml");
+    assert!(run(&["run", order.to_str().unwrap(), "--wait-for-people"]).contains("800"));
+    assert_eq!(read(&["signals", "--json"]), json!([]));
+}
+
+#[test]
+fn a_tenants_task_continues_from_a_data_directory_in_format_17() {
+    let run = runner("format-17/embedded");
+    let listed = run(&["list", "--tenant", "acme", "--label", "stage=paid", "--json"]);
+    let page: Value = serde_json::from_str(&listed).unwrap();
+    let task = page["tasks"][0]["id"].as_str().unwrap();
+    assert!(!run(&["list", "--tenant", "globex"]).contains(task));
+    assert!(run(&["tenant", "budget", "acme"]).contains("of 50"));
+    assert!(run(&["events", task]).contains("user:u-17 via"));
+    assert!(!run(&["explain", task]).contains("4242-4242"));
+    assert!(run(&["explain", task, "--reveal"]).contains("4242-4242"));
+    run(&["rewind", &format!("{task}/charge-1"), "--yes"]);
+    assert!(!run(&["list", "--label", "stage=paid"]).contains(task));
+    assert!(run(&["verify", task]).contains("the hash chain is intact"));
+}
+
+#[test]
+fn a_recovery_continues_from_a_data_directory_in_format_18() {
+    let (run, task) = (runner("format-18/embedded"), "t1a-6kbxhhsm8gvd9");
+    assert!(run(&["list", "--waiting", "store"]).contains(task));
+    assert!(run(&["recovery"]).contains("Sent: 1 effect"));
+    run(&["recovery", "finish", "--yes"]);
+    // The step prints the time, so this is the logged receipt.
+    assert!(run(&["run", "--resume", task]).contains("1798509406"));
+    assert!(run(&["verify", task]).contains("the hash chain is intact"));
+}
+
+#[test]
+fn a_compressed_function_is_read_and_rewound_from_a_data_directory_in_format_19() {
+    let run = runner("format-19/embedded");
+    let page: Value = serde_json::from_str(&run(&["list", "--json"])).unwrap();
+    let task = page["tasks"][0]["id"].as_str().unwrap();
+    assert!(run(&["verify", task]).contains("the hash chain is intact"));
+    assert!(run(&["result", task]).contains("naïve – 名前"));
+    run(&["rewind", &format!("{task}/main"), "--yes"]);
+    assert!(!run(&["list", "--state", "completed"]).contains(task));
+    assert!(run(&["verify", task]).contains("the hash chain is intact"));
+}
