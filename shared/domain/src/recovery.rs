@@ -4,13 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::error::DecideError;
 use crate::ids::{HandlerName, Principal, StepId, TaskId};
 use crate::plan::EffectClass;
-use crate::state::record::{Effect, Payload, StopMode};
+use crate::state::record::{Effect, Key, Payload, Record, StopMode};
+use crate::state::view::View;
 use crate::time::Time;
 
 /// Stands for the unknown worker that may have sent an effect in the lost period.
 pub(crate) const LOST_WORKER: &str = "before-recovery";
+/// The name under which an undo without an effect of its own is logged.
+const PLAIN_UNDO: &str = "~undo";
 
 impl Effect {
     /// Returns the key of the logged effect that it resembles. Its own key has never been sent.
@@ -87,10 +91,37 @@ impl IntentId {
         (stored.generation, stored.intended_at) == (self.generation, self.intended_at)
     }
 
-    /// Returns true if the step's stored effect already keeps it from being repeated.
-    pub fn is_known_to(&self, stored: &Effect) -> bool {
-        self.is_latest_of(stored)
-            || stored.generation + u32::from(stored.is_confirmed()) > self.generation
+    /// Identifies an undo that records no effect of its own, although it changes something outside.
+    /// Returns `None` for any other step.
+    pub fn of_plain_undo(
+        view: &View,
+        step: &StepId,
+        at: Time,
+    ) -> Result<Option<Self>, DecideError> {
+        let definition = view.definition(step)?;
+        let is_plain =
+            definition.plan.effect_class() == EffectClass::None && view.step(step)?.effects == 0;
+        Ok(definition.undo_of.as_ref().filter(|_| is_plain).map(|of| Self {
+            // The ID of the undo's own step can differ when it is added again.
+            key: format!("{}{PLAIN_UNDO}", of.key(view.task())),
+            intended_at: at,
+            task: view.task().clone(),
+            step: step.clone(),
+            name: PLAIN_UNDO.to_owned(),
+            generation: 1,
+        }))
+    }
+
+    /// Returns true if its task's records already keep it from being repeated.
+    pub fn is_known_to(&self, view: &View) -> Result<bool, DecideError> {
+        if self.name == PLAIN_UNDO {
+            let stored = view.get(&Key::Step(self.step.clone()))?;
+            return Ok(matches!(stored, Some(Record::Step(state)) if state.is_settled()));
+        }
+        Ok(view.effects(&self.step)?.get(&self.name).is_some_and(|stored| {
+            self.is_latest_of(stored)
+                || stored.generation + u32::from(stored.is_confirmed()) > self.generation
+        }))
     }
 }
 

@@ -75,6 +75,23 @@ async def rental(order: str) -> str:
     return await deposit(order)
 
 
+@app.step
+async def vacate(room: str) -> None:
+    with Path("ledger").open("a") as ledger:
+        ledger.write(json.dumps({"kind": "vacancy", "room": room}) + "\n")
+
+
+@app.step(effect="irreversible", undo=vacate)
+async def book(room: str) -> str:
+    return room
+
+
+@app.task
+async def trip(order: str) -> None:
+    for night in range(2):
+        await book(f"{order}-{night}")
+
+
 @app.task
 async def document(order: str) -> str:
     return order.ljust(DOCUMENT_CHARACTERS, ".")

@@ -202,6 +202,30 @@ def files(folder: Path) -> set[Path]:
 
 
 class UndoTest(unittest.TestCase):
+    def test_an_undo_without_a_declared_effect_is_not_repeated(self) -> None:
+        with new_shop() as shop:
+
+            def undo(task: str) -> None:
+                shop.request("POST", f"/tasks/{task}/stop", {"mode": "undo"})
+                shop.wait_for(task, "cancelled")
+
+            shop.open_embedded()
+            tasks = {it: shop.submit("trip", it) for it in ("before", "lost", "after")}
+            for task in tasks.values():
+                shop.wait_for(task, "completed")
+            undo(tasks["before"])
+            shop.shell("standfast backup backup")
+            undo(tasks["lost"])
+            for _ in range(2):
+                with shop.stopped():
+                    shop.shell(RESTORE, BACKUP="backup")
+                shop.shell(FINISH)
+                shop.wait_for(tasks["lost"], "cancelled")
+            undo(tasks["after"])
+            expected = [f"{order}-{night}" for order in tasks for night in (1, 0)]
+            self.assertEqual([it["room"] for it in shop.ledger("vacancy")], expected)
+            self.assertNotIn("~undo", shop.shell("standfast recovery --json"))
+
     def test_a_recovery_cannot_finish_while_a_requested_refund_is_missing(self) -> None:
         with new_shop() as shop:
             shop.open_embedded()

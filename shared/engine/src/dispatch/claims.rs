@@ -6,6 +6,7 @@ pub mod functions;
 mod intents;
 mod log;
 mod outcome;
+mod undos;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -193,10 +193,9 @@ impl Engine {
     ) -> Result<(), EngineError> {
         // An earlier pass may not have had its outcome.
         let mut changes = Vec::from_iter(outcome.map(|_| IndexChange::remove(index_entry(effect))));
-        let is_known =
-            self.stored_effect(&effect.id).await?.is_some_and(|it| effect.id.is_known_to(&it));
+        let is_known = self.query(&effect.id.task, |view| effect.id.is_known_to(view)).await?;
         if !is_known && outcome != Some(None) {
-            let receipt = outcome.flatten().cloned();
+            let receipt = outcome.flatten().or(effect.receipt.as_ref()).cloned();
             changes
                 .push(IndexChange::add(index_entry(&LoggedEffect { receipt, ..effect.clone() })));
         }

@@ -26,6 +26,9 @@ impl ClaimService {
         let is_delta = call.as_ref().is_some_and(|call| call.deltas > 0)
             && view.step(step).map_err(view_error)?.input_key(step).is_none();
         let mut claimed = self.assemble_as_stored(request, view).await?;
+        if step.undo_target().is_some() {
+            self.refuse_finished_undo(request, &claimed).await?;
+        }
         if is_delta {
             let expand = |view: &View| Ok(view.defined_input(view.definition(step)?)?.into_owned());
             claimed.with = Box::pin(self.engine.query(&request.task, expand)).await?;

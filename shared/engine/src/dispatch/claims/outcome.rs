@@ -117,7 +117,7 @@ impl ClaimService {
         };
         match Box::pin(self.assemble_attempt(&request, done.records)).await {
             Ok(claimed) => Ok(Some(claimed)),
-            // The lease deferred the start, so nothing was claimed.
+            // The lease deferred the start, or the step is an undo that had already run.
             Err(EngineError::Refused(CommandRejection::Fenced { .. })) => Ok(None),
             Err(error) => {
                 // The outcome is stored, so failing to load the next step must not fail the call.
@@ -161,6 +161,8 @@ impl ClaimService {
         // It may carry a receipt. Other results are computed again if a failover loses them.
         if done.records.step(&step).is_ok_and(|state| state.effects > 0) {
             self.engine.confirm_receipt(timeline).await?;
+        } else if step.undo_target().is_some() {
+            self.log_undo(task, &step).await?;
         }
         let last = match done.records.get(&Key::Step(step.clone())) {
             Ok(Some(Record::Step(state))) => state.last.clone(),
