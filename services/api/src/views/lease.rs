@@ -1,6 +1,6 @@
 //! Renders leases.
 
-use standfast_domain::amounts::{ATTEMPTS, Amounts, ONE};
+use standfast_domain::amounts::{ATTEMPTS, Amounts, ONE, USD};
 use standfast_domain::ids::TaskId;
 use standfast_domain::state::lease::{LeaseState, LimitAction};
 use standfast_domain::state::record::Header;
@@ -10,7 +10,8 @@ use standfast_protocol::leases::{LeaseView, LimitView};
 /// Renders a task's permissions, budget and spending.
 pub(crate) fn view(task: &TaskId, header: &Header, lease: Option<&LeaseState>) -> LeaseView {
     let mut spent = match lease {
-        Some(lease) => lease.spent.with_usd(header.cost_usd_micros),
+        // A lease also has the costs of earlier generations, but none from before it was set.
+        Some(lease) => lease.spent.with_usd(header.cost_usd_micros.max(lease.spent.get(USD))),
         None => Amounts::of(ATTEMPTS, header.attempts * ONE).with_usd(header.cost_usd_micros),
     };
     if let Some(lease) = lease {

@@ -29,6 +29,7 @@ class Handles(FunctionTest):
         @self.app.step(effect="idempotent")
         async def pay(number: int) -> None:
             sf.current_attempt().emit(number)
+            sf.current_attempt().cost(usd=1, tokens=1)
 
         async def count(number: int) -> Any:
             await pay(number)
@@ -63,6 +64,10 @@ class Handles(FunctionTest):
             self.assertEqual(proxy.count(b" /v1/"), 5)
             lineage = client.wait(first)["lineage"]
         self.assertEqual((lineage["first"], lineage["generation"]), (first, 12))
+
+    def test_the_lease_has_the_spending_of_all_generations_on_every_meter(self) -> None:
+        spent = self.client.lease(self.chain(3, lease={"limits": {"usd": 5}}).id)["spent_micros"]
+        self.assertEqual((spent["usd"], spent["tokens"]), (3_000_000, 3_000_000))
 
     def test_a_handle_outlives_the_generations_in_between(self) -> None:
         handle = self.chain(4, retention="1s")
