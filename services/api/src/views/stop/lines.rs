@@ -412,6 +412,10 @@ fn unresolved_lines(base: &TaskRecords, settlement: &domain::Settlement) -> Vec<
     for settled in settlement.items.iter().filter(|settled| is_unresolved(settled)).take(SHOWN_MAX)
     {
         let (by, answers) = to_settle(base, settled);
+        if let Some((_, hold)) = settled.hold.as_ref().filter(|_| answers.is_empty()) {
+            lines.push(format!("{}: {}", label(&settled.item), hold.message));
+            continue;
+        }
         lines.push(format!("{} must be resolved by {}:", label(&settled.item), by.join(" or ")));
         let width = answers.iter().map(|answer| answer.command.chars().count()).max().unwrap_or(0);
         lines.extend(

@@ -104,7 +104,7 @@ pub async fn follow(
         if wanted.undo_all && plan.tasks.iter().any(|it| it.effects > 0) {
             output::note(
                 "warning     --undo does not reach child tasks, continuations or later turns; to \
-                 undo their side effects, first cancel with `--mode undo`",
+                 undo their side effects, cancel with `--mode undo` instead, and start a new task",
             );
         }
         if args.preview {

@@ -49,6 +49,12 @@ export class Mailbox {
     private readonly owner: string | undefined,
   ) {}
 
+  get showCommand(): string {
+    const scope = Object.entries({ tenant: this.connection.delegation.tenant, owner: this.owner });
+    const flags = scope.map(([name, value]) => (value ? ` --${name} ${value}` : "")).join("");
+    return `standfast conversation show ${this.name} ${JSON.stringify(this.key)}${flags}`;
+  }
+
   /** Validates and stores a message after those that this client has sent, even if none is awaited. */
   async send(body: object, validate: () => unknown): Promise<Schemas["MessageResponse"]> {
     const { sending } = this.connection;

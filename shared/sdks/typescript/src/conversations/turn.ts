@@ -69,8 +69,7 @@ class TurnHandle<T> {
       const { signal } = ended;
       const run = async () => {
         const { mailbox, number, id } = await this.#sent;
-        const conversation = `${mailbox.name} ${JSON.stringify(mailbox.key)}`;
-        waiter.awaited = `turn ${number}; \`standfast conversation show ${conversation}\` shows why`;
+        waiter.awaited = `turn ${number}; \`${mailbox.showCommand}\` shows why`;
         const findTask = async () => {
           waiter.task = await (isCheck
             ? mailbox.findTask({ number, id }, 0, signal)

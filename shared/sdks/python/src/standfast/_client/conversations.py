@@ -26,6 +26,7 @@ T = TypeVar("T")
 class Mailbox:
     def __init__(self, operations: Operations, name: str, key: object, owner: str | None) -> None:
         self.operations, self.name, self.key = operations._bound(), name, business_key(key)
+        self._owner = owner
         self._query = {"key": self.key, **({"owner": owner} if owner else {})}
 
     async def get(self, *action: str, **query: Any) -> Any:
@@ -116,7 +117,9 @@ class Mailbox:
             # Even a result that exists takes two requests to find.
             return await asyncio.wait_for(work, 1 if limit == 0 else limit)
         except asyncio.TimeoutError:
+            scope = {"tenant": self.operations._delegation.tenant, "owner": self._owner}
+            flags = "".join(f" --{name} {value}" for name, value in scope.items() if value)
             raise ResultTimeout(
                 f"the message has no result after {limit} s; "
-                f"`standfast conversation show {self.name} {self.key!r}` shows why"
+                f"`standfast conversation show {self.name} {self.key!r}{flags}` shows why"
             ) from None
