@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the Redis memory of a 20-step durable function, before and after it is archived.
+"""Measures the Redis memory of a finished function, and then compressed and archived.
 
 Run it with a Python that has the SDK. Prints one JSON line, and exits with 1 above the target.
 """
@@ -8,7 +8,6 @@ import argparse
 import asyncio
 import json
 import sys
-import tempfile
 import time
 from pathlib import Path
 
@@ -18,11 +17,18 @@ from peers.servers import JOB_SECONDS, Servers
 from standfast import AsyncClient
 
 HERE = Path(__file__).resolve().parent
-STEPS = 20
 ARCHIVED_BYTES_MAX = 2048
 # Enough to create the indexes of all partitions, whose fixed cost is not part of a task.
 WARM_UP_TASKS = 400
 BATCH = 100
+#: How the `archive` record starts, after its version.
+MARKERS = {"compress": "19 compressed", "archive": "12 stub"}
+UNMOVED = """local count = 0
+for _, key in ipairs(redis.call('KEYS', '*:r:t*')) do
+    local marker = redis.call('HGET', key, 'archive') or ''
+    if string.sub(marker, 17, 16 + #ARGV[1]) ~= ARGV[1] then count = count + 1 end
+end
+return count"""
 
 
 async def run_tasks(count: int, steps: int) -> None:
@@ -44,25 +50,21 @@ def used_bytes(servers: Servers) -> int:
     return int(info["used_memory"]) - int(info["mem_clients_normal"]) - int(info["mem_aof_buffer"])
 
 
-def archive_all(servers: Servers, binary: Path) -> float:
-    """Runs an archiving scheduler until no task has events in Redis. Returns the seconds."""
-    with tempfile.TemporaryDirectory() as folder:
-        stop = Path(folder, "stop")
-        script = '"$0" scheduler --archive-after 1s & until [ -e "$1" ]; do sleep 0.1; done'
-        servers.start("archiver", "sh", "-c", f'{script}; kill $!; wait; rm "$1"', binary, stop)
-        start = time.monotonic()
-        while redis(servers, "EVAL", "return #redis.call('KEYS', '*:e:*')", "0") != "0":
-            if time.monotonic() - start > JOB_SECONDS:
-                raise SystemExit("the tasks were not archived")
-            time.sleep(0.5)
-        seconds = time.monotonic() - start
-        stop.touch()
-        while stop.exists():
-            time.sleep(0.1)
-        return seconds
+def move_all(servers: Servers, binary: Path, action: str, others: int = 0) -> float:
+    """Compresses or archives all tasks except `others`. Returns the CPU time in seconds."""
+    before, deadline = servers.cpu_seconds(), time.monotonic() + JOB_SECONDS
+    servers.start("scheduler", binary, "scheduler", f"--{action}-after=1s")
+    while int(redis(servers, "EVAL", UNMOVED, "0", MARKERS[action])) > others:
+        if time.monotonic() > deadline:
+            raise SystemExit(f"failed to {action} the tasks")
+        time.sleep(1)
+    used = servers.cpu_seconds() - before
+    servers.kill("scheduler")
+    redis(servers, "DEL", "{standfast:sys}:i:schedulers")  # Frees its partitions for the next one.
+    return used
 
 
-def measure(binary: Path, tasks: int) -> dict[str, float]:
+def measure(binary: Path, tasks: int, calls: int) -> dict[str, float]:
     with Servers(ROOT / "target/archive-bench.log") as servers:
         servers.start_redis_and_vhost()
         # Indexes take the form that they have in a large installation.
@@ -70,30 +72,29 @@ def measure(binary: Path, tasks: int) -> dict[str, float]:
         servers.start_standfast(binary, scheduler=False)
         servers.start("worker", sys.executable, HERE / "function_worker.py")
         servers.output(sys.executable, __file__, "--run", str(WARM_UP_TASKS), "0")
-        archive_all(servers, binary)
-        empty, stored = used_bytes(servers), servers.stored_bytes()
-        servers.output(sys.executable, __file__, "--run", str(tasks), str(STEPS))
-        live = used_bytes(servers)
-        seconds = archive_all(servers, binary)
-        return {
-            "tasks": tasks,
-            "live_bytes": (live - empty) // tasks,
-            "archived_bytes": (used_bytes(servers) - empty) // tasks,
-            "archived_with_blob_bytes": (servers.stored_bytes() - stored) // tasks,
-            "archiving_seconds": round(seconds, 1),
-        }
+        move_all(servers, binary, "archive")
+        empty = used_bytes(servers)
+        servers.output(sys.executable, __file__, "--run", str(tasks), str(calls))
+        figures: dict[str, float] = {"live_bytes": (used_bytes(servers) - empty) // tasks}
+        seconds = move_all(servers, binary, "compress", WARM_UP_TASKS)
+        figures["compression_cpu_ms"] = round(seconds * 1000 / tasks, 2)
+        figures["compressed_bytes"] = (used_bytes(servers) - empty) // tasks
+        move_all(servers, binary, "archive")
+        figures["archived_bytes"] = (used_bytes(servers) - empty) // tasks
+        return figures
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--tasks", type=int, default=5000)
+    parser.add_argument("--tasks", type=int, default=3000)
+    parser.add_argument("--calls", type=int, default=1, help="calls of each function")
     parser.add_argument("--binary", type=Path, default=ROOT / "target/release/standfast")
     parser.add_argument("--run", type=int, nargs=2, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.run:
         asyncio.run(run_tasks(*options.run))
         return 0
-    figures = measure(options.binary.resolve(), options.tasks)
+    figures = measure(options.binary.resolve(), options.tasks, options.calls)
     print(json.dumps(figures))
     return int(figures["archived_bytes"] > ARCHIVED_BYTES_MAX)
 

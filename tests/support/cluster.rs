@@ -248,11 +248,6 @@ impl ManagedProcess {
         }
     }
 
-    /// Returns the URL of the metrics endpoint.
-    pub fn metrics_url(&self) -> String {
-        format!("http://127.0.0.1:{}/metrics", self.admin_port)
-    }
-
     async fn get_admin(&self, path: &str) -> reqwest::Result<(bool, String)> {
         let url = format!("http://127.0.0.1:{}{path}", self.admin_port);
         let client =

@@ -63,7 +63,7 @@ pub async fn run(
 }
 
 /// Job A: submits tasks of one step while the worker takes them.
-pub async fn singles(system: &dyn BenchSystem, tasks: usize) -> Result<JobSample, JobError> {
+async fn singles(system: &dyn BenchSystem, tasks: usize) -> Result<JobSample, JobError> {
     let plan = plan(vec![step("s0", &[])]);
     run_plans(system, &plan, tasks, tasks as u64).await
 }
@@ -83,20 +83,6 @@ async fn children(system: &dyn BenchSystem, children: usize) -> Result<JobSample
     let with = json!({ "each": vec![0; children], "plan": plan(vec![step("s0", &[])]) });
     let all = json!({ "id": "all", "uses": "task", "with": with });
     run_plans(system, &plan(vec![all, step("join", &["all"])]), 1, children as u64 + 1).await
-}
-
-/// Tasks of many steps, in chains of ten side by side: what a step costs as its task grows.
-pub async fn growing(
-    system: &dyn BenchSystem,
-    tasks: usize,
-    steps: usize,
-) -> Result<JobSample, JobError> {
-    let chained = |n: usize| match n % 10 {
-        0 => step(&format!("s{n}"), &[]),
-        _ => step(&format!("s{n}"), &[&format!("s{}", n - 1)]),
-    };
-    let plan = plan((0..steps).map(chained).collect());
-    run_plans(system, &plan, tasks, (tasks * steps) as u64).await
 }
 
 /// Job D: one task of one step after the other, each from its submission until its completion is

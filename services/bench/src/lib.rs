@@ -16,7 +16,7 @@ mod statistics;
 
 pub use installation::{BenchInstallation, BenchInstallationOptions, queue};
 pub use job::{BenchJob, BenchSize};
-pub use jobs::{JobError, growing, run, singles};
+pub use jobs::{JobError, run};
 pub use noop::NoopHandler;
 pub use resource_meter::{ResourceMeter, ResourceUsage};
 pub use statistics::{JobSample, LatencyStatistics, RunStatistics};

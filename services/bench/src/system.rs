@@ -1,4 +1,4 @@
-//! The system under test, either in-process or in separate processes.
+//! The system under test.
 
 use std::time::Duration;
 

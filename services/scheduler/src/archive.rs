@@ -1,4 +1,4 @@
-//! Finds the tasks that are due for archiving or compression, and moves them with their child tasks.
+//! Finds the tasks that are due, and archives or compresses them with their child tasks.
 //!
 //! Finishing a task writes nothing for this job. Instead, a cursor in each partition follows the
 //! `tasks` index, one archive delay behind the present. A task that it passes too early goes into

@@ -1,106 +1,175 @@
 #!/usr/bin/env python3
-"""Runs the same jobs on Standfast's SDKs and on Celery, DBOS, BullMQ and Restate.
+"""Runs the same durable functions on Standfast, Restate, BullMQ and DBOS.
 
-Prints one JSON line per run, then the medians. docs/PERFORMANCE.md describes the method.
+Prints one JSON line per run, then the medians. docs/PERFORMANCE.md describes the method. The jobs
+are in jobs.py and jobs.mjs, which run a worker with the argument SYSTEM, and a client with SYSTEM
+and a JSON list of workloads.
 """
 
 import argparse
 import json
 import shutil
 import statistics
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any, NamedTuple
 
 from packages import ROOT, install
 from servers import Servers
 
 HERE = Path(__file__).resolve().parent
-SYSTEMS = ["standfast-py", "celery", "dbos", "standfast-ts", "restate", "bullmq"]
-PYTHON_PEERS = ["celery", "redis", "dbos"]
+SYSTEMS = ["services-ts", "embedded-ts", "restate", "bullmq", "services-py", "embedded-py", "dbos"]
 NODE_PEERS = ["bullmq", "ioredis", "@restatedev/restate-server", "@restatedev/restate-sdk"]
-MEMORY_SAMPLES = 10
-COLUMNS = {
-    "single": "tasks/s",
-    "chain": "chained steps/s",
-    "function": "function steps/s",
-    "fanout": "children/s",
-    "latency": "idle latency (ms)",
+#: One period of the slowest background job that reads all partitions.
+IDLE_SECONDS = 60
+
+Command = list[str | Path]
+
+
+class Workload(NamedTuple):
+    """Each caller repeats a job until it has used both `seconds` and `calls`."""
+
+    job: str
+    size: int
+    callers: int
+    seconds: float = 0
+    calls: int = 1
+
+
+#: Long enough for the JIT compiler, which otherwise competes for the cores.
+WARM_UP = [Workload("job", 1, 1), Workload("job", 1, 32, 3), Workload("chain", 10, 32, 2)]
+FIGURES = {
+    "jobs/s": Workload("job", 1, 32, 3),
+    "job ms": Workload("job", 1, 1, 1),
+    "chained steps/s": Workload("chain", 10, 32, 3),
+    "step ms": Workload("chain", 100, 1, 1),
+    "parallel steps/s": Workload("parallel", 500, 1, 1),
+    "children/s": Workload("children", 500, 1, 1),
+    "agents s": Workload("agent", 10, 1000),
 }
-BROKERLESS = ("dbos", "restate")
 
 
-def start(servers: Servers, system: str, home: Path, binary: Path) -> list[str | Path]:
+def start(servers: Servers, system: str, home: Path, binary: Path) -> Command:
     """Starts a system with its worker, and returns the command that runs its jobs."""
-    if system not in BROKERLESS:
-        servers.start_redis_and_vhost()
-    if system.startswith("standfast"):
-        servers.start_standfast(binary)
-    elif system == "dbos":
-        servers.start_postgres()
-    elif system == "restate":
-        servers.start_restate(next(home.glob("node_modules/@restatedev/*/bin/restate-server")))
-    jobs: list[str | Path] = [home / "venv/bin/python", HERE / "jobs.py", system]
-    if system not in ("standfast-py", "celery", "dbos"):
+    match system.partition("-")[0]:
+        case "services":
+            servers.start_redis_and_vhost()
+            servers.start_standfast(binary)
+        case "embedded":
+            servers.start_dev(binary)
+        case "bullmq":
+            servers.start_redis()
+        case "restate":
+            servers.start_restate(next(home.glob("node_modules/@restatedev/*/bin/restate-server")))
+        case "dbos":
+            servers.start_postgres()
+    jobs: Command = [home / "venv/bin/python", HERE / "jobs.py", system]
+    if not system.endswith(("-py", "dbos")):
         # Node resolves packages relative to the script.
         jobs = ["node", shutil.copy(HERE / "jobs.mjs", home), system]
     if system != "dbos":  # DBOS runs workflows in the caller's process.
-        servers.start("worker", *jobs, "worker")
+        servers.start("worker", *jobs)
     return jobs
 
 
-def measure_memory(servers: Servers, jobs: list[str | Path], tasks: int) -> dict[str, list[int]]:
-    """Samples the resident memory of the API and the worker, in MiB, while tasks run."""
-    samples: dict[str, list[int]] = {"api": [], "worker": []}
-    for _ in range(MEMORY_SAMPLES):
-        servers.output(*jobs, "load", str(tasks // MEMORY_SAMPLES))
-        for name, values in samples.items():
-            values.append(servers.resident_mib(name))
-    return samples
+def run(servers: Servers, jobs: Command, *workloads: Workload) -> list[dict[str, float]]:
+    lines = servers.output(*jobs, json.dumps([it._asdict() for it in workloads])).splitlines()
+    return [json.loads(line) for line in lines]
 
 
-def print_medians(runs: dict[str, list[dict[str, float]]]) -> None:
-    jobs = [job for job in COLUMNS if any(job in figures[0] for figures in runs.values())]
-    print(f"\n| | {' | '.join(COLUMNS[job] for job in jobs)} |\n{'| --- ' * (len(jobs) + 1)}|")
-    for system, figures in runs.items():
-        cells = []
-        for job in jobs:
-            values = [run[job] for run in figures if job in run]
-            digits = 1 if job == "latency" else 0
-            cells.append(f"{statistics.median(values):,.{digits}f}" if values else "n/a")
-        print(f"| {system} | {' | '.join(cells)} |")
+def speed(servers: Servers, jobs: Command) -> dict[str, Any]:
+    wanted = {name: it for name, it in FIGURES.items() if it.job == "job" or "bullmq" not in jobs}
+    results = run(servers, jobs, *WARM_UP, *wanted.values())[len(WARM_UP) :]
+    figures: dict[str, float] = {}
+    for (name, workload), result in zip(wanted.items(), results, strict=True):
+        if name.endswith("/s"):
+            figures[name] = round(result["calls"] * workload.size / result["seconds"])
+        elif name.endswith(" ms"):
+            figures[name] = round(result["median_ms"] / workload.size, 2)
+        else:
+            figures[name] = round(result["seconds"], 1)
+    return figures
+
+
+def scaling(servers: Servers, jobs: Command) -> dict[str, Any]:
+    run(servers, jobs, *WARM_UP)
+    figures = {}
+    for agents in (1_000, 10_000):
+        before = servers.cpu_seconds()
+        run(servers, jobs, Workload("agent", 10, agents))
+        used = servers.cpu_seconds() - before
+        figures[f"CPU ms per agent of {agents:,}"] = round(used * 1000 / agents, 1)
+    return figures
+
+
+def memory(servers: Servers, jobs: Command) -> dict[str, Any]:
+    figures = {}
+    for label, tasks in {"20,000": 20_000, "100,000": 80_000}.items():
+        run(servers, jobs, Workload("job", 1, 32, calls=tasks // 32))
+        for name in ("api", "worker"):
+            figures[f"{name} MiB after {label}"] = servers.resident_mib(name)
+    return figures
+
+
+def idle(servers: Servers, jobs: Command) -> dict[str, Any]:
+    run(servers, jobs, *WARM_UP)
+    time.sleep(IDLE_SECONDS / 6)
+    before = servers.redis_commands()
+    time.sleep(IDLE_SECONDS)
+    commands = (servers.redis_commands() - before) // IDLE_SECONDS
+    return {"idle commands/s": commands}
+
+
+def resume(servers: Servers, jobs: Command) -> dict[str, Any]:
+    """Measures how much longer an agent takes if its worker is killed and replaced."""
+    agent = Workload("agent", 10, 1)
+    undisturbed = run(servers, jobs, *WARM_UP, agent)[-1]["seconds"]
+    with ThreadPoolExecutor() as threads:
+        disturbed = threads.submit(run, servers, jobs, agent)
+        time.sleep(undisturbed / 2)
+        servers.kill("worker")
+        servers.start("worker", *jobs)
+        return {"delay s": round(disturbed.result()[0]["seconds"] - undisturbed, 1)}
+
+
+MEASUREMENTS = {it.__name__: it for it in (speed, scaling, memory, idle, resume)}
+
+
+def print_medians(runs: dict[str, list[dict[str, Any]]]) -> None:
+    names = list({name: None for rounds in runs.values() for name in rounds[0]})
+    print(f"\n| | {' | '.join(names)} |\n{'| --- ' * (len(names) + 1)}|")
+    for system, rounds in runs.items():
+        medians = {it: f"{statistics.median(run[it] for run in rounds):,g}" for it in rounds[0]}
+        print(f"| {system} | {' | '.join(medians.get(it, '') for it in names)} |")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS)
+    parser.add_argument("measurement", nargs="?", choices=MEASUREMENTS, default="speed")
+    parser.add_argument("--systems", nargs="+", choices=SYSTEMS)
     parser.add_argument("--binary", type=Path, default=ROOT / "target/release/standfast")
-    parser.add_argument("--repeats", type=int, default=3)
-    parser.add_argument("--memory", type=int, metavar="TASKS", help="measure memory instead")
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--no-install", action="store_true", help="reuse the installed packages")
     parser.add_argument("--home", type=Path, default=ROOT / "target/peers", help="packages, logs")
-    parser.add_argument("--jobs", nargs="+", choices=list(COLUMNS), default=list(COLUMNS))
-    parser.add_argument("--seconds", type=float, default=4, help="duration of a throughput job")
     options = parser.parse_args()
     home, binary = options.home.resolve(), options.binary.resolve()
+    supported = [it for it in SYSTEMS if options.measurement == "speed" or "services" in it]
+    systems = options.systems or supported
+    if set(systems) - set(supported):
+        parser.error(f"`{options.measurement}` runs only on {' and '.join(supported)}")
     if not binary.exists():
         parser.error(f"{binary} does not exist: run `cargo build --release`")
     if not options.no_install:
-        install(home, PYTHON_PEERS, NODE_PEERS)
-    if options.memory:
-        for system in (name for name in options.systems if name.startswith("standfast")):
+        install(home, ["dbos"], NODE_PEERS)
+    runs: dict[str, list[dict[str, Any]]] = {}
+    for number in range(options.rounds):
+        for system in systems[:: -1 if number % 2 else 1]:
             with Servers(home / f"{system}.log") as servers:
                 jobs = start(servers, system, home, binary)
-                samples = measure_memory(servers, jobs, options.memory)
-                print(json.dumps({"system": system, **samples}), flush=True)
-        return
-    runs: dict[str, list[dict[str, float]]] = {}
-    for system in options.systems * options.repeats:
-        with Servers(home / f"{system}.log") as servers:
-            client = [*start(servers, system, home, binary), "client", str(options.seconds)]
-            figures = json.loads(servers.output(*client, *options.jobs))
-            if system not in BROKERLESS:
-                figures["messages_left"] = servers.messages_left()
-        print(json.dumps({"system": system, **figures}), flush=True)
-        runs.setdefault(system, []).append(figures)
+                figures = MEASUREMENTS[options.measurement](servers, jobs)
+            print(json.dumps({"system": system, **figures}), flush=True)
+            runs.setdefault(system, []).append(figures)
     print_medians(runs)
 
 

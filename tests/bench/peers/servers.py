@@ -12,8 +12,6 @@ from pathlib import Path
 
 STARTUP_SECONDS = 60
 JOB_SECONDS = 300
-# RabbitMQ refreshes the message counts of quorum queues every five seconds.
-STATISTICS_SECONDS = 6
 KEY_BYTES = """
 local bytes = 0
 for _, key in ipairs(redis.call('KEYS', '*')) do
@@ -70,17 +68,20 @@ class Servers(ExitStack):
         except subprocess.SubprocessError as error:
             raise SystemExit(f"{error}\nsee {self._log.name}") from error
 
-    def start_redis_and_vhost(self) -> None:
+    def start_redis(self) -> None:
         port = free_port()
         options = ["--bind", "127.0.0.1", "--port", str(port), "--appendonly", "yes", "--save", ""]
         self.start("redis", "redis-server", *options)
+        self._env["STANDFAST_REDIS"] = f"redis://127.0.0.1:{port}"
+        self._wait_for(port)
+
+    def start_redis_and_vhost(self) -> None:
+        self.start_redis()
         rabbitmqctl("add_vhost", self._vhost)
         self.callback(rabbitmqctl, "delete_vhost", self._vhost)
         rabbitmqctl("set_permissions", "-p", self._vhost, "guest", ".*", ".*", ".*")
-        self._env["STANDFAST_REDIS"] = f"redis://127.0.0.1:{port}"
         broker = os.environ.get("RABBITMQ_NODE_PORT", "5672")
         self._env["STANDFAST_AMQP"] = f"amqp://guest:guest@127.0.0.1:{broker}/{self._vhost}"
-        self._wait_for(port)
 
     def start_standfast(self, binary: Path, scheduler: bool = True) -> None:
         port = free_port()
@@ -134,9 +135,18 @@ class Servers(ExitStack):
         self.start("restate", binary, "--config-file", config)
         self._wait_for(ingress)
 
-    def messages_left(self) -> int:
-        time.sleep(STATISTICS_SECONDS)
-        return sum(map(int, rabbitmqctl("list_queues", "-p", self._vhost, "messages").split()))
+    def kill(self, name: str) -> None:
+        os.killpg(self._pids.pop(name), signal.SIGKILL)
+
+    def cpu_seconds(self) -> float:
+        """Returns the CPU time that the started processes have used. Needs Linux."""
+        stats = [Path(f"/proc/{pid}/stat").read_text() for pid in self._pids.values()]
+        ticks = sum(int(it) for stat in stats for it in stat.rpartition(")")[2].split()[11:13])
+        return ticks / os.sysconf("SC_CLK_TCK")
+
+    def redis_commands(self) -> int:
+        stats = self.output("redis-cli", "-u", self._env["STANDFAST_REDIS"], "INFO", "stats")
+        return int(stats.split("total_commands_processed:")[1].split()[0])
 
     def resident_mib(self, name: str) -> int:
         return int(self.output("ps", "-o", "rss=", "-p", str(self._pids[name]))) // 1024

@@ -1,7 +1,7 @@
 //! `standfast bench`: measures throughput and latency.
 //!
 //! The jobs run on an in-process engine, worker and scheduler, under a temporary prefix that is
-//! removed afterwards. Baseline comparisons are in `tests/bench`.
+//! removed afterwards. Comparisons with other systems are in `tests/bench`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
