@@ -15,7 +15,7 @@ use crate::ids::TaskId;
 pub const MASK: &str = "[masked]";
 /// Shorter values would match unrelated text, so they are only masked beside their field's name.
 const TEXT_BYTES_MIN: usize = 4;
-/// The shortest prefix of a value that is masked at the end of a text, which may be truncated.
+/// The shortest prefix of a value that is masked at the end of a string, which may be truncated.
 const PREFIX_BYTES_MIN: usize = 16;
 /// The fields in which SDKs name the type of a value.
 const TYPE_TAGS: [&str; 4] = ["$python", "$langchain", "$pydantic_ai", "$standfast"];

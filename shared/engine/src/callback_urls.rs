@@ -28,7 +28,7 @@ fn tokens(text: &str) -> impl Iterator<Item = (TaskId, Range<usize>)> {
     })
 }
 
-/// Returns the tasks whose callback URLs are in a text.
+/// Returns the tasks whose callback URLs are in a string.
 pub fn tasks_in(text: &str) -> BTreeSet<TaskId> {
     tokens(text).map(|(task, _)| task).collect()
 }

@@ -16,6 +16,6 @@ def warn_once(message: str) -> None:
 
 
 def quoted(detail: object) -> str:
-    """Returns a text that may quote a value, unless the running job has sensitive ones."""
+    """Returns a string that may quote a value, unless the running job has sensitive ones."""
     attempt = getattr(current.get(), "attempt", current.get())
     return "[masked]" if getattr(attempt, "is_sensitive", False) else str(detail)
