@@ -203,7 +203,11 @@ function replay({ parts, ...metadata }: StreamedReply, signal: AbortSignal | und
     (it) => it.type === "finish" || (it.type === "tool-call" && !it.providerExecuted),
   );
   const paced = end < 0 ? all.length : end;
-  const pace = activeTask()?.execution.streams.open(paced, signal);
+  const pace = activeTask()?.execution.streams.open(
+    paced,
+    signal,
+    all[paced]?.type === "tool-call",
+  );
   let next = 0;
   const flush = (controller: ReadableStreamDefaultController<Part>) => {
     for (const part of all.slice(next)) controller.enqueue(part);

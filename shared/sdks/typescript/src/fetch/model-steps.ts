@@ -64,7 +64,9 @@ export class ModelSteps {
       if (reply.tokens) request.conversation.count(reply.tokens, reply.id);
       const { outgoing, body } = request;
       if (!body.stream) return replay(outgoing, reply);
-      const pace = execution.streams.open(countPaced(request, reply), outgoing.signal);
+      const events = splitEvents(reply.body ?? "");
+      const paced = countPaced(request, reply, events);
+      const pace = execution.streams.open(paced, outgoing.signal, paced < events.length);
       return replay(outgoing, reply, pace);
     } catch (error) {
       return replayFailure(request.outgoing, error);
@@ -134,8 +136,7 @@ function withData(error: Error, data: FailureData): Error {
 }
 
 /** A reader may start each tool as it arrives, and waiting would run them one at a time. */
-function countPaced({ api }: ModelRequest, { body = "", content }: StoredReply): number {
-  const events = splitEvents(body);
+function countPaced({ api }: ModelRequest, { content }: StoredReply, events: string[]): number {
   const isCall = ({ type }: { type: string }) => type === "tool-call";
   if (content.filter(isCall).length < 2) return events.length;
   return events.findIndex((it) =>

@@ -1,6 +1,7 @@
 // What the code of one function waits for, other than its calls.
 
 import { createHook } from "node:async_hooks";
+import { timerWork } from "./background.js";
 import { checkHandover } from "./contention.js";
 import { activeTask, runOutsideTask } from "./context.js";
 import type { Execution } from "./execution.js";
@@ -144,6 +145,10 @@ export class Activity {
   start(id: number, type: string, resource: Resource): void {
     if (this.isClosed) return;
     const isCrypto = CRYPTO_JOB.test(type);
+    const { streams } = this.execution;
+    const isTimer = type === "Timeout" || type === "Immediate";
+    if (isTimer && streams.isWatching && !enclosingExecutor())
+      streams.noteWork(timerWork(resource));
     if (type === "Timeout") {
       const promise = enclosingExecutor();
       const owner = this.execution.timers.adopt(resource as Timeout, promise);

@@ -396,9 +396,10 @@ export class Execution implements Scope {
       this.masker.add("args", spec.args, spec.sensitive ?? spec.step.sensitive);
     if (spec.target.startsWith("model:")) this.modelCalls++;
     if (this.runtime > 1) observeCallers();
-    if (this.runtime > 1 && spec.step.uses === "signal" && !spec.id)
+    if (this.runtime > 1 && spec.step.uses === "signal" && !spec.id) {
+      this.streams.noteSignal(name, result.node);
       this.signals.wait(name, spec, result);
-    else {
+    } else {
       const earlier = currentOrigin()?.onCall(spec, result.promise);
       if (earlier) result.resolve(earlier);
       else this.add(name, spec, result);

@@ -2,6 +2,7 @@
 
 /** Dispatches to the promise hooks if there are several. */
 const HOOKS = "node:internal/promise_hooks";
+export const LIBRARY = /^node:|node_modules/;
 
 const unformatted = (_: Error, frames: NodeJS.CallSite[]) => frames;
 
@@ -28,4 +29,18 @@ export function isPromiseConstructor(frame: NodeJS.CallSite): boolean {
 /** Whether a frame belongs to the application or a library, rather than to Node. */
 export function isCode(frame: NodeJS.CallSite): boolean {
   return frame.isEval() || frame.getFileName()?.startsWith("node:") === false;
+}
+
+/** Returns the name of the caller's file, as its frames have it. */
+export function currentFile(): string {
+  return framesBelow(currentFile, 1)[0]?.getFileName() ?? "";
+}
+
+/** The folder of this SDK, or the bundle that contains it and perhaps other libraries. */
+const SDK = currentFile().replace(/functions[\\/]frames\.[jt]s$/, "");
+
+/** Whether a frame is known to belong to the application. */
+export function isApplication(frame: NodeJS.CallSite): boolean {
+  const file = frame.getFileName() ?? "";
+  return file !== "" && !LIBRARY.test(file) && !file.startsWith(SDK);
 }

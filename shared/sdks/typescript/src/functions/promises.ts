@@ -6,8 +6,9 @@
 
 import { promiseHooks } from "node:v8";
 import type { Activity } from "./activity.js";
+import { promiseWork } from "./background.js";
 import { type Callback, isForEffect } from "./callbacks.js";
-import { framesBelow, isCode, isPromiseConstructor } from "./frames.js";
+import { currentFile, framesBelow, isApplication, isCode, isPromiseConstructor } from "./frames.js";
 import type { Origin } from "./loans.js";
 
 /** The number of frames in which to look for an enclosing `new Promise`. */
@@ -17,6 +18,10 @@ const VISITS_MAX = 100;
 /** A rank has a number for its turn, and one for each `await` since, up to this length. */
 const RANK_PREFIX_MAX = 23;
 const COMBINATORS = ["all", "allSettled", "any", "race"] as const;
+/** The built-ins that derive a promise from others, and the most frames up to their caller. */
+const CHAINING = new Set<unknown>(["then", ...COMBINATORS]);
+const CHAINING_FRAMES_MAX = 6;
+const FILE = currentFile();
 
 type Kind =
   /** Created by `new Promise`, so any code can settle it. */
@@ -31,7 +36,7 @@ type Kind =
   | "unknown";
 
 /** A stack frame, or the name that `announceAsync` has provided instead. */
-type Frame = { getFileName(): string | null | undefined; getPosition(): number } | string;
+type Frame = NodeJS.CallSite | string;
 
 export class PromiseNode {
   isSettled = false;
@@ -39,6 +44,12 @@ export class PromiseNode {
   wasRead = false;
   /** The promises that wait for this one. */
   readers: PromiseNode[] = [];
+  /** For possible background work: all readers so far, also after it has settled. */
+  declare allReaders?: PromiseNode[];
+  /** For one of those: whether `then` or a combinator has created it, rather than `await`. */
+  declare isChained?: true;
+  /** Whether it was created deep in a library during a stream. Its readers need no stack trace. */
+  declare isInternal?: boolean;
   /** The call whose result led to this promise. It identifies a branch of the code. */
   cause: string;
   /** Orders the branches that have the same cause. */
@@ -157,6 +168,7 @@ export class PromiseNode {
 
   addReader(reader: PromiseNode): void {
     this.wasRead = true;
+    this.allReaders?.push(reader);
     if (this.isSettled) {
       this.onLateRead?.(reader);
       return;
@@ -338,6 +350,7 @@ function onInit(promise: Promise<unknown>, parent: Promise<unknown> | undefined)
     if (parent) markAsRead(parent);
     return;
   }
+  const { streams } = activity.execution;
   let node: PromiseNode;
   if (isWrapper && !forced) {
     node = new PromiseNode(activity, "async");
@@ -354,8 +367,25 @@ function onInit(promise: Promise<unknown>, parent: Promise<unknown> | undefined)
     node = new PromiseNode(activity, forced ?? "async");
     if (combining) combining.result ??= node;
   } else if (name) node = enter(promise, activity, name);
-  else node = classify(promise, activity, framesBelow(onInit, 3));
+  else {
+    const frames = framesBelow(onInit, 3);
+    node = classify(promise, activity, frames);
+    if (streams.isWatching) node.isInternal = !frames.some(isApplication);
+  }
   new Tagged(promise, node);
+  if (source?.isInternal) node.isInternal = true;
+  if (node.isInternal || !(streams.isWatching || source?.allReaders)) return;
+  const creator = parent || combining ? chainerOf(node) : node.frame;
+  if (!streams.isWatching || typeof creator !== "object" || !isApplication(creator)) return;
+  if (!enclosingExecutor()) streams.noteWork(promiseWork(node, creator));
+}
+
+/** Returns the code that is creating a promise with `then` or a combinator, if any. */
+function chainerOf(node: PromiseNode): NodeJS.CallSite | undefined {
+  const [top, ...callers] = framesBelow(onInit, CHAINING_FRAMES_MAX);
+  if (top?.getFileName() || !CHAINING.has(top?.getFunctionName())) return undefined;
+  node.isChained = true;
+  return callers.find((it) => it.getFileName() && it.getFileName() !== FILE);
 }
 
 function classify(

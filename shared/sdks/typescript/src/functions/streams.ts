@@ -1,15 +1,19 @@
 // Paces stored model streams, so that a check in the background can stop its reader.
 //
 // The next delta is handed over when the function is idle and the calls that the last one caused
-// have settled. The journal orders their results, so a replay stops at the same delta.
+// have settled. The journal orders their results, so a replay stops at the same delta. Any other
+// background work that a delta has started, and that the stream overtakes, causes a warning.
 
+import { setTimeout } from "node:timers";
 import { types } from "node:util";
 import { sourceOf } from "../approvals/source.js";
 import { afterMicrotasks } from "./activity.js";
+import { signalWork, type Work } from "./background.js";
 import type { Call, Receiver } from "./call.js";
 import { type Closure, LOCAL_SCOPE, scopesOf } from "./captures.js";
-import { activeAttempt } from "./context.js";
+import { activeAttempt, runOutsideTask } from "./context.js";
 import type { Execution } from "./execution.js";
+import { LIBRARY } from "./frames.js";
 import { enteredFunctions, type PromiseNode } from "./promises.js";
 import { Result } from "./result.js";
 
@@ -25,7 +29,8 @@ const TAIL_DELTAS = 8;
 /** Node's own streams pass a delta on with `nextTick`, so a reaction outlasts its turn. */
 const REACTION_TICKS = 8;
 const UNRECORDED = "a timer or I/O that its reader started";
-const LIBRARY = /^node:|node_modules/;
+/** A closure that holds up a stream for this long may itself be waiting for that stream. */
+const STALL_MS = 10_000;
 const LONG = ["approval", "input", "signal", "task", "timer"];
 
 /** The calls that a delta has caused. */
@@ -36,6 +41,7 @@ class Reaction {
   readonly long: Call[] = [];
   /** Its timers and I/O, with the application's async functions that began them. */
   readonly waits: { node: PromiseNode; callers: PromiseNode[] }[] = [];
+  readonly work: Work[] = [];
   /** The journal positions at which it has made calls. */
   readonly rounds = new Set<number>();
   /** The number of deltas after which the stream waits for its calls. */
@@ -45,6 +51,8 @@ class Reaction {
 interface Stream {
   readonly number: number;
   readonly length: number;
+  /** Whether tool calls follow the paced deltas. The reader receives those all at once. */
+  readonly hasTail: boolean;
   readonly signal: AbortSignal | undefined;
   /** The reactions to other streams that this one is part of. */
   readonly outer: readonly Reaction[];
@@ -64,8 +72,11 @@ export class Streams {
   readonly overtaken = new WeakSet<Receiver>();
   private readonly waiting = new Map<Stream, Result>();
   private readonly callCauses = new WeakMap<Call, readonly Reaction[]>();
-  /** The timers and I/O that a stream has passed, which may be those of the reader itself. */
-  private readonly unrecorded = new Set<PromiseNode>();
+  /** The work that a stream has passed, which may be that of the reader itself. */
+  private readonly passed = new Set<Work>();
+  /** The reaction to a stream's unpaced end, until the code is idle. */
+  private tail: { work: Work[]; hasTools: boolean } | undefined;
+  private stall: NodeJS.Timeout | undefined;
   private count = 0;
   private hasWarned = false;
 
@@ -75,13 +86,18 @@ export class Streams {
     return this.next() !== undefined;
   }
 
+  /** Whether the running code reacts to a stream, and its background work is of interest. */
+  get isWatching(): boolean {
+    return !this.hasWarned && (this.causes.length > 0 || this.tail !== undefined);
+  }
+
   /** Begins a stream with `length` paced deltas, unless the journal was recorded without pacing. */
-  open(length: number, signal: AbortSignal | undefined): Pace | undefined {
+  open(length: number, signal: AbortSignal | undefined, hasTail: boolean): Pace | undefined {
     const { execution, causes: outer } = this;
     if (execution.runtime < 3) return undefined;
-    if (this.count === 0) execution.returnChecks.push(() => this.checkUnrecorded());
+    if (this.count === 0) execution.returnChecks.push(() => this.checkPassed());
     const progress = { reaction: new Reaction(), position: 0, resumedAt: 0, streak: 0 };
-    const stream = { number: ++this.count, length, signal, outer, ...progress };
+    const stream = { number: ++this.count, length, hasTail, signal, outer, ...progress };
     this.enter([...outer, stream.reaction]);
     return () => {
       // A step that reads the stream would wait for itself.
@@ -111,6 +127,7 @@ export class Streams {
   }
 
   noteCall(call: Call): void {
+    if (this.tail && call.spec.target.startsWith("tool:")) this.tail.hasTools = true;
     if (this.causes.length === 0) return;
     const { uses = "", approval } = call.spec.step;
     const isLong = LONG.includes(uses) || approval || mayAwaitReader(call.spec.closure);
@@ -127,14 +144,31 @@ export class Streams {
     for (const reaction of this.causes) reaction.waits.push({ node, callers });
   }
 
+  noteSignal(name: string, node: PromiseNode): void {
+    if (this.causes.length > 0) this.noteWork(signalWork(node, name));
+  }
+
+  noteWork(work: Work | undefined): void {
+    if (work) for (const reaction of [...this.causes, this.tail]) reaction?.work.push(work);
+  }
+
   /** Hands over one delta. The code must be idle. Returns false if no stream can continue. */
   advance(): boolean {
+    this.closeTail();
     const stream = this.next();
-    if (!stream) return false;
+    if (!stream) {
+      if (this.waiting.size > 0) this.stall ??= this.watchStall();
+      return false;
+    }
+    this.stall?.close();
+    this.stall = undefined;
     const result = this.waiting.get(stream) as Result;
     this.waiting.delete(stream);
     if (!this.isBusy(stream.reaction)) this.endReaction(stream);
-    if (++stream.position > stream.length) stream.reaction.isOpen = false;
+    if (++stream.position > stream.length) {
+      stream.reaction.isOpen = false;
+      if (stream.hasTail) this.tail = { work: [], hasTools: false };
+    }
     this.enter([...stream.outer, stream.reaction]);
     this.execution.turn(() => result.resolve(undefined));
     return true;
@@ -170,6 +204,8 @@ export class Streams {
   private endReaction(stream: Stream): void {
     if (stream.reaction.due !== undefined) stream.resumedAt = stream.position;
     this.close(stream.reaction);
+    // A function that starts before the first delta may be the reader.
+    this.pass(stream.reaction.work, stream.position > 0);
     stream.reaction = new Reaction();
   }
 
@@ -184,19 +220,53 @@ export class Streams {
       if (reaction.long.includes(call)) this.overtaken.add(call.receiver);
       this.warn(call.id || call.name);
     }
-    for (const node of this.unrecorded) if (node.isSettled) this.unrecorded.delete(node);
-    for (const { node, callers } of reaction.waits) {
-      if (node.isSettled || !node.isWanted) continue;
-      if (callers.some((it) => it.isFloating)) this.warn(UNRECORDED);
-      else this.unrecorded.add(node);
-    }
+    const waits = reaction.waits.map(({ node, callers }) => {
+      const isRunning = () => node.isWanted;
+      const isDetached = () => callers.some((it) => it.isFloating);
+      return { subject: UNRECORDED, isRunning, isDetached, isAbandoned: isRunning };
+    });
+    this.pass(waits, true);
     reaction.isOpen = false;
   }
 
+  /** Unless an agent runs the tools, the reader may start them itself and await them later. */
+  private closeTail(): void {
+    if (this.tail) this.pass(this.tail.work, this.tail.hasTools);
+    this.tail = undefined;
+  }
+
+  /** Notes that a stream continues without this work. `isStrict` allows no later `await`. */
+  private pass(work: Work[], isStrict: boolean): void {
+    for (const it of work.filter(({ isRunning }) => isRunning())) {
+      if (isStrict && it.isDetached()) this.warn(it.subject);
+      else if (it.isAbandoned()) this.passed.add(it);
+    }
+    for (const oldest of this.passed) {
+      if (oldest.isRunning() || oldest.isAbandoned()) break;
+      this.passed.delete(oldest);
+    }
+  }
+
   /** Until the code returns, these cannot be told from the waits of the reader itself. */
-  private checkUnrecorded(): void {
-    const isLeft = [...this.unrecorded].some((it) => it.isWanted);
-    if (isLeft) this.warn(UNRECORDED);
+  private checkPassed(): void {
+    this.closeTail();
+    for (const it of this.passed) if (it.isAbandoned()) this.warn(it.subject);
+  }
+
+  /** Continuing instead would skip a slow check, and at a point that no replay finds again. */
+  private watchStall(): NodeJS.Timeout {
+    const check = () => {
+      const calls = [...this.waiting.keys()].flatMap(({ reaction }) => reaction.calls);
+      const call = calls.find((it) => it.spec.closure && this.isPending(it));
+      if (!call || this.execution.isDiscarded) this.stall = undefined;
+      else {
+        this.execution.warn(
+          `a model's stream is still waiting for ${call.id}, which its reader started; if that ` +
+            "step waits for the stream, neither can continue, so start it after the stream",
+        );
+      }
+    };
+    return runOutsideTask(() => setTimeout(check, STALL_MS).unref());
   }
 
   private warn(subject: string): void {
@@ -204,7 +274,7 @@ export class Streams {
     this.hasWarned = true;
     this.execution.warn(
       `a model's stream did not wait for ${subject}, so a check there cannot stop it; await the ` +
-        "check, or let it call only models and steps without approvals",
+        "check, or let it call only models and steps without approvals, before any tool call",
     );
   }
 }

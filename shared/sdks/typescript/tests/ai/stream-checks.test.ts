@@ -1,5 +1,6 @@
 // A guardrail reads a model's stream, and stops it from the background.
 
+import { stat } from "node:fs/promises";
 import { PassThrough, Readable } from "node:stream";
 import { generateText, smoothStream, stepCountIs, streamText, type ToolSet } from "ai";
 import OpenAI from "openai";
@@ -7,7 +8,7 @@ import { describe, expect, onTestFinished, test, vi } from "vitest";
 import { durable } from "../../src/ai.js";
 import { durableFetch } from "../../src/fetch.js";
 import { activeTask } from "../../src/functions/context.js";
-import { App, runStep, sleep } from "../../src/index.js";
+import { App, runStep, sleep, waitForSignal } from "../../src/index.js";
 import { crashAtEveryBoundary, replay, runTask } from "../../src/testing.js";
 import { inputSchema, prompt } from "./agents/parts.js";
 import { calling, scripted } from "./scripted-model.js";
@@ -139,6 +140,55 @@ describe.each<[string, Open]>([
     expect(warned()).toContain("stream did not wait for");
   });
 
+  const sleepAfter = async (first: unknown) => {
+    await first;
+    await sleep("1m");
+  };
+
+  test.each<[string, () => unknown]>([
+    ["waits for a signal", () => waitForSignal("verdict").then(() => {})],
+    ["races for a signal", () => Promise.race([waitForSignal("verdict"), 1])],
+    ["first awaits a value", () => sleepAfter(null)],
+    ["first awaits a promise", () => sleepAfter(Promise.resolve()).catch(() => {})],
+    ["first awaits a file", () => sleepAfter(stat("."))],
+    ["is chained to I/O", () => stat(".").then(sleepAfter)],
+    ["is one of several", () => Promise.all([sleepAfter(null), sleepAfter(null)])],
+    ["waits for a callback", () => sleepAfter(new Promise(() => {}))],
+    ["is a timer's callback", () => setTimeout(() => {}, 60_000)],
+  ])("the first run reports a check that %s", async (_, start) => {
+    const [provider, warned] = [await scripted(() => ({ text: text.slice(0, 9) })), warnings()];
+    const task = new App().task("write", async () => {
+      let count = 0;
+      for await (const _ of await open(provider, new AbortController().signal)) {
+        if (++count === 3) start();
+      }
+    });
+    await runTask(task);
+    expect(warned()).toContain("stream did not wait for");
+  });
+
+  test("concurrent readers with generators, helpers and watchdogs cause no warning", async () => {
+    const [provider, warned] = [await scripted(() => ({ text: text.slice(0, 9) })), warnings()];
+    async function* relay(deltas: AsyncIterable<unknown>) {
+      for await (const delta of deltas) yield delta;
+    }
+    const consume = async (deltas: AsyncIterable<unknown>) => {
+      let watchdog: NodeJS.Timeout | undefined;
+      for await (const _ of relay(deltas)) {
+        clearTimeout(watchdog);
+        watchdog = setTimeout(() => {}, 3_600_000);
+        await Promise.allSettled([sleepAfter(null).finally(() => {}), twoSteps()]);
+      }
+      clearTimeout(watchdog);
+    };
+    const task = new App().task("write", async () => {
+      const write = () => open(provider, new AbortController().signal).then(consume);
+      await Promise.all([write(), write()]);
+    });
+    await runTask(task);
+    expect(warned()).toBe("");
+  });
+
   test("a reader can feed a running step", async () => {
     const provider = await scripted(() => ({ text }));
     const task = new App().task("write", async () => {
@@ -228,6 +278,7 @@ test("an abort keeps the reply's tools from running", async () => {
 
 test("the tools that a client's reader starts stay parallel", async () => {
   const provider = await scripted(calling(["first", {}], ["second", {}]));
+  const warned = warnings();
   const task = new App().task("write", async () => {
     const tools: Promise<unknown>[] = [];
     let ended = 0;
@@ -239,4 +290,48 @@ test("the tools that a client's reader starts stay parallel", async () => {
     return [ended, (await Promise.all(tools)).length];
   });
   expect((await runTask(task)).output).toEqual([0, 2]);
+  expect(warned()).toBe("");
+});
+
+test("the first run reports a check that starts at an agent's tool call", async () => {
+  const [{ model }, warned] = [await scripted(calling(["pay", { n: 1 }])), warnings()];
+  const agent = durable({ model, tools: { pay: { inputSchema, execute: () => 1 } } as ToolSet });
+  const task = new App().task("write", async () => {
+    let check: Promise<void> | undefined;
+    for await (const { type } of streamText({ ...agent, prompt }).fullStream) {
+      if (type === "tool-call") check = twoSteps();
+    }
+    await check;
+  });
+  await runTask(task);
+  expect(warned()).toMatch(/did not wait for twoSteps in .*stream-checks/);
+});
+
+test("the first run reports a check that starts among a client's tool calls", async () => {
+  const [provider, warned] = [await scripted(calling(["first", {}], ["second", {}])), warnings()];
+  const task = new App().task("write", async () => {
+    for await (const { choices } of await fromClient(provider)) {
+      if (choices[0]?.delta.tool_calls?.[0]?.id) void twoSteps();
+    }
+    await sleep("1m");
+  });
+  await runTask(task);
+  expect(warned()).toContain("stream did not wait for");
+});
+
+test("a step that waits for the end of the stream that waits for it is reported", async () => {
+  const [provider, warned] = [await scripted(() => ({ text })), warnings()];
+  let end = () => {};
+  const ended = new Promise<void>((resolve) => {
+    end = resolve;
+  });
+  vi.mocked(console.warn).mockImplementation(end);
+  const task = new App().task("write", async () => {
+    let saving: Promise<unknown> | undefined;
+    for await (const _ of await fromClient(provider)) saving ??= runStep("save", () => ended);
+    end();
+    await saving;
+  });
+  await runTask(task);
+  expect(warned()).toContain("still waiting for save-1");
 });
