@@ -134,7 +134,7 @@ export class ToolCall {
   private begin(): ReturnType<ToolState["begin"]> {
     const { access } = this.state;
     const end = this.state.begin();
-    const losses = access.closures && watchLosses(access.closures, (it) => access.isLive(it));
+    const losses = access.closures && watchLosses(access, access.closures);
     return () => {
       const changes = end();
       for (const loss of losses?.() ?? []) this.warn(loss);

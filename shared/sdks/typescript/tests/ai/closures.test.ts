@@ -1,5 +1,6 @@
 // A tool's changes to `this` and to captured variables are restored, or the first run reports them.
 
+import { EventEmitter } from "node:events";
 import { generateId, generateText, type ToolSet } from "ai";
 import { expect, onTestFinished, test, vi } from "vitest";
 import { durable, unrecorded } from "../../src/ai.js";
@@ -118,6 +119,82 @@ test.each<[RegExp, Setup]>([
   [/^$/, withShop(() => toolOf(() => [peek(), remember(), generateId(), currentAttempt().step]))],
   [/^$/, withShop(() => toolOf(() => cache.hits++))],
 ])("a change that may be harmless warns with %s", async (warning, setup) => {
+  const { task, warnings } = await agent(setup);
+  await runTask(task);
+  expect(warnings()).toMatch(warning);
+});
+
+const rows = (length: number) => Array.from({ length }, () => ({ price: 100 }));
+const [catalog, archive, atlas] = [rows(2000), rows(60_000), unrecorded(rows(60_000))];
+const query = new URLSearchParams();
+const balances = new WeakMap<object, number>();
+
+class Store extends EventEmitter {
+  readonly keys = new Set<string>();
+
+  has(key: string): boolean {
+    return this.keys.has(key);
+  }
+}
+
+/** A class with a private field, as it is compiled for older runtimes. */
+class Account {
+  constructor() {
+    balances.set(this, 100);
+  }
+
+  empty(): void {
+    balances.set(this, 0);
+  }
+}
+
+function nested(depth: number, inner: () => unknown): () => unknown {
+  return depth === 0 ? inner : nested(depth - 1, () => inner());
+}
+
+function using<T>(create: (shop: Shop) => T, use: (it: T) => unknown): Setup {
+  return withShop((shop) => {
+    const own = create(shop);
+    return toolOf(() => void use(own));
+  });
+}
+
+test.each<[RegExp, Setup]>([
+  [/changed `deep.price`/, withShop((deep) => toolOf(nested(40, () => --deep.price)))],
+  [/too many functions/, withShop((shop) => toolOf(nested(300, () => --shop.price)))],
+  [
+    /changed `far.price`/,
+    using(
+      (far) => [...rows(300), { run: () => --far.price }],
+      (it) => Object(it.at(-1)).run(),
+    ),
+  ],
+  [/changed `catalog/, withShop(() => toolOf(() => adjust(catalog.at(-1))))],
+  [/too much data through `archive/, withShop(() => toolOf(() => adjust(archive.at(-1))))],
+  [/changed `query/, withShop(() => toolOf(() => query.append("page", "2")))],
+  [
+    /changed `own.store`, whose class/,
+    using(
+      () => ({ store: new Store() }),
+      (it) => it.store.keys.add("paid"),
+    ),
+  ],
+  [
+    /changed `balances`/,
+    withShop(() => {
+      const account = new Account();
+      return toolOf(() => account.empty());
+    }),
+  ],
+  [/^$/, withShop(() => toolOf(nested(40, () => [catalog.slice(-1), atlas.at(-1)])))],
+  [
+    /^$/,
+    using(
+      () => new Store(),
+      (it) => it.has("paid") || query.has("page"),
+    ),
+  ],
+])("distant or hidden state warns with %s", async (warning, setup) => {
   const { task, warnings } = await agent(setup);
   await runTask(task);
   expect(warnings()).toMatch(warning);

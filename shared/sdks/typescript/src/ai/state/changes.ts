@@ -228,7 +228,8 @@ export class ToolState implements Footprint {
     if (name === undefined) return;
     throw misuse(
       `the tool ${this.tool} assigned to the variable \`${name}\`, which replay cannot restore; ` +
-        `keep the value in a field of an object, such as \`state.${name}\``,
+        `keep the value in a field of an object, such as \`state.${name}\`, or give a tool ` +
+        "without I/O the option `durable: false`",
     );
   }
 

@@ -17,10 +17,14 @@ import { isUnrecorded, propertyOf } from "./liveness.js";
 import { codeOf, isUnread } from "./readers.js";
 import { isApplicationFile } from "./scripts.js";
 
-/** These bound one walk, because inspecting a function is slow. */
+/** These bound the search for state to record, which every replay repeats. The rest is watched. */
 const FUNCTIONS_MAX = 32;
-export const OBJECTS_MAX = 200;
-const ENTRIES_MAX = 1000;
+const OBJECTS_MAX = 200;
+/** These bound what one attempt watches, because it blocks the process meanwhile. */
+const WATCHED_FUNCTIONS_MAX = 256;
+export const WATCHED_ENTRIES_MAX = 50_000;
+/** Binary data is read in one piece. */
+const BYTES_PER_ENTRY = 100;
 export const DECLARATIONS = ["const", "let", "var"];
 
 export interface Subject {
@@ -61,9 +65,12 @@ export class Closures {
   readonly captures: Capture[] = [];
   /** The uses of an arrow function's `this`, which not even the inspector shows. */
   readonly invisible: Omit<Capture, "value">[] = [];
+  /** Whether the tool can reach functions that were not followed. */
+  isIncomplete = false;
   private readonly own: Callee[] = [];
   private readonly shared: Callee[] = [];
   private readonly searched = new Set<object>();
+  private readonly unsearched = new Set<object>();
   private readonly surroundings: ReturnType<typeof surroundingsOf>;
   private scripts: unknown[] | undefined;
   private outerValues: Set<unknown> | undefined;
@@ -84,8 +91,12 @@ export class Closures {
 
   /** Adds the captures of shared functions, which a replay does not need. */
   followShared(): void {
-    if (!this.hasFollowedShared) for (const callee of this.shared) this.enter(callee);
+    if (this.hasFollowedShared) return;
     this.hasFollowedShared = true;
+    for (const object of this.unsearched) {
+      for (const it of this.visit(object, true)) this.unsearched.add(it);
+    }
+    for (const callee of this.shared) this.enter(callee);
   }
 
   /** Whether the task never reads the variable, or the field of `this`, to which a tool assigns. */
@@ -99,11 +110,15 @@ export class Closures {
     if (types.isProxy(closure) || "_isMockFunction" in closure || isUnrecorded(closure)) return;
     const queue = isShared ? this.shared : this.own;
     const isKnown = queue.some((it) => it.closure === closure && it.self === self);
-    if (!isKnown && queue.length < FUNCTIONS_MAX) queue.push({ closure, self, isShared, isPart });
+    if (isKnown) return;
+    const hasRoom = queue.length < (isShared ? WATCHED_FUNCTIONS_MAX : FUNCTIONS_MAX);
+    if (hasRoom) queue.push({ closure, self, isShared, isPart });
+    else if (isShared) this.isIncomplete = true;
+    else this.add(closure, self, true, isPart);
   }
 
   private enter(callee: Callee): void {
-    const { closure, isShared } = callee;
+    const { closure, self, isShared } = callee;
     const { script, scopes = [], bound } = internalsOf(closure) ?? {};
     if (bound) {
       this.add(bound.target, bound.self, isShared, false);
@@ -129,12 +144,19 @@ export class Closures {
       if (name === "this") this.useThis(callee, use, isForeign);
       const depth = all.findIndex(({ object }) => Object.hasOwn(object, name));
       if (depth < 0) continue;
+      const value = all[depth]?.object[name];
+      // Compilers keep the private fields of a class in such maps.
+      if (types.isWeakMap(value) && isObject(self) && value.has(self)) {
+        const read = () => value.get(self);
+        const field: Use = { ...use, path: [name], changes: undefined };
+        this.note({ use: field, tokens, value: read(), isOwn: false, read });
+      }
       const isLocal = this.isLocal(all, depth);
       if (isLibrary && (isShared || !isLocal)) continue;
       const isAssigned = use.path.length === 1 && (use.changes || patterns.includes(name));
       const read = isAssigned ? () => scopesOf(closure)?.[depth]?.object[name] : undefined;
       const isOwn = isLocal && !isShared && !isForeign;
-      this.note({ use, tokens, value: all[depth]?.object[name], isOwn, read });
+      this.note({ use, tokens, value, isOwn, read });
     }
   }
 
@@ -167,7 +189,7 @@ export class Closures {
       const isOuter = () => [root, self, value].some((it) => this.isOuter(it));
       this.add(value as Closure, self, isShared || isOuter());
     } else if (isObject(value) && !isShared) this.search(value);
-    else if (isRecord(value) && !this.isLive(value) && isSmall(value)) {
+    else if (isRecord(value) && !this.isLive(value) && countEntries(value) <= WATCHED_ENTRIES_MAX) {
       for (const it of entriesOf(value).values()) {
         if (typeof it === "function") this.add(it as Closure, value, true);
       }
@@ -177,13 +199,18 @@ export class Closures {
   private search(root: object): void {
     const queue = [root];
     for (const object of queue) {
-      if (this.searched.size === OBJECTS_MAX) return;
-      if (this.searched.has(object) || this.isLive(object) || this.isOuter(object)) continue;
-      this.searched.add(object);
-      for (const value of entriesOf(object).values()) {
-        if (typeof value === "function") this.add(value as Closure, object, this.isOuter(value));
-        else if (isObject(value)) queue.push(value);
-      }
+      if (this.searched.size === OBJECTS_MAX) this.unsearched.add(object);
+      else for (const it of this.visit(object, false)) queue.push(it);
+    }
+  }
+
+  /** Adds the functions in an object, and returns its other objects. */
+  private *visit(object: object, isShared: boolean): Iterable<object> {
+    if (this.searched.has(object) || this.isLive(object) || this.isOuter(object)) return;
+    this.searched.add(object);
+    for (const it of entriesOf(object).values()) {
+      if (typeof it === "function") this.add(it as Closure, object, isShared || this.isOuter(it));
+      else if (isObject(it)) yield it;
     }
   }
 
@@ -217,12 +244,11 @@ export class Closures {
   }
 }
 
-/** Whether an object that may be a module's whole data set is cheap to read for each call. */
-export function isSmall(value: object): boolean {
-  if (ArrayBuffer.isView(value) || types.isAnyArrayBuffer(value))
-    return value.byteLength <= ENTRIES_MAX;
-  if (types.isMap(value) || types.isSet(value)) return value.size <= ENTRIES_MAX;
-  return (Array.isArray(value) ? value : Object.keys(value)).length <= ENTRIES_MAX;
+/** Measures the work of reading an object, which may be a module's whole data set. */
+export function countEntries(value: object): number {
+  if (ArrayBuffer.isView(value)) return value.byteLength / BYTES_PER_ENTRY;
+  if (types.isMap(value) || types.isSet(value)) return value.size;
+  return (Array.isArray(value) ? value : Object.keys(value)).length;
 }
 
 function isModule(value: object): boolean {

@@ -154,7 +154,7 @@ function hasPrivateFields(object: object): boolean {
 }
 
 /** Leaves out accessors, so that no code runs. */
-function* fieldsOf(object: object): Iterable<[unknown, unknown]> {
+export function* fieldsOf(object: object): Iterable<[unknown, unknown]> {
   if (hasPrivateFields(object)) yield* internalsOf(object)?.privates ?? [];
   for (const key of Reflect.ownKeys(object)) {
     const field = Object.getOwnPropertyDescriptor(object, key);

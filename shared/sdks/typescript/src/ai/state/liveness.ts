@@ -1,6 +1,7 @@
 // Tells data from live objects, such as connections, whose state belongs to their process.
 
 import { EventEmitter } from "node:events";
+import { types } from "node:util";
 import { classesOf } from "../../approvals/data.js";
 import { shared } from "../../copies.js";
 import { isRecord } from "../../values/unpack.js";
@@ -46,6 +47,13 @@ export function isClient(value: object): boolean {
   }
   const fields = [...entriesOf(value).values()];
   return classesOf(value).some(isAsynchronous) || fields.some(isEventSource);
+}
+
+/** Whether a live object keeps data in memory all the same, like a library's cache or `Headers`. */
+export function isContainer(value: object): boolean {
+  if (typeof value === "function" || types.isProxy(value) || excluded.has(value)) return false;
+  const methods = classesOf(value).flatMap((it) => Reflect.ownKeys(it));
+  return methods.includes("has") || methods.includes(Symbol.iterator);
 }
 
 /** Whether a tool or the holder's class has `it.key ??= …` or `if (!it.key) it.key = …`. */

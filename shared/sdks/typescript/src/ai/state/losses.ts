@@ -1,8 +1,16 @@
 // Finds the changes of a tool that cannot be recorded, so that its first run can report them.
 
-import { type Capture, type Closures, exportOf, isSmall, OBJECTS_MAX } from "./closures.js";
-import { difference, type Entries, entriesOf, isEmpty, isObject } from "./kinds.js";
-import { propertyOf } from "./liveness.js";
+import type { Access } from "./access.js";
+import {
+  type Capture,
+  type Closures,
+  countEntries,
+  exportOf,
+  WATCHED_ENTRIES_MAX,
+} from "./closures.js";
+import { describePath, Inventory } from "./inventory.js";
+import { difference, type Entries, entriesOf, fieldsOf, isEmpty, isObject } from "./kinds.js";
+import { isContainer, propertyOf } from "./liveness.js";
 
 export const ARROW_ADVICE = "write `const self = this` before the tool, and use `self` in it";
 
@@ -19,59 +27,106 @@ export function invisibleAssignments(closures: Closures): string[] {
 }
 
 /** Returns a function that lists warnings. Call it once the recorded changes are reverted. */
-export function watchLosses(closures: Closures, isLive: (it: object) => boolean): () => string[] {
+export function watchLosses(access: Access, closures: Closures): () => string[] {
   closures.followShared();
-  const invisible =
-    closures.invisible.find((it) => it.use.changes) ?? closures.invisible.find((it) => it.isOwn);
-  const seen = new Set<object>();
-  const watches = closures.captures.map((it) => ({
-    use: it.use,
-    checks: [watch(it, isLive), it.isOwn ? undefined : watchContents(it, isLive, seen)],
+  const isLive = (it: object) => access.isLive(it);
+  const contents = new Contents(isLive);
+  const containers = containersOf(access).map(([name, it]) => ({
+    checks: [contents.watch(name, it)],
+    warning:
+      `changed \`${name}\`, whose class cannot be recorded, so a restart loses the change; ` +
+      "use plain data, or wrap it in unrecorded()",
   }));
-  return () => {
-    const warnings = watches
+  const variables = closures.captures.map((it) => {
+    const name = (it.use.changes ?? it.use.path).join(".");
+    return {
+      checks: [watch(it, isLive), it.isOwn ? undefined : contents.watch(name, rootOf(it, isLive))],
+      warning:
+        `changed \`${name}\`, which is not the task's own data, ` +
+        "so a restart loses the change; keep it in the context, or in an unrecorded() object",
+    };
+  });
+  return () =>
+    [...containers, ...variables]
       .filter(({ checks }) => checks.some((hasChanged) => hasChanged?.()))
-      .map(
-        ({ use }) =>
-          `changed \`${(use.changes ?? use.path).join(".")}\`, which is not the task's own data, ` +
-          "so a restart loses the change; keep it in the context, or in an unrecorded() object",
-      );
-    if (!invisible) return warnings;
-    return warnings.concat(
-      `uses \`${invisible.use.path.join(".")}\` in an arrow function, so a restart loses any ` +
-        `change to it; ${ARROW_ADVICE}`,
-    );
-  };
+      .map(({ warning }) => warning)
+      .concat(...unwatched(closures, contents));
 }
 
-/** Finds the changes that the source does not show, such as those through an argument or alias. */
-function watchContents(
-  { use, value }: Capture,
-  isLive: (it: object) => boolean,
-  seen: Set<object>,
-) {
+/** Returns a warning for each part of the state in which a change would go unnoticed. */
+function* unwatched({ invisible, isIncomplete }: Closures, contents: Contents): Iterable<string> {
+  const arrow = invisible.find((it) => it.use.changes) ?? invisible.find((it) => it.isOwn);
+  if (arrow) {
+    yield `uses \`${arrow.use.path.join(".")}\` in an arrow function, so a restart loses any ` +
+      `change to it; ${ARROW_ADVICE}`;
+  }
+  const data = contents.oversized && `too much data through \`${contents.oversized}\``;
+  for (const excess of [data, isIncomplete && "too many functions"].filter(Boolean)) {
+    yield `reaches ${excess} to check for changes, which a restart would lose; wrap the objects ` +
+      "and functions that need no check in unrecorded()";
+  }
+}
+
+/** Returns the containers among the task's own objects, with their paths. */
+function containersOf(access: Access): [string, object][] {
+  const found: object[] = [];
+  const inventory = new Inventory(access.variables, (it) => {
+    const isLive = access.isLive(it);
+    if (isLive && isContainer(it)) found.push(it);
+    return isLive;
+  });
+  return found.map((it) => [describePath(inventory.pathOf(it) ?? []), it]);
+}
+
+/** Returns the value that the code uses, or whose method it calls. */
+function rootOf({ use, value }: Capture, isLive: (it: object) => boolean): unknown {
   let root = value;
   for (const key of use.path.slice(1)) {
-    if (!isObject(root)) break;
+    if (!isObject(root) || (isLive(root) && isContainer(root))) break;
     const member = exportOf(root, key) ?? (isLive(root) ? undefined : propertyOf(root, key)?.value);
     if (typeof member === "function") break;
     root = member;
   }
-  const contents = new Map<object, Entries>();
-  const queue = [root];
-  for (const object of queue) {
-    if (contents.size === OBJECTS_MAX) break;
-    if (!isObject(object) || seen.has(object) || isLive(object) || !isSmall(object)) continue;
-    const entries = entriesOf(object);
-    seen.add(object);
-    contents.set(object, entries);
-    queue.push(...entries.values());
+  return root;
+}
+
+/** Finds the changes that the source does not show, such as those through an argument or alias. */
+class Contents {
+  /** The name of the first value that is not watched in full. */
+  oversized: string | undefined;
+  private readonly seen = new Set<object>();
+  private entriesLeft = WATCHED_ENTRIES_MAX;
+
+  constructor(private readonly isLive: (it: object) => boolean) {}
+
+  /** Returns a function that tells whether anything in `root` has changed. */
+  watch(name: string, root: unknown): () => boolean {
+    const { seen, isLive } = this;
+    const snapshots: { before: Entries; read: () => Entries }[] = [];
+    const queue = [root];
+    for (const object of queue) {
+      if (!isObject(object) || seen.has(object)) continue;
+      seen.add(object);
+      const isData = !isLive(object);
+      if (!isData && !isContainer(object)) continue;
+      const count = countEntries(object);
+      if (count > this.entriesLeft) {
+        this.oversized ??= name;
+        break;
+      }
+      this.entriesLeft -= count;
+      const read = () => (isData ? entriesOf(object) : new Map(fieldsOf(object)));
+      const before = read();
+      snapshots.push({ before, read });
+      for (const value of before.values()) queue.push(value);
+      for (const key of before.keys()) if (isObject(key)) queue.push(key);
+    }
+    return () =>
+      snapshots.some(({ before, read }) => {
+        const { drop, set } = difference(before, read());
+        return drop.length > 0 || set.some(([, it]) => !isObject(it) || !isLive(it));
+      });
   }
-  return () =>
-    [...contents].some(([object, before]) => {
-      const { drop, set } = difference(before, entriesOf(object));
-      return drop.length > 0 || set.some(([, it]) => !isObject(it) || !isLive(it));
-    });
 }
 
 function watch({ use, value, isOwn, read }: Capture, isLive: (it: object) => boolean) {
