@@ -14,6 +14,7 @@ from test_langchain import Notes
 from test_other_writers import run
 from test_watches import Meeting
 
+from standfast._codec.warnings import warn_once
 from standfast.langgraph import START, StateGraph
 
 CARTS: dict[str, Cart] = {}
@@ -116,3 +117,20 @@ def test_a_tool_may_change_the_workers_objects_beside_its_own(call: Any) -> None
 
     run(main, is_refused=False)
     assert CARTS["a"].total == 101
+
+
+@pytest.mark.parametrize("total", [100, 0])
+def test_a_change_beyond_the_search_limit_is_reported(
+    total: int, caplog: Any, monkeypatch: Any
+) -> None:
+    monkeypatch.setattr("standfast._agents.writers.OBJECTS_MAX", 1)
+    warn_once.cache_clear()
+
+    def charge(cart: Cart) -> None:
+        cart.total = min(cart.total, total)
+
+    async def main() -> None:
+        await plain(Cart(), charge)
+
+    run(main, is_refused=False)
+    assert ("too many objects" in caplog.text) == (total == 0)

@@ -65,9 +65,10 @@ class Watch:
         self._values = self._initial = binding.values()
         #: The covered objects that code outside the task can reach.
         self._escaped: dict[str, Any] = {}
+        self._knows_escaped = True
         if self._is_approved and access.is_writer:
             task = self._execution.definition.function
-            self._escaped = shared_beyond_task(task, binding.objects())
+            self._escaped, self._knows_escaped = shared_beyond_task(task, binding.objects())
         self._escaped_state = Snapshot(self._escaped, ())
         #: A step's output, which is the receipt of its effect even if the step fails.
         self.output: Any = None
@@ -209,6 +210,12 @@ class Watch:
         if not is_contested and self._has_escaped_edit():
             advice = ". Another thread or task can reach it, so give that code a copy"
             return self._stop(self._message(changed[0], "may have changed") + advice)
+        if not self._knows_escaped:
+            warn_once(
+                f"`{changed[0]}` changed while {self._access.step} was running with an approval, "
+                "and this worker has too many objects to rule out another thread or task as the "
+                "cause; give such code a copy"
+            )
         if self._is_in_own_code and not (is_contested or self._is_in_task):
             return
         may_be_own = (self._is_in_own_code or is_helped) and self._access.is_writer

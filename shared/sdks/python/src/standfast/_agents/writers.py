@@ -116,17 +116,19 @@ def may_reach(code: Any, ids: Container[int]) -> bool:
     return False
 
 
-def shared_beyond_task(task: Any, objects: dict[int, Any]) -> dict[str, Any]:
+def shared_beyond_task(task: Any, objects: dict[int, Any]) -> tuple[dict[str, Any], bool]:
     """Returns the objects that other tasks, the host's threads or a pool's jobs can reach.
 
     Such code can run at any moment without being noticed. The nearest objects are searched first.
+    The second value is false if the search has reached its limit.
     """
     pending, seen = [*_held_by_other_threads(), task, *module_level_values()], set[int]()
     for value in pending:
         if len(seen) < OBJECTS_MAX and gc.is_tracked(value) and id(value) not in seen:
             seen.add(id(value))
             pending += _references(value)
-    return {str(it): objects[it] for it in objects.keys() & map(id, pending)}
+    found = {str(it): objects[it] for it in objects.keys() & map(id, pending)}
+    return found, len(seen) < OBJECTS_MAX
 
 
 def _held_by_other_threads() -> Iterator[Any]:
