@@ -19,7 +19,7 @@ from langgraph.config import get_stream_writer
 
 from frameworks import MODEL, openai_model, pydantic_model
 from scripted_model import Answer
-from standfast import App, run_step, sleep, sync
+from standfast import App, run_step, sleep, sync, wait_for_signal
 from standfast._functions import streams
 from standfast.httpx import async_model_client
 from standfast.langchain import create_agent
@@ -299,7 +299,7 @@ def test_continuous_checks_do_not_cost_one_call_per_delta(story: Any) -> None:
     assert streams.STREAK_MAX < run_task(task_of(main)).output < WORDS / 4
 
 
-def test_tools_that_a_reader_starts_stay_parallel(world: World) -> None:
+def test_tools_that_a_reader_starts_stay_parallel(world: World, caplog: Any) -> None:
     prompt = world.model.script([("first", {}), ("second", {})])
 
     async def main() -> list[bool]:
@@ -313,6 +313,7 @@ def test_tools_that_a_reader_starts_stay_parallel(world: World) -> None:
         return ended
 
     assert run_task(task_of(main)).output == [False, False]
+    assert "stream did not wait" not in caplog.text
 
 
 def test_a_reader_can_feed_a_running_step(story: Any) -> None:
@@ -356,7 +357,7 @@ def test_a_check_in_a_thread_stops_the_stream(story: Any) -> None:
     assert crash_test(task).output == CHECKED + 1
 
 
-@pytest.mark.parametrize("kind", ["sleep", "durable sleep", "loop", "thread"])
+@pytest.mark.parametrize("kind", ["sleep", "durable sleep", "signal", "loop", "thread"])
 def test_a_stream_reports_work_that_it_cannot_wait_for(
     story: Any, kind: str, caplog: Any, monkeypatch: Any
 ) -> None:
@@ -366,6 +367,8 @@ def test_a_stream_reports_work_that_it_cannot_wait_for(
     async def check() -> None:
         if kind == "thread":
             await asyncio.to_thread(ended.wait)
+        if kind == "signal":
+            await wait_for_signal("verdict")
         while kind == "loop":
             await run_step("poll", int)
         await (asyncio.sleep(60) if kind == "sleep" else sleep(60))

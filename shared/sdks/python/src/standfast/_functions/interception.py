@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from .._worker.state import AttemptState, current
+from .background import spawned
 from .streams import is_background
 
 if TYPE_CHECKING:
@@ -20,9 +21,6 @@ if TYPE_CHECKING:
 
 observed: weakref.WeakValueDictionary[tuple[int, str], Execution] = weakref.WeakValueDictionary()
 """The functions that can have `callback_hooks`, by the IDs of their loop and task."""
-
-spawned = contextvars.ContextVar[set[asyncio.Task[Any]]]("standfast.spawned")
-"""Collects the unfinished tasks that the application starts in code beside a function."""
 
 
 def intercept(loop: asyncio.AbstractEventLoop) -> None:
@@ -133,10 +131,10 @@ def _wrap_loop(loop: Any) -> None:
         if owner := owner_of(options.get("context")):
             return owner.create_task(coro, options.get("name"), options.get("context"))
         task = spawn(coro, **options)
-        tasks = None if options.get("context") else spawned.get(None)
-        if tasks is not None and is_background(task):
-            tasks.add(task)
-            task.add_done_callback(tasks.discard)
+        background = None if options.get("context") else spawned.get(None)
+        if background and is_background(task):
+            background.tasks.add(task)
+            task.add_done_callback(background.tasks.discard)
         return task
 
     def run_in_executor(executor: Any, func: Callable[..., Any], *args: Any) -> Any:

@@ -14,6 +14,7 @@ from collections import deque
 from typing import Any, Protocol
 
 from .._worker.state import AttemptState
+from .background import Background
 from .interception import intercept
 from .origins import Origin, origin
 from .streams import Stream, note_task, pass_causes
@@ -68,6 +69,7 @@ class Scheduler(ABC):
         #: The model streams that are waiting to hand over their next delta.
         self.streams: dict[Stream, asyncio.Future[None]] = {}
         self.streams_begun = 0
+        self.background = Background()
         self._seed = seed
         self._ready: deque[tuple[asyncio.Handle, object]] = deque()
         self._is_scheduled = self._is_paused = False
@@ -95,10 +97,11 @@ class Scheduler(ABC):
     def call_soon(
         self, callback: Any, args: Any, context: contextvars.Context | None
     ) -> asyncio.Handle:
+        owner = getattr(callback, "__self__", None)
         if self.streams_begun and context is not None:
-            pass_causes(context)
+            pass_causes(context, owner)
         handle = asyncio.Handle(callback, args, self.loop, context)
-        self._ready.append((handle, getattr(callback, "__self__", None)))
+        self._ready.append((handle, owner))
         self._schedule()
         return handle
 

@@ -88,7 +88,7 @@ class Waits:
         future = getattr(task, "_fut_waiter", None)
         if future is None or _is_own(future):
             return None
-        *_, caller, frame = None, None, *_frames(task.get_coro())
+        *_, caller, frame = None, None, *frames_of(task.get_coro())
         if frame is None:
             return Wait.IO
         module, name = _place(frame)
@@ -141,7 +141,7 @@ def _shielded(future: Any) -> list[Any]:
     return [inner for c in own if (inner := inspect.getclosurevars(c).nonlocals.get("inner"))]
 
 
-def _frames(awaitable: Any) -> list[FrameType | None]:
+def frames_of(awaitable: Any) -> list[FrameType | None]:
     """Returns the frames in which a coroutine is waiting, the innermost last."""
     frames = []
     while awaitable is not None:

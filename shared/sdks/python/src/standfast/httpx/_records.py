@@ -19,7 +19,8 @@ from .._agents.stored_errors import ERROR_HEADERS_BYTES_MAX, safe_headers
 from .._codec import clip, encode
 from .._codec.exceptions import FAILURE
 from .._functions.identity import canonical, digest
-from .._functions.streams import Stream, pacing_execution
+from .._functions.streams import Stream
+from .._worker.state import current
 from ..errors import StepFailed, UsageError
 from ..types import Json
 from ._replies import Reply, split_events
@@ -80,25 +81,42 @@ class _Broken(httpx2.SyncByteStream, httpx2.AsyncByteStream):
             yield data
 
 
-class _Paced(httpx2.AsyncByteStream):
+class _Paced(httpx2.SyncByteStream, httpx2.AsyncByteStream):
     def __init__(self, body: bytes, paced_bytes: int) -> None:
         self._events, self._rest = split_events(body[:paced_bytes]), body[paced_bytes:]
         self._pace = Stream(len(self._events))
+        self._is_read = False
+
+    def __iter__(self) -> Iterator[bytes]:
+        self._pace.watch()
+        self._leave_rest()  # The OpenAI client iterates again to drain its connection.
+        for number, part in enumerate([*self._events, self._rest], 1):
+            # A client closes the stream at its last event, without exhausting it.
+            self._is_read |= number >= len(self._events) + bool(self._rest)
+            yield part
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
-        for event in self._events:
+        for part in self:
             await self._pace.turn()
-            yield event
-        await self._pace.end()
-        yield self._rest
+            yield part
+
+    def close(self) -> None:
+        self._leave_rest()
+        if self._is_read:
+            self._pace.finish()
+        self._pace.close()
 
     async def aclose(self) -> None:
-        self._pace.close()
+        self.close()
+
+    def _leave_rest(self) -> None:
+        if self._is_read and self._rest:
+            self._pace.leave_unpaced()
 
 
 def _response(stored: Json, headers: dict[str, str]) -> httpx2.Response:
     body = zlib.decompress(base64.b64decode(stored["body"]))
-    is_paced = "paced_bytes" in stored and pacing_execution()
+    is_paced = "paced_bytes" in stored and getattr(current.get(), "runtime", 0) > 2
     stream = _Paced(body, stored["paced_bytes"]) if is_paced else httpx2.ByteStream(body)
     return httpx2.Response(stored["status"], headers=stored["head"] | headers, stream=stream)
 

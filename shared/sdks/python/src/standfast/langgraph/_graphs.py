@@ -172,8 +172,11 @@ class _Invocation:
         self._run.pace = pace if pacing_execution() else None
         try:
             while (chunk := await self._inside(lambda: _next(chunks))) is not _END:
+                pace.watch()
                 yield chunk
                 await pace.turn()
+            if "messages" in (self._options.get("stream_mode") or ()):
+                pace.finish()
             if transcript:
                 transcript.has_result = True
         except GeneratorExit:

@@ -31,6 +31,7 @@ from .._agents.tokens import Parts, measure, most_tokens
 from .._codec import clip
 from .._direct import warn_once
 from .._functions.steps import step_fields
+from .._functions.streams import Stream
 from .._sensitive import with_names
 from .._worker.handoffs import owner
 from .._worker.state import current
@@ -162,7 +163,10 @@ class _Request:
         await await_reader(is_sync=False)
 
     def blocking_chunks(self) -> Iterator[ChatGenerationChunk]:
-        yield from load_chunks(drive(self.reply()))
+        stored, pace = drive(self.reply()), Stream()
+        pace.watch()
+        yield from load_chunks(stored)
+        pace.finish()
         drive(await_reader(is_sync=True))
 
     async def reply(self) -> Json:

@@ -7,9 +7,16 @@ import functools
 from collections.abc import AsyncGenerator, Sequence
 from typing import Any, TypeVar
 
+from .._functions.background import spawned
 from .._functions.execution import Execution
-from .._functions.interception import spawned
-from .._functions.streams import ROUNDS_MAX, UNRECORDED_SECONDS, Stream, paced, warn_of_overtaking
+from .._functions.streams import (
+    ROUNDS_MAX,
+    STALL_SECONDS,
+    UNRECORDED_SECONDS,
+    Stream,
+    paced,
+    warn_of_stall,
+)
 from ._journal import Journal
 from ._runs import graph_runs
 from ._scopes import Scope, active, can_call, on_task, repeated
@@ -18,6 +25,9 @@ T = TypeVar("T")
 
 CHUNK_TURNS = 32
 """A chunk that is ready gets from a graph to its reader within this many turns of the loop."""
+
+LISTENER_TURNS = 8
+"""A task that does no I/O handles a queued chunk within this many turns."""
 
 
 async def await_reader(is_sync: bool) -> None:
@@ -50,22 +60,31 @@ def paced_chunks(chunks: Sequence[T]) -> AsyncGenerator[T, None]:
 
 
 async def _in_scope(chunks: Sequence[T], scope: Scope) -> AsyncGenerator[T, None]:
-    """Waits for the asyncio tasks that the reader starts."""
-    tasks, is_patient = spawned.get(set()), True
+    """Waits for the asyncio tasks that the reader starts, and lets those run that it feeds."""
+    tasks, pace, is_patient = spawned.get().tasks, Stream(), True
+    turns = LISTENER_TURNS if pace.watch().tasks else 0
     for chunk in chunks:
         earlier = set(tasks)
         yield chunk
         started = {it for it in tasks - earlier if it is not asyncio.current_task()}
         if is_patient and started and not (is_patient := await _finish(started, scope)):
-            warn_of_overtaking(scope.execution, f"an asyncio task that {scope.owner} started")
+            pace.warn(f"an asyncio task that {scope.owner} started")
+        for _ in range(turns):
+            await asyncio.sleep(0)
+    pace.finish()
 
 
 async def _finish(tasks: set[asyncio.Task[Any]], scope: Scope) -> bool:
     """Returns false if the tasks do not end, because they may be waiting for the stream."""
     first = scope.calls_made
-    while (made := scope.calls_made) - first <= ROUNDS_MAX:
-        had_calls = scope.has_calls
-        _, tasks = await asyncio.wait(tasks, timeout=UNRECORDED_SECONDS)
-        if not tasks or not (had_calls or scope.calls_made > made):
-            break
+    report = functools.partial(warn_of_stall, scope.execution, f"a call of {scope.owner}")
+    stall = asyncio.get_running_loop().call_later(STALL_SECONDS, report)
+    try:
+        while (made := scope.calls_made) - first <= ROUNDS_MAX:
+            had_calls = scope.has_calls
+            _, tasks = await asyncio.wait(tasks, timeout=UNRECORDED_SECONDS)
+            if not tasks or not (had_calls or scope.calls_made > made):
+                break
+    finally:
+        stall.cancel()
     return not tasks

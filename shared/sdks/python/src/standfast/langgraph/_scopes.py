@@ -17,9 +17,9 @@ from contextvars import Context, ContextVar, copy_context
 from typing import Any, NoReturn, TypeVar, cast
 
 from .._agents.langchain_hook import fail_task
+from .._functions.background import Background, spawned
 from .._functions.context import dispatch, execution_for
 from .._functions.execution import Execution
-from .._functions.interception import spawned
 from .._functions.origins import Origin, origin
 from .._functions.streams import note_work, warn_of_overtaking
 from .._functions.tasks import OwnFuture
@@ -58,7 +58,7 @@ class Scope:
         self.check_approval: Callable[[], None] | None = None
         self.context = copy_context()
         self.context.run(active.set, self)
-        self.context.run(spawned.set, set())
+        self.context.run(spawned.set, Background())
         self.calls_made, self.has_streamed = 0, False
         if current.get() is execution:
             self.context.run(current.set, execution.attempt)
