@@ -13,6 +13,8 @@ from standfast.testing import replay, run_task
 from world import World
 
 CART = Cart()
+JOBS: list[int] = []
+CACHE: dict[str, int] = {}
 
 
 def restart() -> None:
@@ -98,3 +100,18 @@ def test_stated_changes_are_applied_once(world: World, then: str) -> None:
         handle = world.client.task(world.client.fork(handle.id)["id"])
     world.answer(handle, "approval", "approve")
     assert world.finish(handle) == (0 if then == "restart" else 5)
+
+
+def enqueue(_: Cart) -> None:
+    CART.total = CACHE["total"] = 80
+    JOBS.append(1)
+
+
+def test_a_global_that_a_restart_would_lose_is_reported(caplog: Any) -> None:
+    async def main() -> int:
+        await use("enqueue", CART, enqueue)
+        return len(JOBS)
+
+    run_task(App().task(main))
+    assert caplog.text.count("changes the global") == 1
+    assert "enqueue changes the global `JOBS`" in caplog.text

@@ -19,6 +19,7 @@ from typing import Any
 
 from .._codec.annotations import PRIMITIVES
 from .._codec.classes import BUILT_IN_NAMES
+from .._functions.approvals.bytecode import COLLECTING, TAKING, summarize
 from .._functions.execution import Execution
 from .objects import has_parts, is_application, parts_of
 
@@ -56,6 +57,30 @@ def worker_ids(execution: Execution) -> Container[int]:
     if execution not in _searched:
         _search(execution, ())
     return _worker_objects(execution.definition.function)
+
+
+def written_globals(execution: Execution, function: Any) -> dict[str, Any]:
+    """Returns the module's data that a function changes and another uses, unlike a cache."""
+    if type(function) is not FunctionType or not is_application(str(function.__module__)):
+        return {}
+    module, code = function.__globals__, function.__code__
+    written = {
+        use.variable
+        for use in summarize(code).uses
+        if use.is_global and use.variable in module
+        if use.is_write or any(it.name in COLLECTING | TAKING for it in use.path[-1:])
+        if type(module[use.variable]) in (dict, list, set) or use.is_write
+    }
+    if not written:
+        return {}
+    worker_ids(execution)
+    return {
+        use.variable: module[use.variable]
+        for other in list(_worker_objects(execution.definition.function).values())
+        if type(other) is FunctionType and other.__globals__ is module and other is not function
+        for use in summarize(other.__code__).uses
+        if use.is_global and use.variable in written
+    }
 
 
 def _search(execution: Execution, variables: Iterable[str]) -> None:
