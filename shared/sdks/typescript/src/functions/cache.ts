@@ -2,9 +2,12 @@
 
 import type { Execution } from "./execution.js";
 
+/** Each takes about 25 KB beside its data, and V8 lets the heap grow to four times its contents. */
+const FUNCTIONS_DEFAULT = 500;
+
 /** Bounds the suspended functions that a worker keeps in memory. */
 export interface CacheLimits {
-  /** The default is 1,000. With 0, a function is replayed whenever it resumes. */
+  /** The default is 500. With 0, a function is replayed whenever it resumes. */
   functions?: number;
   /** The total size of their inputs, results and retained arguments. The default is 64 MiB. */
   bytes?: number;
@@ -17,7 +20,7 @@ export class ExecutionCache {
   private readonly bytesMax: number;
   private bytes = 0;
 
-  constructor({ functions = 1000, bytes = 64 << 20 }: CacheLimits = {}) {
+  constructor({ functions = FUNCTIONS_DEFAULT, bytes = 64 << 20 }: CacheLimits = {}) {
     this.functionsMax = functions;
     this.bytesMax = bytes;
   }

@@ -26,6 +26,7 @@ import {
   type SyncRequest,
   type SyncResponse,
 } from "./protocol.js";
+import { lags, Suspension } from "./suspension.js";
 import { Timers } from "./timers.js";
 
 /** The number of calls that one function runs in its process at once. Others use the queue. */
@@ -53,11 +54,11 @@ export interface FunctionHost {
   /** Runs a claim of the last sync. Resolves when its attempt has ended, and never rejects. */
   runCall(claim: Schemas["Claim"], handler: Handler | undefined): Promise<Completion | undefined>;
   /** The time in milliseconds, by which native timers are measured. */
-  clock?(): number;
+  readonly clock?: () => number;
   /** Appends a line to the attempt's log. */
   log?(line: string): void;
-  /** Makes the function ready again after this attempt has suspended it. */
-  wake?(): void;
+  /** Makes the function ready again after its suspension. It outlives the host. */
+  readonly wake?: () => void;
 }
 
 type Request = Omit<SyncRequest, "from" | "recorded" | "runtime" | "cleanup">;
@@ -66,8 +67,6 @@ type Action = Promise<unknown> | undefined;
 
 export type Exit = Ending | "suspended" | "ended" | "handed_over";
 
-/** By task, how long its code has needed to continue after a suspension that had evicted it. */
-const lags = new WeakMap<TaskDefinition, number>();
 /** The replays that wait for a promise while they have open calls, oldest first. */
 const stalledReplays = new Set<Driver>();
 
@@ -96,7 +95,6 @@ export class Driver implements Runner {
   private isImpatient = false;
   /** Whether the code may have microtasks left to run. */
   private isActive = false;
-  private isWoken = false;
   private wake: (() => void) | undefined;
 
   constructor(
@@ -130,15 +128,6 @@ export class Driver implements Runner {
   onActivity(): void {
     this.isActive = true;
     this.wake?.();
-  }
-
-  onStirred(isDiscarded: boolean): void {
-    this.onActivity();
-    if (this.exit !== "suspended" || this.isWoken) return;
-    this.isWoken = true;
-    // A replay has to start that wait again, so it must not suspend as early.
-    if (isDiscarded) lags.set(this.definition, Math.min(2 * this.waitedMs, REPLAY_MS_MAX));
-    runOutsideTask(() => this.host.wake?.());
   }
 
   log(line: string): void {
@@ -559,7 +548,8 @@ export class Driver implements Runner {
       if (isOccupied || !timers.hasPending || this.execution.runtime === 1) return this.stall();
       if (this.execution.cleanup) return this.stall();
     } else if (isPatient && (activity.isBusy || timers.isDueSoon)) return this.poll();
-    if (this.waitedMs < (lags.get(this.definition) ?? 0) && activity.isWaiting) return this.poll();
+    const lagMs = Math.min(2 * (lags.get(this.definition) ?? 0), REPLAY_MS_MAX);
+    if (this.waitedMs < lagMs && activity.isWaiting) return this.poll();
     return this.persistTimers() ?? this.suspend();
   }
 
@@ -576,8 +566,10 @@ export class Driver implements Runner {
     execution.warnOfLostApprovals();
     await this.sync({ suspend: true });
     if (this.exit === "suspended") {
-      execution.suspend();
-      if (execution.actions > actions) this.onStirred(false);
+      const { wake, clock } = this.host;
+      const suspension = new Suspension(this.definition, this.progress.at, wake, clock);
+      execution.suspend(suspension);
+      if (execution.actions > actions) suspension.onStirred(false);
     }
     this.offered.clear();
     if (this.exit || this.execution.nextEntry || this.refusedSuspensions++ === 0) return;

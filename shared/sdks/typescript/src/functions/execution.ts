@@ -43,13 +43,13 @@ const RESUME_MS = 5000;
 
 export type Ending = { output: unknown } | { error: unknown };
 
-/** The attempt that runs the code, or that has suspended it. */
+/** The attempt that runs the code, or its suspension. */
 export interface Runner {
   /** The code has run, or can continue. */
-  onActivity(): void;
+  onActivity?(): void;
   /** The code has done something after its suspension. */
-  onStirred(isDiscarded: boolean): void;
-  log(line: string): void;
+  onStirred?(isDiscarded: boolean): void;
+  log?(line: string): void;
   clock(): number;
 }
 
@@ -244,7 +244,7 @@ export class Execution implements Scope {
   }
 
   log(line: string): void {
-    if (this.state === "running") this.runner?.log(line);
+    if (this.state === "running") this.runner?.log?.(line);
   }
 
   /** Takes the terms of the journal from the first response, before its entries. */
@@ -322,8 +322,10 @@ export class Execution implements Scope {
     }
   }
 
-  suspend(): void {
-    if (this.state === "running") this.state = "suspended";
+  suspend(suspension: Runner): void {
+    if (this.state !== "running") return;
+    this.state = "suspended";
+    this.runner = suspension;
   }
 
   /** Runs an event of the code. `cause` identifies the branches that continue from it. */
@@ -560,13 +562,13 @@ export class Execution implements Scope {
   /** Notes that the code has made or cancelled a call, set a timer or ended. */
   onAction(): void {
     this.actions++;
-    if (this.state === "running") this.runner?.onActivity();
-    else if (!this.isInTurn && !this.timers.isFiring) this.runner?.onStirred(this.isDiscarded);
+    if (this.state === "running") this.runner?.onActivity?.();
+    else if (!this.isInTurn && !this.timers.isFiring) this.runner?.onStirred?.(this.isDiscarded);
   }
 
   onResumed(): void {
     this.resumptions++;
-    if (this.state === "running") this.runner?.onActivity();
+    if (this.state === "running") this.runner?.onActivity?.();
   }
 
   onTimerHeld(): void {

@@ -173,7 +173,9 @@ export class PromiseNode {
       this.onLateRead?.(reader);
       return;
     }
-    this.readers.push(reader);
+    // Most promises have one reader, and `push` would reserve room for 17.
+    if (this.readers.length === 0) this.readers = [reader];
+    else this.readers.push(reader);
     for (const watcher of this.watchers?.splice(0) ?? []) watcher();
   }
 }

@@ -83,6 +83,15 @@ function reportProgress(attempt: RunningAttempt, driver: Driver): NodeJS.Timeout
   return timer;
 }
 
+function wake(pool: Pool, { task, step }: { task: string; step: string }, holder: object): void {
+  const body = { ...holder, from: 0, runtime: RUNTIME, wake: true };
+  const request = { method: "POST" as const, path: ["claims", task, step, "sync"], body };
+  pool.http.send(request, WAKE_MS).catch((error) => {
+    if (isFenced(error)) return;
+    console.warn(`standfast: ${task}/${step} is delayed until one of its calls settles: ${error}`);
+  });
+}
+
 class WorkerHost implements FunctionHost {
   readonly claim: Schemas["Claim"];
   readonly signal: FunctionHost["signal"];
@@ -113,16 +122,9 @@ class WorkerHost implements FunctionHost {
     this.attempt.log(line);
   }
 
-  wake(): void {
+  get wake(): () => void {
     const { task, step } = this.claim;
-    const body = { ...this.attempt.holder, from: 0, runtime: RUNTIME, wake: true };
-    const request = { method: "POST" as const, path: ["claims", task, step, "sync"], body };
-    this.pool.http.send(request, WAKE_MS).catch((error) => {
-      if (isFenced(error)) return;
-      console.warn(
-        `standfast: ${task}/${step} is delayed until one of its calls settles: ${error}`,
-      );
-    });
+    return wake.bind(undefined, this.pool, { task, step }, this.attempt.holder);
   }
 
   async sync(request: SyncRequest): Promise<SyncResponse> {

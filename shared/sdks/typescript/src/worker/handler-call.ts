@@ -35,6 +35,10 @@ export class Cancellation {
     this.listeners.push(listener);
   }
 
+  removeListeners(): void {
+    this.listeners.length = 0;
+  }
+
   abort(reason: unknown): void {
     if (this.aborted) return;
     this.aborted = true;
@@ -126,6 +130,7 @@ export class HandlerCall implements Scope {
     this.isRunning = this.isUnsettled = false;
     this.hasOutcome = true;
     this.listener = this.promise = undefined;
+    this.cancellation.removeListeners();
     if (outcome && !hasOutcome) listener?.onOutcome(outcome, false);
     if (isRunning) listener?.onStopped();
     listener?.onSettled(outcome);
