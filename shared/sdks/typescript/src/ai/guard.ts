@@ -10,7 +10,7 @@ import { type Closure, scopesOf } from "../functions/captures.js";
 import { activeTask, misuse } from "../functions/context.js";
 import type { Execution } from "../functions/execution.js";
 import { delegateOf, isDefinition } from "./delegate.js";
-import type { Request } from "./provider-types.js";
+import type { CallContext, Request } from "./provider-types.js";
 
 /** Marks a tool that `durable` has seen. As a property, it survives `{ ...tool }`. */
 export const HANDLING = Symbol.for("standfast.tool");
@@ -43,7 +43,7 @@ interface StepEvent {
 
 class Watch {
   /** The tools whose calls the AI SDK has neither run nor asked us about, by call ID. */
-  readonly unhandled = new Map<string, string>();
+  readonly unhandled = new Map<string, { tool: string; signal: AbortSignal | undefined }>();
   /** The number of the AI SDK's unfinished steps. */
   openSteps = 0;
   /** The number of the task's model calls that belong to no unfinished step. */
@@ -57,7 +57,9 @@ class Watch {
 
   constructor(readonly execution: Execution) {
     execution.returnChecks.push(() => {
-      for (const tool of this.unhandled.values()) throw misuse(unconverted(tool));
+      for (const { tool, signal } of this.unhandled.values()) {
+        if (!signal?.aborted) throw misuse(unconverted(tool));
+      }
     });
   }
 }
@@ -105,8 +107,8 @@ export function sensitiveFields(execution: Execution): string[] {
   return [...watchOf(execution).sensitive];
 }
 
-export function noteToolCall(execution: Execution, id: string, tool: string): void {
-  watchOf(execution).unhandled.set(id, tool);
+export function noteToolCall(execution: Execution, call: CallContext, tool: string): void {
+  watchOf(execution).unhandled.set(call.toolCallId, { tool, signal: call.abortSignal });
 }
 
 export function noteHandled(execution: Execution, id: string): void {
@@ -195,7 +197,7 @@ function checkStep(watch: Watch, { model, content = [] }: StepEvent): string | u
   }
   watch.earlierCalls++;
   for (const { type, isAutomatic, toolCall } of content) {
-    const tool = toolCall && watch.unhandled.get(toolCall.toolCallId);
+    const tool = toolCall && watch.unhandled.get(toolCall.toolCallId)?.tool;
     if (!tool || type !== "tool-approval-request") continue;
     if (!isAutomatic) return unconverted(tool);
     watch.unhandled.delete(toolCall.toolCallId);

@@ -131,7 +131,7 @@ export class ToolStep {
       this.refuseInStep();
       await tool.onInputAvailable?.(context);
       const task = activeTask();
-      if (task && !this.interruptions) noteToolCall(task.execution, context.toolCallId, key);
+      if (task && !this.interruptions) noteToolCall(task.execution, context, key);
     };
     wrappers.add(execute);
     const needsApproval = this.asksCaller.bind(this);

@@ -335,3 +335,22 @@ test("a step that waits for the end of the stream that waits for it is reported"
   await runTask(task);
   expect(warned()).toContain("still waiting for save-1");
 });
+
+test("an abort just before a tool starts is not taken for a held approval", async () => {
+  const { model } = await scripted(calling(["pay", { n: 1 }]));
+  const task = new App().task("write", async () => {
+    const controller = new AbortController();
+    const agent = durable({ model, tools: { pay: { inputSchema, execute: () => 1 } } as ToolSet });
+    const { signal: abortSignal } = controller;
+    // The AI SDK announces a call, and a stream that nobody reads can stall before it runs.
+    await agent.tools.pay?.onInputAvailable?.({
+      input: {},
+      toolCallId: "1",
+      messages: [],
+      abortSignal,
+    });
+    controller.abort();
+    return "stopped";
+  });
+  expect((await runTask(task)).output).toBe("stopped");
+});
