@@ -101,3 +101,44 @@ async fn a_reply_is_ambiguous_once_the_owner_has_restarted_the_sender() {
         assert_eq!(owner.reply(&path).await, "failed", "{join}");
     }
 }
+
+#[tokio::test]
+async fn a_descendant_is_restricted_although_its_records_do_not_show_the_url() {
+    for (join, route) in [
+        ("all", ""),
+        ("none", ""),
+        ("all", "child"),
+        ("none", "child"),
+        ("none", "continue"),
+        ("none", "continue child"),
+    ] {
+        let mut owner = Function::start(json!({})).await;
+        let path = owner.callback().await;
+        let mut sender = owner.child("book", json!({ "url": "encoded" }), join).await;
+        for link in route.split_whitespace() {
+            sender = match link {
+                "child" => sender.child("book", json!({}), join).await,
+                _ => sender.continue_as_new(json!({})).await,
+            };
+        }
+        sender.run("send", json!(0), json!({})).await;
+        assert!(sender.is_refused("rewind/plan", json!({ "to": "send" })).await, "{join} {route}");
+        owner.seen -= usize::from(join == "all");
+        assert_eq!(owner.reply(&path).await, "succeeded");
+        sender.task.rewind(json!({ "to": "send" })).await;
+    }
+}
+
+#[tokio::test]
+async fn only_the_effects_of_a_child_count_once_the_owner_has_declared_the_request() {
+    let mut owner = Function::start(json!({})).await;
+    let path = owner.callback().await;
+    owner.call("subscribe", json!(path), json!({}), json!({})).await;
+    owner.task.pay("subscribe", 1).await;
+    let mut child = owner.child("book", json!({}), "none").await;
+    child.call("send", json!(0), json!({}), json!({})).await;
+    child.task.pay("send", 2).await;
+    child.run("summarise", json!(0), json!({})).await;
+    assert!(child.is_refused("rewind/plan", json!({ "to": "send" })).await);
+    child.task.rewind(json!({ "to": "summarise" })).await;
+}
