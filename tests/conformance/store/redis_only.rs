@@ -133,7 +133,7 @@ async fn after_a_kill_calls_fail_and_then_work_again_without_a_restart_of_ours()
     assert!(store.health().await.unwrap().durability_risks.is_empty());
 }
 
-/// `docs/guides/operations.md` says so.
+/// Checks a row of `docs/reference/failure-modes.md`.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_full_disk_ends_a_redis_that_syncs_each_write_and_nothing_answered_is_lost() {
