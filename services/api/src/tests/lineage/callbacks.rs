@@ -11,11 +11,15 @@ impl Function {
         self.task.get("steps/callback-1").await["output"]["path"].as_str().unwrap().to_owned()
     }
 
-    /// Waits for the callback, posts a reply, and returns the state of the wait.
-    async fn reply(&mut self, path: &str) -> String {
+    async fn await_reply(&mut self) {
         let signal = self.task.get("steps/callback-1").await["output"]["signal"].take();
         let step = json!({ "uses": "signal", "with": signal });
         self.call("callback-1.wait", json!({}), step, json!({})).await;
+    }
+
+    /// Waits for the callback, posts a reply, and returns the state of the wait.
+    async fn reply(&mut self, path: &str) -> String {
+        self.await_reply().await;
         assert_eq!(self.task.world.post(path, &json!(1)).await.status, 200);
         self.task.status("callback-1.wait").await
     }
@@ -141,4 +145,19 @@ async fn only_the_effects_of_a_child_count_once_the_owner_has_declared_the_reque
     child.run("summarise", json!(0), json!({})).await;
     assert!(child.is_refused("rewind/plan", json!({ "to": "send" })).await);
     child.task.rewind(json!({ "to": "summarise" })).await;
+}
+
+#[tokio::test]
+async fn a_wait_fails_if_its_request_was_kept_from_the_ledger_of_another_task() {
+    let mut parent = Function::begin().await;
+    parent.pay("own", 1).await;
+    let mut child = parent.restart().await.child("book", json!({}), "all").await;
+    let path = child.callback().await;
+    child.call("send", json!(path), json!({}), json!({})).await;
+    assert_eq!(child.task.pay("send", 1).await["do"], "ended");
+    child.task.answer("own", "send", "keep").await;
+    child.task.pay("send", 1).await;
+    child.await_reply().await;
+    let wait = child.task.get("steps/callback-1.wait").await.to_string();
+    assert!(wait.contains("was never sent"), "{wait}");
 }

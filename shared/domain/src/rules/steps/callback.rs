@@ -225,7 +225,8 @@ struct Sends {
 impl Sends {
     fn of(view: &View, call: &StepId) -> Result<Self, DecideError> {
         let (mut sends, header) = (Self::default(), view.header()?);
-        let is_first = header.round <= 1 && !header.has_superseded;
+        let is_first =
+            header.round <= 1 && !header.has_superseded && header.lineage().ledgers.is_empty();
         if (is_first && view.meta()?.forked_from.is_none())
             || view.get(&Key::Definition(call.clone()))?.is_none()
         {
@@ -351,7 +352,8 @@ impl Sends {
     fn why_unreachable(&self, view: &View, wait: &Definition, call: &StepId) -> Option<String> {
         if self.kept > 0 && self.kept == self.senders.len() {
             return Some(format!(
-                "the URL of `{call}` was never sent, because another task's request was kept; set \
+                "the URL of `{call}` was never sent, because another task's request was kept; \
+                 rerun the request and answer `send_also`, or, unless this is a child task, set \
                  the reply with `standfast correct`"
             ));
         }
