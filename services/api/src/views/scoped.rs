@@ -1,7 +1,7 @@
 //! Renders what the holder of a scoped token may see. It includes no error message, and no input
 //! of a step other than one that the holder has to answer.
 
-use serde_json::json;
+use serde_json::{Value, json};
 use standfast_domain::rules::permissions::scoped::Capability;
 use standfast_domain::time::Time;
 use standfast_engine::mailboxes::stream::ConversationItem;
@@ -10,6 +10,8 @@ use standfast_engine::streams::StreamItem;
 use standfast_protocol::scoped::{ScopeEvent, ScopeMessage, ScopeSnapshot};
 
 use super::{question, task};
+
+const HIDDEN_VALUES: &str = "This action also uses application data that is not shown here.";
 
 pub(crate) fn snapshot(
     caller: &ScopedCaller,
@@ -22,7 +24,15 @@ pub(crate) fn snapshot(
     for request in found.requests {
         let answers = caller.grant.answers(request.hold.reason);
         let id = request.id();
-        let full = question::view(now, request)?;
+        let binds = request.definition.call.as_ref().and_then(|call| call.binds.as_ref());
+        let hidden = binds.map_or(0, |it| it.captured.len() + it.code.iter().len());
+        let has_values = binds.is_some_and(|it| !it.captured.is_empty());
+        let mut full = question::view(now, request)?;
+        // The last lines are the server's own variables, such as an agent's dependencies.
+        if let Some(Value::Array(evidence)) = full.asked.card.get_mut("evidence") {
+            evidence.truncate(evidence.len().saturating_sub(hidden));
+            evidence.extend(has_values.then(|| HIDDEN_VALUES.into()));
+        }
         view.requests.push(serde_json::from_value(json!({
             "id": id,
             "reason": full.reason,

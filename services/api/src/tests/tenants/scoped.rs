@@ -164,3 +164,25 @@ async fn one_user_cannot_take_all_streams() {
     open.pop();
     browser.events("").await;
 }
+
+#[tokio::test]
+async fn an_end_user_does_not_see_the_variables_that_a_call_captures() {
+    let acme = Client::back_end().await.tenant("acme");
+    let (task, main) = acme.function(json!({})).await;
+    let mut refund = call("refund", 0, json!({ "usd": 5 }));
+    refund["step"]["approval"] = json!({ "by": "user:u-1", "evidence": ["a photo"] });
+    refund["step"]["uses"] = json!("pay");
+    refund["kind"] = json!("inline");
+    refund["binds"] = json!({ "captured": { "deps": "private" }, "code": "0123456789abcdef" });
+    task.make(&main, refund).await;
+    task.idle().await;
+    assert!(task.question("refund").await.to_string().contains("private"));
+    let token = json!({ "task": task.task, "can": ["stream", "answer"] });
+    for request in [token, json!({ "task": task.task, "step": "refund" })] {
+        let scope = acme.user("u-1", "").browser(request).await.get("/v1/scope").await;
+        assert!(!scope.to_string().contains("private"), "{scope}");
+        let asked = &scope["requests"][0]["asked"];
+        assert_eq!(asked["input"], json!({ "usd": 5 }));
+        assert_eq!(asked["card"]["evidence"][0], "a photo");
+    }
+}
