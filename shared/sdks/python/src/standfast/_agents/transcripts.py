@@ -7,16 +7,24 @@ import logging
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Literal
 
 from .._codec import dumps
 from .._codec.annotations import field_types, is_record, split
+from .._codec.exceptions import failure_of
 from .._functions.states import fields_of, pack_state
 from .._functions.turns import RunningTurn, running
 from ..durable import new_messages
-from ..errors import UsageError
+from ..errors import CallError, UsageError
 
 ToPrompt = Callable[[Any], Any]
+
+Kind = Literal["prompt", "response", "result", "placeholder"]
+"""A placeholder stands in for the result of a tool call that has not finished."""
+
+WITHHELD = "This call has ended, but its result was not kept, because the turn failed."
+
+_BAD_CONTENT_STATUSES = (400, 413, 422)
 
 in_agent: ContextVar[bool] = ContextVar("standfast.in_agent", default=False)
 """True in the tools, hooks and guardrails of a run, whose own agents are not top-level."""
@@ -56,8 +64,8 @@ class Transcript(abc.ABC):
         if turn.steers:
             self._convert(turn.message)  # Fails in the first turn, and not only once steered.
         self.has_result = False
-        #: A failed run is never saved, because a guardrail may have refused its messages.
-        self.has_failed = False
+        #: The exception that the run has raised.
+        self.error: Exception | None = None
         self._history = self._find_history(given)
         #: The state's history at the start of the run.
         self.earlier = list(self._history or ())
@@ -79,6 +87,40 @@ class Transcript(abc.ABC):
     def additions(self) -> list[Any]:
         """Returns the run's messages so far, in a form that the next turn can continue."""
 
+    @abc.abstractmethod
+    def kind(self, item: Any) -> Kind: ...
+
+    @abc.abstractmethod
+    def called_tools(self, response: Any) -> list[str]: ...
+
+    @abc.abstractmethod
+    def withheld(self, result: Any) -> Any:
+        """Returns a copy of a tool's result with `WITHHELD` as its content."""
+
+    def additions_before(self, error: Exception) -> list[Any]:
+        """Returns a failed run's messages up to its last tool result or failed tool call.
+
+        A guardrail or the provider may have refused the newest message, which must not reach or
+        break later turns. If that is a tool's result, only its content is left out.
+        """
+        items = self.additions()
+        kinds = [self.kind(it) for it in items]
+        responses = [n for n, kind in enumerate(kinds) if kind == "response"]
+        if any(_is_from(name, error) for n in responses for name in self.called_tools(items[n])):
+            return items  # Parallel calls may have had side effects without returning a result.
+        if "result" not in kinds:
+            return []
+        end = len(kinds) - kinds[::-1].index("result")
+        while kinds[end : end + 1] == ["placeholder"]:
+            end += 1
+        if _is_model_unavailable(error):
+            return items[:end]
+        accepted = max(responses, default=-1)
+        return [
+            self.withheld(it) if n > accepted and kinds[n] == "result" else it
+            for n, it in enumerate(items[:end])
+        ]
+
     async def take(self) -> list[Taken]:
         """Returns the messages to add before a model call."""
         if not self._turn.steers:
@@ -88,12 +130,17 @@ class Transcript(abc.ABC):
         missed, self._missed = self._missed, []
         return missed + new
 
-    def before_save(self, *, is_stopped: bool) -> None:
-        """Called for the turn's last run, whose messages the state should now have."""
+    def before_save(self, *, is_stopped: bool, error: Exception | None) -> None:
+        """Called for the turn's last run, whose messages the state should now have.
+
+        `error` is the exception that has ended the turn.
+        """
         is_unsaved = self._history == self.earlier and not self.is_external
         if is_unsaved and self._history is not None:
-            if is_stopped and not self.has_failed:
+            if is_stopped and self.error is None:
                 self._history += self.additions()
+            elif self.error is not None and _causes(self.error) & _causes(error):
+                self._history += self.additions_before(self.error)
             elif self._turn.steers and self.has_result:
                 raise UsageError(
                     f"agent {self._agent} takes steering messages, but its history was not saved; "
@@ -138,3 +185,28 @@ class Transcript(abc.ABC):
         empty = [it for it, annotation in lists if not it and annotation == self.history_type]
         found: list[list[Any]] = same or copied or empty
         return found[0] if len(found) == 1 else None
+
+
+def _is_model_unavailable(error: Exception) -> bool:
+    """Whether a model call has failed for a reason other than its messages."""
+    status = getattr(error, "status_code", None)
+    return _is_from("model", error) and status not in _BAD_CONTENT_STATUSES
+
+
+def _is_from(name: str, error: Exception) -> bool:
+    """Whether a call with this name has failed. A framework may wrap its exception."""
+    failures = (failure_of(it) for it in (error, error.__cause__) if it is not None)
+    stems = (it.step.rpartition("-")[0] for it in failures if isinstance(it, CallError))
+    return any(f".{stem}".endswith(f".{name}") for stem in stems)
+
+
+def _causes(error: BaseException | None) -> set[int]:
+    """Returns the identities of an exception and of those that it wraps."""
+    found, pending = set(), [error]
+    while pending:
+        if isinstance(it := pending.pop(), BaseException) and id(it) not in found:
+            found.add(id(it))
+            pending += (it.__cause__, it.__context__)
+            if isinstance(members := getattr(it, "exceptions", None), tuple):  # A group.
+                pending += members
+    return found

@@ -41,6 +41,8 @@ class RunningTurn:
     message: Any = None
     #: The `Transcript` of the latest agent run that continues the conversation.
     transcript: Any = None
+    #: The exception that the function has raised, other than a cancellation.
+    error: Exception | None = None
 
 
 running: ContextVar[RunningTurn | None] = ContextVar("standfast.turn", default=None)
@@ -135,7 +137,8 @@ class ConversationHandler(TaskHandler):
         try:
             output = await super()._main(value)
             await self._save(stored, own, execution)
-        except BaseException:
+        except BaseException as error:
+            own.error = error if isinstance(error, Exception) else None
             # A stopped turn keeps its changes, which may describe side effects.
             if execution.cleanup and not execution.is_frozen:
                 try:
@@ -150,7 +153,7 @@ class ConversationHandler(TaskHandler):
     async def _save(self, stored: Any, turn: RunningTurn, execution: Execution) -> None:
         if turn.transcript:
             is_stopped = bool(execution.cleanup and execution.cleanup.has_begun)
-            turn.transcript.before_save(is_stopped=is_stopped)
+            turn.transcript.before_save(is_stopped=is_stopped, error=turn.error)
         packed = pack_state(turn.state, self.state_type)
         may_be_large = 6 * len(exact_bytes(packed)) > STATE_BYTES_MAX  # An escape has six bytes.
         if may_be_large and (size := len(dumps(packed))) > STATE_BYTES_MAX:

@@ -183,9 +183,9 @@ class _Invocation:
             if self._run.is_caller():
                 await self._inside(chunks.aclose)
             raise
-        except Exception:
+        except Exception as error:
             if transcript:
-                transcript.has_failed = True
+                transcript.error = error
             raise
         finally:
             release()

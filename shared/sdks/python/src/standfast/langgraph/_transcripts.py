@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from langchain_core.messages import AnyMessage, HumanMessage, ToolMessage
+from langchain_core.messages import AIMessage, AnyMessage, HumanMessage, ToolMessage
 from langgraph.graph import add_messages
 from langgraph.types import Command
 
-from .._agents.transcripts import ToPrompt, Transcript, top_level_turn
+from .._agents.transcripts import WITHHELD, Kind, ToPrompt, Transcript, top_level_turn
+
+_NO_RESULT = "This call was interrupted, and may not have run."
 
 
 class AgentTranscript(Transcript):
@@ -63,9 +65,19 @@ class AgentTranscript(Transcript):
         new = new[sum(not getattr(it, "id", None) for it in self.earlier) :]
         answered = {it.tool_call_id for it in new if isinstance(it, ToolMessage)}
         calls = [call for it in new for call in getattr(it, "tool_calls", ())]
-        text = "This call was interrupted, and may not have run."
         return new + [
-            ToolMessage(text, tool_call_id=call["id"], name=call["name"], status="error")
+            ToolMessage(_NO_RESULT, tool_call_id=call["id"], name=call["name"], status="error")
             for call in calls
             if call["id"] not in answered
         ]
+
+    def kind(self, item: Any) -> Kind:
+        if isinstance(item, ToolMessage):
+            return "placeholder" if item.content == _NO_RESULT else "result"
+        return "response" if isinstance(item, AIMessage) else "prompt"
+
+    def called_tools(self, response: Any) -> list[str]:
+        return [call["name"] for call in response.tool_calls]
+
+    def withheld(self, result: Any) -> Any:
+        return result.model_copy(update={"content": WITHHELD, "artifact": None})

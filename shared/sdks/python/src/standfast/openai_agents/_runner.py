@@ -276,9 +276,9 @@ def _nested() -> Iterator[None]:
 def _ending(run: AgentRun | None) -> Iterator[None]:
     try:
         yield
-    except Exception:
+    except Exception as error:
         if run and run.transcript:
-            run.transcript.has_failed = True
+            run.transcript.error = error
         raise
     finally:
         if run:

@@ -22,7 +22,7 @@ from agents import (
 )
 from agents.items import InputItem
 
-from .._agents.transcripts import Taken, ToPrompt, Transcript, top_level_turn
+from .._agents.transcripts import WITHHELD, Kind, Taken, ToPrompt, Transcript, top_level_turn
 from ..types import Json
 from ._sessions import DurableSession
 
@@ -59,6 +59,7 @@ class AgentTranscript(Transcript):
         ]
         self._insertions: list[_Insertion] = []
         self._requests = 0
+        self._has_refused_steering = False
         context = options.get("context")
         is_wrapped = isinstance(context, RunContextWrapper)
         self._wrapper: Any = context if is_wrapped else RunContextWrapper(context)
@@ -129,8 +130,8 @@ class AgentTranscript(Transcript):
     async def follow(self, result: RunResultStreaming, loop: asyncio.Task[Any]) -> None:
         try:
             await loop
-        except Exception:
-            self.has_failed = True
+        except Exception as error:
+            self.error = error
             raise
         finally:
             self.complete(result)
@@ -149,6 +150,23 @@ class AgentTranscript(Transcript):
     def additions(self) -> list[Any]:
         return self._items
 
+    def additions_before(self, error: Exception) -> list[Any]:
+        # Tools can finish while a parallel guardrail is still checking the turn's own message.
+        if isinstance(error, InputGuardrailTripwireTriggered) and not self._has_refused_steering:
+            return []
+        return super().additions_before(error)
+
+    def kind(self, item: Any) -> Kind:
+        if item.get("type") == "function_call_output":
+            return "placeholder" if item["output"] == _NO_RESULT else "result"
+        return "prompt" if item.get("role") == "user" else "response"
+
+    def called_tools(self, response: Any) -> list[str]:
+        return [response["name"]] if response.get("type") == "function_call" else []
+
+    def withheld(self, result: Any) -> Any:
+        return {**result, "output": WITHHELD}
+
     async def _check(self, messages: list[Taken], context: Any) -> None:
         """A steering message must pass the same guardrails as the turn's own."""
         for guardrail in self._guardrails:
@@ -156,6 +174,7 @@ class AgentTranscript(Transcript):
                 wrapper = RunContextWrapper(context)
                 result = await guardrail.run(self._starting_agent, [message.item], wrapper)
                 if result.output.tripwire_triggered:
+                    self._has_refused_steering = True
                     raise InputGuardrailTripwireTriggered(result)
 
 

@@ -190,9 +190,9 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
         try:
             result = await super().wrap_run(ctx, handler=handler)
             run_of(ctx).raise_misuse()
-        except Exception:
+        except Exception as error:
             if transcript:
-                transcript.has_failed = True
+                transcript.error = error
             raise
         finally:
             in_agent.reset(token)

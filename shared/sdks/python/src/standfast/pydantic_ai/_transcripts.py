@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextvars import ContextVar
+from dataclasses import replace
 from typing import Any
 
-from pydantic_ai import ModelMessage, ModelRequest, RunContext, UserPromptPart
+from pydantic_ai import ModelMessage, ModelRequest, RunContext, ToolReturnPart, UserPromptPart
 from pydantic_ai.messages import (
     MULTI_MODAL_CONTENT_TYPES,
     CachePoint,
@@ -14,7 +15,7 @@ from pydantic_ai.messages import (
     TextContent,
 )
 
-from .._agents.transcripts import ToPrompt, Transcript, top_level_turn
+from .._agents.transcripts import WITHHELD, Kind, ToPrompt, Transcript, top_level_turn
 
 _CONTENT = (str, TextContent, StructuredContent, CachePoint, *MULTI_MODAL_CONTENT_TYPES)
 
@@ -59,3 +60,22 @@ class AgentTranscript(Transcript):
         ctx = self._context
         own = [message for message in ctx.messages if message.run_id == ctx.run_id]
         return own if own or ctx.prompt is None else [ModelRequest([UserPromptPart(ctx.prompt)])]
+
+    def kind(self, item: Any) -> Kind:
+        if not isinstance(item, ModelRequest):
+            return "response" if item.parts else "prompt"
+        return "result" if any(map(_is_result, item.parts)) else "prompt"
+
+    def called_tools(self, response: Any) -> list[str]:
+        return [call.tool_name for call in response.tool_calls]
+
+    def withheld(self, result: Any) -> Any:
+        # A tool's files and extra content are user prompts.
+        parts = [it for it in result.parts if not isinstance(it, UserPromptPart)]
+        parts = [replace(it, content=WITHHELD) if _is_result(it) else it for it in parts]
+        return replace(result, parts=parts)
+
+
+def _is_result(part: Any) -> bool:
+    """The call of an output tool is the reply, which a guardrail may have refused."""
+    return isinstance(part, ToolReturnPart) and not part.tool_name.startswith("final_result")
