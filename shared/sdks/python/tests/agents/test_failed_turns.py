@@ -8,6 +8,10 @@ from typing import Any
 import agents
 import pydantic_ai
 import pytest
+from langchain.agents.middleware import after_agent
+from langchain.agents.structured_output import ToolStrategy
+from pydantic import BaseModel
+from pydantic_ai.capabilities import Hooks
 
 from frameworks import openai_model, pydantic_model
 from harness import PATIENCE_SECONDS
@@ -155,3 +159,35 @@ def test_a_failed_tool_keeps_earlier_results_and_parallel_calls(chat: Chat) -> N
     chat.fail(REFUND, [*REFUND, ("broken", {})], on_failure="fail")
     # The parallel refund has either its result or a placeholder, depending on which ends first.
     assert chat.kept()[:-2] == [chat.prompt, "call", "refunded", "call"]
+
+
+class Reply(BaseModel):
+    text: str
+
+
+@pytest.mark.parametrize("chat", ["pydantic", "langchain"], indirect=True)
+def test_a_refused_structured_reply_is_dropped(world: World, chat: Chat) -> None:
+    async def refuse(state: Any, runtime: Any) -> None:
+        check("Rude")
+
+    async def refuse_end(ctx: Any, *, node: Any, result: Any) -> Any:
+        return check("Rude") if pydantic_ai.Agent.is_end_node(result) else result
+
+    async def body(history: list[Any], message: str) -> None:
+        agent: Any
+        if chat.framework == "langchain":
+            form, guards = ToolStrategy(Reply), [after_agent(refuse)]
+            model = chat_model(world.model.url)
+            agent = create_agent(model, TOOLS, response_format=form, middleware=guards)
+            await agent.ainvoke({"messages": [*history, message]})
+        else:
+            agent = pydantic_ai.Agent(
+                pydantic_model(world.model.url),
+                tools=TOOLS,
+                output_type=pydantic_ai.ToolOutput(Reply, name="Reply"),
+                capabilities=[Durability(), Hooks(after_node_run=refuse_end)],
+            )
+            await agent.run(message, message_history=history)
+
+    chat.fail(REFUND, [("Reply", {"text": "Rude"})], body=body).stop()
+    assert chat.kept() == [chat.prompt, "call", "refunded"]

@@ -97,6 +97,10 @@ class Transcript(abc.ABC):
     def withheld(self, result: Any) -> Any:
         """Returns a copy of a tool's result with `WITHHELD` as its content."""
 
+    def is_reply(self, response: Any) -> bool:
+        """Whether the last response is only a reply, which a guardrail may still refuse."""
+        return False
+
     def additions_before(self, error: Exception) -> list[Any]:
         """Returns a failed run's messages up to its last tool result or failed tool call.
 
@@ -108,6 +112,8 @@ class Transcript(abc.ABC):
         responses = [n for n, kind in enumerate(kinds) if kind == "response"]
         if any(_is_from(name, error) for n in responses for name in self.called_tools(items[n])):
             return items  # Parallel calls may have had side effects without returning a result.
+        if responses and self.is_reply(items[responses[-1]]):
+            del kinds[responses[-1] :]
         if "result" not in kinds:
             return []
         end = len(kinds) - kinds[::-1].index("result")
@@ -120,6 +126,15 @@ class Transcript(abc.ABC):
             self.withheld(it) if n > accepted and kinds[n] == "result" else it
             for n, it in enumerate(items[:end])
         ]
+
+    def _additions_at_stop(self) -> list[Any]:
+        """The stop can arrive before a guardrail's refusal has left the framework."""
+        items = self.additions()
+        responses = [n for n, it in enumerate(items) if self.kind(it) == "response"]
+        if self.has_result or not responses or not self.is_reply(items[responses[-1]]):
+            return items
+        has_continued = any(self.kind(it) == "prompt" for it in items[responses[-1] :])
+        return items if has_continued else items[: responses[-1]]
 
     async def take(self) -> list[Taken]:
         """Returns the messages to add before a model call."""
@@ -138,7 +153,7 @@ class Transcript(abc.ABC):
         is_unsaved = self._history == self.earlier and not self.is_external
         if is_unsaved and self._history is not None:
             if is_stopped and self.error is None:
-                self._history += self.additions()
+                self._history += self._additions_at_stop()
             elif self.error is not None and _causes(self.error) & _causes(error):
                 self._history += self.additions_before(self.error)
             elif self._turn.steers and self.has_result:

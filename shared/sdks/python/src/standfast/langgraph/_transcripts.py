@@ -20,6 +20,7 @@ class AgentTranscript(Transcript):
     #: The messages that were taken, but that the graph's state does not have yet.
     pending: list[Any]
     _messages: Any
+    _has_reply = False
 
     @classmethod
     def begin(
@@ -42,13 +43,14 @@ class AgentTranscript(Transcript):
             self.pending.append(message.item)
 
     def note_request(self, messages: list[Any]) -> None:
-        self._messages = list(messages)
+        self._messages, self._has_reply = list(messages), False
 
     def note_update(self, output: Any) -> None:
         for update in output if isinstance(output, list) else [output]:
             update = update.update if isinstance(update, Command) else update
             if isinstance(update, dict):
                 self._messages = add_messages(self._messages, update.get("messages", []))
+                self._has_reply |= update.get("structured_response") is not None
 
     def item(self, prompt: Any) -> HumanMessage | None:
         if isinstance(prompt, (str, list)):
@@ -78,6 +80,11 @@ class AgentTranscript(Transcript):
 
     def called_tools(self, response: Any) -> list[str]:
         return [call["name"] for call in response.tool_calls]
+
+    def is_reply(self, response: Any) -> bool:
+        if response.tool_calls:
+            return self._has_reply and len(response.tool_calls) == 1
+        return response is self._messages[-1]
 
     def withheld(self, result: Any) -> Any:
         return result.model_copy(update={"content": WITHHELD, "artifact": None})

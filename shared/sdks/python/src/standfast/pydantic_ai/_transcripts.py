@@ -69,6 +69,12 @@ class AgentTranscript(Transcript):
     def called_tools(self, response: Any) -> list[str]:
         return [call.tool_name for call in response.tool_calls]
 
+    def is_reply(self, response: Any) -> bool:
+        manager = self._context.tool_manager
+        tools = (manager.tools if manager else None) or {}
+        called = [tools.get(it) for it in self.called_tools(response)]
+        return bool(called) and all(it and it.tool_def.kind == "output" for it in called)
+
     def withheld(self, result: Any) -> Any:
         # A tool's files and extra content are user prompts.
         parts = [it for it in result.parts if not isinstance(it, UserPromptPart)]
@@ -77,5 +83,4 @@ class AgentTranscript(Transcript):
 
 
 def _is_result(part: Any) -> bool:
-    """The call of an output tool is the reply, which a guardrail may have refused."""
-    return isinstance(part, ToolReturnPart) and not part.tool_name.startswith("final_result")
+    return isinstance(part, ToolReturnPart)
