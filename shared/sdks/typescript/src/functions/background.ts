@@ -1,6 +1,6 @@
 // Finds the work that the application starts without awaiting it, whatever that work waits for.
 
-import { framesBelow, isApplication } from "./frames.js";
+import { type CallSite, framesBelow, isApplication } from "./frames.js";
 import type { PromiseNode } from "./promises.js";
 
 /** Enough to get from an async hook to the code that has set a timer. */
@@ -18,7 +18,7 @@ export interface Work {
 }
 
 /** An async function that the application has called, or a callback that it has chained. */
-export function promiseWork(node: PromiseNode, frame: NodeJS.CallSite): Work {
+export function promiseWork(node: PromiseNode, frame: CallSite): Work {
   const readers = [...node.readers];
   node.allReaders = readers;
   // V8 reports the wrapper of an awaited value as a child of the awaiting function's promise.
@@ -41,7 +41,7 @@ export function signalWork(node: PromiseNode, subject: string): Work {
 /** The timer that is being set, if the application sets it. One that it clears is a watchdog. */
 export function timerWork(timer: object): Work | undefined {
   const frames = framesBelow(timerWork, TIMER_FRAMES_MAX);
-  const isTimer = (frame: NodeJS.CallSite) => TIMER_MODULE.test(frame.getFileName() ?? "");
+  const isTimer = (frame: CallSite) => TIMER_MODULE.test(frame.getFileName() ?? "");
   const setter = frames.slice(frames.findIndex(isTimer)).find((it) => !isTimer(it));
   if (!setter || !isApplication(setter)) return undefined;
   const isSet = () => Reflect.get(timer, "_onTimeout") !== null;

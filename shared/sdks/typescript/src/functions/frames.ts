@@ -4,14 +4,22 @@
 const HOOKS = "node:internal/promise_hooks";
 export const LIBRARY = /^node:|node_modules/;
 
-const unformatted = (_: Error, frames: NodeJS.CallSite[]) => frames;
+/** A V8 stack frame. The package's declarations must compile without the types of Node.js. */
+export interface CallSite {
+  getFileName(): string | null | undefined;
+  getFunctionName(): string | null;
+  getPosition(): number;
+  isEval(): boolean;
+}
+
+const unformatted = (_: Error, frames: CallSite[]) => frames;
 
 /** Returns up to `count` frames, starting with the caller of `callee`, or with what ran that hook. */
-export function framesBelow(callee: (...args: never) => unknown, count: number): NodeJS.CallSite[] {
+export function framesBelow(callee: (...args: never) => unknown, count: number): CallSite[] {
   const { stackTraceLimit, prepareStackTrace } = Error;
   Error.stackTraceLimit = count + 1;
   Error.prepareStackTrace = unformatted;
-  const holder: { stack?: NodeJS.CallSite[] } = {};
+  const holder: { stack?: CallSite[] } = {};
   Error.captureStackTrace(holder, callee);
   const { stack = [] } = holder;
   Error.stackTraceLimit = stackTraceLimit;
@@ -20,14 +28,14 @@ export function framesBelow(callee: (...args: never) => unknown, count: number):
 }
 
 /** Whether a frame is the built-in `new Promise` or `Promise.withResolvers`. */
-export function isPromiseConstructor(frame: NodeJS.CallSite): boolean {
+export function isPromiseConstructor(frame: CallSite): boolean {
   if (frame.getFileName()) return false;
   const name = frame.getFunctionName();
   return name === "Promise" || name === "withResolvers";
 }
 
 /** Whether a frame belongs to the application or a library, rather than to Node. */
-export function isCode(frame: NodeJS.CallSite): boolean {
+export function isCode(frame: CallSite): boolean {
   return frame.isEval() || frame.getFileName()?.startsWith("node:") === false;
 }
 
@@ -40,7 +48,7 @@ export function currentFile(): string {
 const SDK = currentFile().replace(/functions[\\/]frames\.[jt]s$/, "");
 
 /** Whether a frame is known to belong to the application. */
-export function isApplication(frame: NodeJS.CallSite): boolean {
+export function isApplication(frame: CallSite): boolean {
   const file = frame.getFileName() ?? "";
   return file !== "" && !LIBRARY.test(file) && !file.startsWith(SDK);
 }

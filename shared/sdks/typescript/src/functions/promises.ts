@@ -8,7 +8,14 @@ import { promiseHooks } from "node:v8";
 import type { Activity } from "./activity.js";
 import { promiseWork } from "./background.js";
 import { type Callback, isForEffect } from "./callbacks.js";
-import { currentFile, framesBelow, isApplication, isCode, isPromiseConstructor } from "./frames.js";
+import {
+  type CallSite,
+  currentFile,
+  framesBelow,
+  isApplication,
+  isCode,
+  isPromiseConstructor,
+} from "./frames.js";
 import type { Origin } from "./loans.js";
 
 /** The number of frames in which to look for an enclosing `new Promise`. */
@@ -36,7 +43,7 @@ type Kind =
   | "unknown";
 
 /** A stack frame, or the name that `announceAsync` has provided instead. */
-type Frame = NodeJS.CallSite | string;
+type Frame = CallSite | string;
 
 export class PromiseNode {
   isSettled = false;
@@ -383,7 +390,7 @@ function onInit(promise: Promise<unknown>, parent: Promise<unknown> | undefined)
 }
 
 /** Returns the code that is creating a promise with `then` or a combinator, if any. */
-function chainerOf(node: PromiseNode): NodeJS.CallSite | undefined {
+function chainerOf(node: PromiseNode): CallSite | undefined {
   const [top, ...callers] = framesBelow(onInit, CHAINING_FRAMES_MAX);
   if (top?.getFileName() || !CHAINING.has(top?.getFunctionName())) return undefined;
   node.isChained = true;
@@ -393,7 +400,7 @@ function chainerOf(node: PromiseNode): NodeJS.CallSite | undefined {
 function classify(
   promise: Promise<unknown>,
   activity: Activity,
-  [top, ...callers]: NodeJS.CallSite[],
+  [top, ...callers]: CallSite[],
 ): PromiseNode {
   if (!top || !isPromiseConstructor(top)) {
     return top && isCode(top) ? enter(promise, activity, top) : new PromiseNode(activity, "async");
