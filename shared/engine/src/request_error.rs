@@ -40,7 +40,7 @@ pub enum RequestError {
     /// The request does not apply in the current state.
     #[error("{0}")]
     NotApplicable(String),
-    /// The request can be served once a migration has finished.
+    /// The request can be served once a migration has finished or the broker is back.
     #[error("{0}")]
     NotReady(String),
     /// A size limit was exceeded.

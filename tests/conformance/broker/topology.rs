@@ -17,7 +17,7 @@ use standfast_brokers::rabbitmq::{
     RejectedSelection, RejectedSummary, SENDER_HEADER,
 };
 use standfast_engine::ports::{
-    Broker, BrokerError, BrokerMessage, MessageDestination, MessageSource,
+    Binding, Broker, BrokerError, BrokerMessage, MessageDestination, MessageSource,
 };
 use standfast_tests::ports::free_port;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -357,16 +357,34 @@ async fn submit(raw: &RawAmqpConnection, rabbit: &RabbitUnderTest, id: &str) {
     publish.await.unwrap().await.unwrap();
 }
 
-case!(a_start_whose_connection_breaks_is_gone_on_with, |rabbit| {
+case!(connecting_survives_a_lost_connection, |rabbit| {
+    connect_until(rabbit, rabbit.broker.settings().names().dead_steps()).await;
+});
+
+case!(trigger_changes_survive_a_lost_connection, |rabbit| {
+    let exchange = rabbit.broker.settings().names().events_exchange();
+    let binding = Binding { exchange: &exchange, routing_key: "placed" };
+    let connect = || connect_until(rabbit, "trigger.orders".to_owned());
+    let queue = format!("{}.trigger.orders", rabbit.prefix);
+
+    connect().await.bind_trigger("orders", binding).await.unwrap();
+    let own = connect().await.check_external(&queue).await;
+    assert!(matches!(own, Err(BrokerError::Topology(_))), "{own:?}");
+    connect().await.unbind_trigger("orders", binding).await.unwrap();
+    connect().await.delete_trigger("orders").await.unwrap();
+});
+
+/// Connects through a proxy that cuts the first connection that names `word`.
+async fn connect_until(rabbit: &RabbitUnderTest, word: String) -> RabbitBroker {
     let mut through = reqwest::Url::parse(&rabbit.url).unwrap();
     let place = format!("{}:{}", through.host_str().unwrap(), through.port().unwrap_or(5672));
-    let port = relay(place, rabbit.broker.settings().names().dead_steps()).await;
+    let port = relay(place, word).await;
     through.set_host(Some("127.0.0.1")).unwrap();
     through.set_port(Some(port)).unwrap();
     let settings = RabbitSettings::parse(through.as_str()).unwrap();
     let settings = settings.with_prefix(&rabbit.prefix).unwrap();
-    RabbitBroker::connect(settings, Some(4 * BOUND)).await.unwrap();
-});
+    RabbitBroker::connect(settings, Some(4 * BOUND)).await.unwrap()
+}
 
 /// Passes connections on to the broker, and cuts the first one that names `word`. Gives its port.
 async fn relay(broker: String, word: String) -> u16 {

@@ -140,6 +140,29 @@ impl ConnectionHandle {
         }
     }
 
+    /// Runs an idempotent call on a new channel, and retries it once if the connection is lost.
+    /// An internal error on any channel closes the connection, so the call may not be at fault.
+    pub(crate) async fn with_channel<T, E: Into<BrokerError>, F: Future<Output = Result<T, E>>>(
+        &self,
+        call: impl Fn(lapin::Channel) -> F,
+    ) -> Result<T, BrokerError> {
+        let mut may_retry = true;
+        loop {
+            let live = self.wait_until(Instant::now() + CALL_TIMEOUT).await?;
+            let result = match open_channel(&live).await {
+                Ok(channel) => call(channel).await.map_err(Into::into),
+                Err(error) => Err(error),
+            };
+            let should_retry = may_retry
+                && matches!(result, Err(BrokerError::Unavailable(_)))
+                && timeout(2 * CHECK_INTERVAL, self.wait_for_loss(live.generation)).await.is_ok();
+            if !should_retry {
+                return result;
+            }
+            may_retry = false;
+        }
+    }
+
     /// Waits until the connection is established, is permanently refused, or the deadline passes.
     pub(crate) async fn wait_for_first_attempt(
         &self,

@@ -202,11 +202,8 @@ impl RabbitBroker {
         topology::declare(&channel, &self.settings.names, source).await
     }
 
-    /// Opens a channel, and returns it with the name of a trigger's queue.
-    async fn trigger_channel(&self, name: &str) -> Result<(lapin::Channel, String), BrokerError> {
-        let live = self.consuming.wait_until(Instant::now() + CALL_TIMEOUT).await?;
-        let queue = self.settings.names.source(&MessageSource::Trigger(name.to_owned()));
-        Ok((open_channel(&live).await?, queue))
+    fn trigger_queue(&self, name: &str) -> String {
+        self.settings.names.source(&MessageSource::Trigger(name.to_owned()))
     }
 
     fn outgoing(&self, message: &BrokerMessage) -> Result<AmqpMessage, BrokerError> {
@@ -384,18 +381,21 @@ impl Broker for RabbitBroker {
     }
 
     async fn bind_trigger(&self, name: &str, binding: Binding<'_>) -> Result<(), BrokerError> {
-        let (channel, queue) = self.trigger_channel(name).await?;
-        Ok(topology::bind_trigger(&channel, &queue, binding).await?)
+        let queue = &self.trigger_queue(name);
+        let bind = |channel| async move { topology::bind_trigger(&channel, queue, binding).await };
+        self.consuming.with_channel(bind).await
     }
 
     async fn unbind_trigger(&self, name: &str, binding: Binding<'_>) -> Result<(), BrokerError> {
-        let (channel, queue) = self.trigger_channel(name).await?;
-        Ok(topology::unbind_trigger(&channel, &queue, binding).await?)
+        let queue = &self.trigger_queue(name);
+        let unbind =
+            |channel| async move { topology::unbind_trigger(&channel, queue, binding).await };
+        self.consuming.with_channel(unbind).await
     }
 
     async fn check_external(&self, queue: &str) -> Result<(), BrokerError> {
-        let live = self.consuming.wait_until(Instant::now() + CALL_TIMEOUT).await?;
-        let why = match topology::depth(&open_channel(&live).await?, queue).await? {
+        let depth = |channel| async move { topology::depth(&channel, queue).await };
+        let why = match self.consuming.with_channel(depth).await? {
             _ if self.settings.names.is_own(queue) => "has the prefix of Standfast's own queues",
             None => "does not exist in this virtual host",
             Some(_) => return Ok(()),
@@ -404,8 +404,9 @@ impl Broker for RabbitBroker {
     }
 
     async fn delete_trigger(&self, name: &str) -> Result<(), BrokerError> {
-        let (channel, queue) = self.trigger_channel(name).await?;
-        Ok(topology::delete(&channel, &queue).await?)
+        let queue = &self.trigger_queue(name);
+        let delete = |channel| async move { topology::delete(&channel, queue).await };
+        self.consuming.with_channel(delete).await
     }
 
     async fn depth(&self, queue: &Queue) -> Result<QueueDepth, BrokerError> {

@@ -17,7 +17,7 @@ use standfast_domain::state::record::{FLOW_FORMAT, MAILBOX_FORMAT};
 use super::signatures::standard_key;
 use super::templates::EVENT;
 use super::{Automation, require_name, require_valid};
-use crate::ports::{Binding, BrokerError, MessageSource, StoreError};
+use crate::ports::{Binding, BrokerError, MessageSource};
 use crate::runtime::versioned;
 use crate::{EngineError, RequestError, retry_on_conflict};
 
@@ -286,7 +286,7 @@ fn check_expressions(spec: &TriggerSpec) -> Result<(), RequestError> {
 
 fn broker_error(field: &str) -> impl Fn(BrokerError) -> RequestError {
     move |error| match error {
-        BrokerError::Unavailable(_) => StoreError::Unavailable(error.to_string()).into(),
+        BrokerError::Unavailable(_) => RequestError::NotReady(format!("failed to {error}")),
         BrokerError::Refused(why) | BrokerError::Topology(why) => RequestError::invalid(field, why),
     }
 }
