@@ -378,7 +378,8 @@ impl TaskOracle<'_> {
         }
     }
 
-    /// A hold names the effect that its step has, in its newest generation.
+    /// A hold names the effect that its step has, in its newest generation. One for a possible
+    /// repeat names an effect that was sent earlier instead.
     fn holds_name_the_right_key(&mut self) {
         let mut newest: BTreeMap<(StepId, String), u32> = BTreeMap::new();
         for RecordedEvent { event, .. } in self.events.clone() {
@@ -393,10 +394,15 @@ impl TaskOracle<'_> {
                         hold.reason,
                         HoldReason::UncertainEffect | HoldReason::EffectChanged
                     );
-                    let right = hold.effect.as_ref().map(|held| {
+                    let right = hold.effect.as_ref().and_then(|held| {
+                        if let Some(it) = &hold.repeats {
+                            let sent = newest.get(&(it.step.clone(), it.name.clone()))?;
+                            let key = self.key(&it.step, &it.name, it.generation);
+                            return (it.generation <= *sent).then_some(key);
+                        }
                         let place = (step.clone(), held.name.clone());
                         let generation = newest.get(&place).copied().unwrap_or(1);
-                        self.key(step, &held.name, generation)
+                        Some(self.key(step, &held.name, generation))
                     });
                     if hold.reason == HoldReason::UndoFailed {
                         continue; // it names what is not undone, an effect of another step

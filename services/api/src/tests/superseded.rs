@@ -396,3 +396,26 @@ async fn a_decision_about_the_payment_of_another_planned_step_does_not_cover_the
         assert_eq!(task.status("pay_2").await, "effect_changed");
     }
 }
+
+#[tokio::test]
+async fn a_kept_receipt_does_not_hide_an_identical_payment() {
+    let pay = |id, usd: u32| {
+        let fields = json!({ "effect": { "class": "idempotent" }, "with": { "usd": usd } });
+        json!([with(step(id, &[]), fields)])
+    };
+    let task = Scenario::start(only("think")).await;
+    let rerun = async |steps| {
+        task.rewind(json!({ "to": "think" })).await;
+        task.add("think", steps).await;
+    };
+    task.add("think", pay("a", 10)).await;
+    task.run("a", json!({ "output": 10 })).await;
+    rerun(pay("a", 20)).await;
+    task.answer("own", "a", "keep").await;
+    rerun(pay("b", 20)).await;
+    task.answer("own", "b", "send_also").await;
+    task.run("b", json!({ "output": 20 })).await;
+    rerun(pay("a", 20)).await;
+    let hold = task.get("steps/a").await["hold"].to_string();
+    assert!(hold.contains("step `b` sent `main` with the same request"), "{hold}");
+}

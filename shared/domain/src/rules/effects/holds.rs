@@ -53,13 +53,8 @@ pub(crate) fn changed_at_release(
     if repeat.is_some() {
         return Ok(repeat);
     }
-    // An idempotent step sends whenever it runs, also a request for which a receipt was kept.
-    let plan = &definition.plan;
-    let resends = plan.effect_class() == EffectClass::Idempotent && !plan.function;
     let is_changed = |effect: &&Effect| {
-        effect.is_manual
-            || effect.request_sha256 != sha256
-            || (resends && effect.sent_sha256() != sha256)
+        effect.is_manual || repeats::is_changed_request(definition, MAIN_EFFECT, effect, &sha256)
     };
     let Some(effect) = effects.get(MAIN_EFFECT).filter(is_changed) else { return Ok(None) };
     Ok(match &effect.status {

@@ -19,8 +19,8 @@ use crate::rules::steps::transitions;
 use crate::state::event::{Change, Remainder, RepeatDecided};
 use crate::state::hold::{Answer, ComparedRequests, HeldEffect, Hold, HoldReason};
 use crate::state::record::{
-    Call, Definition, EffectStatus, Key, MAIN_EFFECT, Payload, Record, SentRequest, StepGroup,
-    StepState, sender_of,
+    Call, Definition, Effect, EffectStatus, Key, MAIN_EFFECT, Payload, Record, SentRequest,
+    StepGroup, StepState, sender_of,
 };
 use crate::state::superseded::{Match, SupersededEffect};
 use crate::state::view::{View, receipt_key};
@@ -58,6 +58,20 @@ impl NewEffect<'_> {
     }
 }
 
+/// Returns true if the receipt of a step's `own` effect does not cover a request.
+pub(super) fn is_changed_request(
+    definition: &Definition,
+    name: &str,
+    own: &Effect,
+    request_sha256: &str,
+) -> bool {
+    // An idempotent step sends whenever it runs, also a request for which a receipt was kept.
+    let plan = &definition.plan;
+    let resends =
+        name == MAIN_EFFECT && plan.effect_class() == EffectClass::Idempotent && !plan.function;
+    own.request_sha256 != request_sha256 || (resends && own.sent_sha256() != request_sha256)
+}
+
 /// Returns a hold if a new effect may repeat an outstanding one.
 pub(crate) fn hold_repeat(
     view: &View,
@@ -75,8 +89,9 @@ pub(crate) fn hold_repeat(
     }
     let own = view.effects(step)?.remove(name);
     // For a changed request the step's own ledger decides, unless another step sent that request.
-    let is_changed =
-        own.as_ref().is_some_and(|own| own.is_confirmed() && own.request_sha256 != request_sha256);
+    let is_changed = own.as_ref().is_some_and(|own| {
+        own.is_confirmed() && is_changed_request(definition, name, own, request_sha256)
+    });
     // An undone effect is meant to be sent again, but the ID of an added step may have shifted.
     let undone = own.as_ref().filter(|own| own.is_undone());
     let is_resent = undone.is_some_and(|own| own.sent_sha256() == request_sha256);
