@@ -111,3 +111,24 @@ async fn a_fork_knows_the_payments_of_child_tasks_that_replaced_its_restored_ste
     child.answer("ana", "ask", "approve").await;
     assert_eq!(child.pay("pay", 10).await["do"], "kept");
 }
+
+#[tokio::test]
+async fn an_adopted_approval_does_not_cover_a_step_that_is_added_after_another_rewind() {
+    let then = json!([tasks("tasks", json!([approval("ask")])), step("pay", &["tasks"])]);
+    let task = Scenario::start(json!([step("think", &[])])).await;
+    task.add("think", then.clone()).await;
+    task.child("tasks").await.answer("ana", "ask", "approve").await;
+    task.idle().await;
+    task.run("pay", json!({})).await;
+    task.rewind(json!({ "to": "think", "all_tasks": "adopt" })).await;
+    task.run("think", json!({})).await;
+    task.rewind(json!({ "to": "think" })).await;
+    task.add("think", then).await;
+    task.idle().await;
+    assert_eq!(task.status("pay").await, "approval");
+
+    task.rewind(json!({ "to": "tasks" })).await;
+    task.child("tasks").await.answer("ana", "ask", "approve").await;
+    task.idle().await;
+    assert_eq!(task.status("pay").await, "ready");
+}

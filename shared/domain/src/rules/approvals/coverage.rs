@@ -194,12 +194,25 @@ fn decision(
             let joined = children
                 .is_some_and(|it| it.completed >= plan.join.needed(it.total) && !it.is_steered);
             // Adopted child tasks were approved for an earlier round.
-            let choice = cause(view, state.round)?.and_then(|cause| cause.tasks.get(step));
-            Some((settled, joined && choice != Some(&TasksChoice::Adopt)))
+            Some((settled, joined && !has_adopted(view, step, &state)?))
         }
         (StepStatus::Skipped { .. }, Some(_)) => Some((settled, false)),
         _ => None,
     })
+}
+
+/// Returns true if the last rewind of a step adopted its child tasks. A step that was withdrawn and
+/// added again has a later round than that rewind.
+fn has_adopted(view: &View, step: &StepId, state: &StepState) -> Result<bool, DecideError> {
+    let before = state.children.as_ref().map_or(0, |children| children.round_before);
+    let rounds = before.max(1) + 1..=state.round;
+    view.require(rounds.clone().map(Key::Failure))?;
+    for round in rounds.rev() {
+        if let Some(choice) = cause(view, round)?.and_then(|cause| cause.tasks.get(step)) {
+            return Ok(*choice == TasksChoice::Adopt);
+        }
+    }
+    Ok(false)
 }
 
 struct GuardedStep<'a> {
