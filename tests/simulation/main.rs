@@ -219,6 +219,20 @@ fn lost_writes_repeat_no_effect_and_revive_no_task() {
     run_seeds("lost-writes", SEEDS, run_seed, &MUST_OCCUR.map(str::to_owned));
 }
 
+/// Seeds beyond the default run that have found a defect.
+#[test]
+fn regression_seeds_pass() {
+    record_panics();
+    let results = [
+        ("a kept receipt hides an identical payment", guarantees::run_seed(253)),
+        ("a restore revives a cancelled task", guarantees::lost_writes::run_seed(386)),
+        ("a restore repeats a payment", guarantees::lost_writes::run_seed(470)),
+    ];
+    for (defect, result) in results {
+        assert!(result.faults.is_empty(), "{defect}: {:?}", result.faults);
+    }
+}
+
 /// The number of seeds in a default run and in a long run.
 struct SeedCounts {
     daily: u64,

@@ -42,8 +42,9 @@ pub const MUST_OCCUR: [&str; 7] = [
 ];
 const ORDERS: u64 = 12;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Virtual time in which every order must end. It covers several rounds of republishing.
-const RUN_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// Virtual time in which every order must end. It covers several rounds of republishing, after a
+/// clock that was an hour ahead has set their deadlines.
+const RUN_TIMEOUT: Duration = Duration::from_secs(90 * 60);
 
 /// The orders that were paid, once for each payment.
 type Ledger = Arc<Mutex<Vec<u64>>>;
@@ -299,4 +300,37 @@ impl Run {
             }
         }
     }
+}
+
+/// Without a later counter in the store, a restore could undo either of them unnoticed.
+#[test]
+fn payments_and_cancellations_wait_for_the_counter_of_the_recovery_log() {
+    fn is_counter(commit: &Commit) -> bool {
+        commit.writes.iter().any(|(field, _)| field.starts_with("recovery/"))
+    }
+    runner::runtime().block_on(async {
+        let shop = Arc::new(Shop::default());
+        let world = new_simulation(1, shop.clone());
+        world.faults.disable(world.trace.elapsed());
+        world.faults_ended.cancel();
+        let client = Client::new(world.clone(), shop.installation.clone(), Value::Null).await;
+        runner::start_services(&world);
+        let run = Run { shop, client, has_restores: false };
+        let (cancelled, paid) = (run.submit(0).await, run.submit(1).await);
+        let stop = format!("{cancelled}/stop");
+
+        *world.commit_failure_rule.lock().unwrap() = Some(is_counter);
+        assert!(run.release(&paid).await < 300);
+        for _ in 0..3 {
+            assert_eq!(run.client.request(ADMIN, &stop, "", &json!({})).await.0, UNAVAILABLE);
+            pause(POLL_INTERVAL).await;
+        }
+        assert_eq!(run.payments(1), 0);
+
+        *world.commit_failure_rule.lock().unwrap() = None;
+        run.finish(0, cancelled).await;
+        run.finish(1, paid).await;
+        assert_eq!([run.payments(0), run.payments(1)], [0, 1]);
+        assert_eq!(run.client.journal().violations, [""; 0]);
+    });
 }

@@ -64,7 +64,8 @@ impl ServiceDependencies {
         allow_private_addresses: bool,
     ) -> Result<Self, CliError> {
         let clock = Arc::new(SystemClock::default());
-        let engine = Engine::start(store, broker, clock, Arc::new(SystemRandom));
+        let cores = tokio::runtime::Handle::current().metrics().num_workers();
+        let engine = Engine::start_on_cores(store, broker, clock, Arc::new(SystemRandom), cores);
         engine.start_statistics();
         super::monitoring::traces::start(&engine);
         standfast_engine::runtime::update_notices::start(&engine);

@@ -47,6 +47,12 @@ struct Segment {
 
 impl Writer {
     pub async fn flush(&mut self, engine: &Engine) -> Result<(), EngineError> {
+        let result = self.flush_pending(engine).await;
+        engine.core.recovery.has_counters.store(false, Ordering::Relaxed);
+        result
+    }
+
+    async fn flush_pending(&mut self, engine: &Engine) -> Result<(), EngineError> {
         let (state, now) = (&engine.core.recovery, engine.now().await?);
         let is_due = self.counted_at.is_none_or(|at| now.since(at) >= TICK_INTERVAL);
         let (entries, through, changed) = {
@@ -60,9 +66,14 @@ impl Writer {
             let through = pending.added - (pending.entries.len() - entries.len()) as u64;
             (entries, through, std::mem::take(&mut pending.changed))
         };
+        let has_entries = !entries.is_empty();
         let result = self.write(engine, entries, &changed, now).await;
-        state.released.store(through, Ordering::Release);
-        state.changed.notify_waiters();
+        if engine.log_waits_only_for_blobs() {
+            state.released.store(through, Ordering::Release);
+            state.changed.notify_waiters();
+        } else if has_entries {
+            state.request_flush();
+        }
         state.needs_segment.store(result.is_err(), Ordering::Relaxed);
         self.counted_at = result.is_ok().then_some(now);
         if result.inspect_err(|_| state.pending().changed.extend(changed))? {
@@ -94,7 +105,11 @@ impl Writer {
         homes.retain(|it| {
             is_new || *it == Home::INSTALLATION || changed.iter().any(|own| own.number() == it.0)
         });
-        let advance = engine.confirmed(segment.advance(engine, &homes));
+        let advance = async {
+            let advanced = engine.confirmed(segment.advance(engine, &homes)).await;
+            engine.core.recovery.has_counters.store(advanced == Ok(true), Ordering::Relaxed);
+            advanced
+        };
         let (advanced, stored) = tokio::join!(biased; advance, store_receipts(blobs, &mut entries));
         stored.map_err(StoreError::from)?;
         homes.retain(|_| advanced == Ok(true));
@@ -200,8 +215,24 @@ async fn store_receipts(blobs: &BlobStore, entries: &mut [LogEntry]) -> Result<(
 
 impl Engine {
     /// Adds an entry, and waits for the log unless the blob store fails or is too slow.
-    pub(crate) async fn log(&self, entry: LogEntry) {
-        self.core.recovery.logged(self.core.recovery.add(entry), self.clock()).await;
+    ///
+    /// Fails if the store has not confirmed a later counter, because only that reveals a restore.
+    pub(crate) async fn log(&self, entry: LogEntry) -> Result<(), EngineError> {
+        let number = self.core.recovery.add(entry);
+        if self.core.recovery.logged(number, self.clock()).await || self.log_waits_only_for_blobs()
+        {
+            return Ok(());
+        }
+        Err(match self.store_status().unreplicated {
+            Some((_, cause)) => StoreError::Unreplicated(cause),
+            None => StoreError::Unavailable("it has not confirmed the recovery log".to_owned()),
+        }
+        .into())
+    }
+
+    fn log_waits_only_for_blobs(&self) -> bool {
+        self.core.recovery.has_counters.load(Ordering::Relaxed)
+            || self.core.large_records.blobs().is_ok_and(|it| it.is_unavailable())
     }
 
     /// Flushes the log, with a timeout, and leaves the promotion check. Call it before exiting.
@@ -222,18 +253,20 @@ impl Engine {
         view: &View,
         restriction: Restriction,
         by: Principal,
-    ) {
+    ) -> Result<(), EngineError> {
         let chain = view.header().ok().and_then(|it| it.lineage().chain.as_ref());
         let task = chain.map_or(view.task(), |it| &it.first).clone();
         self.core.recovery.pending().changed.insert(task.partition());
-        self.log(LogEntry::Restricted { task, by, restriction }).await;
+        self.log(LogEntry::Restricted { task, by, restriction }).await
     }
 
     /// Logs the tokens that any process has revoked.
     #[boxed]
     pub async fn log_revocations(&self) -> Result<(), EngineError> {
         for id in self.installation_members(PENDING_REVOCATIONS).await? {
-            self.log(LogEntry::TokenRevoked(id.clone())).await;
+            if self.log(LogEntry::TokenRevoked(id.clone())).await.is_err() {
+                break; // the rest stay pending, and any process logs them later
+            }
             let logged = IndexChange::remove((PENDING_REVOCATIONS, id));
             self.change_indexes(Scope::Installation, vec![logged]).await?;
         }

@@ -56,8 +56,10 @@ pub(crate) struct RecoveryState {
     pub(super) status: watch::Sender<StoreStatus>,
     /// The number of entries that their callers need not wait for any longer.
     pub(super) released: AtomicU64,
-    /// Wakes those who wait for either. A `watch` would wake them in random order, which a
-    /// simulation cannot reproduce.
+    /// Whether the current flush has advanced its counters, and waits only for the blob store.
+    pub(super) has_counters: AtomicBool,
+    /// Wakes those who wait for `status` or `released`. A `watch` would wake them in random order,
+    /// which a simulation cannot reproduce.
     pub(super) changed: Notify,
     pending: Mutex<Pending>,
     wants_check: Arc<Notify>,
@@ -178,14 +180,19 @@ impl RecoveryState {
         let mut pending = self.pending();
         pending.entries.push(entry);
         pending.added += 1;
-        self.wants_flush.notify_one();
+        self.request_flush();
         pending.added
     }
 
-    /// Waits until an entry is logged, unless the blob store fails or is too slow.
-    pub async fn logged(&self, number: u64, clock: &dyn Clock) {
-        self.wait_until(|| self.released.load(Ordering::Acquire) >= number, LOG_WAIT_MAX, clock)
-            .await;
+    pub(super) fn request_flush(&self) {
+        self.wants_flush.notify_one();
+    }
+
+    /// Waits until an entry is released. Returns false after a timeout.
+    pub(super) async fn logged(&self, number: u64, clock: &dyn Clock) -> bool {
+        let is_released = || self.released.load(Ordering::Acquire) >= number;
+        self.wait_until(is_released, LOG_WAIT_MAX, clock).await;
+        is_released()
     }
 
     /// Logs the outcomes of effects, whichever command has reported them.

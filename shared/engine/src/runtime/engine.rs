@@ -42,7 +42,9 @@ use crate::runtime::result_notices::ResultWatch;
 use crate::{EngineError, StoreMonitor};
 
 /// Lanes per process. There are few, so that each can batch many commands into one store call.
-const LANES: usize = 4;
+const LANES_MAX: usize = 4;
+/// With one lane, deciding and storing would block each other.
+const LANES_MIN: usize = 2;
 /// Maximum payload records in a task's creating commit. Larger plans are prewritten.
 const CREATION_RECORDS_MAX: usize = 150;
 /// The number of continuations that one command follows. More do not happen during one request.
@@ -88,8 +90,21 @@ impl Engine {
         clock: Arc<dyn Clock>,
         ids: Arc<dyn RandomSource>,
     ) -> Self {
+        Self::start_on_cores(store, broker, clock, ids, LANES_MAX)
+    }
+
+    /// Like [`Self::start`], for a process that may have few cores. More lanes than cores would
+    /// only make their batches smaller.
+    pub fn start_on_cores(
+        store: Arc<dyn Store>,
+        broker: Arc<dyn Broker>,
+        clock: Arc<dyn Clock>,
+        ids: Arc<dyn RandomSource>,
+        cores: usize,
+    ) -> Self {
         let (core, later) = EngineCore::start(store, broker, clock, ids);
-        let lanes = (0..LANES).map(|_| lane::start(core.clone())).collect();
+        let lanes = 0..cores.clamp(LANES_MIN, LANES_MAX);
+        let lanes = lanes.map(|_| lane::start(core.clone())).collect();
         let engine = Self { core, shared: Arc::default(), lanes: Arc::new(lanes) };
         let weak = engine.downgrade();
         engine.core.outbox.attach(move || weak.upgrade());
@@ -121,7 +136,7 @@ impl Engine {
             false => self.execute_with_chained_claim(task, command, actor, wants, None).await,
         };
         if let (Ok(done), Some((restriction, by))) = (&result, restriction) {
-            self.log_restriction(&done.records, restriction, by).await;
+            self.log_restriction(&done.records, restriction, by).await?;
         }
         match result {
             Err(EngineError::Refused(CommandRejection::BudgetExhausted(shortfall))) => {

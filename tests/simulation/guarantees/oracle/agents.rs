@@ -82,6 +82,11 @@ impl Oracle<'_> {
             let is_replaced = task.between(read.moment, sent).any(|event| {
                 reopens(event, &read.step) || (event.kind == read.kind && event.step == read.step)
             });
+            // A `finally` step runs again at each ending, although no rewind names it.
+            let mut next_ending =
+                task.between(read.moment, sent).skip_while(|it| it.kind != "finally_started");
+            let is_replaced = is_replaced
+                || next_ending.any(|it| it.kind == "step_succeeded" && it.step == read.step);
             read.moment < ready && number(&read.data["version"]) < current && !is_replaced
         })
     }

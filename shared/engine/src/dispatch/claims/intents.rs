@@ -145,7 +145,7 @@ impl ClaimService {
                     request_sha256: effect.request_sha256.clone(),
                     receipt: None,
                 };
-                engine.log(LogEntry::Intent(logged)).await;
+                engine.log(LogEntry::Intent(logged)).await?;
             }
             Ok(())
         };

@@ -31,7 +31,8 @@ impl ClaimService {
                 request_sha256: String::new(),
                 receipt: Some(Payload::Inline(Value::Null)),
             };
-            engine.log(LogEntry::Intent(logged)).await;
+            // The undo has run, so refusing its result could only make it run again.
+            let _ = engine.log(LogEntry::Intent(logged)).await;
         }
         Ok(())
     }
