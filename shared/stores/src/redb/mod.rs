@@ -6,12 +6,14 @@
 //!
 //! Writing: one thread takes all calls that wait and makes one transaction of them
 //! (`writer`), synced to disk before anyone is answered: the sync is nearly all of the cost.
-//! Reading: snapshots, on tokio's blocking threads, since a page may have to come from disk.
+//! Reading: a page may have to come from disk, so loads run on one thread (`reader`), and longer
+//! reads on Tokio's blocking pool.
 //!
 //! Time is the later of the system's and the latest given, which each transaction stores.
 
 mod file;
 mod read;
+mod reader;
 mod snapshot;
 mod tables;
 mod writer;
@@ -34,6 +36,7 @@ use standfast_ports::{
 };
 
 use self::file::DatabaseFile;
+use self::reader::ReaderThread;
 use self::writer::{WriteJob, WriterThread};
 use crate::limits;
 
@@ -100,6 +103,7 @@ pub struct RedbStore {
     path: PathBuf,
     file: Arc<DatabaseFile>,
     latest: Arc<MonotonicTime>,
+    reader: ReaderThread,
     writer: WriterThread,
 }
 
@@ -121,7 +125,8 @@ impl RedbStore {
         let file = Arc::new(file);
         let latest = Arc::new(MonotonicTime { given: AtomicI64::new(stored.0), system });
         let writer = WriterThread::start(Arc::clone(&file), Arc::clone(&latest)).map_err(io)?;
-        Ok(Self { path, file, latest, writer })
+        let reader = ReaderThread::start(Arc::clone(&file)).map_err(io)?;
+        Ok(Self { path, file, latest, reader, writer })
     }
 
     /// Copies everything into an empty store, while writes continue.
@@ -155,8 +160,7 @@ impl Store for RedbStore {
         loads: &[LoadRequest],
     ) -> Result<(Time, Vec<Vec<Option<StoredRecord>>>), StoreError> {
         limits::check_loads(loads);
-        let loads = loads.to_vec();
-        let records = self.read(move |database| read::records(database, &loads)).await?;
+        let records = self.reader.load(loads).await?;
         Ok((self.latest.now(), tables::decode_all(records)?))
     }
 
