@@ -135,6 +135,9 @@ pub struct Claim {
     /// The meters that the step's leases limit, such as `usd`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub limited: Vec<String>,
+    /// True if the step's leases list the allowed tools. It must then run no other tool itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restricts_tools: bool,
     /// Present if the step runs in its task's workspace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workspace: Option<crate::workspaces::ClaimedWorkspace>,

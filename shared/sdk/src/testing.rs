@@ -120,6 +120,7 @@ impl Default for TestAttempt {
             effect: None,
             traceparent: None,
             limited: Vec::new(),
+            restricts_tools: false,
             approved: false,
             tenant: None,
             user: None,

@@ -35,6 +35,7 @@ use standfast_domain::time::{Span, Time};
 
 pub use standfast_domain::commit::batch::ChainedClaim;
 
+pub(crate) use self::claimed_attempt::lease_keys;
 use self::effects::ClaimedEffect;
 pub use self::outcome::OUTPUT_BYTES_MAX;
 pub use self::outcome::OutcomeReport;
@@ -123,6 +124,8 @@ pub struct ClaimedAttempt {
     pub traceparent: Option<String>,
     /// The meters that its leases limit.
     pub limited: Vec<Meter>,
+    /// Whether its leases list the allowed tools.
+    pub restricts_tools: bool,
     /// Whether the step has an approval of its own.
     pub is_approved: bool,
     /// The task's submitter, with its tenant and end user.

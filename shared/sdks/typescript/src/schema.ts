@@ -2576,6 +2576,8 @@ export interface components {
             last_details?: string | null;
             /** @description The meters that the step's leases limit, such as `usd`. */
             limited?: string[];
+            /** @description True if the step's leases list the allowed tools. It must then run no other tool itself. */
+            restricts_tools?: boolean;
             /**
              * Format: int32
              * @description The step's round.

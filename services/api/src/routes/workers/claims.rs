@@ -63,6 +63,7 @@ pub(crate) fn claim_view(claimed: ClaimedAttempt, now: Time) -> Claim {
         input: claimed.with,
         encoding: claimed.encoding,
         approved: claimed.is_approved,
+        restricts_tools: claimed.restricts_tools,
         tenant: claimed.submitted_by.tenant().map(Into::into),
         user: claimed.submitted_by.user_id(),
         sensitive: claimed.sensitive,

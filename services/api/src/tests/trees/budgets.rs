@@ -191,3 +191,15 @@ async fn a_first_limit_counts_what_was_already_spent() {
     assert_eq!(world.try_claim(&task, "b").await, None);
     world.assert_verified(&task, "blocked").await;
 }
+
+#[tokio::test]
+async fn a_claim_says_whether_an_ancestor_restricts_tools() {
+    for (lease, restricts) in
+        [(json!({"tools": ["echo"]}), json!(true)), (json!({"for": "1h"}), Value::Null)]
+    {
+        let world = TestApi::open().await;
+        let root = world.submit(&with(plan(&[fan(1, &call(None))]), "lease", lease)).await;
+        let claims = claim_all(&world, &world.fan_children(&root).await).await;
+        assert_eq!(claims[0]["restricts_tools"], restricts);
+    }
+}

@@ -233,6 +233,12 @@ pub(super) fn leases_of_step<'v>(
     }
 }
 
+/// Returns true if a step's leases list the tools that they allow.
+pub fn restricts_tools(view: &View, step: &StepId) -> Result<bool, DecideError> {
+    let leases = leases_of_step(view, view.definition(step)?)?;
+    Ok(leases.iter().any(|(_, lease)| lease.terms.tools.is_some()))
+}
+
 /// Holds a step that its leases do not allow.
 pub(super) fn forbidden(
     view: &View,

@@ -1,9 +1,10 @@
 //! Assembles the data that a worker needs to run an attempt.
 
 use standfast_domain::error::{CommandRejection, DecideError};
-use standfast_domain::ids::StepId;
+use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::plan::Uses;
 use standfast_domain::queries::sensitive;
+use standfast_domain::rules::leases::restricts_tools;
 use standfast_domain::state::outcome::Artifact;
 use standfast_domain::state::record::{Key, LIST_CHUNK, Record};
 use standfast_domain::state::view::{Attempt, View};
@@ -66,6 +67,11 @@ impl ClaimService {
             };
             claimed.sensitive = Some(Box::pin(self.engine.query(&request.task, names)).await?);
         }
+        let restricts = |view: &View| restricts_tools(view, &request.step);
+        claimed.restricts_tools = match restricts(&view) {
+            Ok(restricts) => restricts,
+            Err(_) => Box::pin(self.engine.query(&request.task, restricts)).await?,
+        };
         if claimed.attempt > 1 && !definition.plan.function {
             let at = Attempt {
                 step: claimed.step.clone(),
@@ -118,6 +124,14 @@ impl ClaimService {
         }
         Ok(inputs)
     }
+}
+
+/// Returns the keys of a task's leases. A claim returns them, so that it needs no further read.
+pub(crate) fn lease_keys(view: &View) -> impl Iterator<Item = Key> {
+    let link = view.meta().ok().and_then(|meta| meta.parent.as_ref());
+    let ancestors = link.into_iter().flat_map(|link| &link.ancestors);
+    let keys = |task: &TaskId| [Key::AncestorGate(task.clone()), Key::AncestorLease(task.clone())];
+    [Key::Gate, Key::Lease].into_iter().chain(ancestors.flat_map(keys))
 }
 
 /// Returns the keys that an attempt needs in addition to those that every claim returns.
@@ -178,6 +192,7 @@ fn build_claimed_attempt(
         effect: None,
         traceparent: None,
         limited: claim.limited,
+        restricts_tools: false,
         submitted_by: view.meta()?.submitted_by.clone(),
         sensitive: None,
         is_approved: state.ask.is_some(),

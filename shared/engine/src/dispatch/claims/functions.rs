@@ -285,7 +285,7 @@ impl ClaimService {
         let call = view.definition(&step).map_err(view_error)?.call.as_ref();
         let has_input = call.map(|call| call.fingerprint.as_str()) == sent_fingerprint
             && view.step(&step).map_err(view_error)?.input_key(&step).is_none();
-        let records = view.subset(claim_keys(&step));
+        let records = view.subset(claim_keys(&step).into_iter().chain(super::lease_keys(view)));
         let claim_request = StepClaimRequest::of(view.task(), &step, claim);
         Ok(Some(match has_input {
             true => ClaimedAttempt {

@@ -9,6 +9,7 @@ use standfast_domain::state::view::View;
 
 use super::{CommandRequest, ExecutionResult, TaskBatch};
 use crate::EngineError;
+use crate::dispatch::claims::lease_keys;
 use crate::ports::StoreError;
 
 /// Replies to the decided commands of a batch. Those that did not fit into the commit remain.
@@ -27,6 +28,10 @@ pub(super) fn reply(batch: &mut TaskBatch, decided: Box<DecidedBatch>) {
                 let stayed = claim.and_then(claimed_step);
                 let own = wants.into_iter().chain(input_keys(view, &command));
                 let own = own.chain(started_calls(&command).iter().flat_map(claim_keys));
+                let claims = claim.is_some()
+                    || matches!(command, Command::ClaimStep { .. })
+                    || !started_calls(&command).is_empty();
+                let own = own.chain(claims.then(|| lease_keys(view)).into_iter().flatten());
                 let records = match (claim, &stayed) {
                     (Some(claim), Some(step)) => {
                         let next = claim_keys(step).into_iter();

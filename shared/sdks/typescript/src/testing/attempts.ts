@@ -35,6 +35,7 @@ class StepBackend extends MemoryBackend {
     super({ ...options, limits }, { task: step.task.id, step: step.id });
     this.lease = lease;
     this.claim.approved = Boolean(step.fields.approval);
+    this.claim.restricts_tools = lease?.restrictsTools ?? false;
   }
 
   override async reserve(cost: Cost): Promise<void> {

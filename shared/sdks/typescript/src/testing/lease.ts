@@ -166,6 +166,10 @@ export class Lease {
     this.parent?.record(Object.fromEntries(amounts.filter(([name]) => !UNSHARED.includes(name))));
   }
 
+  get restrictsTools(): boolean {
+    return this.lists("tools").length > 0;
+  }
+
   private lists(term: "tools" | "effects" | "approve" | "data"): string[][] {
     const own = this.terms.flatMap((it) => (it[term] === undefined ? [] : [[it[term]].flat()]));
     return [...own, ...(this.parent?.lists(term) ?? [])];

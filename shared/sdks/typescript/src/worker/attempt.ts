@@ -56,6 +56,7 @@ export interface AttemptBackend {
     | "traceparent"
     | "limited"
     | "approved"
+    | "restricts_tools"
   >;
   /** The task's directory, if the step has `workspace`. */
   readonly workspacePath: string | undefined;
@@ -99,6 +100,8 @@ export class Attempt {
   readonly limited: readonly string[];
   /** Whether an approver has approved this step. Older servers do not report it. */
   readonly approved: boolean;
+  /** Whether a lease lists the tools that the task may use. Older servers do not report it. */
+  readonly restrictsTools: boolean;
 
   constructor(
     private readonly backend: AttemptBackend,
@@ -117,6 +120,7 @@ export class Attempt {
     this.idempotencyKey = `${this.task}/${this.step}/${this.round}`;
     this.limited = claim.limited ?? [];
     this.approved = claim.approved ?? false;
+    this.restrictsTools = claim.restricts_tools ?? false;
   }
 
   /** The directory that the task's steps share. Changes are saved if this attempt succeeds. */
