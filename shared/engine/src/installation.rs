@@ -46,6 +46,11 @@ impl Installation {
         check(&engine.load_or_create(FIELD, fresh).await?)
     }
 
+    /// Reads the installation's identity without creating it.
+    pub async fn find(store: &dyn Store) -> Result<Option<Self>, EngineError> {
+        identity(store).await?.map(|record| check(&record.bytes)).transpose()
+    }
+
     /// Fails if the store holds an interrupted export or import, which a repeat would overwrite.
     /// An outage is left for the caller's next request to report.
     #[boxed]

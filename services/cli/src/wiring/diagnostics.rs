@@ -297,16 +297,13 @@ fn webhook_check(webhook: &Webhook) -> Option<DoctorCheck> {
 }
 
 async fn blobs_marker(engine: &Engine, url: &str) -> DoctorCheck {
-    let installation = match Installation::open(engine).await {
-        Ok(installation) => installation,
+    // Creating an installation here would make the store unusable for an import.
+    let id = match Installation::find(engine.store()).await {
+        Ok(found) => found.map_or_else(|| "(not yet created)".to_owned(), |it| it.id),
         Err(error) => return fault("blobs", stores::failure(error)),
     };
-    let probe =
-        async { BlobStore::check_shared(engine, url, &installation.id).await?.probe().await };
-    match probe.await {
-        Ok(()) => {
-            passed_check("blobs", format!("{url} is usable by installation {}", installation.id))
-        }
+    match async { BlobStore::check_shared(engine, url, &id).await?.probe().await }.await {
+        Ok(()) => passed_check("blobs", format!("{url} is usable by installation {id}")),
         Err(error) => fault("blobs", blobs_error(error)),
     }
 }

@@ -9,7 +9,7 @@ use standfast_domain::commit::{
 };
 use standfast_domain::time::Span;
 
-use super::{FIELD, INCOMPLETE_COPY, Installation, check, identity};
+use super::{FIELD, INCOMPLETE_COPY, Installation, identity};
 use crate::EngineError;
 use crate::ports::{
     BATCH_MAX, IndexRange, Inventory, ListableStore, ScopeContents, Store, StoreError,
@@ -121,7 +121,7 @@ pub async fn copy_live(
 
 /// Reads the installation of a store, without creating one.
 pub async fn installation_of(store: &dyn Store) -> Result<Installation, TransferError> {
-    Ok(check(&identity(store).await?.ok_or(TransferError::EmptySource)?.bytes)?)
+    Installation::find(store).await?.ok_or(TransferError::EmptySource)
 }
 
 /// Copies everything but the installation's own records.

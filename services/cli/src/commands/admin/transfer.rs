@@ -127,8 +127,11 @@ pub async fn import(args: ImportArgs) -> Result<Exit, CliError> {
         let engine = stores::start(Arc::new(target));
         let tokens = TokenService::new(engine.clone());
         engine.confirmed(tokens.map_local_owner(owner)).await.map_err(stores::failure)?;
+        output::note(&format!(
+            "Tokens of {owner} now act as user:local, the name that lists show."
+        ));
     }
-    output::line(&format!("Imported {tasks}"))?;
+    output::line(&format!("Imported {tasks}, counting child tasks and conversation turns"))?;
     output::note("Do not start the old installation again: both would run the open tasks.");
     Ok(Exit::Completed)
 }
