@@ -69,7 +69,8 @@ pub(crate) async fn identity(api: &Api, grant: &ScopedGrant) -> Result<Identity,
         None if api.tokens().any_issued().await? => None,
         None => Some(Identity { principal: grant.issuer.clone(), ..Identity::local() }),
     };
-    let expired = || ApiError::new(ProblemKind::Unauthorized, "the token has expired");
+    let detail = "the token has expired, or its issuer's access has ended; request a new one";
+    let expired = || ApiError::new(ProblemKind::Unauthorized, detail);
     issuer.and_then(|it| grant.identity(it)).ok_or_else(expired)
 }
 

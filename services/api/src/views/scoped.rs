@@ -11,8 +11,6 @@ use standfast_protocol::scoped::{ScopeEvent, ScopeMessage, ScopeSnapshot};
 
 use super::{question, task};
 
-const HIDDEN_VALUES: &str = "This action also uses application data that is not shown here.";
-
 pub(crate) fn snapshot(
     caller: &ScopedCaller,
     target: &ScopeTarget,
@@ -24,14 +22,10 @@ pub(crate) fn snapshot(
     for request in found.requests {
         let answers = caller.grant.answers(request.hold.reason);
         let id = request.id();
-        let binds = request.definition.call.as_ref().and_then(|call| call.binds.as_ref());
-        let hidden = binds.map_or(0, |it| it.captured.len() + it.code.iter().len());
-        let has_values = binds.is_some_and(|it| !it.captured.is_empty());
+        let definition = request.definition.clone();
         let mut full = question::view(now, request)?;
-        // The last lines are the server's own variables, such as an agent's dependencies.
         if let Some(Value::Array(evidence)) = full.asked.card.get_mut("evidence") {
-            evidence.truncate(evidence.len().saturating_sub(hidden));
-            evidence.extend(has_values.then(|| HIDDEN_VALUES.into()));
+            definition.hide_captured_values(evidence);
         }
         view.requests.push(serde_json::from_value(json!({
             "id": id,

@@ -148,6 +148,7 @@ pub(crate) fn view(parts: StepDetails<'_>) -> StepView {
             None if record.is_suspended() && word == StepState::Pending => {
                 Some("waiting for its calls".to_owned())
             }
+            None if plan.function && word == StepState::Cancelled => None,
             None => record.details.as_deref().map(plain),
         },
         failure: record.failure.as_deref().map(failure),

@@ -2,15 +2,17 @@
 
 use standfast_domain::amounts::{USD, show_amount};
 use standfast_protocol::leases::{COUNTED_METERS, LeaseView, LimitView};
+use standfast_protocol::tasks::TaskView;
 
 use super::quantities::{dollars, when_both};
 use super::table::Table;
 use crate::output::OutputStyle;
+use crate::text;
 
 /// Shows a lease.
 pub fn lines(lease: &LeaseView, look: &OutputStyle) -> Vec<String> {
     if !lease.leased {
-        let mut lines = vec!["no lease: only the submitter's limits apply".to_owned()];
+        let mut lines = vec!["this task has no lease of its own".to_owned()];
         lines.extend(spent(lease));
         return lines;
     }
@@ -35,6 +37,20 @@ pub fn lines(lease: &LeaseView, look: &OutputStyle) -> Vec<String> {
         false => lines.extend(limits(&lease.limits).lines(look)),
     }
     lines
+}
+
+/// Says where to find the limits that apply besides the task's own lease.
+pub fn other_limits(task: &TaskView) -> Option<String> {
+    let turn = task.conversation.as_ref().map(|turn| {
+        let name = text::plain(&turn.name);
+        format!(
+            "the conversation's budget also applies; see `standfast conversation show {name} KEY`"
+        )
+    });
+    let parent = task.parent.as_ref().map(|parent| {
+        format!("the parent's limits also apply; see `standfast lease show {}`", parent.id)
+    });
+    parent.or(turn)
 }
 
 /// Formats spending for a task without limits.

@@ -27,7 +27,7 @@ export function Lease({ lease, isOpen, onChange }: LeaseProps) {
   if (!lease.leased) {
     return (
       <div class="lease surface">
-        <span class="quiet">This task has no lease and runs with its submitter's permissions.</span>
+        <span class="quiet">This task has no lease of its own.</span>
         {isOpen && (
           <LeaseButton {...{ task, change: narrow }} title="Set limits" onDone={onChange} />
         )}

@@ -79,7 +79,8 @@ function Request(props: RequestProps) {
   const { asked, reason, quorum, approvals, expires_at: expiry } = request;
   const [chosen, setChosen] = useState<ScopeAnswer>();
   const hasDiffs = "workspace" in record(record(asked.card).artifacts);
-  const repeat = "An earlier run has already done this. Approving does not repeat it.";
+  const repeat =
+    "An earlier run has already done this. Approving does not repeat it, and rejecting does not undo it.";
   const facts = {
     "File changes": hasDiffs ? "Not shown here. Review them in the console." : undefined,
     "Already sent": request.is_repeated ? repeat : undefined,

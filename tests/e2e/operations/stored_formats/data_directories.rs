@@ -69,6 +69,7 @@ fn mailboxes_continue_from_a_data_directory_in_format_16() {
     let shown = read(&["conversation", "show", "chat", "k", "--json"]);
     assert_eq!(shown["messages"][3]["status"], "waiting");
     let turns = [0, 1, 2].map(|number| shown["messages"][number]["task"].as_str().unwrap());
+    assert!(run(&["lease", "show", turns[2]]).contains("standfast conversation show chat"));
     run(&["approve", turns[2], "--yes"]);
     for turn in turns {
         assert!(run(&["verify", turn]).contains("the hash chain is intact"));

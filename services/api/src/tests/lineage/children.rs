@@ -251,3 +251,19 @@ async fn a_rewound_fork_holds_a_changed_effect_of_a_later_run() {
     let hold = &child.task.get("steps/pay").await["hold"];
     assert_eq!(hold["effect"]["earlier_request"], r#"{"usd":5}"#);
 }
+
+#[tokio::test]
+async fn explain_names_a_blocked_child() {
+    let mut parent = Function::begin().await;
+    let mut child = parent.child("sub", json!({}), "all").await;
+    child.call("pay", json!({}), json!({}), json!({})).await;
+    let claim = child.task.claim("pay").await;
+    let intent = json!({ "class": "irreversible", "request": 5 });
+    child.task.report(&claim, "effects/pay", intent).await;
+    let failure = json!({ "status": "failed", "class": "retryable", "message": "no reply" });
+    child.task.complete(&claim, failure).await;
+    child.task.report(&child.claim, "sync", json!({ "from": 0, "suspend": true })).await;
+    child.task.assert_state("blocked").await;
+    let command = format!("  standfast explain {}", child.claim["task"].as_str().unwrap());
+    assert_eq!(parent.task.get("explain").await["why"]["text"][1], command);
+}

@@ -7,14 +7,24 @@ use crate::views::text::count;
 
 /// Adds the totals of a task's descendants to each section.
 pub(crate) fn add_tasks_below(explanation: &mut TaskExplanation, below: DescendantSummary) {
-    let DescendantSummary { tasks, open, attempts, effects_confirmed: landed, effects_unresolved } =
-        below;
+    let DescendantSummary {
+        tasks,
+        open,
+        attempts,
+        effects_confirmed: landed,
+        effects_unresolved,
+        ..
+    } = below;
     if tasks == 0 {
         return; // all child tasks are detached
     }
 
     let running = format!("{} running", count(attempts, "attempt"));
     explanation.stands.text.push(format!("child tasks: {tasks}, {open} unfinished; {running}"));
+    if let Some(child) = below.blocked {
+        let lines = ["a child task is blocked:".to_owned(), format!("  standfast explain {child}")];
+        explanation.why.text.splice(..0, lines);
+    }
     if landed > 0 {
         explanation.landed.text.push(format!("child tasks: {}", count(landed, "side effect")));
     }

@@ -244,6 +244,7 @@ fn the_tasks_below_are_summed_up() {
         attempts: 3,
         effects_confirmed: 2,
         effects_unresolved: 1,
+        blocked: None,
     };
     add_tasks_below(&mut explanation, below);
     insta::assert_snapshot!(text(&explanation));

@@ -21,6 +21,8 @@ use crate::views::text::{clock, count, line, plain, shell_word};
 
 /// Characters of a message within a line.
 const MESSAGE_CHARS_MAX: usize = 160;
+/// Characters of the error that blocks a step. An SDK's errors end with their remedy.
+const ERROR_CHARS_MAX: usize = 640;
 
 /// Renders holds, running attempts and waiting steps.
 pub(super) fn why(facts: &ExplainContext<'_>, view: &TaskView) -> TaskBlockers {
@@ -320,7 +322,7 @@ fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Vec<String> {
     let message = &hold.message[..faults.unwrap_or(hold.message.len())];
     // A handler's error can be long. Other messages often end with the fix, so they are not cut.
     let message = match HoldReason::parse(&hold.reason) {
-        Some(HoldReason::Failures | HoldReason::UndoFailed) => line(message, MESSAGE_CHARS_MAX),
+        Some(HoldReason::Failures | HoldReason::UndoFailed) => line(message, ERROR_CHARS_MAX),
         Some(HoldReason::ReplayMismatch)
             if !can_rewind(facts)
                 && let Some((problem, _)) = message.split_once(REWIND_HINT) =>

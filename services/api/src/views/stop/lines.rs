@@ -149,7 +149,8 @@ fn detached_line(tasks: &[TaskId]) -> Option<String> {
 
 /// Sums up the tasks below the one that is stopped.
 pub(crate) fn below(below: DescendantSummary) -> String {
-    let DescendantSummary { tasks, open, attempts, effects_confirmed, effects_unresolved } = below;
+    let DescendantSummary { tasks, open, attempts, effects_confirmed, effects_unresolved, .. } =
+        below;
     let effects = text::count(effects_confirmed, "side effect");
     let mut summary = format!(
         "{}, {open} unfinished; running: {}; confirmed: {effects}",

@@ -107,12 +107,15 @@ pub async fn execute(args: LeaseArgs) -> Result<Exit, CliError> {
         Some(request) => connection.client.change_lease(&of.task, request).await?,
         None => connection.client.lease(&of.task).await?,
     };
+    let task = connection.client.get(&of.task).await.ok();
     connection.close().await;
     if of.json {
         output::json(&lease)?;
         return Ok(Exit::Completed);
     }
-    output::lines(leases::lines(&lease, &OutputStyle::for_stdout()))?;
+    let mut lines = leases::lines(&lease, &OutputStyle::for_stdout());
+    lines.extend(task.as_ref().and_then(leases::other_limits));
+    output::lines(lines)?;
     Ok(Exit::Completed)
 }
 

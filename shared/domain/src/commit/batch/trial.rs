@@ -131,6 +131,13 @@ impl<'a> ScratchAttempt<'a> {
         };
         let harmless = Vec::from_iter(calls.iter().filter(starts_nothing).cloned());
         let goes_on = harmless.len() < calls.len();
+        if goes_on {
+            match self.mismatch(&self.command(FunctionAction::Call(calls.to_vec()))?) {
+                Ok(Some(verdict)) => return Ok(verdict),
+                Ok(None) | Err(DecideError::Rejected(_)) => {}
+                Err(missing) => return Err(missing),
+            }
+        }
         match self.apply(FunctionAction::Call(harmless))? {
             TrialVerdict::Undecided if goes_on => self.go_on(),
             verdict => Ok(verdict),

@@ -24,6 +24,8 @@ pub(super) struct Progress<'a> {
     pub cancelled: &'a [StepId],
     /// Whether it has made a new call, is waiting, or has returned.
     pub goes_on: bool,
+    /// The first of its new calls.
+    pub new_call: Option<&'a StepId>,
     /// The number of journal entries that it has received. It still takes the others for open.
     pub received: u32,
 }
@@ -40,7 +42,7 @@ pub(super) fn decide(
     given: &DecisionContext,
 ) -> Result<Result<Vec<Change>, Decision>, DecideError> {
     let (step, journal) = (&function.plan.id, view.function(&function.plan.id)?);
-    let Progress { repeated, cancelled, goes_on, received } = progress;
+    let Progress { repeated, cancelled, goes_on, new_call, received } = progress;
     let cancel = |calls: &[StepId]| match calls {
         [] => Ok(Vec::new()),
         _ => cancel::named(view, step, calls, given),
@@ -76,7 +78,7 @@ pub(super) fn decide(
             JournalChange::Adopted { step: step.clone(), build: claim.build.clone() }
         }
         Some(call) if *goes_on => {
-            return mismatch::missing(view, function, claim, call, given).map(Err);
+            return mismatch::missing(view, function, claim, call, *new_call, given).map(Err);
         }
         Some(_) if calls.is_empty() && deferred.is_empty() => return Ok(Ok(Vec::new())),
         Some(_) => {

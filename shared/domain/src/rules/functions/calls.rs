@@ -204,13 +204,15 @@ fn changed_input(view: &View, call: &NewCall) -> Result<Option<Value>, DecideErr
 }
 
 /// An SDK records its own timers as values, also before the code has made its open calls again.
-fn progress<'a>(calls: &'a [NewCall], new: &[&NewCall], received: u32) -> Progress<'a> {
+fn progress<'a>(calls: &'a [NewCall], new: &[&'a NewCall], received: u32) -> Progress<'a> {
+    let new_call = new.iter().find(|it| it.call.kind != CallKind::Value).map(|it| &it.plan.id);
     let ids = calls.iter().map(|call| &call.plan.id);
     Progress {
         repeated: ids.filter(|id| new.iter().all(|call| call.plan.id != **id)).collect(),
         cancelled: &[],
         received,
-        goes_on: new.iter().any(|it| it.call.kind != CallKind::Value),
+        goes_on: new_call.is_some(),
+        new_call,
     }
 }
 

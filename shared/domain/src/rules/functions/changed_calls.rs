@@ -49,7 +49,7 @@ pub(super) fn keep_results(
     for call in &changed.calls {
         let recorded = mismatch::own_call(view, function, call)?;
         if recorded.build == claim.build || !view.may_keep_result(call)? {
-            return mismatch::missing(view, function, claim, call, given);
+            return mismatch::missing(view, function, claim, call, None, given);
         }
         calls.extend((!view.step(call)?.has_changed).then(|| call.clone()));
     }

@@ -15,6 +15,8 @@ use crate::state::view::View;
 
 /// The number of bytes of a differing value, or of its path, that the hold shows.
 const SHOWN_BYTES_MAX: usize = 160;
+/// The number of bytes of an error that the hold shows. An SDK's errors end with their remedy.
+const ERROR_BYTES_MAX: usize = 640;
 /// The number of equal bytes that are shown before a difference.
 const CONTEXT_BYTES: usize = 40;
 
@@ -36,12 +38,13 @@ pub(super) fn changed(
     hand_back(view, function, claim, id, incompatibility(claim, problem), given)
 }
 
-/// Ends an attempt that did not repeat a call.
+/// Ends an attempt that did not repeat a call, and may have made another one `instead`.
 pub(super) fn missing(
     view: &View,
     function: &Definition,
     claim: &Claim,
     call: &StepId,
+    instead: Option<&StepId>,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let is_other_build = own_call(view, function, call)?.build != claim.build;
@@ -50,7 +53,8 @@ pub(super) fn missing(
         true => "is open, but the code went on without making it",
         false => "is recorded, but the code did not make it on replay",
     };
-    let found = Incompatibility { is_open_call, ..incompatibility(claim, problem.to_owned()) };
+    let problem = instead.map_or(problem.to_owned(), |new| format!("{problem}; it made `{new}`"));
+    let found = Incompatibility { is_open_call, ..incompatibility(claim, problem) };
     hand_back(view, function, claim, call, found, given)
 }
 
@@ -93,7 +97,7 @@ pub(super) fn raised(
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     own_call(view, function, call)?;
-    let error = truncate(error, SHOWN_BYTES_MAX);
+    let error = truncate(error, ERROR_BYTES_MAX);
     let found = incompatibility(claim, format!("was not reached, because the code raised {error}"));
     let found = Incompatibility { is_open_call: !view.step(call)?.is_settled(), ..found };
     hand_back(view, function, claim, call, found, given)

@@ -169,7 +169,9 @@ pub(super) fn decide(
             }
         }
         FunctionAction::Suspend(received) => suspend(view, at, claim, *received, given),
-        FunctionAction::Missing(call) => mismatch::missing(view, function, claim, call, given),
+        FunctionAction::Missing(call) => {
+            mismatch::missing(view, function, claim, call, None, given)
+        }
         FunctionAction::Raised(call, error) => {
             mismatch::raised(view, function, claim, call, error, given)
         }

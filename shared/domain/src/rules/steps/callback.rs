@@ -37,7 +37,10 @@ pub(crate) fn receive(
     let Some(wait) = id.wait().filter(|_| header.created_at == id.at) else {
         return closed("its task was deleted");
     };
-    if view.gate()?.stop.is_some() || header.lineage().superseded.is_some() {
+    if header.lineage().superseded.is_some() {
+        return closed("a rewind has replaced its task");
+    }
+    if view.gate()?.stop.is_some() {
         return closed("its task was cancelled");
     }
     let (signal, sends) = (id.signal(), Sends::of(view, &id.call)?);

@@ -89,6 +89,17 @@ impl Definition {
         lines
     }
 
+    /// Removes the captured values and the code digest from evidence that ends with
+    /// [`Self::bound_values`]. An end user must not see the server's variables.
+    pub fn hide_captured_values(&self, evidence: &mut Vec<Value>) {
+        let Some(binds) = self.call.as_ref().and_then(|call| call.binds.as_ref()) else { return };
+        let hidden = binds.captured.len() + binds.code.iter().len();
+        evidence.truncate(evidence.len().saturating_sub(hidden));
+        if !binds.captured.is_empty() {
+            evidence.push("This action also uses application data that is not shown here.".into());
+        }
+    }
+
     fn needs_policy_format(&self) -> bool {
         let is_bound = |it: &super::Call| it.binds.is_some() || it.next_action.is_some();
         self.original_policy.is_some()

@@ -6,14 +6,14 @@ use standfast_domain::commit::IndexScope;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::stop_plan::undo_turn;
 use standfast_domain::state::index::{CLAIMS, ClaimEntry};
-use standfast_domain::state::record::{Header, Key, Record};
+use standfast_domain::state::record::{Header, Key, Record, TaskState};
 use standfast_domain::time::Time;
 
 use crate::ports::{BATCH_MAX, IndexRange};
 use crate::{Engine, EngineError};
 
 /// Totals of the activity and side effects of a task's descendants.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DescendantSummary {
     /// The number of descendants, including replaced ones.
     pub tasks: u64,
@@ -24,6 +24,8 @@ pub struct DescendantSummary {
     pub effects_confirmed: u64,
     /// Side effects that are in flight or uncertain.
     pub effects_unresolved: u64,
+    /// One of the blocked descendants.
+    pub blocked: Option<TaskId>,
 }
 
 /// A step that has run child tasks.
@@ -43,7 +45,10 @@ impl Engine {
     ) -> Result<DescendantSummary, EngineError> {
         let attempts = self.descendant_attempts(root).await?;
         let mut below = DescendantSummary { attempts, ..DescendantSummary::default() };
-        for (_, header) in self.descendants(root, header).await? {
+        for (task, header) in self.descendants(root, header).await? {
+            if header.state == TaskState::Blocked {
+                below.blocked = Some(task);
+            }
             below.tasks += 1;
             below.open += u64::from(!header.state.is_final());
             below.effects_confirmed += u64::from(header.effects_confirmed);

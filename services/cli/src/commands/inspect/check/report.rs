@@ -122,7 +122,8 @@ impl Report {
         }
         if failed > 0 {
             lines.push(
-                "keep their build running until they finish, or put the change behind `patched`"
+                "keep their build running until they finish, or put the change behind `patched`, \
+                 with the old calls unchanged in its other branch"
                     .to_owned(),
             );
         }
