@@ -19,6 +19,7 @@ from frameworks import openai_model, pydantic_model
 from harness import PATIENCE_SECONDS
 from pydantic_cases import calls
 from standfast import StepFailed, UsageError, current_attempt, run_step, sleep, sync
+from standfast._agents.bindings import ToolBinding
 from standfast.langgraph import durable
 from standfast.testing import run_task
 from world import World
@@ -396,3 +397,51 @@ def test_middleware_cannot_change_a_running_tools_list(world: World, is_async: b
     input = {"prompt": world.model.script(calls("charge", "look"), "done")}
     with pytest.raises(Exception, match=r"other code .*changed `runtime\.context\.lines`"):
         run_task(task, input, approvals={"charge": True})
+
+
+def test_middleware_cannot_change_a_list_just_after_a_comparison_read_it(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    started, read, changed, ended = (threading.Event() for _ in range(4))
+    values = ToolBinding.values
+
+    def read_before_the_change(binding: ToolBinding) -> Any:
+        found = values(binding)
+        if started.is_set():
+            read.set()
+            changed.wait(PATIENCE_SECONDS)
+        return found
+
+    @tool(description="Charges.")
+    def charge(runtime: ToolRuntime[Any]) -> int:
+        started.set()
+        changed.wait(PATIENCE_SECONDS)
+        return len(runtime.context.lines)
+
+    @tool(description="Looks up an order.")
+    def look() -> None:
+        pass
+
+    def pause() -> None:
+        changed.set()
+        ended.wait(PATIENCE_SECONDS)
+
+    def hook(request: Any, handler: Any) -> Any:
+        if request.tool_call["name"] == "look":
+            read.wait(PATIENCE_SECONDS)
+            request.runtime.context.lines.append("gold")
+            pause()
+        try:
+            return handler(request)
+        finally:
+            ended.set()
+
+    def run(prompt: str) -> None:
+        graph.invoke({"messages": prompt}, context=Cart())
+
+    monkeypatch.setattr(ToolBinding, "values", read_before_the_change)
+    steps = {"charge": {"approval": True}}
+    graph = agent_of(world, charge, look, middleware=[wrap_tool_call(hook)], tool_steps=steps)
+    input = {"prompt": world.model.script(calls("charge", "look"), "done")}
+    with pytest.raises(Exception, match=r"other code .*changed `runtime\.context\.lines`"):
+        run_task(world.app.task(run), input, approvals={"charge": True})

@@ -188,12 +188,15 @@ class Watch:
 
     def _compare(self) -> None:
         """Attributes the changes since the last comparison."""
+        # Other threads keep running while the values are read, so they are sampled on both sides:
+        # afterwards for this comparison, and beforehand for the next.
         has_helpers, rivals = self._has_helpers(), self._rival_threads()
-        before, after = self._values, self._binding.values()
-        is_helped, threads = self._had_helpers or has_helpers, self._rivals + rivals
         positions = self._middleware()
+        before, after = self._values, self._binding.values()
+        is_helped = self._had_helpers or has_helpers
+        threads = self._rivals + rivals + self._rival_threads()
         has_writer = self._probe.take() and not self._is_in_own_code
-        has_writer |= positions != self._positions
+        has_writer |= not self._positions == positions == self._middleware()
         has_writer |= any(it.has_fired for it in self._callback_probes.copy())
         started, self._probe.started = self._probe.started, []
         self._started += [] if self._is_in_own_code else started
