@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import traceback
 from datetime import timedelta
 from typing import Any
@@ -30,6 +31,7 @@ _FRAME_BYTES_MAX = 1024
 
 _SELF_EXPLANATORY = (Permanent, RateLimited, LimitReached, NotSent, AttemptEnded, CodecError)
 _INCIDENTAL = "_standfast_incidental"
+_SDK_FOLDER = os.path.dirname(os.path.dirname(__file__)) + os.sep
 
 
 def mark_incidental(error: Exception) -> None:
@@ -116,9 +118,16 @@ def _stack(error: BaseException) -> str:
     while frames and str(frames.tb_frame.f_globals.get("__name__")).startswith("standfast."):
         frames = frames.tb_next
     try:
-        parts = traceback.format_exception(type(error), error, frames)
+        summary = traceback.TracebackException(type(error), error, frames, compact=True)
+        _drop_sdk_frames(summary)
+        parts = list(summary.format())
     except BaseException:
         parts = traceback.format_tb(frames)
+    # An adapter raises a tool's stored exception again, without the tool's frames.
+    failure = failure_of(error)
+    if failure is not error and isinstance(failure, CallError) and failure.traceback:
+        link = f"\n\nThe above failure of step `{failure.step}` was raised again in the task:\n\n"
+        parts[:0] = failure.traceback.rstrip(), link
     text = "".join(parts).encode(errors="replace")
     if len(text) > STACK_BYTES_MAX:
         half = STACK_BYTES_MAX // 2 - 3
@@ -127,3 +136,12 @@ def _stack(error: BaseException) -> str:
         start, end = head.rfind(_FRAME, -_FRAME_BYTES_MAX), tail.find(_FRAME, 0, _FRAME_BYTES_MAX)
         text = (head if start < 0 else head[:start]) + b"\n...\n" + tail[end + 1 :]
     return text.decode(errors="ignore")
+
+
+def _drop_sdk_frames(summary: traceback.TracebackException) -> None:
+    """Keeps only the last one, which is the cause if the SDK itself has failed."""
+    callers = summary.stack[:-1]
+    summary.stack[:-1] = [it for it in callers if not it.filename.startswith(_SDK_FOLDER)]
+    members = getattr(summary, "exceptions", None) or ()
+    for other in filter(None, (summary.__cause__, summary.__context__, *members)):
+        _drop_sdk_frames(other)
