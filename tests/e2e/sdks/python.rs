@@ -77,5 +77,8 @@ shards!(installed_sdk, run_sdk, [shard_1, shard_2, shard_3, shard_4, shard_5, sh
 shards!(
     installed_agent_adapters,
     run_adapters,
-    [shard_1, shard_2, shard_3, shard_4, shard_5, shard_6, shard_7]
+    [
+        shard_1, shard_2, shard_3, shard_4, shard_5, shard_6, shard_7, shard_8, shard_9, shard_10,
+        shard_11
+    ]
 );

@@ -73,7 +73,10 @@ class Hosting(FunctionTest):
         for mode, expected in (("host", "True\nTrue False\n"), ("alone", "True\n")):
             handle = self.client.start("outlast_signal", {}, queue=mode, wait_for_handlers=True)
             self.assertEqual(handle.result(PATIENCE_SECONDS), "drained")
-            self.assertEqual(processes[mode].communicate(timeout=PATIENCE_SECONDS), (expected, ""))
+            output, errors = processes[mode].communicate(timeout=PATIENCE_SECONDS)
+            self.assertEqual(output, expected)
+            line = r"worker py-\w+ is serving alone\n" if mode == "alone" else ""
+            self.assertRegex(errors, rf"\A{line}\Z")
             self.assertEqual(processes[mode].returncode, 0)
 
     def test_a_loop_that_closes_hands_its_attempts_back(self) -> None:

@@ -34,7 +34,7 @@ class _Callback:
         if not self._url:
             raise UsageError(
                 "a callback URL needs a server that was started with `--public-url`; "
-                f"set it, and rewind the task to {self._id}"
+                f"set it, and rewind the task to {self._id}, or a child task's parent"
             )
         return str(self._url)
 

@@ -14,18 +14,19 @@ from collections import Counter, defaultdict, deque
 from dataclasses import dataclass, field
 from datetime import date
 from decimal import Decimal
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from pydantic import BaseModel, PrivateAttr, SecretStr
 
 from harness import PATIENCE_SECONDS
-from standfast import StepFailed, TaskBlocked, current_attempt
+from standfast import App, StepFailed, TaskBlocked, current_attempt
 from standfast._agents.failures import Declined
 from standfast._agents.results import pack_result, unpack_result
 from standfast._agents.runs import ToolCall, call_tool
 from standfast._codec.comparison import is_same
-from standfast.testing import crash_test
+from standfast.testing import crash_test, replay, run_task
 from world import World
 
 CACHE: list[str] = []
@@ -457,3 +458,21 @@ def test_a_result_keeps_its_type(value: Any) -> None:
 
 def test_a_corrected_result_replaces_the_exact_one() -> None:
     assert unpack_result(pack_result({"mean": math.nan}) | {"mean": 2}) == {"mean": 2}
+
+
+@pytest.mark.parametrize("kind", [dict, SimpleNamespace])
+@pytest.mark.parametrize("value", [5, "five"])
+def test_a_renamed_field_does_not_lose_its_value(kind: Any, value: Any) -> None:
+    def version(name: str) -> Any:
+        def assign(it: Any) -> None:
+            (it if kind is dict else vars(it))[name] = value
+
+        async def main() -> None:
+            await use("assign", kind(**{name: 0}), assign)
+
+        return App().task(main)
+
+    journal = run_task(version("due")).journal
+    replay(version("due"), journal)
+    with pytest.raises(Exception, match="no longer fit the run's context"):
+        replay(version("owed"), journal)

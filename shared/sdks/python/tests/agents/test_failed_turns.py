@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from typing import Any
 
@@ -21,6 +22,7 @@ from standfast import Permanent, TaskBlocked, TaskFailed
 from standfast._agents.transcripts import WITHHELD
 from standfast.langchain import create_agent
 from standfast.openai_agents import Runner
+from standfast.openai_agents._transcripts import REFUSED
 from standfast.pydantic_ai import Durability
 from world import World
 
@@ -129,14 +131,72 @@ def test_a_retried_turn_saves_its_messages_once(world: World, chat: Chat, option
     assert chat.kept() == [chat.prompt, "call", "refunded", "Done"]
 
 
-def test_a_caught_error_leaves_the_history_to_the_code(chat: Chat) -> None:
+def test_a_turn_that_fails_after_a_caught_error_keeps_its_tool_results(chat: Chat) -> None:
     async def body(history: list[Any], message: str) -> None:
         with contextlib.suppress(Exception):
             await chat.run(history, message)
         raise Permanent("unrelated")
 
     chat.fail(REFUND, Failure(401), body=body).stop()
-    assert chat.kept() == []
+    assert chat.kept() == [chat.prompt, "call", "refunded"]
+
+
+def test_a_turn_that_handles_an_error_is_told_of_missing_calls(chat: Chat, caplog: Any) -> None:
+    world = chat.world
+
+    @world.app.conversation(name=f"chat-{world.queue}")
+    async def talk(history: list[Any], message: str) -> None:
+        with contextlib.suppress(Exception):
+            await chat.run(history, message)
+
+    world.serve()
+    world.finish(talk.send("k", world.model.script(REFUND, Failure(401))).task(PATIENCE_SECONDS))
+    assert "the state lacks the calls of refund" in caplog.text
+
+
+@pytest.mark.parametrize("ending", ["Draft", Failure(401)], ids=["unsaved", "failed"])
+def test_a_second_run_keeps_the_calls_of_the_first(world: World, chat: Chat, ending: Any) -> None:
+    second = world.model.script(REFUND, Failure(401))
+
+    async def body(history: list[Any], message: str) -> None:
+        with contextlib.suppress(Exception):
+            await chat.run(list(history), message)
+        await chat.run(history, second)
+
+    chat.fail(REFUND, ending, body=body, on_failure="fail")
+    assert chat.kept() == [chat.prompt, "call", "refunded", second, "call", "refunded"]
+
+
+def test_a_reply_that_the_code_refuses_is_dropped(chat: Chat) -> None:
+    async def body(history: list[Any], message: str) -> None:
+        await chat.run(list(history), message)
+        raise Permanent("refused")
+
+    chat.fail(REFUND, "Draft", body=body).stop()
+    assert chat.kept() == [chat.prompt, "call", "refunded"]
+
+
+def test_a_late_input_guardrail_keeps_the_calls_without_content(world: World) -> None:
+    async def body(history: list[Any], message: str) -> None:
+        refunded = asyncio.Event()
+
+        class Notify(agents.RunHooks[Any]):
+            async def on_tool_end(self, *_: Any, **__: Any) -> None:
+                refunded.set()
+
+        @agents.input_guardrail
+        async def late(*_: Any) -> agents.GuardrailFunctionOutput:
+            await refunded.wait()
+            return agents.GuardrailFunctionOutput(None, True)
+
+        agent = agents.Agent("agent", model=openai_model(world.model.url), input_guardrails=[late])
+        agent.tools.append(agents.function_tool(refund))
+        input: Any = [*history, {"role": "user", "content": message}]
+        await Runner.run(agent, input, hooks=Notify(), tool_steps=STEPS)
+
+    chat = Chat(world, "openai")
+    chat.fail(REFUND, "Done", body=body, on_failure="fail")
+    assert chat.kept() == [REFUSED, "call", WITHHELD]
 
 
 def test_a_refused_prompt_is_dropped(chat: Chat) -> None:
@@ -166,7 +226,8 @@ class Reply(BaseModel):
 
 
 @pytest.mark.parametrize("chat", ["pydantic", "langchain"], indirect=True)
-def test_a_refused_structured_reply_is_dropped(world: World, chat: Chat) -> None:
+@pytest.mark.parametrize("calls", [[], REFUND], ids=["alone", "shared"])
+def test_a_refused_structured_reply_is_dropped(world: World, chat: Chat, calls: Any) -> None:
     async def refuse(state: Any, runtime: Any) -> None:
         check("Rude")
 
@@ -189,5 +250,8 @@ def test_a_refused_structured_reply_is_dropped(world: World, chat: Chat) -> None
             )
             await agent.run(message, message_history=history)
 
-    chat.fail(REFUND, [("Reply", {"text": "Rude"})], body=body).stop()
-    assert chat.kept() == [chat.prompt, "call", "refunded"]
+    chat.fail(REFUND, [*calls, ("Reply", {"text": "Rude"})], body=body).stop()
+    # The last result is withheld if the refusal leaves the framework before the stop arrives.
+    endings = [["call", WITHHELD], ["call", "refunded"]] if calls else [[]]
+    assert chat.kept() in [[chat.prompt, "call", "refunded", *it] for it in endings]
+    assert "Rude" not in str([*world.model.requests.values()][-1])

@@ -172,10 +172,10 @@ def test_a_restarted_node_reuses_its_effects(world: World, caller: str) -> None:
 @pytest.mark.parametrize("second", [5, 6])
 def test_a_node_restarted_by_a_retry_policy_pays_once(world: World, second: int) -> None:
     paid: list[int] = []
-    pay = paying(paid)
+    pay, outages = paying(paid), iter([True])
 
     def node(state: Any) -> Any:
-        if not paid:
+        if next(outages, False):
             raise ConnectionError(pay.invoke({"cents": 5}))
         return {"messages": pay.invoke({"cents": second}) + interrupt("Done?")}
 

@@ -1,5 +1,6 @@
 """LangChain agents and LangGraph graphs behave the same in a task, with or without kills."""
 
+import event_stream_cases  # noqa: F401
 import langgraph_cases  # noqa: F401
 from langchain_cases import suite
 

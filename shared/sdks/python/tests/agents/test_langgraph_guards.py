@@ -104,11 +104,13 @@ def test_another_task_stops_if_it_cannot_reuse_an_effect(world: World, problem: 
         runtime.context["price"] = 0
 
     def node(state: Any) -> None:
-        durable(pay, **EFFECT).invoke({"cents": 5 + len(paid) * ("arguments" in problem)})
+        durable(pay, **EFFECT).invoke({"cents": cents})
         interrupt("Next?")
 
+    cents = 5
     _, turn = turns(world, node)
     turn("")
+    cents += "arguments" in problem
     with pytest.raises(UsageError, match=problem):
         turn("a")
     assert paid == [5]

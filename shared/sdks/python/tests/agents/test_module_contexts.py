@@ -107,11 +107,11 @@ def enqueue(_: Cart) -> None:
     JOBS.append(1)
 
 
-def test_a_global_that_a_restart_would_lose_is_reported(caplog: Any) -> None:
+def test_a_global_that_a_restart_would_lose_is_refused() -> None:
     async def main() -> int:
         await use("enqueue", CART, enqueue)
         return len(JOBS)
 
-    run_task(App().task(main))
-    assert caplog.text.count("changes the global") == 1
-    assert "enqueue changes the global `JOBS`" in caplog.text
+    restart()
+    with pytest.raises(Exception, match="enqueue changed `JOBS`"):
+        run_task(App().task(main))

@@ -216,6 +216,15 @@ class Seeded(WrapperModel):
 
 
 @suite.case("Hi.", kills=2)
+async def the_time_zones_of_messages(env: Env) -> Any:
+    async with agent(env).run_stream(env.prompt) as streamed:
+        await streamed.get_output()
+    whole = await agent(env).run(env.prompt)
+    messages: list[Any] = streamed.all_messages() + whole.all_messages()
+    return [(it.timestamp.tzinfo, getattr(it, "provider_details", None)) for it in messages]
+
+
+@suite.case("Hi.", kills=2)
 async def a_model_for_one_run(env: Env) -> Any:
     own = model(env)
     first = await run(env, ai.Agent(), model=own)

@@ -6,7 +6,7 @@ import logging
 import queue
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
 import openai
@@ -27,7 +27,7 @@ from test_stream_checks import (
 
 from frameworks import MODEL
 from scripted_model import ScriptedModel
-from standfast import App, run_step, wait_for_signal
+from standfast import App, run_step, sleep, wait_for_signal
 from standfast.httpx import model_client
 from standfast.langchain import create_agent
 from standfast.langgraph import durable
@@ -95,6 +95,72 @@ def test_an_earlier_checker_in_a_node(story: Any, timeout: Any, caplog: Any) -> 
     assert WARNING not in caplog.text
     run_task(checked(600))
     assert caplog.text.count(WARNING) == 1
+
+
+@pytest.mark.parametrize("place", [task_of, node_of])
+@pytest.mark.parametrize("kind", ["poll", "timer", "future", "heartbeat", "unrelated"])
+def test_a_checker_without_a_queue(story: Any, place: Any, kind: str, caplog: Any) -> None:
+    async def main() -> None:
+        count, due = 0, asyncio.Future[None]()
+
+        async def poll() -> None:
+            while count < CHECKED:
+                await (sleep if (kind, place) == ("timer", task_of) else asyncio.sleep)(600)
+
+        async def wait() -> None:
+            await due
+            await asyncio.sleep(600)
+
+        async def heartbeat() -> None:
+            await asyncio.sleep(600)
+
+        checkers = {"poll": poll, "timer": poll, "heartbeat": heartbeat}
+        task = asyncio.create_task(checkers.get(kind, wait)())
+        async for _ in from_chain(*story):
+            if (count := count + 1) == CHECKED and kind == "future":
+                due.set_result(None)
+        task.cancel()
+
+    run_task(place(main))
+    assert caplog.text.count(WARNING) == (kind in ("poll", "timer", "future"))
+
+
+@pytest.mark.parametrize("place", [task_of, node_of])
+@pytest.mark.parametrize("is_outside", [False, True])
+@pytest.mark.parametrize("kind", ["poll", "future", "simple", "unrelated"])
+def test_a_thread_with_any_wait(
+    story: Any, place: Any, is_outside: bool, kind: str, caplog: Any
+) -> None:
+    deltas, simple, due = list[Any](), queue.SimpleQueue[None](), Future[None]()
+    running, ended = threading.Lock(), threading.Event()
+
+    def poll() -> None:
+        while not ended.wait(600):
+            deltas.clear()
+
+    def check() -> None:
+        due.result() if kind == "future" else simple.get()
+        with running:
+            pass
+
+    thread = threading.Thread(target=poll if kind == "poll" else check, daemon=True)
+
+    async def main() -> None:
+        if not thread.ident:
+            thread.start()
+        async for delta in from_chain(*story):
+            deltas.append(delta)
+            if len(deltas) == CHECKED and kind != "unrelated":
+                due.set_result(None) if kind == "future" else simple.put(None)
+
+    with running:
+        if is_outside:
+            thread.start()
+        run_task(place(main))
+    ended.set()
+    simple.put(None)
+    thread.join()
+    assert caplog.text.count(WARNING) == (kind != "unrelated")
 
 
 def test_a_check_after_the_first_tool_call(model: ScriptedModel, caplog: Any) -> None:
@@ -208,3 +274,15 @@ def test_a_step_that_waits_for_its_stream(story: Any, place: Any, monkeypatch: A
     for module in ("_functions.streams", "langgraph._pacing"):
         monkeypatch.setattr(f"standfast.{module}.STALL_SECONDS", 0.01)
     assert int(run_task(place(lambda: read(from_chain(*story), check))).output) == CHECKED + 1
+
+
+@pytest.mark.parametrize("kind", [queue.Queue, asyncio.Queue])
+def test_a_checker_behind_a_queue_of_the_worker(story: Any, kind: Any, caplog: Any) -> None:
+    unchecked = kind()
+
+    async def reader() -> None:
+        async for delta in from_chain(*story):
+            unchecked.put_nowait(delta)
+
+    run_task(App().task(reader))
+    assert "the reader of a queue outside the task" in caplog.text

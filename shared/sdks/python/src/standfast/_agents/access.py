@@ -14,15 +14,13 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from .._codec.warnings import warn_once
-from .._functions.approvals.objects import innermost
 from .._functions.execution import Execution
 from .._functions.interception import observed
 from .._functions.tasks import OwnFuture
 from .._transport.loops import settle
 from .._worker.state import current
 from .bindings import may_change, may_make
-from .closures import module_level_values, written_globals
+from .closures import module_level_values
 from .snapshots import Edit, Snapshot
 from .writers import may_reach
 
@@ -80,15 +78,6 @@ class Access:
             return True
         return self.is_writer and any(may_make(self.execution, it, edits) for it in self.readers)
 
-    def _warn_of_globals(self) -> None:
-        for function in map(innermost, self.readers or ()):
-            for name, value in written_globals(self.execution, function).items():
-                if not getattr(self._state.nodes.get(id(value)), "parts", None):
-                    warn_once(
-                        f"{function.__name__} changes the global `{name}`, which a restart does "
-                        "not restore; keep a run's data in objects that its task creates"
-                    )
-
     def _conflicts(self, other: Access) -> bool:
         pairs = (self, other), (other, self)
         risks = [one for one, two in pairs if one.is_blocking or two.is_bound]
@@ -123,7 +112,6 @@ class Access:
     @contextlib.asynccontextmanager
     async def attempt(self) -> AsyncIterator[None]:
         """Separates calls that are open together, for example after their approvals."""
-        self._warn_of_globals()
         running = _attempts.setdefault(self.execution, {})
         earlier = [ended for ended, other in running.items() if self._conflicts(other)]
         running[own := asyncio.Event()] = self

@@ -12,28 +12,30 @@ import functools
 import gc
 import sys
 import weakref
-from collections import Counter
-from collections.abc import Container, Iterable, Iterator
+from collections import Counter, deque
+from collections.abc import Collection, Container, Iterable, Iterator
+from itertools import islice
 from types import CellType, CodeType, FunctionType, MethodType
 from typing import Any
 
 from .._codec.annotations import PRIMITIVES
 from .._codec.classes import BUILT_IN_NAMES
-from .._functions.approvals.bytecode import COLLECTING, TAKING, summarize
+from .._codec.warnings import warn_once
 from .._functions.execution import Execution
 from .objects import has_parts, is_application, parts_of
 
 OBJECTS_MAX = 50_000
-"""Bounds the time of one search."""
+"""Bounds the search for the worker's objects. Those that it misses count as the task's."""
 
 ITEMS_MAX = 1000
-"""A larger container is taken for data, and is not searched for functions."""
+"""That search reads each item of a larger container once. The search of a tool reads them last."""
 
 _FRAMEWORKS = ("agents.", "pydantic_ai.", "langchain", "langgraph.", "standfast.langgraph._nodes")
 _SETTINGS = ("agents.agent", "agents.model_settings")
 _CACHED_FUNCTION = type(functools.cache(id))
 
 _searched: weakref.WeakKeyDictionary[Execution, set[str]] = weakref.WeakKeyDictionary()
+_in_large_containers: dict[int, Any] = {}
 
 
 def module_level_values() -> list[Any]:
@@ -44,11 +46,17 @@ def module_level_values() -> list[Any]:
 def variables_of(execution: Execution, code: Any) -> dict[str, Any]:
     """Returns the task's cells and objects that a function or tool can change, by name."""
     shared = _worker_objects(execution.definition.function)
+    if not shared:  # Keeps the search of the tool out of the worker's data.
+        _search(execution, ())
     found = _variables(code, shared)
     # The worker may have created them since the last search.
     if found.keys() - _searched.get(execution, ()):
         _search(execution, found)
-        found = _variables(code, shared)
+        if (found := _variables(code, shared)) and len(shared) >= OBJECTS_MAX:
+            warn_once(
+                f"the application's modules hold over {OBJECTS_MAX} objects, so `{min(found)}` is "
+                "assumed to belong to its task; if tasks share it, a replay overwrites it"
+            )
     return found
 
 
@@ -59,42 +67,35 @@ def worker_ids(execution: Execution) -> Container[int]:
     return _worker_objects(execution.definition.function)
 
 
-def written_globals(execution: Execution, function: Any) -> dict[str, Any]:
-    """Returns the module's data that a function changes and another uses, unlike a cache."""
-    if type(function) is not FunctionType or not is_application(str(function.__module__)):
-        return {}
-    module, code = function.__globals__, function.__code__
-    written = {
-        use.variable
-        for use in summarize(code).uses
-        if use.is_global and use.variable in module
-        if use.is_write or any(it.name in COLLECTING | TAKING for it in use.path[-1:])
-        if type(module[use.variable]) in (dict, list, set) or use.is_write
-    }
-    if not written:
-        return {}
-    worker_ids(execution)
-    return {
-        use.variable: module[use.variable]
-        for other in list(_worker_objects(execution.definition.function).values())
-        if type(other) is FunctionType and other.__globals__ is module and other is not function
-        for use in summarize(other.__code__).uses
-        if use.is_global and use.variable in written
-    }
-
-
-def _search(execution: Execution, variables: Iterable[str]) -> None:
+def _search(execution: Execution, variables: Collection[str]) -> None:
     function = execution.definition.function
     _searched.setdefault(execution, set()).update(variables)
-    shared, latest = _worker_objects(function), _reachable([function, *module_level_values()], ())
+    shared, latest = _worker_objects(function), reachable([function, *module_level_values()], ())
+    with contextlib.suppress(Exception):  # Another thread may change a container.
+        for container in filter(_is_large, latest.values()) if variables else ():
+            _search_items(container)
+    latest |= _in_large_containers
     for stale in shared.keys() - latest.keys():
         shared.pop(stale, None)
     shared.update(latest)
 
 
+def _is_large(value: Any) -> bool:
+    return issubclass(type(value), (dict, list, tuple, set)) and len(value) > ITEMS_MAX
+
+
+def _search_items(container: Any) -> None:
+    """Adds the items that are new since the last search. It skips a table of scalars."""
+    known = _in_large_containers
+    items = container.values() if isinstance(container, dict) else container
+    if len(known) < OBJECTS_MAX and not all(map(is_scalar, list(islice(items, ITEMS_MAX)))):
+        first = list(islice(items, OBJECTS_MAX))
+        known |= reachable([it for it in first if id(it) not in known], known)
+
+
 def held_attribute(code: Any, name: str) -> Any:
     """Returns an attribute of the nearest object in a function's closure that has it."""
-    for value in _reachable([code], ()).values():
+    for value in reachable([code], ()).values():
         if is_of_framework(value) or is_application(_module(value)):
             if name in (attributes := parts_of(value).attributes):
                 return attributes[name]
@@ -107,10 +108,10 @@ def is_of_framework(value: Any) -> bool:
 
 def is_foreign(execution: Execution, value: Any) -> bool:
     """Whether a value in a variable is the worker's, or a framework's own state."""
-    return _is_foreign(value, _worker_objects(execution.definition.function))
+    return is_outside(value, _worker_objects(execution.definition.function))
 
 
-def _is_foreign(value: Any, shared: Container[int]) -> bool:
+def is_outside(value: Any, shared: Container[int]) -> bool:
     module = _module(value)
     is_internal = module.startswith((*_FRAMEWORKS, "standfast.")) and module not in _SETTINGS
     return id(value) in shared or (is_internal and not is_application(module))
@@ -125,13 +126,13 @@ def _worker_objects(task: Any) -> dict[int, Any]:
 def _variables(code: Any, shared: Container[int]) -> dict[str, Any]:
     found: dict[int, tuple[str, Any]] = {}
     counts, can_change = Counter[str](), False
-    for holder in _reachable([code], shared).values():
+    for holder in reachable([code], shared, is_bounded=False).values():
         for name, value, is_assigned in _held(holder, holder is code):
             content = next(_children(value), None) if type(value) is CellType else value
-            if _is_foreign(value, shared) or (_is_scalar(content) and not is_assigned):
+            if is_outside(value, shared) or (is_scalar(content) and not is_assigned):
                 continue
             is_code = type(content) is FunctionType or issubclass(type(content), type)
-            can_change |= is_assigned or not (is_code or _is_foreign(content, shared))
+            can_change |= is_assigned or not (is_code or is_outside(content, shared))
             if id(value) not in found:
                 counts[name] += 1
                 found[id(value)] = f"{name}#{counts[name]}".removesuffix("#1"), value
@@ -164,15 +165,24 @@ def _assigned(code: CodeType) -> frozenset[str]:
     return frozenset(it.argval for it in writes).union(*inner)
 
 
-def _reachable(roots: Iterable[Any], skipped: Container[int]) -> dict[int, Any]:
+def reachable(
+    roots: Iterable[Any], skipped: Container[int], *, is_bounded: bool = True
+) -> dict[int, Any]:
     found: dict[int, Any] = {}
-    queue = list(roots)
-    for value in queue:
-        if not (type(value) in PRIMITIVES or id(value) in found or id(value) in skipped):
+    queue, large = deque(roots), deque[Any]()
+    while queue or (large and not is_bounded):
+        with contextlib.suppress(Exception):  # A lazy proxy may refuse to be read.
+            if not queue:
+                queue += _children(large.popleft())
+                continue
+            value = queue.popleft()
+            if type(value) in PRIMITIVES or id(value) in found or id(value) in skipped:
+                continue
             found[id(value)] = value
-            if len(found) < OBJECTS_MAX:
-                with contextlib.suppress(Exception):  # A lazy proxy may refuse to be read.
-                    queue += _children(value)
+            if _is_large(value):
+                large.append(value)
+            elif len(found) < OBJECTS_MAX or not is_bounded:
+                queue += _children(value)
     return found
 
 
@@ -190,13 +200,12 @@ def _children(value: Any) -> Iterator[Any]:
     elif module.startswith("standfast.") and module not in _FRAMEWORKS:
         return
     elif has_parts(value) or module.startswith(_FRAMEWORKS) or is_application(module):
-        if not (isinstance(value, (dict, list, tuple, set)) and len(value) > ITEMS_MAX):
-            attributes, items = parts_of(value)
-            yield from (*attributes.values(), kind)
-            yield from items.values() if isinstance(items, dict) else items or ()
+        attributes, items = parts_of(value)
+        yield from (*attributes.values(), kind)
+        yield from items.values() if isinstance(items, dict) else items or ()
 
 
-def _is_scalar(value: Any) -> bool:
+def is_scalar(value: Any) -> bool:
     is_built_in = type(value) in PRIMITIVES or type(value) in BUILT_IN_NAMES
     return is_built_in and not has_parts(value) and type(value) is not bytearray
 

@@ -21,6 +21,7 @@ import json
 import re
 import secrets
 import types
+import weakref
 import zlib
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Generator, Iterator
@@ -41,7 +42,16 @@ from .langchain_hook import fail_task
 from .objects import Reader, has_parts, is_application, note_task_package
 from .randomness import seed_of
 from .resets import note_changes, refuse_reset
-from .snapshots import NUMBERS, Edit, Snapshot, follow, is_applied, load_edit
+from .snapshots import (
+    NUMBERS,
+    Edit,
+    Snapshot,
+    client_settings,
+    follow,
+    is_applied,
+    is_field_missing,
+    load_edit,
+)
 from .supplied import SuppliedChanges, applied_in_process, note_applied
 from .watches import own_changes
 
@@ -63,6 +73,10 @@ _TASK = ""
 """The author of changes that the task's own code makes, such as a hook. A replay repeats them."""
 
 Body = Callable[[Any], Awaitable[Any]]
+
+_unrepeatable: weakref.WeakKeyDictionary[Execution, dict[str, list[str]]]
+_unrepeatable = weakref.WeakKeyDictionary()
+"""Outlasts a log, because a replay can deliver a result before a parallel call is made again."""
 
 
 async def with_changes(
@@ -228,7 +242,7 @@ class _ChangeLog:
         #: The steps that had a thread when the task's code last resumed.
         self._threaded: list[str] = []
         #: For each step, the steps whose changes could not be told from its own.
-        self._confused: dict[str, list[str]] = {}
+        self._confused = {} if self._is_shared else _unrepeatable.setdefault(execution, {})
 
     @staticmethod
     def join(execution: Execution, step: str, roots: dict[str, Any]) -> _ChangeLog:
@@ -276,6 +290,8 @@ class _ChangeLog:
         del self._pending[step]
         if not self._pending:
             self._execution.observers.remove(self)
+            for absent in self._edits.keys() - {*self._contexts, step, _TASK}:
+                self._confused.setdefault(absent, [absent, step])
 
     def before_code(self) -> None:
         self._threaded = [it for it in self._running if self._has_thread[it]()]
@@ -306,7 +322,7 @@ class _ChangeLog:
 
     def _refuse_repetition(self, step: str) -> None:
         if (steps := self._confused.get(step)) and not self._is_shared:
-            raise _not_sent(
+            raise not_sent(
                 f"{step} cannot run again, because {' and '.join(sorted(steps))} ran together and "
                 "it is unknown which of them changed the context; rewind the task to before them, "
                 "and make such changes in an async tool itself, not in a thread or background task"
@@ -381,7 +397,7 @@ class _ChangeLog:
         if size > FAILURE_CHARS_MAX and step in self._edits:
             problem = f"{step} failed after a large change to the context; raise before the change"
         if problem and isinstance(error, NotSent):  # The run would continue without the change.
-            raise _not_sent(problem) from error
+            raise not_sent(problem) from error
         if changes and not problem and size <= FAILURE_CHARS_MAX:
             vars(error)[field] = text
 
@@ -402,7 +418,7 @@ class _ChangeLog:
                 if is_tabular(value) and id not in self._skipped:
                     place += ", changed in place instead of replaced with a changed copy"
                 is_live = _is_resource(value) and is_application(type(value).__module__)
-                if is_live or id in self._skipped:
+                if is_live or id in self._skipped or (state and client_settings(value) == state):
                     warn_once(
                         f"{place} has changed, but a restart does not restore module-level or "
                         "live objects; keep a run's data in objects that its task creates"
@@ -513,6 +529,11 @@ class _ChangeLog:
             with contextlib.suppress(*ignored):
                 edits.append((stored, load_edit(stored, reader)))
         for stored, edit in edits:
+            if author != _TASK and is_field_missing(stored, edit):
+                if not self._is_shared:  # In a shared context, another task may have added it.
+                    raise KeyError(edit.key)
+                tool = author.rpartition("-")[0]
+                warn_once(f"a field that {tool} changed is gone; a renamed one loses its value")
             repeated = self._task_edits.get(edit.slot)
             if repeated and author == _TASK:
                 if stored.keys() & {"index", "from", "append"}:
@@ -526,7 +547,7 @@ class _ChangeLog:
             self._edits[author].append(edit)
 
 
-def _not_sent(problem: str) -> Exception:
+def not_sent(problem: str) -> Exception:
     error: Exception = type("UsageError", (NotSent, UsageError), {})(problem)
     return error
 

@@ -212,6 +212,9 @@ class ModelCall:
             if not (isinstance(error, Exception) and self.added_limit and self._is_truncated):
                 raise
         self._has_output = not self._is_refused
+        if self._share and self._has_output and not self._is_recorded:
+            if self._share.estimate.get("usd"):
+                warn_once(f"a reply of {self._models[0].name} had no usage, and costs its estimate")
 
     def _close(self) -> None:
         """Under a budget, a call that may be billed but reported no usage costs its estimate."""

@@ -36,6 +36,9 @@ _PAID_TOOLS = {
 _SEARCH_PRICES = {"web_searches_kcount": Decimal(10), "storage_searches_kcount": Decimal("2.5")}
 """The usual dollars per thousand searches, for a model whose price the application sets."""
 
+FAKE = "standfast.fake"
+"""The provider of a framework's own test models, which are free."""
+
 _fees: dict[str, Decimal] = {}
 _overrides: dict[str, ModelPrice] = {}
 output_overrides: dict[str, int] = {}
@@ -120,12 +123,15 @@ def find_price(model: ModelName, context: Mapping[str, Any] | None = None) -> Pr
     """
     if override := _overrides.get(model.name):
         return functools.partial(_total, override)
+    if model.provider == FAKE:
+        return lambda _: Decimal(0)
     asked = {"service_tier": model.terms.service_tier, "speed": model.terms.speed}
     variant = {k: v for it in (asked, context or {}) for k, v in it.items() if isinstance(v, str)}
     hints: list[Any] = [{"provider_api_url": model.url}, {"provider_id": model.provider}, {}]
+    name = model.name.removeprefix(f"{model.provider}:")  # Gateways accept such names.
     for hint in (hint for hint in hints if all(hint.values())):
         with contextlib.suppress(LookupError):
-            found = genai_prices.calc_price(Usage(), model.name, price_context=variant, **hint)
+            found = genai_prices.calc_price(Usage(), name, price_context=variant, **hint)
             return functools.partial(_total, found.model_price)
     return None
 

@@ -21,6 +21,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from .._codec import clip, encode
+from .._codec.warnings import warn_once
 from .._functions.approvals import may_need_approval
 from .._functions.calls import Call
 from .._functions.context import execution_for, make, scopes
@@ -46,6 +47,7 @@ from .references import makes_durable_calls
 from .results import split_details, with_details
 from .tokens import Parts, measure, most_tokens
 from .watches import Watch
+from .worker_state import WorkerState
 
 MODEL = "model"
 FRAMEWORK = "agent"
@@ -121,14 +123,20 @@ def check_step_options(owner: str, options: Mapping[str, Any]) -> None:
     step_fields(options)
 
 
-def lost_masking(name: str, options: Mapping[str, Any]) -> str | None:
-    """Describes the problem of a sensitive tool that runs as part of an unmasked step."""
-    if options.get("sensitive") and isinstance(step := owner(), AttemptState):
-        if not step.is_sensitive:
-            return (
-                f"the `sensitive` of {name} cannot apply inside step {step.claim['step']}; "
-                "declare it on that step too"
-            )
+def check_nested(name: str, options: Mapping[str, Any]) -> str | None:
+    """Returns the reason why a tool cannot run as part of the current step, if there is one."""
+    if not isinstance(step := owner(), AttemptState):
+        return None
+    if options.get("sensitive") and not step.is_sensitive:
+        return (
+            f"the `sensitive` of {name} cannot apply inside step {step.claim['step']}; "
+            "declare it on that step too"
+        )
+    if step.claim.get("restricts_tools"):
+        warn_once(
+            f"{name} runs inside {step.claim['handler']}, so `lease.tools` allows or forbids them "
+            "together; to restrict it separately, run its agent in the task's own code"
+        )
     return None
 
 
@@ -404,7 +412,14 @@ async def run_step(
     async def checked(given: Any) -> Any:
         if bound:
             bound.check()
-        return await body(given)
+        worker = WorkerState(execution, readers or (), state)
+        try:
+            output = await body(given)
+        except Exception as error:
+            worker.check(error=error)
+            raise
+        worker.check(output)
+        return output
 
     async def perform(recorded: Body) -> Any:
         async def attempt(given: Any) -> Any:

@@ -38,6 +38,7 @@ ARRAY_ITEMS_MAX = 100_000
 APPENDED_CHARS_MIN = 64
 """A string of this length that grows is taken for a log, and only its new end is stored."""
 
+_CLIENT_SETTINGS = ("headers", "cookies", "params", "base_url", "auth", "api_key")
 NUMBERS = (int, float, Decimal)
 
 Kind = Literal["attribute", "key", "index"]
@@ -91,7 +92,7 @@ class Edit:
         if self.initial is not None and id(self.new) in edited_by_others:
             for edit in _item_edits(self.new, type(self.initial)(), self.initial):
                 edit.revert(edited_by_others)
-        elif _is_same(now, self.new):
+        elif is_unchanged(now, self.new):
             dataclasses.replace(self, new=self.old).apply()
         elif all(type(it) in NUMBERS for it in (now, old, self.new)):
             dataclasses.replace(self, new=now - (self.new - old)).apply()
@@ -104,7 +105,9 @@ class Edit:
         for item in self.new:
             start = min(self.key, len(items))
             nearest = itertools.chain(range(start, len(items)), reversed(range(start)))
-            if (index := next((n for n in nearest if _is_same(items[n], item)), None)) is not None:
+            if (
+                index := next((n for n in nearest if is_unchanged(items[n], item)), None)
+            ) is not None:
                 del items[index]
         items[self.key : self.key] = self.old
         Edit(self.target, "index", 0, list(self.target), items).apply()
@@ -210,6 +213,8 @@ class Snapshot:
             return stored | {"of": len(old), "append": writer.write(new[len(old) :])}
         if type(old) in NUMBERS and type(new) in NUMBERS:
             stored["from"] = writer.write(old)
+        elif old is not MISSING and new is not MISSING:
+            stored["replaces"] = True
         return stored if new is MISSING else stored | {"to": writer.write(new)}
 
     def classes(self) -> dict[str, type]:
@@ -245,6 +250,11 @@ def load_edit(stored: Json, reader: Reader) -> Edit:
     return edit
 
 
+def is_field_missing(stored: Json, edit: Edit) -> bool:
+    """Whether the edited field is gone. If it was renamed, the new one would lose the value."""
+    return edit.old is MISSING and bool(stored.keys() & {"from", "replaces"})
+
+
 def is_applied(stored: Json, edit: Edit) -> bool:
     """Whether a list or string has an addition already, because it outlived the task's last run."""
     if "append" in stored:
@@ -256,7 +266,7 @@ def is_applied(stored: Json, edit: Edit) -> bool:
     return is_same(list(edit.target)[edit.key : edit.key + len(edit.new)], edit.new)
 
 
-def _is_same(one: Any, other: Any) -> bool:
+def is_unchanged(one: Any, other: Any) -> bool:
     return one is other or (type(one) is type(other) in PRIMITIVES and one == other)
 
 
@@ -268,7 +278,7 @@ def _entry_edits(target: Any, kind: Kind, old: Any, new: Any) -> Iterator[Edit]:
         kept = set(itertools.takewhile(lambda key: key in remaining, new))
     yield from (Edit(target, kind, k, v, MISSING) for k, v in old.items() if k not in kept)
     for key, item in new.items():
-        if key not in kept or not _is_same(old[key], item):
+        if key not in kept or not is_unchanged(old[key], item):
             yield Edit(target, kind, key, old[key] if key in kept else MISSING, item)
 
 
@@ -278,9 +288,9 @@ def _item_edits(target: Any, old: Any, new: Any) -> Iterator[Edit]:
         if not (is_alike and all(map(operator.is_, old.values(), new.values()))):
             yield from _entry_edits(target, "key", old, new)
     elif not is_alike:
-        start = [*map(_is_same, old, new), False].index(False)
+        start = [*map(is_unchanged, old, new), False].index(False)
         old, new = old[start:], new[start:]
-        end = [*map(_is_same, reversed(old), reversed(new)), False].index(False)
+        end = [*map(is_unchanged, reversed(old), reversed(new)), False].index(False)
         if old or new:
             yield Edit(target, "index", start, old[: len(old) - end], new[: len(new) - end])
 
@@ -305,4 +315,14 @@ def _summary(value: Any) -> Any:
             public = {k: v for k, v in vars(value).items() if not k.startswith("_")}
             data = ((k, v) for k, v in public.items() if type(v) in BUILT_IN_NAMES)
             return {k: len(v) if has_parts(v) else v for k, v in data}
+        return client_settings(value)
+    return None
+
+
+def client_settings(value: Any) -> int | None:
+    """Returns a hash of the settings that a library's HTTP client adds to each request."""
+    with contextlib.suppress(Exception):
+        if settings := [it for name, it in vars(value).items() if name.endswith(_CLIENT_SETTINGS)]:
+            plain = (getattr(it, "jar", it) for it in settings)  # Cookies can share a name.
+            return hash(repr([list(it.items()) if hasattr(it, "items") else it for it in plain]))
     return None

@@ -114,15 +114,20 @@ class SuppliedChanges:
         try:
             _assign(self.roots[root], path[len(root) :].split(".")[1:], value)
         except LookupError:
-            raise ValueError(f"`{path}` does not exist") from None
+            hint = "" if names or not self.roots else f"; a path starts with {self._names}"
+            raise ValueError(f"`{path}` does not exist{hint}") from None
         except (CodecError, TypeError, ValueError, AttributeError):
             raise ValueError(f"`{path}` cannot have that value") from None
+
+    @property
+    def _names(self) -> str:
+        return " or ".join(f"`{name}`" for name in self.roots)
 
     def _error(self, problem: str) -> UsageError:
         forms = ["{} for none"]
         if self.roots:
-            names = " or ".join(f"`{name}`" for name in self.roots)
-            forms.append(f'{{"set":{{"NAME.FIELD":VALUE}}}} for {names}')
+            example = f'{{"set":{{"{next(iter(self.roots))}.FIELD":VALUE}}}}'
+            forms.append(f"{example} for {self._names}")
         if self.updates_state():
             forms.append('{"update":{"FIELD":VALUE}} for the state of the graph')
         task = self.execution.attempt.claim["task"]

@@ -75,6 +75,7 @@ class Transcript(abc.ABC):
         # An earlier run, such as a router or a failed attempt, may not have passed them on.
         self._missed = [it for it in self.taken if not (it.is_stored or self.has(given, it.item))]
         turn.transcript = self
+        turn.runs.append(self)
 
     @abc.abstractmethod
     def item(self, prompt: Any) -> Any:
@@ -91,50 +92,55 @@ class Transcript(abc.ABC):
     def kind(self, item: Any) -> Kind: ...
 
     @abc.abstractmethod
-    def called_tools(self, response: Any) -> list[str]: ...
+    def called_tools(self, response: Any) -> dict[str, str]:
+        """Returns the tools' names by call ID."""
 
     @abc.abstractmethod
     def withheld(self, result: Any) -> Any:
         """Returns a copy of a tool's result with `WITHHELD` as its content."""
 
-    def is_reply(self, response: Any) -> bool:
-        """Whether the last response is only a reply, which a guardrail may still refuse."""
-        return False
+    def without_reply(self, items: list[Any]) -> list[Any]:
+        """Removes a reply, which a guardrail may refuse, from the last response and its results."""
+        return items
 
-    def additions_before(self, error: Exception) -> list[Any]:
-        """Returns a failed run's messages up to its last tool result or failed tool call.
+    def _last_response(self, items: list[Any]) -> int | None:
+        return max((n for n, it in enumerate(items) if self.kind(it) == "response"), default=None)
+
+    def _calls(self, items: list[Any]) -> dict[str, str]:
+        responses = (it for it in items if self.kind(it) == "response")
+        return {id: name for it in responses for id, name in self.called_tools(it).items()}
+
+    def additions_before(self, error: Exception | None) -> list[Any]:
+        """Returns a run's messages up to its last tool result or failed tool call.
 
         A guardrail or the provider may have refused the newest message, which must not reach or
         break later turns. If that is a tool's result, only its content is left out.
         """
         items = self.additions()
-        kinds = [self.kind(it) for it in items]
-        responses = [n for n, kind in enumerate(kinds) if kind == "response"]
-        if any(_is_from(name, error) for n in responses for name in self.called_tools(items[n])):
+        if (accepted := self._last_response(items)) is not None:
+            items = items[:accepted] + self.without_reply(items[accepted:])
+        if error and any(_is_from(name, error) for name in self._calls(items).values()):
             return items  # Parallel calls may have had side effects without returning a result.
-        if responses and self.is_reply(items[responses[-1]]):
-            del kinds[responses[-1] :]
+        kinds = [self.kind(it) for it in items]
         if "result" not in kinds:
             return []
         end = len(kinds) - kinds[::-1].index("result")
         while kinds[end : end + 1] == ["placeholder"]:
             end += 1
-        if _is_model_unavailable(error):
+        if not error or _is_model_unavailable(error):
             return items[:end]
-        accepted = max(responses, default=-1)
         return [
-            self.withheld(it) if n > accepted and kinds[n] == "result" else it
+            self.withheld(it) if n >= (accepted or 0) and kinds[n] == "result" else it
             for n, it in enumerate(items[:end])
         ]
 
     def _additions_at_stop(self) -> list[Any]:
         """The stop can arrive before a guardrail's refusal has left the framework."""
         items = self.additions()
-        responses = [n for n, it in enumerate(items) if self.kind(it) == "response"]
-        if self.has_result or not responses or not self.is_reply(items[responses[-1]]):
+        if self.has_result or (last := self._last_response(items)) is None:
             return items
-        has_continued = any(self.kind(it) == "prompt" for it in items[responses[-1] :])
-        return items if has_continued else items[: responses[-1]]
+        has_continued = any(self.kind(it) == "prompt" for it in items[last:])
+        return items if has_continued else items[:last] + self.without_reply(items[last:])
 
     async def take(self) -> list[Taken]:
         """Returns the messages to add before a model call."""
@@ -150,24 +156,48 @@ class Transcript(abc.ABC):
 
         `error` is the exception that has ended the turn.
         """
-        is_unsaved = self._history == self.earlier and not self.is_external
-        if is_unsaved and self._history is not None:
-            if is_stopped and self.error is None:
-                self._history += self._additions_at_stop()
-            elif self.error is not None and _causes(self.error) & _causes(error):
-                self._history += self.additions_before(self.error)
-            elif self._turn.steers and self.has_result:
-                raise UsageError(
-                    f"agent {self._agent} takes steering messages, but its history was not saved; "
-                    f"add `{self.how_to_save}`, or set `auxiliary=True` if it does not reply"
-                )
-        elif is_stopped and self._history is None and not (self.is_external or self.has_result):
+        if is_stopped or error:
+            self._save_runs(error)
+        elif self._is_unsaved() and self._turn.steers and self.has_result:
+            raise UsageError(
+                f"agent {self._agent} takes steering messages, but its history was not saved; "
+                f"add `{self.how_to_save}`, or set `auxiliary=True` if it does not reply"
+            )
+        if is_stopped and self._history is None and not (self.is_external or self.has_result):
             log.warning(
                 "the messages of the stopped agent %s were not saved, because its history is not "
                 "a list in the state; pass that list itself, or save them in a `finally` block",
                 self._agent,
             )
         self._warn_of_missing_messages()
+
+    def _is_unsaved(self) -> bool:
+        return self._history == self.earlier and not self.is_external
+
+    def _save_runs(self, error: Exception | None) -> None:
+        """Adds the runs that the code had no chance to save. One may have continued another."""
+        later: set[str] = set()
+        for run in [it for it in reversed(self._turn.runs) if it._is_unsaved()]:
+            if run is self and not run.error and not (error and run.has_result):
+                items = run._additions_at_stop()
+            else:
+                items = run.additions_before(run.error)
+            calls, end = run._calls(items), len(run.earlier)
+            if run._history is not None and (run is self or calls.keys() - later):
+                run._history[end:end] = items
+                later.update(calls)
+
+    def warn_of_missing_calls(self) -> None:
+        """The code decides on the history if it changes that itself, or handles the error."""
+        calls = self._calls(self.additions_before(self.error))
+        saved = dumps(pack_state(self._turn.state, self._turn.state_type)) if calls else b""
+        if missing := {name for id, name in calls.items() if dumps(id)[1:-1] not in saved}:
+            log.warning(
+                "the state lacks the calls of %s that agent %s made before an error or stop, so "
+                "the next turn may repeat them; save the run's messages where you handle that",
+                ", ".join(sorted(missing)),
+                self._agent,
+            )
 
     def _warn_of_missing_messages(self) -> None:
         history = self._history or ()
@@ -213,15 +243,3 @@ def _is_from(name: str, error: Exception) -> bool:
     failures = (failure_of(it) for it in (error, error.__cause__) if it is not None)
     stems = (it.step.rpartition("-")[0] for it in failures if isinstance(it, CallError))
     return any(f".{stem}".endswith(f".{name}") for stem in stems)
-
-
-def _causes(error: BaseException | None) -> set[int]:
-    """Returns the identities of an exception and of those that it wraps."""
-    found, pending = set(), [error]
-    while pending:
-        if isinstance(it := pending.pop(), BaseException) and id(it) not in found:
-            found.add(id(it))
-            pending += (it.__cause__, it.__context__)
-            if isinstance(members := getattr(it, "exceptions", None), tuple):  # A group.
-                pending += members
-    return found

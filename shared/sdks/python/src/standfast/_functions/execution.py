@@ -55,6 +55,7 @@ class Execution(Scheduler):
     def __init__(self, attempt: AttemptState, definition: Any, seed: int) -> None:
         super().__init__(seed)
         self.attempt, self.definition = attempt, definition
+        self.background.function = definition.function
         self.ids = CallIds(attempt.claim["step"])
         #: The version of the replay rules under which the journal is recorded.
         self.runtime = RUNTIME

@@ -9,7 +9,7 @@ import inspect
 import itertools
 from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from .._codec import decode, dumps
@@ -41,6 +41,8 @@ class RunningTurn:
     message: Any = None
     #: The `Transcript` of the latest agent run that continues the conversation.
     transcript: Any = None
+    #: Those of all runs so far, including the ones whose history was not found.
+    runs: list[Any] = field(default_factory=list)
     #: The exception that the function has raised, other than a cancellation.
     error: Exception | None = None
 
@@ -151,9 +153,12 @@ class ConversationHandler(TaskHandler):
         return output
 
     async def _save(self, stored: Any, turn: RunningTurn, execution: Execution) -> None:
+        is_stopped = bool(execution.cleanup and execution.cleanup.has_begun)
         if turn.transcript:
-            is_stopped = bool(execution.cleanup and execution.cleanup.has_begun)
             turn.transcript.before_save(is_stopped=is_stopped, error=turn.error)
+        for run in turn.runs:
+            if not run.is_external and (is_stopped or turn.error or not run.has_result):
+                run.warn_of_missing_calls()
         packed = pack_state(turn.state, self.state_type)
         may_be_large = 6 * len(exact_bytes(packed)) > STATE_BYTES_MAX  # An escape has six bytes.
         if may_be_large and (size := len(dumps(packed))) > STATE_BYTES_MAX:

@@ -10,6 +10,7 @@ import re
 import sys
 from collections.abc import Iterable
 from pathlib import Path
+from types import ModuleType
 
 from .._handlers import Handler
 
@@ -46,7 +47,12 @@ def source_digest(handlers: Iterable[Handler]) -> str:
             roots.add(root)
         elif code := getattr(function, "__code__", None):  # From a notebook or `python -c`.
             contents.add(_describe(code).encode(errors="replace"))
+    # An agent framework loads thousands of modules, and comparing their `Path`s is slow.
+    names = [os.path.normcase(root.name) for root in roots]
     for module in list(sys.modules.values()):
+        file = os.path.normcase(_file(module))
+        if os.path.isabs(file) and not any(it in file for it in names):
+            continue
         if (path := _path(module)) and any(_belongs(path, root) for root in roots):
             with contextlib.suppress(OSError):
                 contents.add(path.read_bytes())
@@ -54,10 +60,16 @@ def source_digest(handlers: Iterable[Handler]) -> str:
     return hashlib.sha256(b"".join(digests)).hexdigest()[:DIGEST_CHARS]
 
 
+def _file(module: object) -> str:
+    if type(module) is ModuleType:
+        file = vars(module).get("__file__")
+    else:  # Reading the attribute would load a lazy module.
+        file = inspect.getattr_static(module, "__file__", None)
+    return file if isinstance(file, str) and file.endswith(".py") else ""
+
+
 def _path(module: object) -> Path | None:
-    # Reading the attribute would load a lazy module.
-    file = inspect.getattr_static(module, "__file__", None)
-    return Path(file).absolute() if isinstance(file, str) and file.endswith(".py") else None
+    return Path(file).absolute() if (file := _file(module)) else None
 
 
 def _root(name: str) -> Path | None:

@@ -11,7 +11,10 @@ import asyncio
 import contextlib
 import functools
 import logging
+import sys
 import sysconfig
+from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any
 
 from .handoffs import owner
@@ -20,6 +23,26 @@ from .state import AttemptState, current
 _LIBRARY_FOLDERS = ("site-packages", "dist-packages", sysconfig.get_path("stdlib"))
 
 _formatter = logging.Formatter("%(levelname)s %(name)s: %(message)s")
+
+_is_repeating = ContextVar[Callable[[], bool]]("standfast.is_repeating", default=bool)
+
+
+def mute_while(is_repeating: Callable[[], bool]) -> None:
+    """Drops this context's records and standard output while it repeats an earlier attempt."""
+    _is_repeating.set(is_repeating)
+    _wrap_output(sys.__stdout__)  # The code may read back the output that it has redirected.
+
+
+def _is_muted() -> bool:
+    """A step that the code has started inherits its context, but is not a repetition."""
+    return getattr(current.get(), "is_function", False) and _is_repeating.get()()
+
+
+@functools.cache
+def _wrap_output(stream: Any) -> None:
+    with contextlib.suppress(AttributeError):  # The process has no standard output.
+        write = stream.write
+        stream.write = lambda text: len(text) if _is_muted() else write(text)
 
 
 @functools.cache
@@ -46,7 +69,7 @@ def wrap_logging() -> None:
         attempt = _attempt(self)
         if attempt is None:
             return call_handlers(self, record)
-        if getattr(owner(), "is_replaying", False):
+        if getattr(owner(), "is_replaying", False) or _is_muted():
             return
         record.standfast_task, record.standfast_step = attempt.claim["task"], attempt.claim["step"]
         is_for_host = not is_only_for_attempt(self, record.levelno)

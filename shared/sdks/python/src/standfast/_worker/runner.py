@@ -239,7 +239,7 @@ class Runner:
                 if attempt := self._attempts.get(key):
                     attempt.handle({"type": "cancel_notice"})
             case "welcome":
-                log.info("worker %s is serving %s", self._link.worker, ", ".join(self._queues))
+                self._log_connection()
                 self._link.socket, self._link.slots.credit = socket, 0
                 self._link.report_limit()
                 self._expect_claims(True)
@@ -251,6 +251,13 @@ class Runner:
                 self.offer_handlers()
             case "drained":
                 self._expect_claims(False)
+
+    def _log_connection(self) -> None:
+        """Without logging configuration, a standalone worker would show no sign of life."""
+        line = f"worker {self._link.worker} is serving {', '.join(self._queues)}"
+        log.info("%s", line)
+        if self._link.owns_process and not (log.hasHandlers() or log.level) and logging.lastResort:
+            logging.lastResort.handle(logging.makeLogRecord({"msg": line}))
 
     async def _poll_for(self, seconds: float, announce_every: float) -> None:
         tasks, end = TaskSet(), time.monotonic() + seconds

@@ -10,6 +10,7 @@ import langchain.agents
 import langchain.chat_models
 from langchain.agents.middleware import (
     AgentMiddleware,
+    HumanInTheLoopMiddleware,
     ModelFallbackMiddleware,
     ModelRetryMiddleware,
 )
@@ -22,6 +23,7 @@ from ..langgraph._builders import durable, take_settings
 from ..langgraph._graphs import is_agent
 from ..langgraph._internals import require
 from ..langgraph._models import durable_models, has_fallback
+from ..langgraph._reviews import note_proposals
 from ..langgraph._tools import durable_tool
 
 
@@ -63,20 +65,26 @@ class Durability(AgentMiddleware[Any, Any, Any]):
     def __init__(self, others: Sequence[object]) -> None:
         handlers = ModelFallbackMiddleware, ModelRetryMiddleware
         self._has_fallback = any(isinstance(layer, handlers) for layer in others)
+        self._has_reviews = any(isinstance(it, HumanInTheLoopMiddleware) for it in others)
 
     def wrap_model_call(self, request: Any, handler: Any) -> Any:
         with self._model(request) as own:
-            return handler(own)
+            return self._note(request, handler(own), is_sync=True)
 
     async def awrap_model_call(self, request: Any, handler: Any) -> Any:
         with self._model(request) as own:
-            return await handler(own)
+            return self._note(request, await handler(own), is_sync=False)
 
     def wrap_tool_call(self, request: Any, handler: Any) -> Any:
         return handler(request.override(tool=request.tool and durable_tool(request.tool)))
 
     async def awrap_tool_call(self, request: Any, handler: Any) -> Any:
         return await self.wrap_tool_call(request, handler)
+
+    def _note(self, request: Any, response: Any, *, is_sync: bool) -> Any:
+        if self._has_reviews:
+            note_proposals(request, response.result, is_sync=is_sync)
+        return response
 
     @contextlib.contextmanager
     def _model(self, request: Any) -> Iterator[Any]:

@@ -22,14 +22,23 @@ _FRAMEWORK_KEYS = ("__", "checkpoint_", "thread_id")
 
 
 def binding_for(
-    execution: Execution, function: Any, injected: Json, defaults: Json
+    execution: Execution, function: Any, injected: Json, defaults: Json, runtime: Any = None
 ) -> ToolBinding | None:
-    """Data that the code fetches itself counts as a whole, as does all data of other runnables."""
-    reader, whole = _reads(execution, function, injected)
+    """Data that the code fetches itself counts as a whole, as does all data of other runnables.
+
+    Outside the code's node, `runtime` supplies that data.
+    """
+    reader, whole = _reads(execution, function, injected, runtime)
     binding = binding_of(execution, reader, defaults | whole)
     if binding is None or isinstance(binding, ToolBinding):
         return binding
     return ToolBinding(execution, lambda: None, binding)
+
+
+def defaults_of(tool: Any, args: Json) -> Json:
+    """Returns the defaults of the arguments that a call omits."""
+    omitted = {k: v for k, v in tool.args.items() if k not in args and isinstance(v, dict)}
+    return {name: it["default"] for name, it in omitted.items() if "default" in it}
 
 
 def digests(binding: ToolBinding | None) -> dict[str, str]:
@@ -46,7 +55,9 @@ def readers_of(execution: Execution, function: Any, injected: Json) -> list[Any]
     return None if "runtime.context" in whole else [reader]
 
 
-def _reads(execution: Execution, function: Any, injected: Json) -> tuple[Any, Json]:
+def _reads(
+    execution: Execution, function: Any, injected: Json, runtime: Any = None
+) -> tuple[Any, Json]:
     """Returns the function with its injected data, and the data that it may fetch."""
     unused = {"config", "runtime"}.difference(parameters(function))
     data = {name: _data(it) for name, it in injected.items() if name not in unused}
@@ -56,10 +67,10 @@ def _reads(execution: Execution, function: Any, injected: Json) -> tuple[Any, Js
     def may_call(*getters: Any) -> bool:
         return not function or any(f"{it.__module__}.{it.__name__}" in called for it in getters)
 
-    whole = {}
-    if may_call(get_runtime) and (context := run_context()) is not None:
-        whole["runtime.context"] = context
-    if may_call(get_config, ensure_config) and (settings := _settings(ensure_config())):
+    whole, runtime = {}, runtime or runtime_data(run_context(), None, ensure_config())
+    if may_call(get_runtime) and runtime.context is not None:
+        whole["runtime.context"] = runtime.context
+    if may_call(get_config, ensure_config) and (settings := _settings(runtime.config)):
         whole["config.configurable"] = settings
     return function, whole
 
@@ -77,11 +88,14 @@ def is_config(value: Any) -> bool:
     return type(value) is dict and "configurable" in value
 
 
+def runtime_data(context: Any, state: Any, config: Any) -> SimpleNamespace:
+    return SimpleNamespace(context=context, state=_data(state), config=_data(config))
+
+
 def _data(injected: Any) -> Any:
     """Omits the messages, which change with every prompt and reply."""
     if isinstance(injected, ToolRuntime):
-        state, config = _data(injected.state), _data(injected.config)
-        return SimpleNamespace(context=injected.context, state=state, config=config)
+        return runtime_data(injected.context, injected.state, injected.config)
     if isinstance(injected, Runtime):
         return SimpleNamespace(context=injected.context)
     if is_config(injected):

@@ -108,7 +108,7 @@ async def repeat(events: list[Json], entries: Mapping[str, Json], is_sync: bool)
 async def _repeat_reply(call: Json, reply: Json, is_sync: bool) -> None:
     note("model", call)
     fields = {"name": call["name"], "reply": reply, "parameters": call["parameters"]}
-    model = RecordedModel(**fields, callbacks=[Covered()], cache=False)
+    model = RecordedModel(**fields, streaming="stream" in reply, callbacks=[Covered()], cache=False)
     invoke: Any = model.invoke if is_sync else model.ainvoke
     config = {"tags": call["tags"], "metadata": {**ensure_config()["metadata"], **call["metadata"]}}
-    await finished(invoke([], config, stream="stream" in reply), is_sync)
+    await finished(invoke([], config), is_sync)

@@ -64,6 +64,10 @@ def _checks() -> dict[str, Callable[[], object]]:
         "the channels of an entrypoint": lambda: "__previous__" in entrypoint()(end).channels,
         "`ToolNode.tools_by_name`": lambda: (it := ToolNode([])).tools_by_name is it.tools_by_name,
         "`_get_ls_params`": lambda: BaseChatModel._get_ls_params,
+        "the IDs of event streams": lambda: all(
+            _uses(f"{BaseChatModel.__module__}:BaseChatModel.{it}", "message_id")
+            for it in ("_iter_v2_events", "_aiter_v2_events")
+        ),
         "the handler of `astream_events`": lambda: _uses(_EVENT_HANDLER, "send_stream"),
         "checkpoint IDs": lambda: _uses(f"{CHECKPOINT_MODULE}:create_checkpoint", "uuid6"),
     }

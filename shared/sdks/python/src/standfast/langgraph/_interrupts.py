@@ -12,11 +12,17 @@ from typing import Any
 
 from langgraph.types import Command, GraphOutput, Interrupt, StateSnapshot
 
+from .._agents.bindings import ToolBinding
 from .._agents.failures import REFUSALS, Declined
 from .._agents.runs import FRAMEWORK, _handler_name
+from .._codec.markers import mark
 from .._functions.calls import Call
+from .._functions.context import execution_for
 from ..types import Json
+from ._bindings import digests
+from ._extras import split_extras
 from ._journal import Journal, inline
+from ._reviews import note_approval, proposals_for
 from ._values import shown
 
 TEXT_BYTES_MAX = 1 << 10
@@ -49,7 +55,7 @@ async def resumption(state: StateSnapshot) -> Command[Any] | None:
     """Returns the input with which a paused graph continues."""
     if not state.interrupts:  # `interrupt_before` or `interrupt_after`
         question = f"Continue with {', '.join(state.next)}?"
-        await _approve(FRAMEWORK, question, shown(state.values), may_edit=False)
+        await _approve(FRAMEWORK, question, shown(state.values), None, may_edit=False)
         return None
     answers = await asyncio.gather(*map(_answer, state.interrupts))
     return Command(resume={it.id: said for it, said in zip(state.interrupts, answers, strict=True)})
@@ -72,30 +78,42 @@ async def _review(action: Json, allowed: list[str]) -> Json:
     if not {"approve", "edit"} & {*allowed}:
         message = await _ask(f"{question}\n\n{_text(args)}", {"type": "string"})
         return {"type": "respond" if "respond" in allowed else "reject", "message": message}
+    uses, proposals = _handler_name(name), proposals_for(name, args)
+    bound = proposals[-1].binding(execution_for(uses), args) if proposals else None
     try:
-        approved = await _approve(_handler_name(name), question, args, may_edit="edit" in allowed)
+        approved, values = await _approve(uses, question, args, bound, may_edit="edit" in allowed)
     except REFUSALS as error:
         if "reject" not in allowed:
             raise
         note = getattr(error, "note", None)
         return {"type": "reject", **({"message": note} if note else {})}
+    note_approval(name, approved, proposals, values)
     if approved == args and "approve" in allowed:
         return {"type": "approve"}
     return {"type": "edit", "edited_action": {"name": name, "args": approved}}
 
 
-async def _approve(uses: str, question: str, args: Any, *, may_edit: bool) -> Any:
+async def _approve(
+    uses: str, question: str, args: Any, bound: ToolBinding | None, *, may_edit: bool
+) -> tuple[Any, Json]:
+    """Returns the approved arguments, and the digests of the approved values."""
+
     async def body(approved: Any) -> Any:
         if approved != args and not may_edit:
             raise Declined("this request cannot be edited; retry it, and approve or reject it")
-        return approved if may_edit else None
+        output = approved if may_edit else None
+        if not bound:
+            return output
+        bound.check()
+        return mark(output, {"run": {"binds": digests(bound)}})
 
     # An approval's text is a template, and this one has the model's words in it.
     says = next(_pieces(question.replace("${{", "$ {{")), uses)
     slot = await Journal.current().slot(f"{uses}.review", request=_text(args))
     call = inline(uses, ["review", args], args, {"approval": {"says": says}})
-    approved = await slot.step(call, body)
-    return approved if may_edit else args
+    call.binding = bound
+    approved, extras = split_extras(await slot.step(call, body))
+    return approved if may_edit else args, extras.get("binds", {})
 
 
 def _text(value: Any) -> str:

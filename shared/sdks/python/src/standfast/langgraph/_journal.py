@@ -153,8 +153,9 @@ class Journal:
         calls, end = self._task_calls, self._positions.get(id, -1)
         return bisect.bisect_left(calls, start) < bisect.bisect_right(calls, end)
 
-    def has_unmade_call(self, owner: str) -> bool:
-        return any(owner in self._lineage(id) for id in execution_for("invoke").replay.records)
+    def has_unmade_call(self, execution: Execution, owner: str) -> bool:
+        """Thread-safe."""
+        return any(owner in self._lineage(id) for id in list(execution.replay.records))
 
     def describe(self, past: PastCall, id: str) -> None:
         """Adds a step to the history of a node, which other tasks may read."""

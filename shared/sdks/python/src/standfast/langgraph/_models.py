@@ -13,7 +13,7 @@ from typing import Any
 
 from langchain_core.caches import BaseCache
 from langchain_core.globals import get_llm_cache
-from langchain_core.language_models import BaseChatModel
+from langchain_core.language_models import BaseChatModel, GenericFakeChatModel
 from langchain_core.language_models.chat_models import generate_from_stream
 from langchain_core.outputs import ChatGenerationChunk, ChatResult
 from langchain_core.runnables import RunnableSequence, RunnableWithFallbacks, ensure_config
@@ -24,7 +24,7 @@ from .._agents import wire
 from .._agents.failures import StreamEnded, stored_failure
 from .._agents.langchain_usage import PROVIDERS, emit, finish_reason, record_usage
 from .._agents.metering import ModelCall, has_budget, metering, metering_sync, upper_estimate
-from .._agents.prices import ModelName
+from .._agents.prices import FAKE, ModelName
 from .._agents.runs import MODEL, MODEL_ATTEMPTS, PROMPT_BYTES_MAX
 from .._agents.terms import terms_of
 from .._agents.tokens import Parts, measure, most_tokens
@@ -40,7 +40,7 @@ from ..types import Json
 from ._callbacks import covered, model_start, note
 from ._journal import Journal, inline, original_error
 from ._pacing import await_reader, paced_chunks
-from ._replies import load_chunks, load_result, store_reply
+from ._replies import FOR_EVENTS, load_chunks, load_result, store_reply, with_stored_id
 from ._runs import Recording, graph_runs
 from ._scopes import active, can_call, drive, in_thread, on_task, refuse
 from ._tools import refuse_lost_options, sensitive_fields
@@ -54,6 +54,9 @@ _LIMITS = (
     "max_new_tokens",
     "num_predict",
 )
+_EVENT_SOURCES = ("_stream_chat_model_events", "_astream_chat_model_events")
+"""LangChain prefers these methods to `_stream`, so they would bypass the step."""
+
 _STRICT_PROVIDERS = ("openai", "azure", "anthropic")
 """Their streams always have a finish reason."""
 
@@ -85,7 +88,8 @@ class DurableModel:
             return base.bind_tools(self, tools, *args, **kwargs)
 
         inherited = {it: getattr(base, it) for it in missing if "_stream" in missing}
-        return inherited | {"bind_tools": bind_tools}
+        native = {it: _outside_tasks(it) for it in _EVENT_SOURCES if getattr(base, it, None)}
+        return inherited | native | {"bind_tools": bind_tools}
 
     def _generate(self, messages: Any, stop: Any = None, run_manager: Any = None, **kw: Any) -> Any:
         request = _Request(self, "_generate", messages, stop, run_manager, kw)
@@ -104,6 +108,26 @@ class DurableModel:
     def _astream(self, messages: Any, stop: Any = None, run_manager: Any = None, **kw: Any) -> Any:
         request = _Request(self, "_astream", messages, stop, run_manager, kw)
         return request.original(self) if _is_plain() else request.chunks()
+
+    def _iter_v2_events(self, *args: Any, **kw: Any) -> Any:
+        base: Any = super()
+        return base._iter_v2_events(*args, **(kw if _is_plain() else with_stored_id(kw)))
+
+    def _aiter_v2_events(self, *args: Any, **kw: Any) -> Any:
+        base: Any = super()
+        return base._aiter_v2_events(*args, **(kw if _is_plain() else with_stored_id(kw)))
+
+
+def _outside_tasks(method: str) -> property:
+    return property(lambda it: getattr(super(DurableModel, it), method) if _is_plain() else None)
+
+
+def _is_fake(model: Any) -> bool:
+    """A subclass that produces its own replies may get them from a provider."""
+    methods = {"_call", "_generate", "_agenerate", "_stream", "_astream"}
+    bases = type(model).__mro__
+    first = next(it for it in bases[bases.index(DurableModel) + 1 :] if methods & vars(it).keys())
+    return first.__module__ == GenericFakeChatModel.__module__
 
 
 def _is_plain() -> bool:
@@ -148,6 +172,7 @@ class _Request:
         self._stop, self._manager, self._settings = stop, manager, settings
         self._is_sync, self._streams = not method.startswith("_a"), method.endswith("stream")
         self._tokens: int | None = None
+        self._for_events = settings.pop(FOR_EVENTS, False)
 
     def original(self, model: Any) -> Any:
         method = getattr(super(DurableModel, model), self._method)
@@ -156,7 +181,7 @@ class _Request:
         return method(self._messages, stop=self._stop, **manager, **self._settings)
 
     async def chunks(self) -> AsyncIterator[ChatGenerationChunk]:
-        stored = list(load_chunks(await self.reply()))
+        stored = list(load_chunks(await self.reply(), self._for_events))
         async with contextlib.aclosing(paced_chunks(stored)) as chunks:
             async for chunk in chunks:
                 yield chunk
@@ -165,7 +190,7 @@ class _Request:
     def blocking_chunks(self) -> Iterator[ChatGenerationChunk]:
         stored, pace = drive(self.reply()), Stream()
         pace.watch()
-        yield from load_chunks(stored)
+        yield from load_chunks(stored, self._for_events)
         pace.finish()
         drive(await_reader(is_sync=True))
 
@@ -191,7 +216,7 @@ class _Request:
         self._limit = next(filter(None, map(sent.get, _LIMITS)), None)
         self._provider = self._traced.get("ls_provider")
         name = self._traced.get("ls_model_name") or type(model).__name__
-        provider = PROVIDERS.get(self._provider, self._provider)
+        provider = FAKE if _is_fake(model) else PROVIDERS.get(self._provider, self._provider)
         self._name = ModelName(name, provider, sent.get("openai_api_base"), terms=terms_of(sent))
 
     @functools.cached_property

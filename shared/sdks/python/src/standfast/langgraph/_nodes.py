@@ -85,7 +85,7 @@ class Node(Runnable[Any, Any]):
             require(run.is_guarded and has_runtime, "the metadata or configuration of a node")
         ids = MessageIds(self._message_keys, f"{run.seed} {step} {place_of(config)}")
         transcript, taken = run.transcript, []
-        if transcript and self.steers:
+        if transcript and transcript.is_steered and self.steers:
             await on_task(transcript.steer, is_sync)
             taken = ids.assign({"messages": transcript.pending})["messages"]
             state = {**state, "messages": [*state["messages"], *taken]}

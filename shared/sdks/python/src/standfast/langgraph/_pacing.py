@@ -37,7 +37,7 @@ async def await_reader(is_sync: bool) -> None:
 
     async def wait() -> None:
         # In a replay, the graph's next entry may precede that of the check.
-        if not Journal.current().has_unmade_call(runs[-1].owner):
+        if not Journal.current().has_unmade_call(runs[-1].execution, runs[-1].owner):
             await repeated(lambda: _catch_up(runs[-1].execution, pace), False)
 
     await on_task(wait, is_sync)

@@ -16,6 +16,8 @@ from .._functions.identity import digest
 from ..types import Json
 from ._values import pack, unpack
 
+FOR_EVENTS = "standfast_for_events"
+
 
 def store_reply(result: ChatResult, chunks: list[ChatGenerationChunk]) -> Json:
     id = f"lc_run--{uuid.uuid4()}"  # LangChain would choose another one in each replay.
@@ -24,7 +26,7 @@ def store_reply(result: ChatResult, chunks: list[ChatGenerationChunk]) -> Json:
     first, *others = map(_store, result.generations)
     stored = {**first, "others": others, "llm_output": pack(result.llm_output)}
     if chunks:
-        stored["stream"] = {"of": _digest(stored), "chunks": list(_compact(chunks))}
+        stored["stream"] = {"of": _digest(stored), "id": id, "chunks": list(_compact(chunks))}
     return {key: item for key, item in stored.items() if item}
 
 
@@ -33,7 +35,21 @@ def load_result(stored: Json) -> ChatResult:
     return ChatResult(generations=generations, llm_output=unpack(stored.get("llm_output")))
 
 
-def load_chunks(stored: Json) -> Iterator[ChatGenerationChunk]:
+def load_chunks(stored: Json, for_events: bool = False) -> Iterator[ChatGenerationChunk]:
+    """As in LangChain, the events of `version="v3"` never have the provider's ID."""
+    id = for_events and stored.get("stream", {}).get("id")
+    for chunk in _chunks(stored):
+        chunk.message.id = id or chunk.message.id or stored["message"].get("id")
+        yield chunk
+
+
+def with_stored_id(arguments: Json) -> Json:
+    """Changes a call of `_iter_v2_events`, which would give each replay another message ID."""
+    arguments["stream"].set_message_id(None)
+    return {**arguments, FOR_EVENTS: True}
+
+
+def _chunks(stored: Json) -> Iterator[ChatGenerationChunk]:
     """A reply that was corrected, or was not streamed, is a single chunk."""
     if stored.get("stream", {}).get("of") != _digest(stored):
         whole = _load(stored)
@@ -43,9 +59,7 @@ def load_chunks(stored: Json) -> Iterator[ChatGenerationChunk]:
     last: Json = {}
     for item in stored["stream"]["chunks"]:
         last = item if isinstance(item, dict) else _with_content(last, item)
-        chunk = ChatGenerationChunk(**_load(last))
-        chunk.message.id = chunk.message.id or stored["message"].get("id")
-        yield chunk
+        yield ChatGenerationChunk(**_load(last))
 
 
 def _store(generation: ChatGeneration) -> Json:
@@ -84,6 +98,7 @@ class RecordedModel(BaseChatModel):
     reply: Any
     #: The `ls_` fields of the original call's metadata.
     parameters: Any
+    streaming: bool
 
     @property
     def _llm_type(self) -> str:
@@ -96,8 +111,14 @@ class RecordedModel(BaseChatModel):
         return load_result(self.reply)
 
     def _stream(self, *args: Any, **kwargs: Any) -> Iterator[ChatGenerationChunk]:
-        return load_chunks(self.reply)
+        return load_chunks(self.reply, FOR_EVENTS in kwargs)
 
     async def _astream(self, *args: Any, **kwargs: Any) -> Any:
-        for chunk in load_chunks(self.reply):
+        for chunk in load_chunks(self.reply, FOR_EVENTS in kwargs):
             yield chunk
+
+    def _iter_v2_events(self, *args: Any, **kwargs: Any) -> Any:
+        return super()._iter_v2_events(*args, **with_stored_id(kwargs))
+
+    def _aiter_v2_events(self, *args: Any, **kwargs: Any) -> Any:
+        return super()._aiter_v2_events(*args, **with_stored_id(kwargs))

@@ -60,6 +60,8 @@ class GraphRun(Scope):
         self.is_replayed = not any(recordings())
         #: How often each tool call has been interrupted.
         self.interruptions: Counter[str] = Counter()
+        #: The tool calls whose reviews have shown only their arguments.
+        self.bare_reviews: list[tuple[str, Json]] = []
         #: True once the guard against plain graphs has recognized one of its nodes.
         self.is_guarded = False
         #: The checkpoint IDs that a replay has yet to repeat, and the thread's new ones by run.

@@ -58,7 +58,7 @@ class Scope:
         self.check_approval: Callable[[], None] | None = None
         self.context = copy_context()
         self.context.run(active.set, self)
-        self.context.run(spawned.set, Background())
+        self.context.run(spawned.set, Background(execution.definition.function))
         self.calls_made, self.has_streamed = 0, False
         if current.get() is execution:
             self.context.run(current.set, execution.attempt)

@@ -20,15 +20,16 @@ from langgraph.store.base import BaseStore
 from langgraph.types import Command, interrupt
 
 from .._agents.failures import REFUSALS, Declined, refusal
-from .._agents.runs import lost_masking, options_by_name
+from .._agents.runs import check_nested, options_by_name
 from .._functions.context import execution_for
 from .._functions.steps import guards, step_fields
 from .._sensitive import field_names, overridden, tool_options
 from .._worker.handoffs import owner
 from ..errors import CodecError, UsageError
 from ..types import Json
-from ._bindings import is_config, may_return_command
+from ._bindings import defaults_of, is_config, may_return_command
 from ._callbacks import Covered, covered
+from ._reviews import approved_values
 from ._runs import check_options, graph_runs, tool_steps
 from ._scopes import can_call, drive, finished, on_task, refuse, repeated, stop
 from ._units import Unit
@@ -131,7 +132,7 @@ def is_guarded(options: Mapping[str, Any]) -> bool:
 
 
 def refuse_lost_options(name: str, options: Mapping[str, Any]) -> None:
-    if problem := lost_masking(name, options):
+    if problem := check_nested(name, options):
         refuse(problem)
     if owner() is not None and is_guarded(options):
         refuse(
@@ -152,7 +153,7 @@ class _ToolCall:
     async def run(self, method: Any, args: Any, kwargs: Json, is_sync: bool) -> Any:
         if self.only_parses:
             raise _Parsed(args, kwargs)
-        sent, injected, fields = *self._arguments(), self.tool.args
+        sent, injected = self._arguments()
 
         async def call(approved: Json) -> Any:
             _current.set(None)
@@ -160,15 +161,15 @@ class _ToolCall:
             return self._storable(await finished(method(self.tool, *given, **named), is_sync))
 
         code: Any = (lambda approved: drive(call(approved))) if is_sync else call
-        unit = Unit(self.tool.name, code, is_sync, self.id or "", self.options, sent)
+        unit = Unit(self.tool.name, code, is_sync, self.id or "", self.options, sent, is_tool=True)
         unit.source = self.tool if vars(self.tool).get(_IS_LOCAL) else None
         unit.reader = getattr(self.tool, "func" if is_sync else "coroutine", None) or method
         configs = {k: v for k, v in kwargs.items() if is_config(v) and k not in sent}
         unit.injected = configs | {
             k: v for k, v in injected.items() if v is not self.id and not isinstance(v, BaseStore)
         }
-        omitted = {k: v for k, v in fields.items() if k not in sent and isinstance(v, dict)}
-        unit.defaults = {name: it["default"] for name, it in omitted.items() if "default" in it}
+        unit.defaults = defaults_of(self.tool, sent)
+        unit.reviewed = approved_values(self.id, unit.name, sent)
         state = {k: v.state if isinstance(v, ToolRuntime) else v for k, v in injected.items()}
         unit.state, unit.declines = state or None, (ToolException,)
         unit.with_update = self._with_update

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 from langchain_core.messages import AIMessage, AnyMessage, HumanMessage, ToolMessage
@@ -19,21 +19,22 @@ class AgentTranscript(Transcript):
     how_to_save = 'history[:] = result["messages"]'
     #: The messages that were taken, but that the graph's state does not have yet.
     pending: list[Any]
+    is_steered = True
     _messages: Any
-    _has_reply = False
+    #: The IDs of the last response's calls that are a structured reply.
+    _replies: Collection[str] = ()
 
     @classmethod
     def begin(
         cls, agent: str, given: Any, to_prompt: ToPrompt | None, *, has_checkpointer: bool
     ) -> AgentTranscript | None:
-        """A run that continues neither the state's history nor a thread gets none."""
+        """A run that continues neither the state's history nor a thread is only observed."""
         if not (turn := top_level_turn()):
             return None
         previous = turn.transcript
         transcript = cls(turn, agent, given if isinstance(given, list) else [given], to_prompt)
         if transcript._history is None and not has_checkpointer:
-            turn.transcript = previous
-            return None
+            turn.transcript, transcript.is_steered = previous, False
         transcript.is_external, transcript.pending, transcript._messages = has_checkpointer, [], []
         return transcript
 
@@ -43,14 +44,16 @@ class AgentTranscript(Transcript):
             self.pending.append(message.item)
 
     def note_request(self, messages: list[Any]) -> None:
-        self._messages, self._has_reply = list(messages), False
+        self._messages, self._replies = list(messages), ()
 
     def note_update(self, output: Any) -> None:
         for update in output if isinstance(output, list) else [output]:
             update = update.update if isinstance(update, Command) else update
             if isinstance(update, dict):
                 self._messages = add_messages(self._messages, update.get("messages", []))
-                self._has_reply |= update.get("structured_response") is not None
+                if update.get("structured_response") is not None:
+                    results = (it for it in update.get("messages", ()) if type(it) is ToolMessage)
+                    self._replies = [it.tool_call_id for it in results]
 
     def item(self, prompt: Any) -> HumanMessage | None:
         if isinstance(prompt, (str, list)):
@@ -78,13 +81,20 @@ class AgentTranscript(Transcript):
             return "placeholder" if item.content == _NO_RESULT else "result"
         return "response" if isinstance(item, AIMessage) else "prompt"
 
-    def called_tools(self, response: Any) -> list[str]:
-        return [call["name"] for call in response.tool_calls]
+    def called_tools(self, response: Any) -> dict[str, str]:
+        return {call["id"]: call["name"] for call in response.tool_calls}
 
-    def is_reply(self, response: Any) -> bool:
-        if response.tool_calls:
-            return self._has_reply and len(response.tool_calls) == 1
-        return response is self._messages[-1]
+    def without_reply(self, items: list[Any]) -> list[Any]:
+        response, *results = items
+        if not response.tool_calls:
+            return [] if response is self._messages[-1] else items
+        calls = [it for it in response.tool_calls if it["id"] not in self._replies]
+        if calls == response.tool_calls:
+            return items
+        # The content and the provider's fields may repeat the reply.
+        rest = AIMessage("", id=response.id, name=response.name, tool_calls=calls)
+        kept = (it for it in results if getattr(it, "tool_call_id", None) not in self._replies)
+        return [rest, *kept] if calls else []
 
     def withheld(self, result: Any) -> Any:
         return result.model_copy(update={"content": WITHHELD, "artifact": None})

@@ -26,18 +26,22 @@ from .._agents.contexts import shared_state, with_changes
 from .._agents.failures import Declined, renamed, stored_failure
 from .._agents.runs import Body, _handler_name
 from .._agents.watches import GraphWatch
+from .._agents.worker_state import WorkerState
 from .._codec import dumps
 from .._codec.markers import mark, unmark
 from .._functions.approvals import may_need_approval
+from .._functions.calls import Call
 from .._functions.context import execution_for
 from .._functions.identity import canonical, token
 from .._functions.steps import guards, needs_approval, step_fields
 from .._functions.waits import Wait
+from .._worker.log_capture import mute_while
 from .._worker.state import Returned, current
 from ..errors import (
     AttemptEnded,
     CodecError,
     IncompleteReceipt,
+    NotSent,
     StandfastError,
     StepFailed,
     UsageError,
@@ -80,10 +84,13 @@ class Unit:
     #: The function whose reads an approval or effect covers, and the framework's arguments to it.
     reader: Any = None
     injected: Json = field(default_factory=dict)
+    #: The digests of the values that an earlier step has had approved.
+    reviewed: Json | None = None
     #: The name that a lease must allow, if it is not `name`.
     uses: str = ""
     #: False if the outcome is only recorded, which saves a request.
     is_step: bool = True
+    is_tool: bool = False
     #: Exceptions with which the code says that it had no effect.
     declines: tuple[type[Exception], ...] = ()
     #: Whether the result may update the graph's state, and how to add an operator's update to it.
@@ -145,6 +152,7 @@ class _UnitCall:
         self._scope: Recording | None = None
         self._ending: asyncio.Future[Returned]
         self._packer: Packer
+        self._worker: WorkerState
         self._bound: ToolBinding | None = None
         #: The digests of the approved values, once the code has outlasted its first step.
         self._approved: Json = {}
@@ -217,7 +225,7 @@ class _UnitCall:
         call = inline(uses, slot.id if unit.args is None else unit.args, unit.args, self._fields)
         call.is_interruptible = unit.options.get("interruptible", False)
         execution, context, bound = self._execution, self._context, None
-        if may_need_approval(call.step):
+        if may_need_approval(call.step) or unit.reviewed is not None:
             call.binding = bound = binding_for(execution, unit.reader, unit.injected, unit.defaults)
         self._bound = bound
         shares_state = context is not None or unit.source is not None
@@ -226,14 +234,18 @@ class _UnitCall:
             slot.id,
             functools.partial(shared_state, execution, context, unit.source, None),
             readers_of(execution, unit.reader, unit.injected) if shares_state else (),
-            is_blocking=False,  # Nodes without an approval or effect stay parallel.
+            # Nodes without an approval or effect stay parallel.
+            is_blocking=unit.is_tool and unit.is_blocking,
             is_bound=bool(bound),
             needs_approval=needs_approval(call.step),
         )
 
         async def body(args: Any) -> Any:
             if bound:
+                is_stale = self._require_new_review(call)
                 bound.check()
+                if is_stale and not getattr(current.get(), "claim", {}).get("approved"):
+                    raise NotSent(f"{unit.name} did not run, because an approved value has changed")
             return await self._attempt(slot.id, args)
 
         async def attempt(recorded: Body, args: Any) -> Any:
@@ -244,6 +256,7 @@ class _UnitCall:
                     return await recorded(args)
                 # The code may change the graph's state, which is not part of `access`.
                 own = dataclasses.replace(access, readers=None, is_blocking=unit.is_blocking)
+                own.needs_approval |= unit.reviewed is not None
                 if own.is_approved():
                     watch_handlers()
                 with GraphWatch(own, bound, self._cancel).running() as watch:
@@ -254,6 +267,7 @@ class _UnitCall:
             return await slot.step(call, functools.partial(attempt, recorded))
 
         async with access.call():
+            access.needs_approval |= self._require_new_review(call)
             return await with_changes(
                 execution,
                 slot.id,
@@ -268,6 +282,16 @@ class _UnitCall:
                 seed=run_seed(),
             )
 
+    def _require_new_review(self, call: Call) -> bool:
+        """Requires a new approval if the reviewed values have changed."""
+        if (reviewed := self._unit.reviewed) is None:
+            return False
+        is_stale = not digests(self._bound).items() <= reviewed.items()
+        if is_stale and not needs_approval(call.step):
+            says = f"{call.name} uses values that its earlier approval did not show"
+            call.step["approval"] = {"says": says}
+        return is_stale
+
     def _cancel(self) -> None:
         if self._scope:
             self._scope.close()
@@ -281,13 +305,19 @@ class _UnitCall:
                     f"approval covers that value; change it earlier or later, or {_AS_ONE_STEP}"
                 )
 
-    def _start(self, owner: str, args: Any) -> Recording:
+    def _start(self, owner: str, args: Any, *, is_repeat: bool = False) -> Recording:
         if self._scope:
             self._scope.close()
         else:
             self._packer = Packer(self._unit.state)
         scope = self._scope = Recording(self._execution, owner, self._unit.source)
         scope.is_atomic = bool(self._unit.options.keys() - {"approval"})
+        execution, unit = self._execution, self._unit
+        state = functools.partial(shared_state, execution, self._context, unit.source, None)
+        self._worker = WorkerState(execution, [unit.reader], state)
+        if is_repeat:
+            is_behind = functools.partial(Journal.current().has_unmade_call, execution, owner)
+            scope.context.run(mute_while, lambda: not scope.has_yielded.is_set() or is_behind())
         self._ending = scope.start(lambda: self._unit.code(args), self._unit.is_blocking)
         return scope
 
@@ -326,7 +356,7 @@ class _UnitCall:
             self._warn_of_repeat(owner)
         self._check_approval()
         self._execution.waits.add(self, Wait.UNFINISHED)
-        scope = self._scope or self._start(owner, args)
+        scope = self._scope or self._start(owner, args, is_repeat=self._unit.is_step)
         scope.check_approval = self._check_approval if self._approved else None
         scope.open()
         returned = await self._ending
@@ -400,7 +430,8 @@ class _UnitCall:
         elif isinstance(error, ParentCommand):
             result, extras["raises"] = dataclasses.replace(error.args[0], graph=None), "command"
         elif error:
-            raise self._failure(error)
+            self._worker.check(error=(failure := self._failure(error)))
+            raise failure
         try:
             body, marker = unmark(self._packer.pack(result))
             extras["edits"] = self._packer.edits()
@@ -409,6 +440,8 @@ class _UnitCall:
             if self._has_effect:
                 raise IncompleteReceipt(text, shown(result)) from problem
             raise UsageError(f"{text}; pass live objects in the run's context") from problem
+        self._worker.runs_again = isinstance(error, GraphInterrupt)
+        self._worker.check(body)
         if isinstance(error, GraphInterrupt):
             body = {TAG: INTERRUPT, **body}
         extras = {key: item for key, item in extras.items() if item}

@@ -1,4 +1,4 @@
-"""The functions of the SDK that it does not export, and for which it has no public hook.
+"""The parts of the SDK that it does not export, and for which it has no public hook.
 
 A tool turns its exceptions into messages before any hook sees them, but a step with an effect must
 know that it failed. `RunConfig.tool_error_formatter` misses MCP tools, sub-agents and tools with
@@ -11,7 +11,19 @@ import copy
 from typing import Any
 
 import agents
-from agents import FunctionTool, RunContextWrapper, ToolOriginType
+from agents import (
+    FunctionTool,
+    RunContextWrapper,
+    RunItem,
+    RunResult,
+    RunResultStreaming,
+    ToolOriginType,
+)
+
+_UNSUPPORTED = (
+    f"this release of Standfast does not support openai-agents {agents.__version__}; "
+    "upgrade Standfast, or install an earlier openai-agents"
+)
 
 try:
     from agents.tool import (
@@ -20,10 +32,16 @@ try:
         set_function_tool_failure_error_function,
     )
 except ImportError as error:
-    raise ImportError(
-        f"this release of Standfast does not support openai-agents {agents.__version__}; "
-        "upgrade Standfast, or install an earlier openai-agents"
-    ) from error
+    raise ImportError(_UNSUPPORTED) from error
+
+if any("_model_input_items" not in it.__annotations__ for it in (RunResult, RunResultStreaming)):
+    raise ImportError(_UNSUPPORTED)
+
+
+def item_lists(result: RunResult | RunResultStreaming) -> list[list[RunItem]]:
+    """After a handoff filter, `to_input_list(mode="normalized")` reads a list of its own."""
+    new, filtered = result.new_items, result._model_input_items
+    return [new] if filtered is new else [new, filtered]
 
 
 def runs_agent(tool: FunctionTool) -> bool:

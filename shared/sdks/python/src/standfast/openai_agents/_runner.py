@@ -29,6 +29,7 @@ from .._worker.state import AttemptState, current
 from ..definitions import Step, Task
 from ..errors import StandfastError
 from ..types import Json, StepOptions
+from ._internals import item_lists
 from ._interruptions import Decided, task_handles_interruptions
 from ._runs import AgentRun, active, current_run
 from ._session_classes import cover_session_classes, durable_session
@@ -230,7 +231,7 @@ def _complete(run: AgentRun, result: RunResult | RunResultStreaming, chosen: boo
     if chosen is None and run.order.resumes and not result.interruptions:
         result.interruptions = decided = Decided()
         decided.is_error = run.is_implicit
-    for items in (result.new_items, getattr(result, "_model_input_items", [])):
+    for items in item_lists(result):
         items[:] = run.order.sorted(items)
 
 

@@ -29,10 +29,10 @@ from .._agents.runs import (
     admitted,
     call_definition,
     call_tool,
+    check_nested,
     check_step_options,
     inside,
     kept_in_task,
-    lost_masking,
     options_by_name,
 )
 from .._agents.watches import own_code
@@ -149,7 +149,7 @@ def _within_step(tool: FunctionTool) -> FunctionTool:
 
     async def invoke(context: ToolContext[Any], arguments: str) -> Any:
         call = ToolCall("", tool.name, {}, vars(tool).get(_OPTIONS, {}))
-        if problem := lost_masking(f"tool {tool.name}", call.options):
+        if problem := check_nested(f"tool {tool.name}", call.options):
             raise UsageError(problem)
         is_covered = getattr(current.get(), "claim", {}).get("effect")
         if needs_approval(call.fields()) or (call.has_effect and not is_covered):

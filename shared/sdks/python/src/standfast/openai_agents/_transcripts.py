@@ -24,9 +24,12 @@ from agents.items import InputItem
 
 from .._agents.transcripts import WITHHELD, Kind, Taken, ToPrompt, Transcript, top_level_turn
 from ..types import Json
+from ._internals import item_lists
 from ._sessions import DurableSession
 
 PROVIDER_OPTIONS = ("conversation_id", "previous_response_id", "auto_previous_response_id")
+
+REFUSED = "A guardrail refused this message, so it and the arguments of its calls were not kept."
 
 _NO_RESULT = "The turn was stopped before this call returned a result."
 
@@ -113,15 +116,12 @@ class AgentTranscript(Transcript):
         self._results.get(call_id, {})["output"] = str(result)
 
     def complete(self, result: RunResult | RunResultStreaming) -> None:
-        # After a handoff filter, `to_input_list(mode="normalized")` reads a list of its own.
-        filtered = getattr(result, "_model_input_items", [])
-        lists = {id(it): it for it in (result.new_items, filtered)}
         for insertion in self._insertions:
             later = [
                 it for each in result.raw_responses[insertion.response :] for it in each.output
             ]
             new = [InputItem(self._starting_agent, it.item) for it in insertion.messages]
-            for items in lists.values():
+            for items in item_lists(result):
                 following = (n for n, it in enumerate(items) if _is_among(it.raw_item, later))
                 index = next(following, len(items))
                 items[index:index] = new
@@ -150,19 +150,30 @@ class AgentTranscript(Transcript):
     def additions(self) -> list[Any]:
         return self._items
 
-    def additions_before(self, error: Exception) -> list[Any]:
+    def additions_before(self, error: Exception | None) -> list[Any]:
         # Tools can finish while a parallel guardrail is still checking the turn's own message.
         if isinstance(error, InputGuardrailTripwireTriggered) and not self._has_refused_steering:
-            return []
+            return self._calls_without_content()
         return super().additions_before(error)
+
+    def _calls_without_content(self) -> list[Any]:
+        """Arguments and results may repeat the refused message."""
+        items: list[Any] = []
+        unfinished = {it["call_id"] for it in self._items if self.kind(it) == "placeholder"}
+        for id, name in self._calls(self._items).items():
+            output = _NO_RESULT if id in unfinished else WITHHELD
+            items.append({"type": "function_call", "call_id": id, "name": name, "arguments": "{}"})
+            items.append({"type": "function_call_output", "call_id": id, "output": output})
+        return items and [{"role": "user", "content": REFUSED}, *items]
 
     def kind(self, item: Any) -> Kind:
         if item.get("type") == "function_call_output":
             return "placeholder" if item["output"] == _NO_RESULT else "result"
         return "prompt" if item.get("role") == "user" else "response"
 
-    def called_tools(self, response: Any) -> list[str]:
-        return [response["name"]] if response.get("type") == "function_call" else []
+    def called_tools(self, response: Any) -> dict[str, str]:
+        is_call = response.get("type") == "function_call"
+        return {response["call_id"]: response["name"]} if is_call else {}
 
     def withheld(self, result: Any) -> Any:
         return {**result, "output": WITHHELD}

@@ -8,7 +8,7 @@ from typing import Any
 from pydantic_ai import RunContext, ToolCallPart, ToolDefinition
 from pydantic_ai.capabilities import AbstractCapability
 
-from .._agents.runs import check_step_options, lost_masking, options_by_name
+from .._agents.runs import check_nested, check_step_options, options_by_name
 from .._functions.steps import guards, step_fields
 from .._sensitive import overridden
 from .._worker.state import AttemptState, current
@@ -34,7 +34,7 @@ def refuse_skipped_guards(tool_def: ToolDefinition, tool_steps: ToolSteps) -> No
     if not isinstance(state := current.get(), AttemptState):
         return
     options = tool_options(tool_def, tool_def.name, tool_steps)
-    if problem := lost_masking(f"tool {tool_def.name}", options):
+    if problem := check_nested(f"tool {tool_def.name}", options):
         raise UsageError(problem)
     for option in guards(step_fields(options)):
         if not (option == "effect" and state.claim.get("effect")):

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timezone
 from typing import Any, cast
 
+from pydantic import TypeAdapter
 from pydantic_ai import (
     FallbackExceptionGroup,
     ModelMessage,
@@ -25,12 +26,13 @@ from pydantic_ai import (
 )
 from pydantic_ai.models import Model, ModelRequestParameters, StreamedResponse
 from pydantic_ai.models.fallback import FallbackModel
+from pydantic_ai.models.test import TestModel
 from pydantic_ai.models.wrapper import WrapperModel
 from pydantic_core import to_jsonable_python
 
 from .._agents.failures import StreamEnded
 from .._agents.metering import ModelCall, metering, record_unreserved
-from .._agents.prices import ModelName
+from .._agents.prices import FAKE, ModelName
 from .._agents.runs import ModelRequest
 from .._agents.terms import terms_of
 from .._agents.wire import CHAT, RESPONSES
@@ -39,6 +41,8 @@ from ._streams import recording
 
 LIVE_MODEL = "standfast-object-"
 """Starts the ID of a model object that was not registered. It is only valid in this process."""
+
+_DATETIME = TypeAdapter(datetime)
 
 _REQUIRES_FINISH = "openai_chat_streaming_requires_finish_reason"
 
@@ -72,7 +76,8 @@ def describe(
     for sender in _senders(model):
         merged = {**(sender.settings or {}), **(settings or {})}
         terms = terms_of({**merged, "tools": hosted})
-        names.append(ModelName(sender.model_name, sender.system, sender.base_url, terms=terms))
+        provider = FAKE if type(sender) is TestModel else sender.system
+        names.append(ModelName(sender.model_name, provider, sender.base_url, terms=terms))
         limits.append(_own_limit(merged))
     return ModelRequest(names, parts, max(limits) if all(limits) else None)
 
@@ -87,11 +92,16 @@ def counted_tokens(output: Any) -> int:
 
 
 def restore_types(response: ModelResponse) -> None:
-    """Reverts the two changes that a round trip through JSON makes."""
+    """Reverts the changes that a round trip through JSON makes."""
     response.usage.audio_seconds = response.usage.audio_seconds or 0
+    # The clock's readings have Python's UTC, and the provider's parsed timestamp has Pydantic's.
+    for name in ("timestamp", "request_timestamp"):
+        if (time := getattr(response, name)) and time.tzinfo == timezone.utc:
+            setattr(response, name, time.replace(tzinfo=timezone.utc))
     details = response.provider_details or {}
-    with contextlib.suppress(KeyError, TypeError, ValueError):
-        details["timestamp"] = datetime.fromisoformat(details["timestamp"])
+    if isinstance(text := details.get("timestamp"), str) and "T" in text:  # Not a bare number.
+        with contextlib.suppress(ValueError):
+            details["timestamp"] = _DATETIME.validate_python(text)
 
 
 def drop_context_window(response: ModelResponse) -> None:

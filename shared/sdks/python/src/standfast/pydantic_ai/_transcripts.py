@@ -66,14 +66,21 @@ class AgentTranscript(Transcript):
             return "response" if item.parts else "prompt"
         return "result" if any(map(_is_result, item.parts)) else "prompt"
 
-    def called_tools(self, response: Any) -> list[str]:
-        return [call.tool_name for call in response.tool_calls]
+    def called_tools(self, response: Any) -> dict[str, str]:
+        return {call.tool_call_id: call.tool_name for call in response.tool_calls}
 
-    def is_reply(self, response: Any) -> bool:
-        manager = self._context.tool_manager
+    def without_reply(self, items: list[Any]) -> list[Any]:
+        manager, calls = self._context.tool_manager, self.called_tools(items[0])
         tools = (manager.tools if manager else None) or {}
-        called = [tools.get(it) for it in self.called_tools(response)]
-        return bool(called) and all(it and it.tool_def.kind == "output" for it in called)
+        outputs = {name for name, it in tools.items() if it.tool_def.kind == "output"}
+        if not (replies := {id for id, name in calls.items() if name in outputs}):
+            return items
+
+        def is_kept(part: Any) -> bool:
+            return part.part_kind != "text" and getattr(part, "tool_call_id", None) not in replies
+
+        kept = (replace(it, parts=list(filter(is_kept, it.parts))) for it in items)
+        return [it for it in kept if it.parts] if calls.keys() - replies else []
 
     def withheld(self, result: Any) -> Any:
         # A tool's files and extra content are user prompts.

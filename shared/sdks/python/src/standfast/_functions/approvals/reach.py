@@ -29,6 +29,8 @@ from .objects import (
     wrapped,
 )
 
+FURTHER_FUNCTIONS = "further functions"
+
 FUNCTIONS_MAX = 200
 """How many functions are followed. The approver is told if there are more."""
 
@@ -66,7 +68,7 @@ class Read(NamedTuple):
         return Read(name, value, None, None, self.is_shared, self.is_global, self.function)
 
 
-class _Visit(NamedTuple):
+class Visit(NamedTuple):
     function: Read
     args: tuple[Read, ...]
     keywords: dict[str, Read]
@@ -138,9 +140,9 @@ class Reach:
         self.reads: dict[tuple[str, int], Read] = {}
         #: The digests of the application's functions, and the names of other callables.
         self.code: list[str] = []
-        self._pending: deque[_Visit] = deque()
+        self._pending: deque[Visit] = deque()
         #: Also keeps the objects alive whose IDs are the keys.
-        self._visited: dict[tuple[Any, ...], _Visit] = {}
+        self._visited: dict[tuple[Any, ...], Visit] = {}
         #: The classes whose instances are used as a whole, and the attributes that any code uses.
         self._classes: dict[type, None] = {}
         self._names: set[str] = set(_IMPLICIT)
@@ -210,7 +212,7 @@ class Reach:
             instance = read.part(read.name, value.__self__)
             self._call(read.part(read.name, value.__func__), (instance, *args), keywords)
         elif kind is FunctionType and (self._with_code or wrapped(value) is None):
-            self._queue(_Visit(read, args, keywords))
+            self._queue(Visit(read, args, keywords))
         elif not issubclass(kind, type) and (inner := wrapped(value)) is not None:
             self._call(read.part(read.name, inner), args, keywords)
         elif self.application.has(kind.__module__) and not issubclass(kind, type):
@@ -248,7 +250,7 @@ class Reach:
             if type(member) is FunctionType or wrapped(member) is not None:
                 self._call(Read(name, member, is_shared=True, is_global=True), given, keywords)
 
-    def _queue(self, visit: _Visit) -> None:
+    def _queue(self, visit: Visit) -> None:
         given = (*visit.args, *visit.keywords.values())
         key = (id(visit.function.value), *visit.keywords, *(id(it.value) for it in given))
         if key in self._visited:
@@ -257,14 +259,14 @@ class Reach:
             self._visited[key] = visit
             self._pending.append(visit)
         else:
-            self._add(Read("further functions", MISSING))
+            self._add(Read(FURTHER_FUNCTIONS, MISSING))
 
-    def _visit(self, visit: _Visit) -> None:
+    def _visit(self, visit: Visit) -> None:
         function: FunctionType = visit.function.value
         summary, is_own = summarize(function.__code__), self.application.has(module_of(function))
         if (inner := wrapped(function)) is not None:
             self._call(visit.function.part(visit.function.name, inner), visit.args, visit.keywords)
-            visit = _Visit(visit.function, (), {})
+            visit = Visit(visit.function, (), {})
         if not is_own:
             self.code.append(f"{module_of(function)}.{function.__code__.co_name}")
             for argument in (*visit.args, *visit.keywords.values()):
@@ -318,7 +320,7 @@ class Reach:
                 path[index] = member._replace(name=key.value)
         self._use(root._replace(function=function.__name__), tuple(path), use.is_write)
 
-    def _parameters(self, visit: _Visit) -> dict[str, Read]:
+    def _parameters(self, visit: Visit) -> dict[str, Read]:
         """Returns the parameters whose values are known. Adds those of `*args` and `**kwargs`."""
         origin, function = visit.function, visit.function.value
         code = function.__code__
@@ -373,7 +375,7 @@ class Reach:
     def _use(self, read: Read, path: tuple[Member, ...], is_write: bool) -> None:
         """Narrows a variable to the member that the code uses."""
         if is_write and not path:
-            self.writes.add(read.holder, read.member)
+            self._write(read, read.holder, read.member)
             return
         changes = is_write or bool(path and path[-1].name in COLLECTING | TAKING)
         for index, member in enumerate(path):
@@ -382,12 +384,14 @@ class Reach:
             if not read.is_shared and _is_mutable(kind) and self.is_shared(value):
                 read = read._replace(is_shared=True)
             if is_write and index == len(path) - 1:
-                self.writes.add(vars(value) if kind is ModuleType else value, member.name)
+                holder = vars(value) if kind is ModuleType else value
+                place = read if member.is_item else read.at(member, MISSING)._replace(holder=holder)
+                self._write(place, holder, member.name)
                 if is_container or not member.is_item:
                     return
                 break
             if is_container and not member.is_item and member.name in COLLECTING | TAKING:
-                self.writes.add(value, None)
+                self._write(read, value, None)
                 if member.name in COLLECTING:
                     return
             if self.writes.assigns(read.holder, read.member):
@@ -396,10 +400,14 @@ class Reach:
                 return
             if inner is read:
                 if changes and (is_container or read.is_placeholder):
-                    self.writes.add(value, None if is_container else member.name)
+                    self._write(read, value, None if is_container else member.name)
                 break
             read = inner
         self._add(read)
+
+    def _write(self, place: Read, holder: Any, member: Key) -> None:
+        """`place` is the variable that the code assigns, or the container that it changes."""
+        self.writes.add(holder, member)
 
     def _member(self, read: Read, member: Member) -> Read | None:
         """Returns `read` if the value counts as a whole, and `None` if the member is code."""
