@@ -76,6 +76,10 @@ type Converted<T> = T extends { toJSON(): infer Json }
 type DataKey<Key, Value> = Value extends (...args: never) => unknown ? never : Key;
 type DecodedField<T> = T extends undefined ? undefined : Decoded<T>;
 
+/** Parsing a shorter snapshot costs less than keeping its copy. */
+const COPY_CHARS_MIN = 1024;
+const copies = new WeakMap<Snapshot, unknown>();
+
 /** A value that is already encoded. Later changes to the original do not affect it. */
 export class Snapshot {
   readonly json: string;
@@ -87,19 +91,34 @@ export class Snapshot {
   static ofJson(json: string): Snapshot {
     return Object.assign(Object.create(Snapshot.prototype), { json });
   }
+
+  /**
+   * Also keeps a decoded copy that shares the original's strings. An agent passes its history to
+   * every call, and parsing would duplicate all of its text each time.
+   */
+  static withCopy(value: unknown, name: string, observe?: Observer): Snapshot {
+    const encoder = new Encoder(observe, true);
+    const snapshot = Snapshot.ofJson(encoder.run(value, name));
+    if (snapshot.json.length >= COPY_CHARS_MIN) copies.set(snapshot, encoder.decoded);
+    return snapshot;
+  }
 }
 brand(Snapshot, "Snapshot");
 
+/** Returns a new value that equals `decode(snapshot.json)`. */
+export function decodeSnapshot(snapshot: Snapshot): unknown {
+  return copies.has(snapshot) ? clone(copies.get(snapshot)) : decode(snapshot.json);
+}
+
+function clone(decoded: unknown): unknown {
+  if (typeof decoded !== "object" || decoded === null) return decoded;
+  if (Array.isArray(decoded)) return decoded.map(clone);
+  return Object.fromEntries(Object.entries(decoded).map(([key, field]) => [key, clone(field)]));
+}
+
 /** Encodes a value as one line of JSON. Throws `EncodingError` with a path that starts at `name`. */
 export function encode(value: unknown, name: string, observe?: Observer): string {
-  const encoder = new Encoder(observe);
-  try {
-    return encoder.value(value);
-  } catch (error) {
-    // The error may also come from a getter or `toJSON`.
-    const reason = types.isNativeError(error) ? error.message : "reading it failed";
-    throw new EncodingError(pathOf(name, encoder.path), reason);
-  }
+  return new Encoder(observe, false).run(value, name);
 }
 
 /** Returns a value as its recipient would see it. */
@@ -113,14 +132,31 @@ export function pathOf(name: string, path: Path): string {
 }
 
 class Encoder {
+  /** With `keepsCopy`, the last encoded value as `decode` would return it. */
+  decoded: unknown;
+
   /** The path of the current value. After an error it points at the cause. */
-  readonly path: (string | number)[] = [];
+  private readonly path: (string | number)[] = [];
   private readonly ancestors: object[] = [];
 
-  constructor(private readonly observe: Observer | undefined) {}
+  constructor(
+    private readonly observe: Observer | undefined,
+    private readonly keepsCopy: boolean,
+  ) {}
 
-  value(value: unknown): string {
+  run(value: unknown, name: string): string {
+    try {
+      return this.value(value);
+    } catch (error) {
+      // The error may also come from a getter or `toJSON`.
+      const reason = types.isNativeError(error) ? error.message : "reading it failed";
+      throw new EncodingError(pathOf(name, this.path), reason);
+    }
+  }
+
+  private value(value: unknown): string {
     this.observe?.(value, this.path);
+    this.decoded = value === 0 ? 0 : (value ?? null); // JSON has no `-0` or `undefined`.
     switch (typeof value) {
       case "string":
         return quote(value);
@@ -129,7 +165,7 @@ class Encoder {
         // The exponent keeps a large float from being read as an integer.
         return Math.abs(value) > Number.MAX_SAFE_INTEGER ? value.toExponential() : String(value);
       case "bigint":
-        if (value >= INTEGER_MIN && value <= INTEGER_MAX) return String(value);
+        if (value >= INTEGER_MIN && value <= INTEGER_MAX) return this.verbatim(String(value));
         throw new Error("the integer exceeds 64 bits; convert it to a string");
       case "boolean":
         return String(value);
@@ -138,10 +174,21 @@ class Encoder {
       case "object":
         if (value === null) return "null";
         // The first test avoids the slow `instanceof` of a branded class.
-        return "json" in value && value instanceof Snapshot ? value.json : this.nested(value);
+        if ("json" in value && value instanceof Snapshot) return this.verbatim(value.json);
+        return this.nested(value);
       default:
         throw new Error(`expected data, found a ${typeof value}`);
     }
+  }
+
+  private verbatim(json: string): string {
+    if (this.keepsCopy) this.decoded = decode(json);
+    return json;
+  }
+
+  private base64(bytes: Buffer): string {
+    this.decoded = bytes.toString("base64");
+    return `"${this.decoded}"`;
   }
 
   private nested(value: object): string {
@@ -168,9 +215,9 @@ class Encoder {
   private instance(value: object): string {
     if (types.isMap(value)) return this.fields(record(value), false);
     if (types.isSet(value)) return this.items(value);
-    if (types.isAnyArrayBuffer(value)) return `"${Buffer.from(value).toString("base64")}"`;
+    if (types.isAnyArrayBuffer(value)) return this.base64(Buffer.from(value));
     if (types.isUint8Array(value) || types.isDataView(value)) {
-      return `"${Buffer.from(value.buffer, value.byteOffset, value.byteLength).toString("base64")}"`;
+      return this.base64(Buffer.from(value.buffer, value.byteOffset, value.byteLength));
     }
     if (types.isTypedArray(value)) return this.items(value);
     if (types.isBoxedPrimitive(value)) return this.value(value.valueOf());
@@ -191,24 +238,30 @@ class Encoder {
   private items(items: Iterable<unknown>): string {
     let json = "";
     let index = 0;
+    const copied: unknown[] | undefined = this.keepsCopy ? [] : undefined;
     for (const item of items) {
       this.path.push(index);
       json += (index++ > 0 ? "," : "") + this.value(item);
+      copied?.push(this.decoded);
       this.path.pop();
     }
+    this.decoded = copied;
     return `[${json}]`;
   }
 
   private fields(object: object, skipMethods: boolean): string {
     let json = "";
+    const copied: [string, unknown][] | undefined = this.keepsCopy ? [] : undefined;
     for (const key of Object.keys(object)) {
       this.path.push(key);
       const field = (object as Record<string, unknown>)[key];
       if (field !== undefined && !(skipMethods && typeof field === "function")) {
         json += `${json === "" ? "" : ","}${quote(key)}:${this.value(field)}`;
+        copied?.push([key, this.decoded]);
       }
       this.path.pop();
     }
+    this.decoded = copied && Object.fromEntries(copied);
     return `{${json}}`;
   }
 }

@@ -2,7 +2,7 @@
 
 import { Readable } from "node:stream";
 import { expect, test } from "vitest";
-import { decode, encode } from "../src/codec.js";
+import { decode, decodeSnapshot, encode, Snapshot } from "../src/codec.js";
 import { stringifyExact } from "../src/exact-json.js";
 
 class Point {
@@ -10,8 +10,18 @@ class Point {
   move = () => {};
 }
 
+/** Long enough for a snapshot to keep its copy. */
+const PADDING = "x".repeat(1024);
+
+function expectExactCopy(value: unknown): void {
+  const snapshot = Snapshot.withCopy([value, PADDING], "input");
+  expect(decodeSnapshot(snapshot)).toStrictEqual(decode(snapshot.json));
+}
+
 test.each<[unknown, string]>([
   [undefined, "null"],
+  [-0, "0"],
+  [[1n, new Snapshot({ a: [2n ** 60n] }, "inner")], '[1,{"a":[1152921504606846976]}]'],
   [{ a: undefined, b: [undefined] }, '{"b":[null]}'],
   [[2n ** 64n - 1n, -(2n ** 63n)], "[18446744073709551615,-9223372036854775808]"],
   [1e20, "1e+20"],
@@ -27,6 +37,17 @@ test.each<[unknown, string]>([
   [new RangeError("far"), '{"name":"RangeError","message":"far"}'],
 ])("case %# is encoded", (value, json) => {
   expect(encode(value, "output")).toBe(json);
+  expectExactCopy(value);
+});
+
+test("a snapshot's copy is independent of the original and of earlier copies", () => {
+  const history = [{ text: PADDING }];
+  const snapshot = Snapshot.withCopy(history, "input");
+  for (const it of [history, decodeSnapshot(snapshot) as typeof history]) {
+    for (const message of it) message.text = "changed";
+    it.push({ text: "added" });
+  }
+  expect(decodeSnapshot(snapshot)).toEqual([{ text: PADDING }]);
 });
 
 const cycle: { self?: object } = {};
@@ -73,6 +94,7 @@ test("random values survive a round trip (seed 1)", () => {
   for (let run = 0; run < 2000; run++) {
     const original = value(0);
     expect(decode(encode(original, "value"))).toEqual(original);
+    expectExactCopy(original);
   }
   expect(stringifyExact([-(2n ** 60n), "1"])).toBe('[-1152921504606846976,"1"]');
 });

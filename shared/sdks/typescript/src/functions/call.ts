@@ -2,7 +2,7 @@
 
 import { AsyncResource } from "node:async_hooks";
 import type { Binding } from "../approvals/binding.js";
-import { decode, type Snapshot } from "../codec.js";
+import { decodeSnapshot, type Snapshot } from "../codec.js";
 import { shareState } from "../conversations/patches.js";
 import { CallCancelled, Expired, Rejected, Skipped, StepFailed } from "../errors.js";
 import type { Handler } from "../handler.js";
@@ -116,7 +116,7 @@ export class Call {
     private readonly stored?: StateBase,
   ) {
     const { target, isHandler, body } = spec;
-    const args = spec.args ? decode(spec.args.json) : null;
+    const args = spec.args ? decodeSnapshot(spec.args) : null;
     this.fingerprint = fingerprint(target, args);
     this.shareable = isHandler && this.bytes >= SHARED_BYTES_MIN ? args : undefined;
     this.context = isHandler || body ? new AsyncResource("standfast.call") : undefined;
