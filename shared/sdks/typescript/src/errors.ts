@@ -36,7 +36,9 @@ export class ApiError extends Error {
     problem: Partial<Schemas["Problem"]>,
   ) {
     const errors = problem.errors ?? [];
-    const lines = errors.map(({ pointer, message }) => `${pointer}: ${message}`);
+    const lines = errors
+      .map(({ pointer, message }) => `${pointer}: ${message}`)
+      .filter((it) => !problem.detail?.includes(it));
     if (problem.type?.endsWith("/unauthorized")) {
       lines.push("pass a valid `token` or, for a client or worker, set STANDFAST_TOKEN");
     }

@@ -7,7 +7,7 @@ type Carrier = Record<string, string | undefined>;
 
 interface Registered {
   context?: {
-    active(): unknown;
+    active(): { deleteValue(key: symbol): unknown };
     with<T>(context: unknown, run: () => T): T;
   };
   propagation?: {
@@ -17,6 +17,7 @@ interface Registered {
 }
 
 const API = Symbol.for("opentelemetry.js.api.1");
+const SPAN = Symbol.for("OpenTelemetry Context Key SPAN");
 
 const accessor = {
   keys: (carrier: Carrier) => Object.keys(carrier),
@@ -44,4 +45,10 @@ export function inTrace<T>(traceparent: string | null | undefined, run: () => T)
   const { context, propagation } = registered();
   if (!traceparent || !context || !propagation) return run();
   return context.with(propagation.extract(context.active(), { traceparent }, accessor), run);
+}
+
+/** Runs code without the active span, which may be that of the worker's connection. */
+export function withoutSpan<T>(run: () => T): T {
+  const { context } = registered();
+  return context ? context.with(context.active().deleteValue(SPAN), run) : run();
 }

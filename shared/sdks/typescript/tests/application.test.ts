@@ -191,6 +191,26 @@ test("console output has the task's ID, reaches its log, and is not repeated", a
   expect(console.log).toBe(log);
 });
 
+test("a replay does not repeat direct writes, and calls their callbacks", async () => {
+  const write = vi.spyOn(process.stdout, "write").mockReturnValue(true);
+  const [app, written] = [rig.app(), vi.fn()];
+  const job = app.task("writing", async () => {
+    process.stdout.write("before", written);
+    await waitForSignal("go");
+    process.stdout.write("after");
+  });
+  const stop = rig.serve(app, REPLAYING);
+  const task = await job.start();
+  await rig.suspended(task.id, "signal.go-1");
+  await task.signal("go");
+  await rig.result(task);
+  await stop();
+  expect(process.stdout.write).toBe(write);
+  expect(write.mock.calls.map(([text]) => text)).toEqual(["before", "after"]);
+  expect(written).toHaveBeenCalledOnce();
+  write.mockRestore();
+});
+
 test("serve leaves signals and uncaught errors to its host, and stops when aborted", async () => {
   const events = ["SIGTERM", "SIGINT", "uncaughtException", "unhandledRejection"];
   const hooks = () => [process.exit, ...events.map((event) => process.listenerCount(event))];

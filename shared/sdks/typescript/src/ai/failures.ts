@@ -31,6 +31,9 @@ const DAMAGED = /^AI_(EmptyResponseBody|InvalidResponseData|JSONParse|TypeValida
 
 const CONTROL_ERRORS = [Permanent, RateLimited, AttemptEnded, LimitReached, NotSent, ModelError];
 
+/** Retrying these would repeat the tools of a sub-agent, so the AI SDK retries its requests. */
+export const attemptsWithTools = new WeakSet<object>();
+
 /** The fields that `APICallError` and the gateway's errors share. */
 interface ProviderError {
   name?: string;

@@ -7,10 +7,12 @@ import * as ai from "ai";
 import { sourceOf } from "../approvals/source.js";
 import { shared } from "../copies.js";
 import { type Closure, scopesOf } from "../functions/captures.js";
-import { activeTask, misuse } from "../functions/context.js";
+import { activeAttempt, activeTask, misuse } from "../functions/context.js";
+import { LOCAL_TASK } from "../functions/direct-calls.js";
 import type { Execution } from "../functions/execution.js";
 import { delegateOf, isDefinition } from "./delegate.js";
 import type { CallContext, Request } from "./provider-types.js";
+import type { ToolCall } from "./tool-call.js";
 
 /** Marks a tool that `durable` has seen. As a property, it survives `{ ...tool }`. */
 export const HANDLING = Symbol.for("standfast.tool");
@@ -64,6 +66,8 @@ class Watch {
   }
 }
 
+/** The attempts that run tools, with their calls. */
+export const toolAttempts = shared("tool attempts", () => new WeakMap<object, ToolCall>());
 const watches = shared("agent watches", () => new WeakMap<Execution, Watch>());
 /** The names of all tools that `durable` has seen in this process. */
 const toolNames = shared("tool names", () => new Set<string>());
@@ -84,6 +88,22 @@ export function installGuard(): void {
 export function stop(execution: Execution, error: unknown): Promise<never> {
   execution.fail(error);
   return new Promise(() => {});
+}
+
+/** A tool can be part of another tool's step, unless there is a `reason` for a step of its own. */
+export function refuseInStep(tool: string, reason: string | undefined): void {
+  const attempt = activeAttempt();
+  if (!attempt || attempt.task.startsWith(LOCAL_TASK)) return;
+  const execution = toolAttempts.get(attempt)?.execution;
+  const isRestricted = attempt.restrictsTools || execution?.definition.options.lease?.tools;
+  const setting = reason ?? (execution && isRestricted && "lease.tools");
+  if (execution && !setting) return;
+  const need = setting ? ` needs a step for \`${setting}\` and` : "";
+  throw misuse(
+    `the tool ${tool}${need} was called inside step ${attempt.step}, but steps ` +
+      "cannot make durable calls; give the tool that runs this agent the option " +
+      "`durable: false`, or define a task and use `execute: delegate(task)`",
+  );
 }
 
 export function isStep(tool: Tool | undefined): boolean {

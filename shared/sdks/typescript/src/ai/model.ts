@@ -10,13 +10,13 @@ import { type StepOptions, stepFields } from "../functions/definitions.js";
 import type { Execution } from "../functions/execution.js";
 import { BUILT_IN } from "../functions/operations.js";
 import { Budget } from "../models/budget.js";
-import { withUncertainEffect } from "../models/failures.js";
+import { MODEL_ATTEMPTS, withUncertainEffect } from "../models/failures.js";
 import type { Fees } from "../models/fees.js";
 import { type Price, type Pricing, pricingOf } from "../models/prices.js";
 import { checkOptions, expandCost } from "../plan.js";
 import { mergeSensitive } from "../values/sensitive.js";
 import { type Attempt, checkName } from "../worker/attempt.js";
-import { failureInStep, modelFailure, readReply } from "./failures.js";
+import { attemptsWithTools, failureInStep, modelFailure, readReply } from "./failures.js";
 import { noteModelCall, sensitiveFields } from "./guard.js";
 import {
   endOf,
@@ -33,6 +33,7 @@ import { Prompt, type TokenCounts } from "./prompt.js";
 import type { Generated, Model, Part, Request, Streamed } from "./provider-types.js";
 import { Steering, type ToUserMessage } from "./steering.js";
 import { originalParts } from "./stream-recorder.js";
+import { Transcript } from "./transcript.js";
 import { sizeOf } from "./usage.js";
 
 export const MODEL_STEP = "model";
@@ -77,7 +78,10 @@ export function durableModel(model: LanguageModel, options: ModelOptions = {}): 
         if (!reply) return doStream();
         return reply.then(
           (stored) => replay(stored, params.abortSignal),
-          (error) => broken(error, params.abortSignal),
+          (error) => {
+            if (activeAttempt() && Object(error).isRetryable) throw error;
+            return broken(error, params.abortSignal);
+          },
         );
       },
     },
@@ -109,7 +113,7 @@ class ModelSteps {
     this.name = name;
     this.steer = steer;
     this.label = `${model.provider}/${model.modelId}`;
-    this.fields = stepFields(rest);
+    this.fields = stepFields({ ...rest, retry: rest.retry ?? MODEL_ATTEMPTS });
     this.estimate = expandCost(cost)?.estimate;
     this.pricing = pricingOf(model, price, fees);
   }
@@ -125,6 +129,7 @@ class ModelSteps {
     const { execution, prefix } = task;
     const { name, model, steer } = this;
     noteModelCall(execution, given);
+    const noteReply = Transcript.of(execution)?.noteRequest(given);
     const steering = steer && Steering.of(execution);
     const convert = typeof steer === "function" ? steer : undefined;
     const request = steering ? await steering.apply(given, model, convert) : given;
@@ -160,6 +165,7 @@ class ModelSteps {
       throw error;
     });
     const reply = unpack(output) as Reply;
+    noteReply?.(reply);
     // The next request can refer to reasoning tokens that its messages do not contain.
     const { inputTokens: input, outputTokens } = endOf(reply)?.usage ?? {};
     if (input?.total) prompt.count(counts, input.total + (outputTokens?.total ?? 0));
@@ -172,6 +178,7 @@ class ModelSteps {
       return await this.spend(send, request, budget, { attempt, isOwnStep: false });
     } catch (error) {
       request.abortSignal?.throwIfAborted();
+      if (attemptsWithTools.has(attempt) && Object(error).isRetryable) throw error;
       throw withUncertainEffect(failureInStep(error), attempt);
     }
   }

@@ -13,6 +13,7 @@ import {
   type Node,
   Unrecordable,
 } from "./state/graph.js";
+import type { Path as StatePath } from "./state/inventory.js";
 import { applyEdit } from "./state/kinds.js";
 import { isOpaque } from "./state/liveness.js";
 
@@ -21,10 +22,18 @@ const DEPTH_MAX = 48;
 
 type Path = (string | number)[];
 
+/** Finds the live objects that a replay has too, such as an agent that the tool captures. */
+export interface References {
+  pathOf(value: unknown): StatePath | undefined;
+  resolve(path: StatePath): unknown;
+}
+
 /** The field `$typescript` of a stored result. */
 export interface Annotations {
   /** The values whose JSON form is at each path. */
   exact?: [Path, Item, Node[]][] | undefined;
+  /** The same for live objects, with the fingerprint of that JSON. */
+  live?: [Path, StatePath, string][] | undefined;
   changes?: Changes | undefined;
   /** The values that a generator has yielded before its last one, in their stored form. */
   preliminary?: unknown[] | undefined;
@@ -35,9 +44,17 @@ export function storeResult(
   result: unknown,
   classes: Classes,
   onLoss: (reason: string) => void,
+  references?: References,
 ): unknown {
+  const live: Annotations["live"] = [];
   const exact: Annotations["exact"] = [];
   const json = mapLeaves(result, (value, path) => {
+    const reference = references?.pathOf(value);
+    if (reference) {
+      const shown = asModelSees(value);
+      live.push([path, reference, fingerprint("", shown ?? null)]);
+      return shown;
+    }
     // `toJSON` may be there to hide a credential.
     const allowsSecrets = !hasToJson(value);
     const writer = new GraphWriter({ classes, isLive: isOpaque, allowsSecrets });
@@ -50,6 +67,7 @@ export function storeResult(
       return asModelSees(value);
     }
   });
+  if (live.length > 0) return { $value: json, $typescript: { exact, live } };
   return exact.length > 0 || isAnnotated(json) ? { $value: json, $typescript: { exact } } : json;
 }
 
@@ -63,19 +81,25 @@ export function annotationsOf(stored: unknown): Annotations {
   return isAnnotated(stored) ? stored.$typescript : {};
 }
 
-export function readResult(stored: unknown, classes: Classes): unknown {
+export function readResult(stored: unknown, classes: Classes, references?: References): unknown {
   if (!isAnnotated(stored)) return stored;
   const root = { result: structuredClone(stored.$value) };
-  for (const [path, item, nodes] of annotationsOf(stored).exact ?? []) {
+  const replace = (path: Path, value: unknown, expected: string) => {
     const keys = ["result", ...path];
     const key = keys.pop() as string;
     const holder = keys.reduce(ownField, root);
+    // An operator's correction of the JSON takes precedence.
+    const isCurrent = expected === fingerprint("", ownField(holder, key) ?? null);
+    if (isCurrent) applyEdit(holder as object, { drop: [], set: [[key, value]] });
+  };
+  for (const [path, reference, expected] of annotationsOf(stored).live ?? []) {
+    const value = references?.resolve(reference);
+    if (value) replace(path, value, expected);
+  }
+  for (const [path, item, nodes] of annotationsOf(stored).exact ?? []) {
     try {
       const value = new GraphReader(nodes, classes).item(item);
-      const json = ownField(holder, key) ?? null;
-      // An operator's correction of the JSON takes precedence.
-      const isCurrent = fingerprint("", leafJson(value) ?? null) === fingerprint("", json);
-      if (isCurrent) applyEdit(holder as object, { drop: [], set: [[key, value]] });
+      replace(path, value, fingerprint("", leafJson(value) ?? null));
     } catch (error) {
       // The class is gone from the code, so its JSON remains.
       if (!(error instanceof Unrecordable)) throw error;

@@ -10,25 +10,17 @@ import {
   type UserModelMessage,
   wrapLanguageModel,
 } from "ai";
-import { arraysOf } from "../conversations/patches.js";
 import { newMessages, type RunningTurn } from "../conversations/running-turn.js";
 import { shared } from "../copies.js";
 import { Permanent } from "../errors.js";
 import type { Execution } from "../functions/execution.js";
-import { isRecord } from "../values/unpack.js";
+import { historiesOf, isMessage, type Message, partsOf, questionsOf, textOf } from "./messages.js";
 import type { Model, Request } from "./provider-types.js";
 
 const OPT_OUT = "or set { model: { steer: false } } and call newMessages() yourself";
 
 /** Converts a message of a conversation to one for the model. */
 export type ToUserMessage = (message: never) => string | UserModelMessage | UIMessage;
-
-/** The fields that model messages, UI messages and the messages of a provider's prompt share. */
-interface Message {
-  role: string;
-  content?: string | readonly { type: string }[];
-  parts?: readonly { type: string }[];
-}
 
 /** A position that a prompt and the history have in common, even if either is shortened. */
 interface Position {
@@ -55,7 +47,7 @@ export class Steering {
     private readonly execution: Execution,
     private readonly turn: RunningTurn,
   ) {
-    turn.beforeSave = (isStopped) => this.addToHistory(isStopped);
+    turn.beforeSave.push((isStopped) => this.addToHistory(isStopped));
     steerings.set(turn, this);
   }
 
@@ -98,7 +90,7 @@ export class Steering {
     const question = questions.at(-1);
     if (question === undefined || prompt.at(-1)?.role === "assistant") return undefined;
     const hasReply = prompt.some(({ role }) => role === "assistant");
-    const histories = this.histories();
+    const histories = historiesOf(this.turn.state);
     const continued = histories.find(({ items }) => {
       const recent = questionsOf(items).slice(-2);
       if (question !== own && question !== recent.at(-1)) return false;
@@ -112,14 +104,8 @@ export class Steering {
     return { question, rounds: since.filter(({ role }) => role === "tool").length };
   }
 
-  private histories(): { pointer: string; items: Message[] }[] {
-    return arraysOf(this.turn.state).flatMap(({ pointer, items }) =>
-      items.length > 0 && items.every(isMessage) ? [{ pointer, items }] : [],
-    );
-  }
-
   private addToHistory(isStopped: boolean): void {
-    const histories = this.histories();
+    const histories = historiesOf(this.turn.state);
     const history = (histories.find((it) => it.pointer === this.pointer) ?? histories[0])?.items;
     if (!history) {
       // The code has either cleared its history, or was stopped before it could fill it.
@@ -207,23 +193,4 @@ function insert<T>(array: T[], insertions: { index: number; items: T[] }[]): T[]
   const backwards = insertions.toSorted((one, other) => one.index - other.index).reverse();
   for (const { index, items } of backwards) array.splice(index, 0, ...items);
   return array;
-}
-
-function isMessage(value: unknown): value is Message {
-  if (!isRecord(value) || typeof value.role !== "string") return false;
-  return typeof value.content === "string" || Array.isArray(value.parts ?? value.content);
-}
-
-function questionsOf(messages: Message[]): string[] {
-  return messages.filter(({ role }) => role === "user").map(textOf);
-}
-
-function partsOf({ parts, content = [] }: Message): readonly { type: string; text?: string }[] {
-  return parts ?? (typeof content === "string" ? [{ type: "text", text: content }] : content);
-}
-
-function textOf(message: Message): string {
-  return partsOf(message)
-    .map(({ text = "" }) => text)
-    .join("");
 }

@@ -3,7 +3,7 @@
 import { shared } from "../copies.js";
 import { activeTask } from "../functions/context.js";
 import type { Execution } from "../functions/execution.js";
-import { isStep, noteHandled } from "./guard.js";
+import { isStep, noteHandled, refuseInStep } from "./guard.js";
 
 type Status = string | { type: string; reason?: string } | undefined;
 type Rule = Status | ((input: unknown, call: { toolCallId: string }) => Status | Promise<Status>);
@@ -58,9 +58,11 @@ export function takeDecision(execution: Execution, call: Call): Decision | undef
 
 function decide(status: Status, call: Call, tools: Tools, isComputed: boolean): Status {
   const execution = activeTask()?.execution;
-  if (!execution || !isStep(tools[call.toolName])) return status;
+  if (!isStep(tools[call.toolName])) return status;
+  const { type, reason } = status && typeof status === "object" ? status : { type: status };
+  if (type === "user-approval") refuseInStep(call.toolName, "toolApproval");
+  if (!execution) return status;
   noteHandled(execution, call.toolCallId);
-  const { type, reason } = typeof status === "object" ? status : { type: status };
   if (type === "denied") return status;
   const needsApproval = type === "user-approval";
   const queues = decisions.get(execution) ?? new Map<string, Decision[]>();

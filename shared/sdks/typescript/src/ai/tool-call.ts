@@ -11,11 +11,13 @@ import { WRITER_MARK } from "../functions/recorded.js";
 import type { Attempt } from "../worker/attempt.js";
 import { markNotSent } from "../worker/outcome.js";
 import { isControlError, permanent } from "./failures.js";
+import { toolAttempts } from "./guard.js";
 import { withSignal } from "./model-call.js";
 import type { CallContext, ExecutableTool } from "./provider-types.js";
-import { annotate, annotationsOf, readResult, storeResult } from "./results.js";
+import { annotate, annotationsOf, type References, readResult, storeResult } from "./results.js";
 import { ToolState } from "./state/changes.js";
 import { type Class, Classes } from "./state/classes.js";
+import { describePath } from "./state/inventory.js";
 import { watchLosses } from "./state/losses.js";
 import {
   asFailure,
@@ -51,7 +53,7 @@ export class ToolCall {
   constructor(
     private readonly definition: ToolDefinition,
     private readonly options: CallContext,
-    private readonly execution: Execution,
+    readonly execution: Execution,
   ) {
     const { name, tool, classes, isLocal } = definition;
     const { execute } = tool;
@@ -72,6 +74,7 @@ export class ToolCall {
         attach(permanent(reason), { thrown: describeThrown(reason, this.classes) }),
       );
     }
+    toolAttempts.set(attempt, this);
     const end = this.begin();
     let stored: unknown;
     this.isRunning = true;
@@ -88,6 +91,19 @@ export class ToolCall {
       this.isRunning = false;
     }
     return annotate(stored, { changes: end() ?? (this.state.mayWrite ? {} : undefined) });
+  }
+
+  /** Warns of the guarantees that a sub-agent's tool lacks inside this call. */
+  checkNested({ name, tool }: ToolDefinition, isWrappedInStep: boolean): void {
+    this.warn(
+      `runs ${name} inside its step, so a crash repeats ${name}; to make it a step, give the ` +
+        "calling tool `durable: false`",
+    );
+    if (isWrappedInStep || this.state.access.closures?.reaches(tool.execute)) return;
+    this.warn(
+      `runs ${name} through an object that cannot be inspected, so a restart loses its changes ` +
+        "to the task's data; call the agent directly, or use `durable: false`",
+    );
   }
 
   /** Code that outlives its attempt could change the state unrecorded. A replay has new objects. */
@@ -110,10 +126,24 @@ export class ToolCall {
       throw asFailure(rebuild(failure.thrown, this.classes), error);
     }
     const { changes, preliminary = [] } = annotationsOf(stored);
+    // References lead through the state as the tool found it.
+    const read = (it: unknown) => readResult(it, this.classes, this.references);
+    this.preliminary = preliminary.map(read);
+    const result = read(stored);
     if (changes) this.state.apply(changes);
     else if (entry.hint?.startsWith(WRITER_MARK)) this.refuseSupplied(entry.step);
-    this.preliminary = preliminary.map((it) => readResult(it, this.classes));
-    return readResult(stored, this.classes);
+    return result;
+  }
+
+  private get references(): References {
+    return {
+      pathOf: (value) => this.state.referenceTo(value),
+      resolve: (path) => {
+        const value = this.state.resolve(path);
+        if (!value) this.warn(`returned ${describePath(path)}, which is gone and becomes JSON`);
+        return value;
+      },
+    };
   }
 
   /** An operator's result does not say what the tool would have changed. */
@@ -170,7 +200,7 @@ export class ToolCall {
     }
     const onLoss = (reason: string) =>
       this.warn(`returned a value that becomes JSON: it ${reason}`);
-    return storeResult(result, this.classes, onLoss);
+    return storeResult(result, this.classes, onLoss, this.references);
   }
 
   /** As in the AI SDK, an exception goes to the model at once, unless the tool has `retry`. */

@@ -11,9 +11,9 @@ import { type CallSpec, outputOf } from "../functions/call.js";
 import {
   activeAttempt,
   activeTask,
-  asStep,
   isMisuse,
   misuse,
+  runInStep,
   type TaskScope,
 } from "../functions/context.js";
 import { type StepOptions, stepFields, taskFields } from "../functions/definitions.js";
@@ -25,6 +25,8 @@ import { fieldNames, mergeSensitive } from "../values/sensitive.js";
 import { Attempt } from "../worker/attempt.js";
 import { MemoryBackend } from "../worker/memory-backend.js";
 import { type Delegate, delegateOf, isDefinition, isTask } from "./delegate.js";
+import { attemptsWithTools } from "./failures.js";
+import { inFinishOrder } from "./finish-order.js";
 import {
   checkModel,
   HANDLING,
@@ -32,17 +34,22 @@ import {
   noteApproval,
   noteHandled,
   noteToolCall,
+  refuseInStep,
   SENSITIVE,
   stop,
+  toolAttempts,
 } from "./guard.js";
 import type { ApprovalCheck, CallContext, ExecutableTool } from "./provider-types.js";
 import { jsonOf } from "./results.js";
+import { wrappedTools } from "./state/callbacks.js";
 import type { Class } from "./state/classes.js";
 import { withTaskPaused } from "./state/pause.js";
+import { openVariables } from "./state/variables.js";
 import { withValuesWatched } from "./state/watch.js";
 import { type Decision, takeDecision } from "./tool-approval.js";
 import { isAsyncIterable, ToolCall, type ToolDefinition } from "./tool-call.js";
 import { forModel } from "./tool-errors.js";
+import { Transcript } from "./transcript.js";
 
 /** The approval of one call: its plan field, and a function that may waive it. */
 interface Gate {
@@ -55,9 +62,6 @@ interface Settings extends StepOptions {
   defaultApproval: StepOptions["approval"];
 }
 
-/** The `execute` functions of wrapped tools. */
-const wrappers = new WeakSet<object>();
-
 export class ToolStep {
   private readonly target: Delegate | undefined;
   /** The options other than `approval`. */
@@ -69,6 +73,9 @@ export class ToolStep {
   private readonly hasApprovalOption: boolean;
   private readonly predicate: ApprovalCheck | undefined;
   private readonly definition: ToolDefinition;
+  /** A setting that only a step of its own can honour. */
+  private readonly stepSetting: string | undefined;
+  private readonly isWrappedInStep = activeAttempt() !== undefined;
 
   constructor(
     /** The name by which the model calls the tool. */
@@ -79,7 +86,8 @@ export class ToolStep {
     /** Whether the application answers the AI SDK's approval requests itself. */
     private readonly interruptions: boolean,
   ) {
-    if (wrappers.has(tool.execute)) throw new TypeError("it is already durable; wrap it only once");
+    if (wrappedTools.has(tool.execute))
+      throw new TypeError("it is already durable; wrap it only once");
     if (isDefinition(tool.execute)) {
       throw new TypeError(
         `to run a task or step, write \`execute: delegate(${tool.execute.name})\``,
@@ -101,6 +109,8 @@ export class ToolStep {
     const terms = [own, defined, defaultApproval].find((it) => it && it !== true);
     this.approval = expand("approval", required && (terms ?? required));
     this.predicate = isFixed || typeof needsApproval !== "function" ? undefined : needsApproval;
+    const settings = { delegate: target, approval: this.approval || undefined, ...options };
+    this.stepSetting = Object.entries(settings).find(([, value]) => value !== undefined)?.[0];
     if (target && isTask(target)) {
       taskFields(options);
       this.options = options;
@@ -128,12 +138,14 @@ export class ToolStep {
     };
     const onInputAvailable = async (context: CallContext) => {
       // An error in `execute` would only reach the model.
-      this.refuseInStep();
+      refuseInStep(this.key, this.stepSetting);
       await tool.onInputAvailable?.(context);
       const task = activeTask();
       if (task && !this.interruptions) noteToolCall(task.execution, context, key);
     };
-    wrappers.add(execute);
+    wrappedTools.set(execute, tool);
+    const execution = activeTask()?.execution;
+    if (execution) openVariables(execution, tool.execute);
     const needsApproval = this.asksCaller.bind(this);
     // These must see the same `this` as `execute`, and a spread would drop those of a class.
     const hooks = ["toModelOutput", "onInputStart", "onInputDelta"].flatMap((name) => {
@@ -150,16 +162,6 @@ export class ToolStep {
     };
   }
 
-  private refuseInStep(): void {
-    const attempt = activeAttempt();
-    if (!attempt || attempt.task.startsWith(LOCAL_TASK)) return;
-    throw misuse(
-      `the tool ${this.key} was called inside step ${attempt.step}, but steps cannot make ` +
-        "durable calls; give the tool that runs this agent the option `durable: false`, or " +
-        "define a task and use `execute: delegate(task)`",
-    );
-  }
-
   /** If the server asks for the approval, the AI SDK must not end its loop. */
   private asksCaller(input: unknown, context: CallContext): boolean | PromiseLike<boolean> {
     const task = activeTask();
@@ -174,13 +176,18 @@ export class ToolStep {
     return this.predicate?.call(this.tool, input, context) ?? !this.predicate;
   }
 
-  /** Provides an attempt, so that the tool can use `currentAttempt()`. */
+  /** In a step, the call is part of that step. Elsewhere it gets its own `currentAttempt()`. */
   private runWithoutTask(input: unknown, context: CallContext): unknown {
-    this.refuseInStep();
+    refuseInStep(this.key, this.stepSetting);
     if (this.target) return this.target(input);
+    const outer = activeAttempt();
+    const isNested = outer && !outer.task.startsWith(LOCAL_TASK);
+    if (isNested) attemptsWithTools.add(outer);
+    if (isNested) toolAttempts.get(outer)?.checkNested(this.definition, this.isWrappedInStep);
     const ids = { task: LOCAL_TASK + randomUUID(), step: this.definition.name };
-    const attempt = new Attempt(new MemoryBackend({}, ids));
-    const inStep = (run: () => unknown) => asStep(run)(undefined, attempt);
+    const attempt = isNested ? outer : new Attempt(new MemoryBackend({}, ids));
+    const checkAccess = () => refuseInStep(this.key, "currentAttempt()");
+    const inStep = (run: () => unknown) => runInStep({ attempt, checkAccess }, run);
     const result = inStep(() => this.tool.execute(input, context));
     if (!isAsyncIterable(result)) return result;
     const values = result[Symbol.asyncIterator]();
@@ -198,10 +205,15 @@ export class ToolStep {
     const decision = takeDecision(execution, { toolName: this.key, toolCallId });
     const gate = this.gate(decision, this.predicate?.bind(this.tool, input, context));
     if (gate.approval) noteApproval(execution, this.key);
+    Transcript.of(execution)?.noteCall(input, context);
     try {
-      if (this.target) return [await this.callTarget(task, input, context, gate)];
-      return await this.callInline(task, input, context, gate);
+      const values = this.target
+        ? [await this.callTarget(task, input, context, gate)]
+        : await this.callInline(task, input, context, gate);
+      Transcript.of(execution)?.noteResult(toolCallId, values.at(-1), !!this.tool.toModelOutput);
+      return values;
     } catch (error) {
+      Transcript.of(execution)?.noteError(toolCallId, error);
       if (isMisuse(error)) return stop(execution, error);
       if (error instanceof CallCancelled) abortSignal?.throwIfAborted();
       throw error;
@@ -242,7 +254,7 @@ export class ToolStep {
       binding && hasTaskCodeTools(execution) && call.state.objects.size > 0
         ? withTaskPaused(execution, binding, attempt, () => watched(args, attempt))
         : watched(args, attempt);
-    const result = await execution.call(prefix, {
+    const ordered = inFinishOrder(execution, {
       ...gated,
       body: exclusive,
       binding,
@@ -251,6 +263,7 @@ export class ToolStep {
       onAttemptEnded: () => call.attemptEnded(),
       read: (entry) => call.read(entry),
     });
+    const result = await execution.call(prefix, ordered);
     return [...call.preliminary, result];
   }
 

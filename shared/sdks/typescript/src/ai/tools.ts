@@ -12,6 +12,7 @@ import { HANDLING, noteTaskCodeTool, noteTool } from "./guard.js";
 import type { CallContext, ExecutableTool } from "./provider-types.js";
 import type { Class } from "./state/classes.js";
 import { ToolStep } from "./tool-step.js";
+import { Transcript } from "./transcript.js";
 
 /** The options of a tool's steps. For `queue`, `concurrency` or `rate`, `delegate` to a step. */
 export interface ToolOptions<Output = never>
@@ -109,6 +110,7 @@ function asTaskCode(tool: ExecutableTool, options: object): object {
   const execute = (input: unknown, context: CallContext) => {
     const task = activeTask();
     if (task) noteTaskCodeTool(task.execution);
+    if (task) Transcript.of(task.execution)?.noteCall(input, context);
     return tool.execute(input, context);
   };
   return { ...tool, execute, [HANDLING]: "task code" };

@@ -170,7 +170,8 @@ async function refusal(response: Response, url: string): Promise<ScopeError> {
     return new ScopeError("", `${message}; check \`url\` and your proxy`, { response });
   }
   const details = (problem.errors ?? []).map(({ pointer, message }) => `${pointer}: ${message}`);
-  const message = [problem.detail, ...details].join("\n  ");
+  const further = details.filter((it) => !problem.detail?.includes(it));
+  const message = [problem.detail, ...further].join("\n  ");
   return new ScopeError(problem.type.split("/").pop() ?? "", message, { response });
 }
 

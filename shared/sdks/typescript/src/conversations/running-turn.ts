@@ -62,6 +62,7 @@ export function asTurn(
       output = await body(input, context);
     } catch (error) {
       if (cleanup?.hasBegun !== false) throw error;
+      turn.hasFailed = true;
       // This error had blocked the turn. Ending now would skip the cleanup, and so the save.
       await new Promise((resolve) => context.signal.addEventListener("abort", resolve));
       throw cleanup.error;
@@ -83,7 +84,9 @@ export class RunningTurn {
   /** The message that has started the turn, once it is validated. */
   message: unknown;
   /** Lets an adapter add to the state. */
-  beforeSave: ((isStopped: boolean) => void) | undefined;
+  readonly beforeSave: ((isStopped: boolean) => void)[] = [];
+  /** Whether the code had thrown before the turn was stopped. */
+  hasFailed = false;
 
   private readonly name: string;
   private saved: string | undefined;
@@ -108,7 +111,7 @@ export class RunningTurn {
   async save(): Promise<void> {
     if (this.saved !== undefined) return;
     const { execution } = this;
-    this.beforeSave?.(execution.cleanup?.hasBegun ?? false);
+    for (const amend of this.beforeSave) amend(execution.cleanup?.hasBegun ?? false);
     this.saved = encodeState(this.name, this.state);
     this.mayChangeLater = execution.hasPendingCalls;
     const changes = patch(this.base?.state, decode(this.saved));

@@ -10,7 +10,7 @@ import type { Execution } from "../functions/execution.js";
 import { BUILT_IN } from "../functions/operations.js";
 import type { Pace } from "../functions/streams.js";
 import { FREE } from "../models/budget.js";
-import { ModelError } from "../models/failures.js";
+import { MODEL_ATTEMPTS, ModelError } from "../models/failures.js";
 import { expandCost } from "../plan.js";
 import { type Attempt, checkName } from "../worker/attempt.js";
 import type { Cost } from "../worker/costs.js";
@@ -49,7 +49,7 @@ export class ModelSteps {
     checkName("step", name);
     if (BUILT_IN.has(name)) throw new TypeError(`name: "${name}" is built in; choose another name`);
     this.name = name;
-    this.fields = stepFields(rest);
+    this.fields = stepFields({ ...rest, retry: rest.retry ?? MODEL_ATTEMPTS });
     this.estimate = expandCost(cost)?.estimate;
   }
 

@@ -1,5 +1,9 @@
 // Finds the work that the application starts without awaiting it, whatever that work waits for.
 
+import { codeOf } from "../ai/state/readers.js";
+import { isApplicationFile } from "../ai/state/scripts.js";
+import { groupEnd } from "../approvals/source.js";
+import type { Closure } from "./captures.js";
 import { type CallSite, framesBelow, isApplication } from "./frames.js";
 import type { PromiseNode } from "./promises.js";
 
@@ -47,4 +51,29 @@ export function timerWork(timer: object): Work | undefined {
   const isSet = () => Reflect.get(timer, "_onTimeout") !== null;
   const subject = `a timer in ${setter.getFileName()}`;
   return { subject, isRunning: isSet, isDetached: () => false, isAbandoned: isSet };
+}
+
+const stoppable = new WeakMap<Closure, boolean>();
+
+/** Whether a task has a `for await` loop with a condition that other work can change. */
+export function hasStoppableReader(task: Closure): boolean {
+  const result = stoppable.get(task) ?? codeOf(task, isApplicationFile).some(hasStoppableLoop);
+  stoppable.set(task, result);
+  return result;
+}
+
+function hasStoppableLoop(tokens: string[]): boolean {
+  return tokens.some((token, at) => {
+    if (token !== "for" || tokens[at + 1] !== "await") return false;
+    const loop = tokens.slice(at, groupEnd(tokens, groupEnd(tokens, at + 2)));
+    const declared = loop.flatMap((it, index) =>
+      /^(const|let|var)$/.test(it) ? loop.slice(index + 1, groupEnd(loop, index + 1)) : [],
+    );
+    return loop.some((it, index) => {
+      if (it !== "if") return false;
+      const end = groupEnd(loop, index + 1);
+      // A condition on the delta itself needs no other work.
+      return !loop.slice(index, end).some((name) => /^\w/.test(name) && declared.includes(name));
+    });
+  });
 }

@@ -74,8 +74,8 @@ function callbackOf({ url, path }: Recorded, wait: CallSpec): Callback {
   return {
     get url(): never {
       throw new Permanent(
-        "the callback has no URL; start the API with --public-url and rewind the task, or append " +
-          "the callback's `path` to the API's address",
+        "the callback has no URL; start the API with --public-url and rewind the top-level " +
+          "task, or append the callback's `path` to the API's address",
       );
     },
     path,

@@ -14,9 +14,15 @@ export interface TaskScope {
   prefix: string;
 }
 
+interface StepScope {
+  attempt: Attempt;
+  /** Throws if the code shares the attempt with other calls, whose effect keys would collide. */
+  checkAccess?: () => void;
+}
+
 const contexts = shared(
   "contexts",
-  () => new AsyncLocalStorage<TaskScope | { attempt: Attempt } | undefined>(),
+  () => new AsyncLocalStorage<TaskScope | StepScope | undefined>(),
 );
 
 /** The functions that the workers of this process are running or have cached. */
@@ -26,6 +32,10 @@ export const executions = shared("executions", () => new TransientSet<Execution>
 export const misuses = shared("misuses", () => new WeakMap<Attempt, Permanent>());
 
 export function runInTask<T>(scope: TaskScope, run: () => T): T {
+  return contexts.run(scope, run);
+}
+
+export function runInStep<T>(scope: StepScope, run: () => T): T {
   return contexts.run(scope, run);
 }
 
@@ -40,8 +50,11 @@ export function asStep<Input, Output>(body: Handler<Input, Output>): Handler<Inp
 
 /** Returns the attempt of the step that is running. Throws outside a step. */
 export function currentAttempt(): Attempt {
-  const attempt = activeAttempt();
-  if (attempt) return attempt;
+  const context = contexts.getStore();
+  if (context && "attempt" in context) {
+    context.checkAccess?.();
+    return context.attempt;
+  }
   throw new Permanent("currentAttempt() is only available in a step; move this code into one");
 }
 

@@ -1,7 +1,7 @@
 // One attempt of a function: replays its journal, sends its calls and decides when to suspend.
 
 import { clearTimeout, setImmediate, setTimeout } from "node:timers";
-import { decode } from "../codec.js";
+import { decodeSnapshot } from "../codec.js";
 import type { Handler } from "../handler.js";
 import type { TaskOrigin } from "../tenancy.js";
 import type { Schemas } from "../types.js";
@@ -625,7 +625,7 @@ export class Driver implements Runner {
     const call = pending.get(claim.step);
     if (!call || this.running.has(call.id)) return;
     const { id, fingerprint, hint, spec, isRecorded } = call;
-    claim.input ??= spec.args && decode(spec.args.json);
+    claim.input ??= spec.args && decodeSnapshot(spec.args);
     this.execution.masker.add("args", claim.input, spec.step.sensitive); // It may be modified.
     call.hasStarted = true;
     this.running.add(id);

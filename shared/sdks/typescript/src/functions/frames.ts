@@ -47,6 +47,9 @@ export function currentFile(): string {
 /** The folder of this SDK, or the bundle that contains it and perhaps other libraries. */
 const SDK = currentFile().replace(/functions[\\/]frames\.[jt]s$/, "");
 
+/** In a bundle, frames do not tell the application from libraries. */
+export const IS_BUNDLED = SDK === currentFile() && !LIBRARY.test(SDK);
+
 /** Whether a frame is known to belong to the application. */
 export function isApplication(frame: CallSite): boolean {
   const file = frame.getFileName() ?? "";

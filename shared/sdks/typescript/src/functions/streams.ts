@@ -8,12 +8,12 @@ import { setTimeout } from "node:timers";
 import { types } from "node:util";
 import { sourceOf } from "../approvals/source.js";
 import { afterMicrotasks } from "./activity.js";
-import { signalWork, type Work } from "./background.js";
+import { hasStoppableReader, signalWork, type Work } from "./background.js";
 import type { Call, Receiver } from "./call.js";
 import { type Closure, LOCAL_SCOPE, scopesOf } from "./captures.js";
 import { activeAttempt, runOutsideTask } from "./context.js";
 import type { Execution } from "./execution.js";
-import { LIBRARY } from "./frames.js";
+import { IS_BUNDLED, LIBRARY } from "./frames.js";
 import { enteredFunctions, type PromiseNode } from "./promises.js";
 import { Result } from "./result.js";
 
@@ -32,6 +32,8 @@ const UNRECORDED = "a timer or I/O that its reader started";
 /** A closure that holds up a stream for this long may itself be waiting for that stream. */
 const STALL_MS = 10_000;
 const LONG = ["approval", "input", "signal", "task", "timer"];
+
+let hasWarnedOfBundle = false;
 
 /** The calls that a delta has caused. */
 class Reaction {
@@ -75,7 +77,7 @@ export class Streams {
   /** The work that a stream has passed, which may be that of the reader itself. */
   private readonly passed = new Set<Work>();
   /** The reaction to a stream's unpaced end, until the code is idle. */
-  private tail: { work: Work[]; hasTools: boolean } | undefined;
+  private tail: { work: Work[]; hasTools: boolean; signal: Stream["signal"] } | undefined;
   private stall: NodeJS.Timeout | undefined;
   private count = 0;
   private hasWarned = false;
@@ -96,6 +98,13 @@ export class Streams {
     const { execution, causes: outer } = this;
     if (execution.runtime < 3) return undefined;
     if (this.count === 0) execution.returnChecks.push(() => this.checkPassed());
+    if (IS_BUNDLED && !hasWarnedOfBundle) {
+      hasWarnedOfBundle = true;
+      execution.warn(
+        "this SDK is bundled, so it cannot report every background check that a model's stream " +
+          "overtakes; await such checks, or keep packages out of the bundle",
+      );
+    }
     const progress = { reaction: new Reaction(), position: 0, resumedAt: 0, streak: 0 };
     const stream = { number: ++this.count, length, hasTail, signal, outer, ...progress };
     this.enter([...outer, stream.reaction]);
@@ -167,7 +176,7 @@ export class Streams {
     if (!this.isBusy(stream.reaction)) this.endReaction(stream);
     if (++stream.position > stream.length) {
       stream.reaction.isOpen = false;
-      if (stream.hasTail) this.tail = { work: [], hasTools: false };
+      if (stream.hasTail) this.tail = { work: [], hasTools: false, signal: stream.signal };
     }
     this.enter([...stream.outer, stream.reaction]);
     this.execution.turn(() => result.resolve(undefined));
@@ -231,8 +240,20 @@ export class Streams {
 
   /** Unless an agent runs the tools, the reader may start them itself and await them later. */
   private closeTail(): void {
-    if (this.tail) this.pass(this.tail.work, this.tail.hasTools);
+    if (!this.tail) return;
+    const { work, hasTools, signal } = this.tail;
     this.tail = undefined;
+    const running = work.filter((it) => it.isRunning());
+    const [first] = running;
+    if (!first) return;
+    this.pass(running, hasTools);
+    // Such work is a check if it can end the reader's loop, or if it aborts the request.
+    const task = this.execution.definition.contract?.body as Closure | undefined;
+    if (!hasTools && task && hasStoppableReader(task)) this.warn(first.subject);
+    signal?.addEventListener("abort", () => {
+      const check = running.find((it) => it.isRunning());
+      if (check && !hasTools) this.warn(check.subject);
+    });
   }
 
   /** Notes that a stream continues without this work. `isStrict` allows no later `await`. */

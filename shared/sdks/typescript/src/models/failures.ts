@@ -26,3 +26,6 @@ export function retryAfterMs(headers: Record<string, string> = {}): number | und
   const ms = delays.find(Number.isFinite);
   return ms === undefined ? undefined : Math.max(0, ms);
 }
+
+/** More than for other steps, because providers are often overloaded for a short time. */
+export const MODEL_ATTEMPTS = 5;

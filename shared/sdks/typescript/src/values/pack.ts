@@ -62,7 +62,7 @@ function pack(
     } else
       onLoss(type === "Map" ? "Map with keys other than strings and numbers" : type, path, item);
   };
-  const snapshot = new Snapshot(value, name, observe);
+  const snapshot = Snapshot.withCopy(value, name, observe);
   if (Object.keys(tags).length === 0) return snapshot;
   const { json } = snapshot;
   const isObject =

@@ -31,13 +31,30 @@ function install(): () => void {
     console[method] = patched;
     return { method, original, patched };
   });
+  const streams = [process.stdout, process.stderr].map((stream) => {
+    const original = stream.write;
+    const patched = (...args: unknown[]): boolean =>
+      isInstalled && activeTask()?.execution.isReplaying
+        ? discard(args.at(-1))
+        : Reflect.apply(original, stream, args);
+    stream.write = patched;
+    return { stream, original, patched };
+  });
   return () => {
     // A patch that other code has since wrapped must stay, but does nothing any more.
     isInstalled = false;
     for (const { method, original, patched } of patches) {
       if (console[method] === patched) console[method] = original;
     }
+    for (const { stream, original, patched } of streams) {
+      if (stream.write === patched) stream.write = original;
+    }
   };
+}
+
+function discard(callback: unknown): true {
+  if (typeof callback === "function") process.nextTick(callback);
+  return true;
 }
 
 function capture(method: Method, write: Write, args: unknown[]): void {

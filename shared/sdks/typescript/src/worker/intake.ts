@@ -42,15 +42,18 @@ export class Intake {
   ) {}
 
   /** Obtains claims until `stop` is called. Throws if the API rejects the worker. */
-  async run(build: string): Promise<void> {
+  async run(build: string, onAccepted?: (queues: string[]) => void): Promise<void> {
     this.build = build;
     const { signal } = this.stopping;
     let failures = 0;
+    let wasAccepted = false;
     try {
       while (!signal.aborted) {
         const announced = await this.retrying(() => this.announce(false, signal));
         await this.retrying(() => this.schedules.apply(signal));
         if (!announced || signal.aborted) return;
+        if (!wasAccepted) onAccepted?.(this.queues);
+        wasAccepted = true;
         const startedAt = performance.now();
         const { wasOpen, reason } = await this.connect(announced);
         if (signal.aborted) return;

@@ -4,6 +4,7 @@ import { randomUUID } from "node:crypto";
 import type { CacheLimits } from "../functions/cache.js";
 import type { Completion } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
+import { withoutSpan } from "../tracing.js";
 import { TransientMap, TransientSet } from "../transient.js";
 import type { Http } from "../transport/http.js";
 import type { Schemas } from "../types.js";
@@ -96,7 +97,7 @@ export class Pool implements AttemptHost {
     );
     const attempt: RunningAttempt = new RunningAttempt(this, claim, handler, requestedAt, masker);
     this.occupants.add(attempt);
-    this.launch(attempt, this.state === "working" && handler !== undefined);
+    withoutSpan(() => this.launch(attempt, this.state === "working" && handler !== undefined));
     this.auto?.observe();
     if (this.auto && this.credit <= AUTO_OFFER_MAX / 2) this.changed();
   }

@@ -41,7 +41,8 @@ export interface WorkerOptions extends Address {
    * and dropped during replay. The default is true.
    *
    * The label is the prefix `[TASK/STEP]`, or the fields `standfast_task` and `standfast_step` in a
-   * line of JSON. Loggers that write to stdout directly, such as Pino, are not captured.
+   * line of JSON. Writes to `process.stdout` and `process.stderr` are only dropped during replay.
+   * Loggers that write to a file descriptor, such as Pino, are not captured.
    */
   captureLogs?: boolean;
   /** Bounds the suspended functions kept in memory. Others are replayed when they resume. */
@@ -196,8 +197,10 @@ export class Worker {
     const releases = ownsProcess ? [this.stopOnSignals()] : [];
     if (this.isGuarded ?? ownsProcess) releases.push(guardProcess(() => pool.attempts.size > 0));
     if (this.capturesLogs) releases.push(captureConsole());
+    const greet = (queues: string[]) =>
+      console.error(`standfast: worker ${pool.id} is serving ${queues.join(", ")}`);
     try {
-      await this.intake.run(this.build ?? this.sources.digest());
+      await this.intake.run(this.build ?? this.sources.digest(), ownsProcess ? greet : undefined);
     } finally {
       if (pool.state === "working" && pool.attempts.size > 0) this.stop();
       await pool.until(() => pool.attempts.size === 0);

@@ -1,7 +1,8 @@
 // A tool's changes to `this` and to captured variables are restored, or the first run reports them.
 
 import { EventEmitter } from "node:events";
-import { generateId, generateText, type ToolSet } from "ai";
+import { runInThisContext } from "node:vm";
+import { generateId, generateText, ToolLoopAgent, type ToolSet } from "ai";
 import { expect, onTestFinished, test, vi } from "vitest";
 import { durable, unrecorded } from "../../src/ai.js";
 import { App, currentAttempt } from "../../src/index.js";
@@ -45,13 +46,13 @@ function withShop(make: (shop: Shop) => object): Setup {
   };
 }
 
-async function agent(setup: Setup) {
-  const { model } = await scripted(calling(["work", { n: 1 }]));
+async function agent(setup: Setup, name = "work") {
+  const { model } = await scripted(calling([name, { n: 1 }]));
   const warn = vi.spyOn(console, "warn");
   onTestFinished(() => warn.mockRestore());
   const task = new App().task("agent", async () => {
     const [work, read, context] = setup();
-    const tools = { work } as ToolSet;
+    const tools = { [name]: work } as ToolSet;
     const settings = { ...durable({ model, tools }), ...(context && withContext(context, tools)) };
     const { response } = await generateText({ ...settings, prompt });
     return { price: read(), sent: JSON.stringify(response.messages.at(-1)).includes("now 99") };
@@ -101,6 +102,18 @@ test.each<[string, Setup]>([
     () => {
       let destructured = 100;
       return [toolOf(() => ([destructured] = [99])), () => destructured];
+    },
+  ],
+  [
+    "the variable `active`",
+    () => {
+      let active: object | undefined;
+      return [
+        toolOf(() => {
+          active = new ToolLoopAgent({ model: "none" });
+        }),
+        () => !active,
+      ];
     },
   ],
 ])("assigning to %s stops the first run", async (message, setup) => {
@@ -248,4 +261,111 @@ test("a counter stops only a task that reads it", async () => {
   await runTask(logging);
   const reading = app.task("reading", () => run(service.work()).then(() => service.metrics()));
   await expect(runTask(reading)).rejects.toThrow("assigns to `this.served`");
+});
+
+const library = runInThisContext(
+  `({
+    store: function store(state) {
+      const set = (next) => { state = next };
+      return { update: (next) => set(next) };
+    },
+    actions: function actions(create) {
+      let current = create((next) => { current = { ...current, ...next } });
+      return { get: () => current };
+    },
+    bus: function bus(...listeners) {
+      const all = new Map([["sale", new Set(listeners)]]);
+      return { emit: (name) => all.get(name).forEach((it) => it()) };
+    },
+  })`,
+  { filename: "/node_modules/stores/index.js" },
+);
+const sharedStore = library.store(100);
+const { update } = library.store(100);
+
+function listening(listener: () => void): EventTarget {
+  const target = new EventTarget();
+  target.addEventListener("sale", listener);
+  return target;
+}
+
+test.each<[string, Setup]>([
+  [
+    "state",
+    using(
+      () => library.store(100),
+      (it) => it.update(99),
+    ),
+  ],
+  [
+    "current",
+    using(
+      () => library.actions((set: (it: object) => void) => ({ sell: () => set({ sold: 1 }) })),
+      (it) => it.get().sell(),
+    ),
+  ],
+  ["state", withShop(() => toolOf(() => sharedStore.update(99)))],
+  ["state", withShop(() => toolOf(() => update(99)))],
+  [
+    "till.price",
+    using(
+      (till) => library.bus(() => --till.price),
+      (it) => it.emit("sale"),
+    ),
+  ],
+  [
+    "desk.price",
+    using(
+      (desk) => new EventEmitter().on("sale", () => --desk.price),
+      (it) => it.emit("sale"),
+    ),
+  ],
+  [
+    "stall.price",
+    using(
+      (stall) => listening(() => --stall.price),
+      (it) => it.dispatchEvent(new Event("sale")),
+    ),
+  ],
+])("a change to %s through a library's store or emitter warns", async (name, setup) => {
+  const { task, warnings } = await agent(setup, `work-${generateId()}`);
+  await runTask(task);
+  expect(warnings()).toContain(`changed \`${name}\``);
+});
+
+test.each([true, false])("a sub-agent warns if a client hides it (%s)", async (isHidden) => {
+  const { model } = await scripted(calling(["inner", { n: 1 }]));
+  class Desk {
+    constructor(readonly helper: { generate(options: { prompt: string }): Promise<unknown> }) {}
+
+    async generate(options: { prompt: string }): Promise<void> {
+      await this.helper.generate(options);
+    }
+  }
+  const setup = withShop((shop) => {
+    const tools = { inner: toolOf(() => --shop.price) } as ToolSet;
+    const helper = new ToolLoopAgent(durable({ model, tools }));
+    const desk = isHidden ? new Desk(helper) : helper;
+    return toolOf(async () => void (await desk.generate({ prompt })));
+  });
+  const { task, warnings } = await agent(setup, `work-${isHidden}`);
+  await runTask(task);
+  expect(warnings()).toContain("a crash repeats inner");
+  expect(warnings().includes("runs inner through an object")).toBe(isHidden);
+});
+
+test("a changed setting of a client warns", async () => {
+  class Api {
+    headers = { account: 1 };
+    async request(): Promise<void> {
+      this.headers.account++;
+    }
+  }
+  const setup = using(
+    () => new Api(),
+    (it) => it.request(),
+  );
+  const { task, warnings } = await agent(setup, "work-client");
+  await runTask(task);
+  expect(warnings()).toContain("whose class cannot be recorded");
 });

@@ -71,7 +71,7 @@ describe.each(MODES)("%s", (mode) => {
     expect(outline(requests.at(-1)?.messages)).toBe(`${prompt} assistant d`);
   });
 
-  test("a turn that is stopped during a tool call keeps the messages that it took", async () => {
+  test("a turn that is stopped during a tool call keeps its calls and messages", async () => {
     const { chat } = await define("steer", twoLooks);
     const task = await rig.waiting(chat.send("k", "a"), "look-1");
     const steering = await chat.send("k", "b");
@@ -79,8 +79,62 @@ describe.each(MODES)("%s", (mode) => {
     await rig.held(task.id, "look-2");
     await steering.stop();
     await expect(steering.result()).rejects.toThrow(TaskCancelled);
-    expect(outline(await chat.state("k"))).toBe("a b");
+    expect(outline(await chat.state("k"))).toBe("a assistant tool b assistant tool");
     expect((await rig.client.step(task.id, "main~cleanup-1")).state).toBe("succeeded");
+  });
+
+  test.each(["model", "UI"])(
+    "the turn after a stop sees finished calls in %s messages",
+    async (format) => {
+      const { model, requests } = await scripted((it) =>
+        it.turn === 0
+          ? {
+              text: "Paying",
+              calls: [
+                ["pay", {}],
+                ["look", {}],
+              ],
+            }
+          : done(it),
+      );
+      const pay = tool({ inputSchema: z.object({}), execute: () => "paid" });
+      const agent = new ToolLoopAgent(durable({ model, tools: { ...tools, pay } }));
+      const app = rig.app();
+      const chat = app.conversation(
+        `chat-${randomUUID()}`,
+        async (history: object[], text: string) => {
+          const [isUi, parts] = [format === "UI", [{ type: "text", text }]];
+          history.push({ role: "user", ...(isUi ? { id: text, parts } : { content: text }) });
+          const messages = isUi ? await convertToModelMessages(history as UIMessage[]) : history;
+          return (await agent[mode]({ messages: messages as ModelMessage[] })).text;
+        },
+      );
+      rig.serve(app);
+      const turn = chat.send("k", "a");
+      const task = await rig.waiting(turn, "look-1");
+      await until(async () => (await rig.calls(task.id)).includes("pay-1"));
+      await turn.stop();
+      await rig.reply(chat.send("k", "b"));
+      expect(requests[1]?.messages.map((it) => it.content).join()).toMatch(
+        /^a,Paying,"?paid"?,The turn was stopped.*,b$/,
+      );
+    },
+  );
+
+  test("a failed turn keeps its calls, without the result that the provider refused", async () => {
+    const { chat, requests } = await define("queue", (it) =>
+      it.index === 2 ? { status: 400 } : twoLooks(it),
+    );
+    const turn = chat.send("k", "a");
+    const task = await rig.waiting(turn, "look-1");
+    await rig.answer(task.id, "look-1", "approve");
+    await rig.held(task.id, "look-2");
+    await rig.answer(task.id, "look-2", "approve");
+    await rig.held(task.id, "main");
+    await turn.stop();
+    await rig.reply(chat.send("k", "b"));
+    const results = requests[3]?.messages.filter(({ role }) => role === "tool");
+    expect(results?.map((it) => it.content)).toEqual(["ok", expect.stringContaining("not kept")]);
   });
 
   test("a message interrupts a model call", async () => {

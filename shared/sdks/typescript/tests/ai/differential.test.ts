@@ -23,3 +23,10 @@ test.runIf(AI_SDK_VERSION === 7).each(["by tool", "as a function"])(
 test("with `interruptions`, only the option `approval` asks an approver", () => {
   expect(comparison("the application's own approval loop").killed.questions).toEqual(["wire-1"]);
 });
+
+test.each([/worker \S+ is serving default/g, /this SDK is bundled/g])(
+  "a worker prints %s once",
+  (line) => {
+    expect(comparison("needsApproval").task.log?.match(line)).toHaveLength(1);
+  },
+);

@@ -7,6 +7,7 @@ import { pack, unpack } from "../../src/ai/packing.js";
 import { Prompt } from "../../src/ai/prompt.js";
 import { durable, durableModel } from "../../src/ai.js";
 import { copy } from "../../src/codec.js";
+import { durableFetch } from "../../src/fetch.js";
 import { publish, runStep, waitForSignal } from "../../src/index.js";
 import { pricingOf } from "../../src/models/prices.js";
 import { ReplayMismatch, replay, runTask } from "../../src/testing.js";
@@ -323,3 +324,17 @@ test("a tool that publishes stops the task", async () => {
   const task = await rig.start(() => ask(durable({ model, tools: { read } })));
   await expect(task.result()).rejects.toThrow("cannot be recorded");
 });
+
+test.each(["durableModel", "durableFetch"])(
+  "%s makes five attempts by default",
+  async (adapter) => {
+    const { model, url, requests } = await scripted(() => ({ status: 500 }));
+    const init = { method: "POST", body: JSON.stringify({ model: "gpt-4o", messages: [] }) };
+    const task = rig.app().task("unavailable", async () => {
+      if (adapter === "durableModel") await ask({ model: durableModel(model) });
+      else await durableFetch()(`${url}/chat/completions`, init);
+    });
+    await expect(runTask(task)).rejects.toThrow();
+    expect(requests).toHaveLength(5);
+  },
+);

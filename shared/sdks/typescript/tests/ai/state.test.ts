@@ -247,15 +247,17 @@ test("a rewind keeps the change of an effect, and undo gets the bare result", as
   expect(undone.mock.results).toEqual([{ type: "return", value: "applied" }]);
 });
 
-test("assigning to a captured variable stops the task before the model continues", async () => {
-  const { model, requests } = await scripted(calling(["work", { n: 20 }]));
+test("assigning to a captured variable survives every crash", async () => {
+  const { model } = await scripted(({ turn }) => ({
+    id: 1,
+    calls: turn ? [] : [["work", { n: 20 }]],
+  }));
   const task = rig.app().task("assigning", async () => {
     let price = 100;
     await ask(durable({ model, tools: { work: { inputSchema, execute: () => --price } } }));
     return price;
   });
-  await expect(runTask(task)).rejects.toThrow("assigned to the variable `price`");
-  expect(requests).toHaveLength(1);
+  expect((await crashAtEveryBoundary(task)).output).toBe(99);
 });
 
 test("a corrected result keeps the tool's changes", async () => {
@@ -324,4 +326,30 @@ test("a tool that changes nothing, its fake and an older journal do not stop", a
   );
   expect(await replay(task, { ...journal, entries })).toMatchObject({ output: 100 });
   expect((await runTask(task, undefined, { fakes: { work: () => "faked" } })).output).toBe(100);
+});
+
+test("fixing a tool whose change was lost does not continue without that change", async () => {
+  const { model } = await scripted(calling(["work", { n: 1 }]));
+  let isFixed = false;
+  function withVariable() {
+    let price = 100;
+    const till = { lower: () => --price };
+    return { execute: () => till.lower(), read: () => price };
+  }
+  function withField() {
+    const state = { price: 100 };
+    return { execute: () => --state.price, read: () => state.price };
+  }
+  const task = await rig.start(async () => {
+    const { execute, read } = isFixed ? withField() : withVariable();
+    const tools = { work: { inputSchema, execute } };
+    await generateText({ ...durable({ model, tools }), prompt: "Lower it" });
+    return read();
+  });
+  expect(JSON.stringify(await rig.held(task.id, "main"))).toContain("the variable `price`");
+  isFixed = true;
+  await rig.answer(task.id, "main", "retry");
+  expect(JSON.stringify(await rig.held(task.id, "main"))).toContain("was not recorded");
+  await rig.rewind(task.id, { to: "work-1" });
+  expect(await rig.result(task)).toBe(99);
 });

@@ -354,3 +354,42 @@ test("an abort just before a tool starts is not taken for a held approval", asyn
   });
   expect((await runTask(task)).output).toBe("stopped");
 });
+
+test.each(["flag", "guard", "abort"] as const)(
+  "an awaited check with a late %s is reported",
+  async (way) => {
+    const [provider, warned] = [await scripted(calling(["first", {}], ["second", {}])), warnings()];
+    async function flag() {
+      let check: Promise<void> | undefined;
+      let isHarmful = false;
+      for await (const { choices } of await fromClient(provider)) {
+        if (isHarmful) break;
+        if (!choices[0]?.delta.tool_calls) continue;
+        check ??= twoSteps().then(() => {
+          isHarmful = true;
+        });
+      }
+      await check;
+    }
+    async function guard() {
+      const state = { isHarmful: false, started: 0 };
+      let check: Promise<unknown> | undefined;
+      for await (const { choices } of await fromClient(provider)) {
+        if (!choices[0]?.delta.tool_calls) continue;
+        if (!state.isHarmful) state.started++;
+        check ??= twoSteps().then(() => Object.assign(state, { isHarmful: true }));
+      }
+      await check;
+    }
+    async function abort() {
+      let check: Promise<void> | undefined;
+      const controller = new AbortController();
+      for await (const { choices } of await fromClient(provider, controller.signal)) {
+        if (choices[0]?.delta.tool_calls) check ??= twoSteps().then(() => controller.abort());
+      }
+      await check;
+    }
+    await runTask(new App().task("write", { flag, guard, abort }[way]));
+    expect(warned()).toContain("stream did not wait for");
+  },
+);

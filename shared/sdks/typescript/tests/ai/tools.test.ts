@@ -309,18 +309,36 @@ test.each(["task", "step"] as const)("a delegated %s can need approval", async (
   expect(await rig.result(task)).toMatch(/rejected.*no \| paid 1$/);
 });
 
-test("an agent inside a tool cannot bypass its own tools' guarantees", async () => {
+test.each(["lease.tools", "currentAttempt()"])("a nested agent cannot bypass %s", async (need) => {
   const inner = await scripted(calling(["refund", { cents: 1 }]));
   const outer = await scripted(calling(["billing", { cents: 1 }]));
-  const { tools, sent } = refunds();
+  const keys: unknown[] = [];
+  const tools = { refund: { inputSchema, execute: () => keys.push(currentAttempt().effectKey) } };
   const execute = () => ask(durable({ model: inner.model, tools }));
   const agent = durable({
     model: outer.model,
     tools: { billing: tool({ inputSchema, execute }) },
   });
-  await expect((await rig.start(() => ask(agent))).result()).rejects.toThrow("delegate(task)");
+  const options = need === "lease.tools" ? { lease: { tools: ["model", "billing"] } } : {};
+  await expect((await rig.start(() => ask(agent), options)).result()).rejects.toThrow(need);
   expect(outer.requests).toHaveLength(1);
-  expect(sent()).toEqual([]);
+  expect(keys).toEqual([]);
+});
+
+test("a nested agent cannot bypass the lease of the task's caller", async () => {
+  const inner = await scripted(calling(["refund", { cents: 1 }]));
+  const { model } = await scripted(calling(["billing", { cents: 1 }]));
+  const sent: number[] = [];
+  const tools = { refund: tool({ inputSchema, execute: ({ cents }) => sent.push(cents) }) };
+  const execute = () => ask(durable({ model: inner.model, tools }));
+  const agent = durable({ model, tools: { billing: tool({ inputSchema, execute }) } });
+  const app = rig.app();
+  const task = app.task("restricted", () => ask(agent));
+  rig.serve(app);
+  await rig.online(task.name);
+  const handle = await task.start(undefined, { lease: { tools: ["model", "billing"] } });
+  await expect(handle.result()).rejects.toThrow("refund needs a step for `lease.tools`");
+  expect(sent).toEqual([]);
 });
 
 test("invalid options are rejected when the agent is defined", async () => {

@@ -110,6 +110,7 @@ test("errors say what to fix", async () => {
     expect((await until(() => state().error)).message).toContain(message);
     expect(state().connection).toBe(connection);
   }
+  await expect(chat.client({}).stop()).rejects.toThrow(/^\/turn: expected the number of the turn$/);
 });
 
 const chunk = (step: string, data: unknown, turn = 1) => ({ type: "chunk", step, data, turn });

@@ -38,6 +38,8 @@ export interface Observation extends Ending {
   /** In millionths. */
   spent: Record<string, number>;
   kills: number;
+  /** The output of the workers, which all cases share. */
+  log?: string;
 }
 
 export type Comparison = Record<Mode, Observation>;
@@ -247,6 +249,7 @@ class Run {
   }
 
   private async collect({ task, seen }: Subject): Promise<void> {
+    seen.log = this.log;
     // Parallel calls have no order.
     for (const list of [seen.requests, seen.effects]) {
       list.sort((one, other) => JSON.stringify(one).localeCompare(JSON.stringify(other)));

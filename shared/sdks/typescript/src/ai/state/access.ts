@@ -13,7 +13,13 @@ import {
   usesOf,
 } from "../../approvals/source.js";
 import type { Closure } from "../../functions/captures.js";
-import { assignedPatterns, Closures, DECLARATIONS, type Subject } from "./closures.js";
+import {
+  assignedPatterns,
+  type Capture,
+  Closures,
+  DECLARATIONS,
+  type Subject,
+} from "./closures.js";
 import { isObject } from "./kinds.js";
 import { isClient, isOpaque, propertyOf } from "./liveness.js";
 
@@ -31,7 +37,7 @@ export class Access {
   readonly variables = new Map<string, object>();
   /** The objects to whose fields its code assigns. */
   readonly assigned = new Set<object>();
-  /** The captured variables to which its code assigns, with functions that read them. */
+  /** The variables to which its code assigns but replay cannot, with functions that read them. */
   readonly reassigned = new Map<string, () => unknown>();
   readonly closures: Closures | undefined;
   mayWrite = false;
@@ -44,6 +50,7 @@ export class Access {
     subject: Subject,
     /** Whether the application has declared an object to be data. */
     private readonly isData: (value: object) => boolean,
+    variableOf?: (capture: Capture) => object | undefined,
   ) {
     const { execute, context, task } = subject;
     this.context = context;
@@ -51,9 +58,15 @@ export class Access {
     this.mayWrite &&= isObject(context);
     if (!task) return;
     this.closures = new Closures({ ...subject, task }, this.contextUses, (it) => this.isLive(it));
-    for (const { use, tokens, value, isOwn, isPart, read } of this.closures.captures) {
+    for (const capture of this.closures.captures) {
+      const { use, tokens, value, isOwn, isPart, isAssigned, read } = capture;
       if (!isOwn || isPart) continue;
-      if (read) this.reassigned.set(use.path[0], read);
+      const variable = variableOf?.(capture);
+      if (variable) {
+        this.name(`(let ${use.path[0]})`, variable);
+        // Another tool may put an object there before this one starts.
+        this.mayWrite ||= isAssigned || value == null;
+      } else if (isAssigned && read) this.reassigned.set(use.path[0], read);
       if (typeof value !== "function") this.capture(use.path[0], value, use, tokens);
     }
   }
@@ -170,11 +183,15 @@ export class Access {
 
   private capture(name: string, value: unknown, use: Use, tokens: string[]): void {
     if (!isObject(value)) return;
+    this.name(name, value);
+    this.follow(value, use, tokens);
+  }
+
+  private name(name: string, value: object): void {
     let key = name;
     // Two functions can each have a variable with this name.
     while ((this.variables.get(key) ?? value) !== value) key += "'";
     this.variables.set(key, value);
-    this.follow(value, use, tokens);
   }
 }
 

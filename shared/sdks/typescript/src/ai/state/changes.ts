@@ -9,6 +9,7 @@ import type { Footprint } from "../../functions/call.js";
 import { misuse } from "../../functions/context.js";
 import type { Execution } from "../../functions/execution.js";
 import { Access, CONTEXT } from "./access.js";
+import { isBehaviour } from "./callbacks.js";
 import type { Classes } from "./classes.js";
 import type { Subject } from "./closures.js";
 import { GraphReader, GraphWriter, type Node, type StoredEdit, Unrecordable } from "./graph.js";
@@ -21,9 +22,12 @@ import {
   entriesOf,
   isEmpty,
   isObject,
+  Variable,
 } from "./kinds.js";
 import { isSetOnDemand, isUnrecorded } from "./liveness.js";
 import { ARROW_ADVICE, invisibleAssignments } from "./losses.js";
+import { OUTER, outerInventory, outerVariables } from "./references.js";
+import { isInitializer, variableOf } from "./variables.js";
 
 export interface Changes {
   edits?: (StoredEdit & {
@@ -34,8 +38,10 @@ export interface Changes {
     follows?: number;
   })[];
   nodes?: Node[];
-  /** The captured variables that the tool has reassigned. No replay can do that. */
+  /** The captured variables that the tool has reassigned, and that no replay can set. */
   reassigned?: string[];
+  /** One of those that the task needed. Code that keeps the value elsewhere would lack it too. */
+  lost?: string | undefined;
 }
 
 /** The task whose tools have used an object, or `null` if there are several. */
@@ -52,6 +58,9 @@ export class ToolState implements Footprint {
   private readonly earlierEdits: number;
   /** The reverted objects, with the edits that a later change by other code would conflict with. */
   private reverted: { object: object; at: Path; undo: Edit }[] = [];
+  /** The objects that existed when the attempt began: those of the task, and the others. */
+  private own: Inventory | undefined;
+  private outer: Inventory | undefined;
 
   constructor(
     private readonly tool: string,
@@ -59,7 +68,11 @@ export class ToolState implements Footprint {
     private readonly classes: Classes,
     private readonly execution: Execution,
   ) {
-    this.access = new Access(subject, (it) => classes.listed.some((type) => it instanceof type));
+    this.access = new Access(
+      subject,
+      (it) => classes.listed.some((type) => it instanceof type),
+      (it) => variableOf(execution, it),
+    );
     this.earlierEdits = reversals.get(execution)?.length ?? 0;
   }
 
@@ -75,6 +88,7 @@ export class ToolState implements Footprint {
     // An object that only groups functions, such as a stream's writer, causes no conflict.
     const holdsData = ([object, entries]: [object, Entries]) =>
       object === access.variables.get(CONTEXT) ||
+      object instanceof Variable ||
       entries.size === 0 ||
       [...entries.values()].some((it) => !isObject(it) || !access.isLive(it));
     const objects = new Set([...this.inventory().contents].filter(holdsData).map(([it]) => it));
@@ -86,6 +100,8 @@ export class ToolState implements Footprint {
   begin(): () => Changes | undefined {
     const { access, execution } = this;
     const before = this.mayWrite ? this.inventory() : undefined;
+    this.own = before;
+    this.outer = outerInventory(access);
     for (const object of before?.contents.keys() ?? []) {
       owners.set(object, this.isShared(object) ? null : execution.task);
     }
@@ -93,20 +109,46 @@ export class ToolState implements Footprint {
     return () => {
       const reassigned = variables.flatMap(({ name, read, old }) => {
         const value = read();
-        return Object.is(value, old) || (isObject(value) && access.isLive(value)) ? [] : name;
+        return Object.is(value, old) || this.isConnection(name, value) ? [] : name;
       });
       reassigned.push(...this.invisible);
       const changes = before && this.collect(before);
-      return reassigned.length > 0 ? { ...changes, reassigned } : changes;
+      if (reassigned.length === 0) return changes;
+      return { ...changes, reassigned, lost: this.invisible[0] ?? this.firstRead(reassigned) };
     };
   }
 
+  /** Returns the path of a live object that existed before the attempt. */
+  referenceTo(value: unknown): Path | undefined {
+    if (!isObject(value) || !this.access.isLive(value)) return undefined;
+    this.own ??= this.inventory();
+    return this.own.pathOf(value) ?? this.outer?.pathOf(value);
+  }
+
+  resolve(path: Path, read = pathReader(this.access.variables)): unknown {
+    const isOuter = String(path[0]).startsWith(OUTER);
+    return (isOuter ? pathReader(outerVariables(this.access)) : read)(path).at(-1);
+  }
+
+  /** Whether a replay can do without the new value of a variable. */
+  private isConnection(name: string, value: unknown): boolean {
+    const { access } = this;
+    if (!isObject(value) || !access.isLive(value)) return false;
+    const uses = access.closures?.captures.filter(({ use }) => use.path[0] === name) ?? [];
+    return !isBehaviour(value) || uses.some(isInitializer);
+  }
+
   /** Makes recorded changes. Throws if that would not give the state that the tool left. */
-  apply({ edits = [], nodes = [], reassigned = [] }: Changes): void {
+  apply({ edits = [], nodes = [], reassigned = [], lost }: Changes): void {
     this.checkVariables(reassigned);
+    if (lost) {
+      throw misuse(
+        `rewind the task to this call of ${this.tool}: its change to \`${lost}\` was not recorded`,
+      );
+    }
     const read = pathReader(this.access.variables);
     const resolve = (path: Path) => {
-      const value = read(path).at(-1);
+      const value = this.resolve(path, read);
       if (value !== undefined) return value;
       throw new Unrecordable(`needs ${describePath(path)}, which this code no longer has`);
     };
@@ -168,7 +210,18 @@ export class ToolState implements Footprint {
 
   private collect(known: Inventory): Changes | undefined {
     const isLive = (it: object) => this.access.isLive(it);
-    const writer = new GraphWriter({ classes: this.classes, known, isLive, allowsSecrets: false });
+    const assigned = [...this.access.variables.values()].map(
+      (it) => it instanceof Variable && it.get(),
+    );
+    const outerPathOf = (it: object) =>
+      isLive(it) || assigned.includes(it) ? this.outer?.pathOf(it) : undefined;
+    const writer = new GraphWriter({
+      classes: this.classes,
+      known,
+      outerPathOf,
+      isLive,
+      allowsSecrets: false,
+    });
     const edits: Changes["edits"] = [];
     this.reverted = [];
     for (const [object, old] of known.contents) {
@@ -193,6 +246,10 @@ export class ToolState implements Footprint {
 
   /** A connection that the code opens on demand stays in place, and a replay does without it. */
   private withLazyConnections(object: object, before: Entries, after: Entries): Entries {
+    if (object instanceof Variable) {
+      const value = object.get();
+      return this.isConnection(object.name, value) && !this.referenceTo(value) ? after : before;
+    }
     const opened = [...after].filter(
       ([key, it]) =>
         before.get(key) == null &&
@@ -221,16 +278,22 @@ export class ToolState implements Footprint {
           `restore; ${ARROW_ADVICE}`,
       );
     }
-    const { closures } = this.access;
-    const isRead = (name: string) =>
-      closures?.captures.some((it) => it.read && it.use.path[0] === name && !closures.isUnread(it));
-    const name = reassigned.find((it) => this.access.reassigned.has(it) && isRead(it));
+    const name = this.firstRead(reassigned);
     if (name === undefined) return;
     throw misuse(
       `the tool ${this.tool} assigned to the variable \`${name}\`, which replay cannot restore; ` +
         `keep the value in a field of an object, such as \`state.${name}\`, or give a tool ` +
         "without I/O the option `durable: false`",
     );
+  }
+
+  private firstRead(reassigned: string[]): string | undefined {
+    const { closures } = this.access;
+    const isRead = (name: string) =>
+      closures?.captures.some(
+        (it) => it.isAssigned && it.use.path[0] === name && !closures.isUnread(it),
+      );
+    return reassigned.find((it) => this.access.reassigned.has(it) && isRead(it));
   }
 
   private checkUndisturbed(): void {

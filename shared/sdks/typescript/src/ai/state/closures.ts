@@ -12,6 +12,7 @@ import {
   scopesOf,
 } from "../../functions/captures.js";
 import { isRecord } from "../../values/unpack.js";
+import { callbacksIn, settingsOf, wrappedTools } from "./callbacks.js";
 import { entriesOf, isObject } from "./kinds.js";
 import { isUnrecorded, propertyOf } from "./liveness.js";
 import { codeOf, isUnread } from "./readers.js";
@@ -23,6 +24,8 @@ const OBJECTS_MAX = 200;
 /** These bound what one attempt watches, because it blocks the process meanwhile. */
 const WATCHED_FUNCTIONS_MAX = 256;
 export const WATCHED_ENTRIES_MAX = 50_000;
+/** A library's function with more local variables than this is not taken for a store. */
+const STORE_VARIABLES_MAX = 20;
 /** Binary data is read in one piece. */
 const BYTES_PER_ENTRY = 100;
 export const DECLARATIONS = ["const", "let", "var"];
@@ -48,7 +51,9 @@ export interface Capture {
   isOwn: boolean;
   /** Whether another variable or the context leads to it. */
   isPart?: boolean;
-  /** Reads the variable again. Set if the code assigns to it. */
+  /** Whether the code assigns to the variable itself. */
+  isAssigned?: boolean;
+  /** Reads the variable again. */
   read?: (() => unknown) | undefined;
 }
 
@@ -59,6 +64,8 @@ interface Callee {
   isShared: boolean;
   /** Whether `self` is a part of the context or of a variable, and is recorded with that. */
   isPart: boolean;
+  /** Whether it was reached through the method of an object literal, such as a store. */
+  isInStore?: boolean;
 }
 
 export class Closures {
@@ -71,6 +78,8 @@ export class Closures {
   private readonly shared: Callee[] = [];
   private readonly searched = new Set<object>();
   private readonly unsearched = new Set<object>();
+  /** The objects whose callbacks are watched, but not recorded. */
+  private readonly holders = new Set<object>();
   private readonly surroundings: ReturnType<typeof surroundingsOf>;
   private scripts: unknown[] | undefined;
   private outerValues: Set<unknown> | undefined;
@@ -93,10 +102,15 @@ export class Closures {
   followShared(): void {
     if (this.hasFollowedShared) return;
     this.hasFollowedShared = true;
+    for (const holder of [...this.holders]) this.addCallbacks(holder, true);
     for (const object of this.unsearched) {
       for (const it of this.visit(object, true)) this.unsearched.add(it);
     }
     for (const callee of this.shared) this.enter(callee);
+  }
+
+  reaches(closure: Closure): boolean {
+    return [...this.own, ...this.shared].some((it) => it.closure === closure);
   }
 
   /** Whether the task never reads the variable, or the field of `this`, to which a tool assigns. */
@@ -106,6 +120,11 @@ export class Closures {
   }
 
   private add(closure: Closure, self: unknown, isShared: boolean, isPart = true): void {
+    const tool = wrappedTools.get(closure);
+    if (tool) {
+      this.add(tool.execute, tool, isShared, isPart);
+      return;
+    }
     // The mocks of Jest and Vitest keep their calls in variables that must not be restored.
     if (types.isProxy(closure) || "_isMockFunction" in closure || isUnrecorded(closure)) return;
     const queue = isShared ? this.shared : this.own;
@@ -122,15 +141,7 @@ export class Closures {
     const { script, scopes = [], bound } = internalsOf(closure) ?? {};
     if (bound) {
       this.add(bound.target, bound.self, isShared, false);
-      for (const value of bound.args) {
-        const use: Use = {
-          path: ["(bound)"],
-          isRead: true,
-          changes: undefined,
-          isCollecting: false,
-        };
-        this.note({ use, tokens: [], value, isOwn: !isShared && !this.isOuter(value) });
-      }
+      for (const value of bound.args) this.noteWhole("(bound)", value, isShared);
       return;
     }
     // The variables of a library's function, such as a limiter, are not the task's data.
@@ -138,6 +149,10 @@ export class Closures {
     const { uses, tokens, kind } = sourceOf(closure);
     const all = scopes.filter((it) => it.description !== "Global");
     const isLibrary = isForeign && !isApplicationFile(script);
+    // The methods of a library's store or emitter share their data through variables.
+    const isMethod = isRecord(self) && !isModule(self) && !("inputSchema" in self);
+    const isInStore =
+      callee.isInStore || isMethod || (isLibrary && (!isShared || this.isSmall(all)));
     const patterns = assignedPatterns(tokens).flat();
     for (const use of kind === "class" ? [] : uses) {
       const [name] = use.path;
@@ -149,14 +164,17 @@ export class Closures {
       if (types.isWeakMap(value) && isObject(self) && value.has(self)) {
         const read = () => value.get(self);
         const field: Use = { ...use, path: [name], changes: undefined };
-        this.note({ use: field, tokens, value: read(), isOwn: false, read });
+        this.note({ use: field, tokens, value: read(), isOwn: false, isAssigned: true, read });
       }
       const isLocal = this.isLocal(all, depth);
-      if (isLibrary && (isShared || !isLocal)) continue;
-      const isAssigned = use.path.length === 1 && (use.changes || patterns.includes(name));
-      const read = isAssigned ? () => scopesOf(closure)?.[depth]?.object[name] : undefined;
+      if (isLibrary && !(isLocal && isInStore)) continue;
+      const isAssigned = use.path.length === 1 && (!!use.changes || patterns.includes(name));
+      const read = () => scopesOf(closure)?.[depth]?.object[name];
       const isOwn = isLocal && !isShared && !isForeign;
-      this.note({ use, tokens, value, isOwn, read });
+      const count = this.shared.length;
+      this.note({ use, tokens, value, isOwn, isAssigned, read });
+      if (isLibrary && isRecord(value)) this.addCallbacks(value, true);
+      if (isInStore) for (const it of this.shared.slice(count)) it.isInStore = true;
     }
   }
 
@@ -188,12 +206,33 @@ export class Closures {
     if (typeof value === "function") {
       const isOuter = () => [root, self, value].some((it) => this.isOuter(it));
       this.add(value as Closure, self, isShared || isOuter());
+      // A method such as `emit` or `forEach` calls the functions in its object.
+      if (isObject(self) && !isModule(self) && !Object.hasOwn(self, path.at(-1) ?? ""))
+        this.watch(self);
     } else if (isObject(value) && !isShared) this.search(value);
-    else if (isRecord(value) && !this.isLive(value) && countEntries(value) <= WATCHED_ENTRIES_MAX) {
-      for (const it of entriesOf(value).values()) {
-        if (typeof it === "function") this.add(it as Closure, value, true);
-      }
+    else if (isObject(value)) this.watch(value);
+  }
+
+  private watch(holder: object): void {
+    if (this.holders.has(holder) || types.isProxy(holder)) return;
+    this.holders.add(holder);
+    if (this.hasFollowedShared) this.addCallbacks(holder, true);
+  }
+
+  private addCallbacks(holder: object, isShared: boolean): void {
+    if (countEntries(holder) > WATCHED_ENTRIES_MAX) return;
+    for (const [callback, self] of callbacksIn(holder, this.isLive)) {
+      this.add(callback, self, isShared || this.isOuter(callback) || this.isOuter(self));
     }
+    const { experimental_context, toolsContext: value = experimental_context } =
+      settingsOf(holder) ?? {};
+    if (value) this.noteWhole("(agent's context)", value, isShared);
+  }
+
+  /** Notes a value that the code receives, rather than names. */
+  private noteWhole(name: string, value: unknown, isShared: boolean): void {
+    const use: Use = { path: [name], isRead: true, changes: undefined, isCollecting: false };
+    this.note({ use, tokens: [], value, isOwn: !isShared && !this.isOuter(value) });
   }
 
   private search(root: object): void {
@@ -206,8 +245,12 @@ export class Closures {
 
   /** Adds the functions in an object, and returns its other objects. */
   private *visit(object: object, isShared: boolean): Iterable<object> {
-    if (this.searched.has(object) || this.isLive(object) || this.isOuter(object)) return;
+    if (this.searched.has(object)) return;
+    const isAgent = settingsOf(object) !== undefined;
+    if ((this.isLive(object) && !isAgent) || this.isOuter(object)) return this.watch(object);
     this.searched.add(object);
+    if (isAgent) return this.addCallbacks(object, isShared);
+    if (types.isSet(object)) this.watch(object);
     for (const it of entriesOf(object).values()) {
       if (typeof it === "function") this.add(it as Closure, object, isShared || this.isOuter(it));
       else if (isObject(it)) yield it;
@@ -221,6 +264,12 @@ export class Closures {
       this.scripts = [this.surroundings.script, target?.script];
     }
     return this.scripts.includes(script);
+  }
+
+  private isSmall(scopes: Scope[]): boolean {
+    const local = scopes.filter((_, depth) => this.isLocal(scopes, depth));
+    const count = local.flatMap((it) => Object.keys(it.object)).length;
+    return count > 0 && count <= STORE_VARIABLES_MAX;
   }
 
   private isLocal(scopes: Scope[], depth: number): boolean {

@@ -53,6 +53,8 @@ export interface WriterOptions {
   classes: Classes;
   /** The objects that the reader has too. */
   known?: Inventory;
+  /** Finds further objects that it has, whose contents are not recorded. */
+  outerPathOf?(value: object): Path | undefined;
   isLive(value: object): boolean;
   allowsSecrets: boolean;
 }
@@ -100,7 +102,7 @@ export class GraphWriter {
   }
 
   private object(value: object, old: unknown): number {
-    const from = this.options.known?.pathOf(value);
+    const from = this.options.known?.pathOf(value) ?? this.options.outerPathOf?.(value);
     const node: Node = from ? { from } : this.typeOf(value);
     const [index] = this.add(node);
     this.indexes.set(value, index);

@@ -38,7 +38,25 @@ const TYPED_ARRAYS = [
   ...[Float32Array, Float64Array, BigInt64Array, BigUint64Array],
 ];
 
+/** A variable of the task, as an object with one entry. */
+export class Variable {
+  constructor(
+    readonly name: string,
+    readonly get: () => unknown,
+    readonly set: (value: unknown) => void,
+  ) {}
+}
+
 export const KINDS: Kind[] = [
+  kind<Variable>({
+    name: "Variable",
+    matches: (it) => it instanceof Variable,
+    create() {
+      throw new TypeError("a stored value cannot create a variable");
+    },
+    entries: (it) => [["value", it.get()]],
+    set: (it, _, value) => it.set(value),
+  }),
   { name: "Object", matches: (it) => tagOf(it) === "Object", create: () => ({}), ...FIELDS },
   kind<unknown[]>({
     ...FIELDS,

@@ -1,5 +1,6 @@
 // Finds the changes of a tool that cannot be recorded, so that its first run can report them.
 
+import { inspect, types } from "node:util";
 import type { Access } from "./access.js";
 import {
   type Capture,
@@ -10,7 +11,10 @@ import {
 } from "./closures.js";
 import { describePath, Inventory } from "./inventory.js";
 import { difference, type Entries, entriesOf, fieldsOf, isEmpty, isObject } from "./kinds.js";
-import { isContainer, propertyOf } from "./liveness.js";
+import { isContainer, isUnrecorded, propertyOf } from "./liveness.js";
+import { isInitializer } from "./variables.js";
+
+const CLIENT_SETTING = /(headers|cookies|defaults|baseUrl|apiKey)$/i;
 
 export const ARROW_ADVICE = "write `const self = this` before the tool, and use `self` in it";
 
@@ -18,11 +22,8 @@ export const ARROW_ADVICE = "write `const self = this` before the tool, and use 
 export function invisibleAssignments(closures: Closures): string[] {
   return closures.invisible.flatMap(({ use, tokens, isOwn }) => {
     if (!isOwn || use.changes !== use.path) return [];
-    const field = use.path.join(".");
-    const text = tokens.filter((it) => it !== "{").join("");
-    // A field that is only initialized on demand is initialized again after a restart.
-    const forms = [`${field}??=`, `${field}||=`, `if(!${field})${field}=`];
-    return forms.some((it) => text.includes(it)) || closures.isUnread({ use, tokens }) ? [] : field;
+    const isHarmless = isInitializer({ use, tokens }) || closures.isUnread({ use, tokens });
+    return isHarmless ? [] : use.path.join(".");
   });
 }
 
@@ -32,7 +33,7 @@ export function watchLosses(access: Access, closures: Closures): () => string[] 
   const isLive = (it: object) => access.isLive(it);
   const contents = new Contents(isLive);
   const containers = containersOf(access).map(([name, it]) => ({
-    checks: [contents.watch(name, it)],
+    checks: [isContainer(it) ? contents.watch(name, it) : watchSettings(it)],
     warning:
       `changed \`${name}\`, whose class cannot be recorded, so a restart loses the change; ` +
       "use plain data, or wrap it in unrecorded()",
@@ -67,12 +68,24 @@ function* unwatched({ invisible, isIncomplete }: Closures, contents: Contents): 
   }
 }
 
-/** Returns the containers among the task's own objects, with their paths. */
+/** Returns the settings that an HTTP client adds to each request. */
+function clientSettings(client: object): unknown[] {
+  if (types.isProxy(client) || isUnrecorded(client)) return [];
+  return [...fieldsOf(client)].filter(([key]) => CLIENT_SETTING.test(String(key)));
+}
+
+function watchSettings(client: object): () => boolean {
+  const read = () => inspect(clientSettings(client), { depth: 4 });
+  const before = read();
+  return () => read() !== before;
+}
+
+/** Returns the containers and clients among the task's own objects, with their paths. */
 function containersOf(access: Access): [string, object][] {
   const found: object[] = [];
   const inventory = new Inventory(access.variables, (it) => {
     const isLive = access.isLive(it);
-    if (isLive && isContainer(it)) found.push(it);
+    if (isLive && (isContainer(it) || clientSettings(it).length > 0)) found.push(it);
     return isLive;
   });
   return found.map((it) => [describePath(inventory.pathOf(it) ?? []), it]);
@@ -129,20 +142,26 @@ class Contents {
   }
 }
 
-function watch({ use, value, isOwn, read }: Capture, isLive: (it: object) => boolean) {
+function watch(
+  { use, tokens, value, isOwn, isAssigned, read }: Capture,
+  isLive: (it: object) => boolean,
+) {
   const isData = (it: unknown) => !isObject(it) || !isLive(it);
   const snapshot = () => {
-    let target = read && !isOwn ? read() : value;
+    let target = isAssigned && read && (!isOwn || !isData(read())) ? read() : value;
     for (const key of use.changes?.slice(1) ?? []) {
       if (isObject(target) && isData(target)) target = propertyOf(target, key)?.value;
     }
     return { target, entries: entriesOf(isData(target) && target) };
   };
-  if (!use.changes && !read) return undefined;
+  if (!use.changes && !isAssigned) return undefined;
   const before = snapshot();
   return () => {
     const { target, entries } = snapshot();
     const isSame = Object.is(target, before.target) && isEmpty(difference(before.entries, entries));
-    return !isSame && isData(target);
+    // A connection that is opened on demand is opened again after a restart.
+    const isLazy =
+      before.target == null && (!isOwn || !isAssigned || isInitializer({ use, tokens }));
+    return !isSame && (isData(target) || !isLazy);
   };
 }

@@ -17,16 +17,30 @@ export function isApplicationFile(script: string | undefined): boolean {
   return !sdk || !url.startsWith(sdk[0]);
 }
 
-/** Only the debugger lists scripts. It is off again before any other code runs. */
+/** Only the debugger lists scripts. */
 function urlOf(script: string | undefined): string {
   if (script === undefined) return "";
   if (!urls.has(script)) {
     urls.set(script, "");
-    const session: Session = new (createRequire(process.execPath)("node:inspector").Session)();
-    session.connect();
-    session.on("Debugger.scriptParsed", ({ params }) => urls.set(params.scriptId, params.url));
-    session.post("Debugger.enable");
-    session.disconnect();
+    withDebugger<{ scriptId: string; url: string }>("scriptParsed", (it) =>
+      urls.set(it.scriptId, it.url),
+    );
   }
   return urls.get(script) ?? "";
+}
+
+/** Makes the debugger report an event. It is off again before any other code runs. */
+export function withDebugger<Event>(
+  event: "scriptParsed" | "paused",
+  listener: (event: Event, post: (method: string, parameters?: object) => void) => void,
+): void {
+  const session: Session = new (createRequire(process.execPath)("node:inspector").Session)();
+  session.connect();
+  try {
+    session.on(`Debugger.${event}`, ({ params }) => listener(params, session.post.bind(session)));
+    session.post("Debugger.enable");
+    if (event === "paused") session.post("Runtime.evaluate", { expression: "debugger" });
+  } finally {
+    session.disconnect();
+  }
 }

@@ -3,6 +3,7 @@
 import type { Cases } from "../../differential/case.js";
 import { AI_SDK_VERSION } from "../versions.js";
 import { generation } from "./generation.js";
+import { handoffs } from "./handoffs.js";
 import { state } from "./state.js";
 import { toolUse } from "./tool-use.js";
 import { version7 } from "./version-7.js";
@@ -11,5 +12,6 @@ export const cases: Cases = {
   ...generation,
   ...toolUse,
   ...state,
+  ...handoffs,
   ...(AI_SDK_VERSION === 7 && version7),
 };

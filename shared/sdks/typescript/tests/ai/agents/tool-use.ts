@@ -1,5 +1,6 @@
 // Agents for tool results, tool errors, approvals and sub-agents.
 
+import { setTimeout } from "node:timers/promises";
 import { dynamicTool, generateText, streamText, tool } from "ai";
 import { delegate } from "../../../src/ai.js";
 import type { Case, Cases, Env } from "../../differential/case.js";
@@ -78,6 +79,19 @@ export const toolUse: Cases = {
     script: calling(["work", { n: "three" }], ["unknown", {}]),
   },
   "parallel tools": { ...using(doubler), script: calling(["work", { n: 1 }], ["work", { n: 2 }]) },
+  "parallel results arrive in the order in which the tools finish": {
+    script: calling(["work", { n: 1 }], ["work", { n: 2 }], ["work", { n: 3 }]),
+    build(env) {
+      const execute = async ({ n }: { n: number }) => {
+        if (n === 1) await setTimeout(100);
+        // Uploading a log delays the step's report.
+        if (n === 2) console.log("working");
+        return n;
+      };
+      const agent = settings(env, { tools: { work: { inputSchema, execute } } });
+      return () => observe(env, streamText({ ...agent, prompt }).fullStream);
+    },
+  },
   "preliminary results and input hooks": {
     script: calling(["work", { n: 1 }]),
     build: (env) => async () => {
