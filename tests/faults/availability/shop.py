@@ -109,10 +109,14 @@ class Shop(Installation):
         assert result.returncode == 1, result
         return result.stdout + result.stderr
 
-    def acknowledged(self, script: str) -> str:
-        """Repeats a command until it succeeds."""
+    def acknowledged(self, script: str, already_done: str = "") -> str:
+        """Repeats a command until it succeeds, or a retry fails with `already_done`."""
         end = time.monotonic() + PATIENCE_SECONDS
+        is_retry = False
         while (result := self.try_shell(script)).returncode:
+            if is_retry and already_done and already_done in result.stderr:
+                break
+            is_retry = True
             assert time.monotonic() < end, result
             time.sleep(1)
         return result.stdout.strip()
@@ -152,7 +156,7 @@ class Shop(Installation):
         ids = [it["id"] for it in tokens if it["principal"] == f"user:{name}"]
         assert ids, f"the token of {name} is lost"
         for token in ids:
-            self.acknowledged(f"standfast token revoke {token}")
+            self.acknowledged(f"standfast token revoke {token}", f"`{token}` not found")
 
     def rejects(self, token: str) -> bool:
         try:
