@@ -284,6 +284,8 @@ fn run_seeds(
         let mut totals = totals.lock().unwrap();
         let is_covered = required.iter().all(|what| totals.counts.contains_key(what));
         let goes_on = totals.seeds < wanted || (totals.seeds < SEEDS_FOR_COVERAGE && !is_covered);
+        // A short run stops at its first failure, which is all that a mutant needs.
+        let goes_on = goes_on && (wanted > SEEDS_FOR_COVERAGE || totals.broken.is_empty());
         totals.seeds += u64::from(goes_on);
         goes_on.then(|| from + totals.seeds - 1)
     };
