@@ -261,6 +261,8 @@ async fn an_approved_closure_asks_again_if_anything_that_it_binds_changes() {
         let says = says.replace("${{ args.usd }}", "10");
         let card = task.card("pay").await;
         assert_eq!((&card["says"], &card["evidence"]), (&json!(says), &json!(evidence)));
+        let why = task.get("explain").await["why"]["text"].to_string();
+        assert!(why.contains(&format!("evidence: {}", evidence[0])), "{why}");
         task.answer("own", "pay", "approve").await;
     }
     assert!(task.starts(&main, &closure("Charge ${{ args.usd }}", 9000)).await);
