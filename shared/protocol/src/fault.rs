@@ -12,3 +12,10 @@ pub struct Fault {
     /// A description of the error.
     pub message: String,
 }
+
+impl Fault {
+    /// Returns true if a plan uses a handler that no worker has registered yet.
+    pub fn is_unknown_handler(&self) -> bool {
+        self.message.starts_with("unknown handler `")
+    }
+}

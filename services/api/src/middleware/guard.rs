@@ -87,7 +87,7 @@ fn note(
     status: StatusCode,
     refused: &RefusalDetails,
 ) {
-    let RefusalDetails { kind, detail, right, task } = refused;
+    let RefusalDetails { kind, detail, right, task, awaits_worker } = refused;
     let right = match right {
         Some(right) => Some(right.as_str()),
         None => (status == StatusCode::UNAUTHORIZED).then_some("token"),
@@ -97,6 +97,9 @@ fn note(
         let command = format!("{method} {path}");
         let refused = RefusedCommand { principal: actor, right, task, command: &command };
         api.tokens().record_refusal(&refused);
+    } else if *awaits_worker {
+        // `standfast start` repeats its request several times a second until the worker is up.
+        tracing::debug!(actor, %method, path, detail, "request rejected");
     } else if !is_safe(method) {
         let status = status.as_u16();
         tracing::info!(actor, %method, path, status, kind, detail, "request rejected");

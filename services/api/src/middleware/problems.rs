@@ -44,6 +44,8 @@ pub(crate) struct RefusalDetails {
     /// The missing permission, which the response may hide.
     pub right: Option<Permission>,
     pub task: Option<TaskId>,
+    /// Whether the request may succeed once a worker has connected.
+    pub awaits_worker: bool,
 }
 
 impl ApiError {
@@ -154,7 +156,9 @@ impl IntoResponse for ApiError {
             headers.insert(RETRY_AFTER, HeaderValue::from(ms.div_ceil(1_000)));
         }
         let kind = problem.known().map_or("", ProblemKind::slug).to_owned();
-        let refused = RefusalDetails { kind, detail: problem.detail, right, task };
+        let awaits_worker =
+            !problem.errors.is_empty() && problem.errors.iter().all(Fault::is_unknown_handler);
+        let refused = RefusalDetails { kind, detail: problem.detail, right, task, awaits_worker };
         response.extensions_mut().insert(refused);
         response
     }

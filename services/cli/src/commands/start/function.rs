@@ -175,7 +175,7 @@ fn pass_untyped_as_json(plan: &mut Value, errors: &[Fault]) -> bool {
 }
 
 fn is_unknown_function(error: &Fault) -> bool {
-    error.pointer == FUNCTION_POINTER && error.message.starts_with("unknown handler")
+    error.pointer == FUNCTION_POINTER && error.is_unknown_handler()
 }
 
 fn invalid_arguments(function: &str, errors: Vec<Fault>) -> CliError {
