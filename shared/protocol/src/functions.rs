@@ -59,6 +59,9 @@ pub struct SyncRequest {
     /// With `missing`: the error that the code raised instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// With `missing`: the ID of a new call, if the code is waiting for no recorded one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instead: Option<String>,
     /// The IDs of calls with `may_differ` that the code has made with other arguments.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed: Vec<String>,

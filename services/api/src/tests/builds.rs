@@ -248,6 +248,30 @@ async fn an_open_call_keeps_its_arguments_unless_the_code_passes_a_new_one() {
 }
 
 #[tokio::test]
+async fn keep_is_refused_if_an_inserted_call_precedes_an_open_one() {
+    for (next, instead, status) in [
+        (timer("sleep-1"), json!("check"), 409),
+        (timer("sleep-1"), Value::Null, 200),
+        (timer("asyncio.timer-1"), json!("check"), 200),
+    ] {
+        let think = call("think", 0, json!(1));
+        let task = suspended("v1", json!({ "calls": [think, next] })).await;
+        let (old, new) = (Worker(&task, "v1"), Worker(&task, "v2"));
+        old.finish(&old.claim("think").await).await;
+        new.announce().await;
+        old.leave().await;
+        let report = json!({ "missing": "think", "instead": instead });
+        new.send(&new.claim("main").await, "sync", report).await;
+
+        let hold = task.get("steps/main").await["hold"].take();
+        let names_it = hold["message"].as_str().unwrap().contains("it made `check`");
+        assert_eq!((&hold["call"], names_it), (&json!("think"), !instead.is_null()), "{hold}");
+        let answered = task.try_answer("own", "main", json!({ "answer": "keep" })).await;
+        assert_eq!(answered.status, status, "{hold}");
+    }
+}
+
+#[tokio::test]
 async fn a_pinned_function_stays_on_its_build_until_an_operator_retries_it() {
     let task = suspended("v1", json!({ "calls": [payment()], "pinned": true })).await;
     let new = Worker(&task, "v2");

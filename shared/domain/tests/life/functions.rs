@@ -216,7 +216,8 @@ fn a_cleanup_call_skips_no_approval_and_repeats_no_effect() {
 fn a_replay_mismatch_fails_a_cleanup_instead_of_blocking_the_cancellation() {
     let mut function = waiting(&["release"]);
     function.cancel();
-    assert_eq!(function.sync(CLEANUP, FunctionAction::Missing(id("wait"))), Ok(true));
+    let missing = FunctionAction::Missing { call: id("wait"), instead: None };
+    assert_eq!(function.sync(CLEANUP, missing), Ok(true));
     assert_eq!(function.world.status_name(CLEANUP), "ready", "another build may replay it");
     let request =
         BuildMatch { step: id(CLEANUP), connected: <_>::default(), follows_mismatch: true };

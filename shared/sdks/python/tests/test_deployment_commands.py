@@ -33,6 +33,7 @@ async def refund(order: int) -> None:
 
 @app.task(cron={cron})
 async def {name}(order: int = 0) -> None:
+    {first}
     await draft({prompt})
     {inserted}
     await refund(order)
@@ -75,7 +76,7 @@ class DevProject(unittest.TestCase):
 
     def save(self, file: str = "app.py", **changes: str) -> None:
         fields = {"url": "", "cron": "None", "name": "support", "inserted": "", "parent": "batch"}
-        fields |= {"prompt": "'Be kind'", "index": "0", **changes}
+        fields |= {"prompt": "'Be kind'", "index": "0", "first": "", **changes}
         (self.folder / file).write_text(APP.format(**fields))
 
     def holds(self, reason: str, count: int) -> None:
@@ -108,6 +109,23 @@ class DevProject(unittest.TestCase):
         self.assertIn("4 open tasks checked: this code can replay all", self.check(code=0))
         self.assertIn("1 task of `chat`", self.check(code=2, index="1"))
         self.assertEqual((chat.info("k"), chat.state("k")), (before, [1]))
+
+    def test_a_call_that_precedes_a_finished_one_is_named_and_needs_a_rewind(self) -> None:
+        task, first = self.tasks[0].id, "await check(order)"
+        self.assertIn("on replay; it made `check-1`", self.check(code=2, first=first))
+        self.save(first=first)
+        until("the hold", lambda: "replay_mismatch" in self.cli("explain", task))
+        self.assertNotIn("main keep", self.cli("explain", task))
+        self.cli("rewind", f"{task}/draft-1", "--yes")
+        until("the new request", lambda: "? refund-1" in self.cli("steps", task))
+        names = [line.split()[2] for line in self.cli("steps", task).splitlines()]
+        self.assertEqual(names, ["main", "check-1", "draft-1", "refund-1"])
+
+    def test_waiting_for_a_worker_is_not_logged_as_a_rejection(self) -> None:
+        self.assertIn("no worker has", self.cli("start", "later", "--worker-timeout=0s", code=1))
+        self.cli("start", "support", "order=x", code=64)
+        self.logged("request rejected")
+        self.assertNotIn("unknown handler", (self.folder / "log").read_text())
 
     def test_the_check_groups_differences_and_sends_nothing(self) -> None:
         def events() -> list[str]:

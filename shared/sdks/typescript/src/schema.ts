@@ -5552,6 +5552,8 @@ export interface components {
              * @description The number of journal entries that the worker has received.
              */
             from?: number;
+            /** @description With `missing`: the ID of a new call, if the code is waiting for no recorded one. */
+            instead?: string | null;
             /** @description The ID of a recorded call that the code did not make. */
             missing?: string | null;
             /** @description Keeps the function on the build that makes its first call. */

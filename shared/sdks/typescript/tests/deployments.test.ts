@@ -95,6 +95,18 @@ test("a changed prompt keeps its result, and the history says so", async () => {
   expect(input).toEqual({ value: `${"b".repeat(2000)}3` });
 });
 
+test("a call that is inserted before a finished one is named, and needs a rewind", async () => {
+  const paying: Code = async ({ draft, refund }) => refund(await draft(5));
+  const site = new Deployment();
+  const task = await site.approveOn(paying, async (steps) => {
+    await steps.check(5);
+    await paying(steps);
+  });
+  const { hold } = await rig.held(task.id, "main");
+  expect(hold.message).toMatch(/^call `draft-1` is recorded, .*; it made `check-1`/);
+  expect(hold.answers?.map(({ answer }) => answer)).not.toContain("keep");
+});
+
 test.each(["xab", "axb", "bc", "ba"])("the calls %s do not get the results of ab", async (next) => {
   const drafting =
     (prompts: string): Code =>

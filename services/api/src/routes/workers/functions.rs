@@ -183,6 +183,7 @@ pub(super) fn other_action(request: &SyncRequest) -> Result<Option<FunctionActio
     let arguments = arguments.map(|(id, it)| Ok((step_id("/arguments", id)?, it.clone())));
     let arguments = arguments.collect::<Result<_, ApiError>>()?;
     let missing = missing.as_ref().map(|id| step_id("/missing", id)).transpose()?;
+    let instead = request.instead.as_ref().map(|id| step_id("/instead", id)).transpose()?;
     let actions = [
         (!cancel.is_empty()).then_some(FunctionAction::Cancel(cancel)),
         (!changed.is_empty())
@@ -192,7 +193,7 @@ pub(super) fn other_action(request: &SyncRequest) -> Result<Option<FunctionActio
         suspend.then_some(FunctionAction::Suspend(*from)),
         missing.map(|call| match &request.error {
             Some(error) => FunctionAction::Raised(call, error.clone()),
-            None => FunctionAction::Missing(call),
+            None => FunctionAction::Missing { call, instead },
         }),
     ];
     if actions.iter().flatten().count() + usize::from(!calls.is_empty()) > 1 {

@@ -5,10 +5,10 @@
 
 use serde_json::Value;
 
-use super::{cancel, mismatch};
+use super::{cancel, mismatch, open_calls};
 use crate::error::DecideError;
 use crate::ids::StepId;
-use crate::plan::{StepPlan, Uses};
+use crate::plan::Uses;
 use crate::rules::attempts::end_attempt;
 use crate::rules::decision::{Decision, DecisionContext};
 use crate::state::event::{Change, JournalChange};
@@ -57,15 +57,12 @@ pub(super) fn decide(
     let earlier = journal.repeated.as_ref().filter(|it| it.attempt == claim.attempt);
     let (mut calls, mut deferred, mut unmade) = (Vec::new(), Vec::new(), None);
     for call in open {
-        let definition = view.definition(call)?;
-        let plan = &definition.plan;
+        let plan = &view.definition(call)?.plan;
         if cancelled.contains(call) && !matches!(plan.uses, Uses::Handler(_) | Uses::Task(_)) {
             deferred.push(call.clone());
         } else if repeated.contains(&call) || cancelled.contains(call) {
             calls.push(call.clone());
-        } else if !is_native_timer(plan)
-            && !definition.is_call(CallKind::Value)
-            && !view.step(call)?.is_kept
+        } else if open_calls::must_be_repeated(view, call)?
             && earlier.is_none_or(|it| !it.calls.contains(call) && !it.deferred.contains(call))
         {
             unmade = unmade.or(Some(call));
@@ -116,19 +113,6 @@ pub(crate) fn check_result(
         }
     }
     Ok(None)
-}
-
-/// Returns true for the call by which an SDK makes a timer of its language durable. A replay does
-/// not repeat it.
-fn is_native_timer(call: &StepPlan) -> bool {
-    let is_duration =
-        |part: &str| part.strip_suffix("ms").is_some_and(|it| it.parse::<u64>().is_ok());
-    let parts = Vec::from_iter(call.id.as_str().split('.'));
-    call.uses == Uses::Timer
-        && parts.windows(2).any(|pair| match pair[0] {
-            "asyncio" => pair[1].starts_with("timer-"),
-            first => first == "timer" && is_duration(pair[1]),
-        })
 }
 
 /// Returns true if an open call may finish with its recorded arguments, although the code has made

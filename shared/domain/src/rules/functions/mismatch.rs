@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::open_calls;
 use super::sdk::invalid;
 use crate::amounts::Amounts;
 use crate::error::DecideError;
@@ -19,6 +20,8 @@ const SHOWN_BYTES_MAX: usize = 160;
 const ERROR_BYTES_MAX: usize = 640;
 /// The number of equal bytes that are shown before a difference.
 const CONTEXT_BYTES: usize = 40;
+
+const NOT_REPEATED: &str = "is recorded, but the code did not make it on replay";
 
 /// Ends an attempt that repeated a call with other arguments.
 pub(super) fn changed(
@@ -51,11 +54,35 @@ pub(super) fn missing(
     let is_open_call = is_other_build && !view.step(call)?.is_settled();
     let problem = match is_open_call {
         true => "is open, but the code went on without making it",
-        false => "is recorded, but the code did not make it on replay",
+        false => NOT_REPEATED,
     };
     let problem = instead.map_or(problem.to_owned(), |new| format!("{problem}; it made `{new}`"));
     let found = Incompatibility { is_open_call, ..incompatibility(claim, problem) };
     hand_back(view, function, claim, call, found, given)
+}
+
+/// Ends an attempt that is waiting for a `new` call where the journal has `call`. Its code can
+/// reach no open call, whichever results are kept.
+pub(super) fn inserted(
+    view: &View,
+    function: &Definition,
+    claim: &Claim,
+    call: &StepId,
+    new: &StepId,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let is_other_build = own_call(view, function, call)?.build != claim.build;
+    if !is_other_build || !view.step(call)?.is_settled() {
+        return missing(view, function, claim, call, Some(new), given);
+    }
+    let open = &view.function(&function.plan.id)?.open;
+    view.require_steps(open)?;
+    let mut is_open_call = false;
+    for id in open {
+        is_open_call |= open_calls::must_be_repeated(view, id)?;
+    }
+    let found = incompatibility(claim, format!("{NOT_REPEATED}; it made `{new}`"));
+    hand_back(view, function, claim, call, Incompatibility { is_open_call, ..found }, given)
 }
 
 /// Ends an attempt that seems to make a recorded call, edited, under the ID `place`.

@@ -17,6 +17,7 @@ pub mod connected;
 mod local_claims;
 mod mismatch;
 pub mod offers;
+mod open_calls;
 pub mod parent_builds;
 mod publications;
 mod sdk;
@@ -84,8 +85,9 @@ pub enum FunctionAction {
     Close,
     /// Waits without a worker, having received this many journal entries.
     Suspend(u32),
-    /// Reports that the code did not make a recorded call.
-    Missing(StepId),
+    /// Reports that the code did not make a recorded call. `instead` is a new call that it is
+    /// waiting for, if it is waiting for no recorded one.
+    Missing { call: StepId, instead: Option<StepId> },
     /// Like `Missing`, because the code has raised this error.
     Raised(StepId, String),
     /// Reports the calls whose results the code uses for other arguments.
@@ -169,8 +171,11 @@ pub(super) fn decide(
             }
         }
         FunctionAction::Suspend(received) => suspend(view, at, claim, *received, given),
-        FunctionAction::Missing(call) => {
+        FunctionAction::Missing { call, instead: None } => {
             mismatch::missing(view, function, claim, call, None, given)
+        }
+        FunctionAction::Missing { call, instead: Some(new) } => {
+            mismatch::inserted(view, function, claim, call, new, given)
         }
         FunctionAction::Raised(call, error) => {
             mismatch::raised(view, function, claim, call, error, given)

@@ -204,9 +204,9 @@ fn block(
     // A kept open call would send its old request, which the new code may send too.
     let refuses_keep = follows_parent
         || function.is_pinned
+        || (last.is_open_call && !function.open.is_empty())
         || (function.open.contains(call)
-            && (last.is_open_call
-                || view.definition(call)?.plan.effect_class() != EffectClass::None));
+            && view.definition(call)?.plan.effect_class() != EffectClass::None);
     let hold = Hold { refuses_keep, call: Some(call.clone()), ..hold };
     Ok(Change::StepHeld { step, hold }.into())
 }

@@ -257,7 +257,8 @@ fn keep_journal(
     let call = view.function(step)?.mismatch.clone();
     if let Some(call) = call.as_ref().filter(|_| hold.refuses_keep) {
         let why = format!(
-            "call `{call}` is still open, or the task is pinned; use `standfast rewind {}/{call}`",
+            "the code does not repeat a call that is still open, or the task is pinned; use \
+             `standfast rewind {}/{call}`",
             view.task()
         );
         return Err(CommandRejection::AnswerNotApplicable { answer: Answer::Keep, why }.into());

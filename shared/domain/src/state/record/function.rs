@@ -97,7 +97,8 @@ pub struct Incompatibility {
     pub attempt: u32,
     /// What is wrong with the call, as a phrase that follows its ID.
     pub problem: String,
-    /// Whether the code has passed over an open call of another build, which has no result to keep.
+    /// Whether the code omits an open call of another build, which has no result to keep. That may
+    /// be a later call than the one with the problem.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_open_call: bool,
 }

@@ -131,6 +131,14 @@ export class Calls {
     return calls.length > 0;
   }
 
+  /** Describes a recorded call that the code has not made, with the new one that it waits for. */
+  reportMissing(id: string): { missing: string; instead?: string } {
+    const waiting = [...this.pending.values(), ...this.unmatched].filter((it) => !it.isCancelled);
+    const isNew = (call: Call) => call.id !== "" && !call.isRecorded;
+    const instead = waiting.every(isNew) && waiting.find(({ spec }) => spec.kind !== "value");
+    return instead ? { missing: id, instead: instead.id } : { missing: id };
+  }
+
   /** Once the server has a call, the journal decides whether its cancellation came in time. */
   cancel(call: Call): void {
     call.isCancelled = true;

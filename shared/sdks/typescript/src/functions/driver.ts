@@ -392,9 +392,10 @@ export class Driver implements Runner {
   }
 
   private async reportMismatch(id: string, changed?: Call): Promise<void> {
-    const { cleanup, runtime } = this.execution;
+    const { calls, cleanup, runtime } = this.execution;
     // A cleanup step may not send the calls of its function.
-    await this.sync(changed && !cleanup ? { calls: [changed.message(runtime)] } : { missing: id });
+    const isChange = changed && !cleanup;
+    await this.sync(isChange ? { calls: [changed.message(runtime)] } : calls.reportMissing(id));
     if (!this.exit) throw new Error("the journal changed during replay");
   }
 

@@ -91,6 +91,8 @@ export interface SyncRequest {
   missing?: string;
   /** With `missing`: the error that the code threw instead. */
   error?: string;
+  /** With `missing`: a new call, if the code is waiting for no recorded one. */
+  instead?: string;
   /** The entries with `may_differ` that the code has received for other arguments. */
   changed?: string[];
   /** By ID, their new arguments, and those of new calls that follow them. */

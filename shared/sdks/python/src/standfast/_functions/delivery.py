@@ -100,7 +100,16 @@ class Delivery:
         # A cleanup step may not send the calls of its function.
         if changed and not self.code.cleanup:
             raise Mismatch(id, {"calls": [changed.message()]})
-        raise Mismatch(id)
+        new = self._awaited_new_call()
+        raise Mismatch(id, {"missing": id, "instead": new.id} if new else None)
+
+    def _awaited_new_call(self) -> Call | None:
+        """Returns the first call that the code is waiting for, unless any may be a recorded one."""
+        code, replay = self.code, self.code.replay
+        pending = code.pending_calls()
+        if any(call.id in replay.ids or replay.may_have_record(call) for call in pending):
+            return None
+        return next((call for call in pending if call.kind != "value"), None)
 
     def check_failure(self, error: BaseException) -> None:
         """Reports an exception as a mismatch if another build has got further without it."""
