@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import sys
+import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -152,6 +153,31 @@ class Timeouts(FunctionTest):
 
         self.serve(cache_size=0)
         self.assertGreaterEqual(self.finish(job.start()), 0.29)
+
+    def test_a_stall_does_not_make_a_timeout_expire_in_a_replay_only(self) -> None:
+        def stalled(timeout: Any) -> Any:
+            if sf.current_attempt().number > 1:
+                time.sleep(0.1)
+            return timeout
+
+        @self.app.task
+        async def job(uses_anyio: bool) -> str:
+            if uses_anyio:
+                with stalled(anyio.move_on_after(0.05)):
+                    await sf.uuid()
+                    self.runs.append("in time")
+            else:
+                async with stalled(asyncio.timeout(0.05)):
+                    await sf.uuid()
+                    self.runs.append("in time")
+            return await sf.wait_for_signal("go")
+
+        self.serve(cache_size=0)
+        for uses_anyio in (True, False)[: 1 + (sys.version_info >= (3, 11))]:
+            self.runs.clear()
+            self.suspended(handle := job.start(uses_anyio), "signal.go-1")
+            handle.signal("go", "done")
+            self.assertEqual((self.finish(handle), self.runs), ("done", ["in time"] * 2))
 
     def test_a_long_sleep_frees_the_slot_and_one_may_be_added_to_recorded_code(self) -> None:
         @self.app.task

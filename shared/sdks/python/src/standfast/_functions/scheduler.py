@@ -66,6 +66,8 @@ class Scheduler(ABC):
         self.outside = contextvars.Context()
         #: How far the function's `loop.time()` is ahead of the loop's. Negative during a replay.
         self.clock_offset = 0.0
+        #: What `loop.time()` last returned in the running callback.
+        self.last_time: float | None = None
         #: The model streams that are waiting to hand over their next delta.
         self.streams: dict[Stream, asyncio.Future[None]] = {}
         self.streams_begun = 0
@@ -179,6 +181,7 @@ class Scheduler(ABC):
             if not handle.cancelled():
                 if type(owner) is FunctionTask:
                     self.waits.touch(owner)
+                self.last_time = None
                 handle._run()
             if self._is_paused:
                 return
