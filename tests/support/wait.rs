@@ -3,9 +3,16 @@
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
+use crate::length;
+
 /// The default timeout.
 pub const WAIT_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Extends a timeout in a long run, where workloads are larger and compete for the cores.
+fn scaled(timeout: Duration) -> Duration {
+    timeout * length::default_or_long(1, 10)
+}
 
 /// Lets time pass, such as the length of an outage. Never use it for synchronisation.
 pub async fn elapse(duration: Duration) {
@@ -23,7 +30,7 @@ pub async fn within<T>(
     what: &str,
     mut check: impl AsyncFnMut() -> Option<T>,
 ) -> T {
-    let start = Instant::now();
+    let (start, timeout) = (Instant::now(), scaled(timeout));
     loop {
         if let Some(value) = check().await {
             return value;
@@ -41,7 +48,7 @@ pub async fn until_ok<T, E: Debug>(what: &str, mut check: impl AsyncFnMut() -> R
             Ok(value) => return value,
             Err(error) => error,
         };
-        assert!(start.elapsed() < WAIT_MAX, "timed out waiting for {what}: {error:?}");
+        assert!(start.elapsed() < scaled(WAIT_MAX), "timed out waiting for {what}: {error:?}");
         elapse(POLL_INTERVAL).await;
     }
 }
