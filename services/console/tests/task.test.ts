@@ -224,6 +224,9 @@ test("a completed task is rewound, and only as previewed", async () => {
   await dialog.getByLabel("Rewind to").selectOption("send");
   await dialog.getByText("Rerun send").waitFor();
   const path = `/v1/tasks/${id}/rewind`;
+  // The dialog refreshes its preview periodically, which must not happen while the task changes.
+  const refused = page.waitForResponse((response) => response.status() === 409);
+  await page.route(`**${path}/plan`, (route) => refused.then(() => route.continue()));
   const seen = await fetch(`${server.url}${path}?to=fetch`);
   const { digest } = (await seen.json()) as { digest: string };
   await server.post(path, { to: "fetch", digest });
