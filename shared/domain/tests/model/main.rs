@@ -162,7 +162,7 @@ fn overlapping_redos_uphold_invariants() {
 
 #[test]
 fn a_rewind_upholds_invariants() {
-    check(scenarios::rewound, 219_285);
+    check(scenarios::rewound, 219_413);
 }
 
 #[test]
