@@ -121,6 +121,9 @@ impl FaultInjector {
 
     fn terminate(&mut self) {
         let Some(number) = self.pick_running_process() else { return };
+        if !self.installation.processes[number].handles_signals() {
+            return;
+        }
         self.installation.processes[number].signal("TERM");
         self.states[number] = ProcessFaultState::Ending(Instant::now());
         self.count(format!("SIGTERM {}", self.installation.processes[number].kind));
@@ -258,7 +261,9 @@ impl FaultInjector {
             }
             ProcessFaultState::Ending(since) => match ended {
                 Some(status) => {
-                    if !status.success() {
+                    // The signal may arrive while its start-up is failing.
+                    let process = &self.installation.processes[number];
+                    if !status.success() && !process.found_no_service() {
                         let what = format!("{kind} {number} ended after SIGTERM with {status}");
                         self.load.report_fault(what);
                     }

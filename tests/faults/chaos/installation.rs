@@ -1,5 +1,6 @@
 //! The processes of a chaos run: services, SDK workers, RabbitMQ and Redis.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use standfast_tests::binary::ChildProcess;
@@ -26,6 +27,9 @@ pub struct ChaosInstallation {
 pub struct ChaosProcess {
     pub kind: &'static str,
     pub process: ChaosProcessHandle,
+    log_path: PathBuf,
+    /// The length of the log when the process was last started.
+    log_start: usize,
 }
 
 /// What it is.
@@ -46,7 +50,8 @@ impl ChaosInstallation {
         let mut add = |kind, name: &str, words: &[&str], variables: &[(&str, &str)]| {
             let process =
                 ChaosProcessHandle::Service(ManagedProcess::start(&own, name, words, variables));
-            members.push(ChaosProcess { kind, process });
+            let log_path = own.path().join(format!("{name}.log"));
+            members.push(ChaosProcess { kind, process, log_path, log_start: 0 });
         };
         add("api", "api-1", &["api"], &[]);
         add("api", "api-2", &["api"], &[("STANDFAST_LISTEN", &second)]);
@@ -69,6 +74,8 @@ impl ChaosInstallation {
             self.processes.push(ChaosProcess {
                 kind: "outside",
                 process: ChaosProcessHandle::ExternalWorker(running),
+                log_path: self.outside_log(number),
+                log_start: 0,
             });
         }
     }
@@ -77,14 +84,17 @@ impl ChaosInstallation {
         let script = ["faults/chaos/worker.py", "faults/chaos/worker.mjs"][number];
         let mut command = sdk_worker(script, &self.urls[number], &self.worker_token);
         command.env("STANDFAST_LEDGER", self.installation.start_log_path());
-        ChildProcess::start(
-            command,
-            &self.installation.path().join(format!("outside-{number}.log")),
-        )
+        ChildProcess::start(command, &self.outside_log(number))
+    }
+
+    fn outside_log(&self, number: usize) -> PathBuf {
+        self.installation.path().join(format!("outside-{number}.log"))
     }
 
     /// Starts a process again that has ended.
     pub fn restart_process(&mut self, number: usize) {
+        let process = &mut self.processes[number];
+        process.log_start = std::fs::read(&process.log_path).unwrap().len();
         let first_outside = self.processes.iter().position(|member| member.kind == "outside");
         let outside = first_outside.map(|first| number.wrapping_sub(first));
         let started = match (&self.processes[number].process, outside) {
@@ -107,13 +117,21 @@ impl ChaosProcess {
         }
     }
 
-    /// True if it has ended because what it needs was not there when it started: then its
-    /// supervisor starts it again.
+    /// Returns what it has logged since its last start.
+    fn log(&self) -> String {
+        let log = std::fs::read(&self.log_path).unwrap();
+        String::from_utf8_lossy(&log[self.log_start..]).into_owned()
+    }
+
+    /// Returns true once it has installed its signal handlers. Until then, SIGTERM kills it.
+    pub fn handles_signals(&self) -> bool {
+        let log = self.log();
+        ["API listening", " started", " is serving "].iter().any(|text| log.contains(text))
+    }
+
+    /// Returns true if it has exited because the store or broker was down when it started.
     pub fn found_no_service(&self) -> bool {
-        let log = match &self.process {
-            ChaosProcessHandle::Service(process) => process.log(),
-            ChaosProcessHandle::ExternalWorker(_) => return false,
-        };
+        let log = self.log();
         let mut last = log.lines().rev().take(3);
         last.any(|line| line.starts_with("standfast: failed to reach the "))
     }
