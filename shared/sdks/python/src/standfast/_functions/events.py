@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from .._transport.loops import settle
 from .._worker.state import Returned
 from .calls import Call
+from .clock import Run
 from .origins import Origin, calling_library, current_origin, origin
 from .streams import note_work
 from .tasks import OwnFuture
@@ -133,6 +134,8 @@ class Events:
         self.wakes = 0
         #: The events that have happened but are not recorded, by the number of entries seen.
         self.unrecorded: dict[int, list[list[Any]]] = {}
+        #: The clock readings that belong to the same records.
+        self._readings: dict[int, list[Run]] = {}
         self._heap: list[tuple[float, int, Timer]] = []
         self._numbers = itertools.count()
         self._alarm: asyncio.TimerHandle | None = None
@@ -275,6 +278,7 @@ class Events:
 
     def fire(self, event: Event) -> None:
         self.code.expect_activity()
+        self.code.clock.note_progress()
         if isinstance(event, Job):
             self.finished.pop(event, None)
             event.deliver()
@@ -292,13 +296,23 @@ class Events:
         if len(self.unrecorded[code.seen]) >= RECORD_EVENTS_MAX:
             self.record()
 
+    def unrecorded_readings(self) -> list[Run]:
+        """Returns the list to which the code's next clock reading is added."""
+        seen = self.code.seen
+        if len(self._readings.get(seen, ())) >= RECORD_EVENTS_MAX:
+            self.record()
+        self.unrecorded.setdefault(seen, [])
+        return self._readings.setdefault(seen, [])
+
     def record(self) -> None:
         """Puts the unrecorded events ahead of the unsent calls, which may depend on them."""
         # A rewind withdraws calls by `seen`, so each value of it has its own record.
-        records = [
-            self._call("events", {"args": {"seen": seen, "events": events}}, "value", seen)
-            for seen, events in self.unrecorded.items()
-        ]
+        records = []
+        for seen, events in self.unrecorded.items():
+            args: dict[str, Any] = {"seen": seen, "events": events}
+            if readings := self._readings.pop(seen, None):
+                args["clock"] = readings
+            records.append(self._call("events", {"args": args}, "value", seen))
         self._send(records)
         self.unrecorded.clear()
 

@@ -366,6 +366,7 @@ class Execution(Scheduler):
         """Passes the next entry to the code."""
         entry = self.next_entry()
         self.last_result, self.events.wakes = self.seen, 0
+        self.clock.note_progress()
         self._output_bytes += len(exact_bytes(entry.get("output")))
         call = self.drop(entry["step"])
         if call is None:

@@ -22,10 +22,6 @@ if TYPE_CHECKING:
 observed: weakref.WeakValueDictionary[tuple[int, str], Execution] = weakref.WeakValueDictionary()
 """The functions that can have `callback_hooks`, by the IDs of their loop and task."""
 
-_DEADLINE_CHECKS = {("asyncio.timeouts", "reschedule"), ("anyio._backends._asyncio", "_timeout")}
-"""These expire a timeout without a timer if its deadline has passed, which a replay cannot know.
-They see the time from which the deadline was computed, so a stalled process still sets a timer."""
-
 
 def intercept(loop: asyncio.AbstractEventLoop) -> None:
     """Diverts what a function asks of a loop to that function's scheduler. Idempotent."""
@@ -129,12 +125,8 @@ def _wrap_loop(loop: Any) -> None:
 
     def time() -> float:
         now: float = clock()
-        if not (owner := owner_of(None)):
-            return now
-        earlier, owner.last_time = owner.last_time, now + owner.clock_offset
-        caller = sys._getframe(1)
-        is_check = (caller.f_globals.get("__name__"), caller.f_code.co_name) in _DEADLINE_CHECKS
-        return earlier if is_check and earlier is not None else owner.last_time
+        owner = owner_of(None)
+        return owner.clock.read(owner, now, sys._getframe(1)) if owner else now
 
     def create_task(coro: Any, **options: Any) -> Any:
         if owner := owner_of(options.get("context")):

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from ..types import Json
 from .calls import Call, Hint
 from .changes import ChangedCalls
+from .clock import Run
 from .events import Key, own_kind
 
 
@@ -60,6 +61,8 @@ class Replay:
         self.changes = ChangedCalls()
         self._positions: set[str] = set()
         self._times: list[tuple[int, float]] = []
+        #: The clock readings that have yet to be repeated, latest first, by the entries seen.
+        self._readings: dict[int, list[Run]] = {}
         self._by_id: dict[str, Call] = {}
         self._by_position: dict[str, Call] = {}
         self._by_token: defaultdict[tuple[str, ...], dict[Call, None]] = defaultdict(dict)
@@ -74,6 +77,8 @@ class Replay:
                 output = fields["output"]
                 for number, text in output["events"]:
                     milestones.append(Milestone(output["seen"], number, self._key(text)))
+                for run in output.get("clock", ()):
+                    self._readings.setdefault(output["seen"], []).append(list(run))
             elif kind == "timer":
                 key = self._key(fields["hint"]) if fields.get("hint") else None
                 self.last_timer = max(self.last_timer, key.seen if key else -1)
@@ -87,6 +92,8 @@ class Replay:
                     self._times.append((hint.seen, hint.time))
                     self._positions.add(hint.position)
         self._times.sort()
+        for runs in self._readings.values():
+            runs.sort(reverse=True)
         milestones.sort(key=lambda it: (it.seen, it.events_seen, isinstance(it.subject, Key)))
         self.milestones.extend(milestones)
         points = [(seen, number + isinstance(it, Key)) for seen, number, it in milestones[-1:]]
@@ -102,6 +109,15 @@ class Replay:
         """Returns the Unix time at which the code had seen that many entries, or a later one."""
         index = bisect.bisect_left(self._times, (seen, 0))
         return self._times[index][1] if index < len(self._times) else None
+
+    def next_reading(self, seen: int) -> int | None:
+        """Returns the next recorded clock reading at that point, as a Unix time in microseconds."""
+        if not (runs := self._readings.get(seen)):
+            return None
+        micros, count = runs.pop()
+        if count > 1:
+            runs.append([micros + 1, count - 1])
+        return micros
 
     def add(self, call: Call) -> None:
         self.unmatched[call], self._by_id[call.id] = None, call

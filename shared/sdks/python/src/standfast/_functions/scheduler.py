@@ -15,6 +15,7 @@ from typing import Any, Protocol
 
 from .._worker.state import AttemptState
 from .background import Background
+from .clock import Clock
 from .interception import intercept
 from .origins import Origin, origin
 from .streams import Stream, note_task, pass_causes
@@ -66,8 +67,7 @@ class Scheduler(ABC):
         self.outside = contextvars.Context()
         #: How far the function's `loop.time()` is ahead of the loop's. Negative during a replay.
         self.clock_offset = 0.0
-        #: What `loop.time()` last returned in the running callback.
-        self.last_time: float | None = None
+        self.clock = Clock()
         #: The model streams that are waiting to hand over their next delta.
         self.streams: dict[Stream, asyncio.Future[None]] = {}
         self.streams_begun = 0
@@ -181,7 +181,7 @@ class Scheduler(ABC):
             if not handle.cancelled():
                 if type(owner) is FunctionTask:
                     self.waits.touch(owner)
-                self.last_time = None
+                self.clock.begin_callback()
                 handle._run()
             if self._is_paused:
                 return
