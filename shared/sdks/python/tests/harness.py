@@ -19,7 +19,13 @@ from standfast import Client, TaskBlocked, TaskHandle, Worker
 from standfast.testing import LocalServer
 
 PROGRAM = os.environ.get("STANDFAST_TEST_BINARY", "standfast")
-PATIENCE_SECONDS = 60.0
+SLOWDOWN = 5 if os.environ.get("STANDFAST_TEST_LONG") == "1" else 1
+"""A long run shares the machine with stress tests, which can stall a process for seconds."""
+
+PATIENCE_SECONDS = 60.0 * SLOWDOWN
+SHORT_CLAIM = f"{3 * SLOWDOWN}s"
+"""A claim length for tests that wait for the attempt of a killed worker to expire."""
+
 T = TypeVar("T")
 
 os.environ["no_proxy"] = "127.0.0.1"

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from harness import PATIENCE_SECONDS, PROGRAM, Server, until
+from harness import PATIENCE_SECONDS, PROGRAM, SHORT_CLAIM, Server, until
 from standfast import Client
 
 EXAMPLE = Path(__file__).resolve().parents[4] / "examples" / "coding-agent"
@@ -84,7 +84,7 @@ class CodingAgent(unittest.TestCase):
     def setUp(self) -> None:
         server = Server()
         self.addCleanup(server.close)
-        with mock.patch.dict(os.environ, STANDFAST_CLAIM_LENGTH="3s"):
+        with mock.patch.dict(os.environ, STANDFAST_CLAIM_LENGTH=SHORT_CLAIM):
             server.start()
         self.client = Client(server.url, server.token)
         self.addCleanup(self.client.close)

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from harness import PATIENCE_SECONDS, Server, until
+from harness import PATIENCE_SECONDS, SHORT_CLAIM, Server, until
 from standfast import Client
 
 EXAMPLE = Path(__file__).resolve().parents[4] / "examples" / "support-agent"
@@ -36,7 +36,7 @@ class SupportAgent(unittest.TestCase):
         else:
             server = Server()
             self.addCleanup(server.close)
-            with mock.patch.dict(os.environ, STANDFAST_CLAIM_LENGTH="3s"):
+            with mock.patch.dict(os.environ, STANDFAST_CLAIM_LENGTH=SHORT_CLAIM):
                 server.start()
             url, token, worker_token = server.url, server.token, server.token
         self.client, self.token = Client(url, token), token

@@ -14,13 +14,15 @@ from unittest import mock
 import pytest
 
 from frameworks import FRAMEWORKS, RunAgent, Spec, Tool
-from harness import Server
+from harness import SHORT_CLAIM, SLOWDOWN, Server
 from scripted_model import ScriptedModel
 from standfast import Client
+from standfast._functions import streams
 from world import World
 
 os.environ["OPENAI_AGENTS_DISABLE_TRACING"] = "1"
 os.environ["DO_NOT_TRACK"] = "1"  # Pydantic AI would check for a newer version.
+streams.UNRECORDED_SECONDS *= SLOWDOWN
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -31,7 +33,7 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.fixture(scope="session")
 def services() -> Iterator[tuple[Server, Client, ScriptedModel]]:
     server, model = Server(), ScriptedModel()
-    with mock.patch.dict(os.environ, STANDFAST_CLAIM_LENGTH="3s"):
+    with mock.patch.dict(os.environ, STANDFAST_CLAIM_LENGTH=SHORT_CLAIM):
         server.start()
     client = Client.local(server.state)
     yield server, client, model
