@@ -1,5 +1,6 @@
 // Native timers around durable calls.
 
+import { stat } from "node:fs/promises";
 import { setTimeout as delay } from "node:timers/promises";
 import { expect, onTestFinished, test, vi } from "vitest";
 import { CallCancelled, call, Permanent, runStep, sleep, waitForSignal } from "../src/index.js";
@@ -296,3 +297,35 @@ test("a new short timeout does not fire because another entry is waiting", async
   rig.serve(app);
   expect(await rig.result(task)).toBe(false);
 });
+
+test.each([
+  ["other arguments", 2, true, false],
+  ["the same arguments, made later", 1, true, false],
+  ["the same arguments, made at once", 1, false, false],
+  ["other arguments, and a signal that was already aborted", 2, true, true],
+])(
+  "a call that was cancelled before it was sent is rejected at once, before one with %s",
+  async (name, next, isLater, isAborted) => {
+    const app = rig.app();
+    const work = app.step("work", (_: { n: number }) => "worked");
+    const job = app.task(`unsent-${name.length}`, async () => {
+      await stat("."); // After I/O, calls are matched by their traces.
+      const controller = new AbortController();
+      if (isAborted) controller.abort();
+      const first = work({ n: 1 }, { signal: controller.signal }).catch(() => "cancelled");
+      controller.abort();
+      const nap = sleep(1).then(() => "slept");
+      const winner = Promise.race([nap, first]);
+      if (isLater) await nap;
+      await work({ n: next });
+      await waitForSignal("go");
+      return winner;
+    });
+    const task = await job.start();
+    rig.serve(app, UNCACHED);
+    await rig.suspended(task.id, "signal.go-1");
+    await task.signal("go");
+    expect(await rig.result(task)).toBe("cancelled");
+    expect((await stepsOf(task.id)).filter((id) => id.startsWith("work"))).toEqual(["work-2"]);
+  },
+);

@@ -47,6 +47,8 @@ export class Calls {
   private readonly closures = new Map<string, Call>();
   /** The closures that took the ID of a later call, and the record that they took. */
   private readonly early = new Map<Call, Description>();
+  /** The calls that took a recorded ID beyond a gap in the IDs. */
+  private readonly pastGap = new Map<Call, { gap: string; record: Description }>();
   private bases: Base[] = [];
 
   constructor(
@@ -93,13 +95,16 @@ export class Calls {
     if (call.mayNeedApproval) this.approvals.add(call);
     call.isCancelled = spec.signal?.aborted ?? false;
     const id = this.match(call, next);
-    if (id === undefined) this.unmatched.add(call);
-    else {
-      const record = id !== next && spec.closure && this.recorded.get(id);
-      if (record)
-        this.early.set(call, { fingerprint: record.fingerprint, hint: record.trace.hint });
-      this.number(call, id);
+    if (id === undefined) {
+      this.unmatched.add(call);
+      if (call.isCancelled) this.cancel(call);
+      return call;
     }
+    const later = id !== next && this.recorded.get(id);
+    const record = later && { fingerprint: later.fingerprint, hint: later.trace.hint };
+    if (record && spec.closure) this.early.set(call, record);
+    if (record && !this.recorded.ids.has(next)) this.pastGap.set(call, { gap: next, record });
+    this.number(call, id);
     return call;
   }
 
@@ -111,12 +116,7 @@ export class Calls {
     const call = this.recorded.choose(id, isDesperate ? this.early.keys() : this.unmatched, choice);
     if (!call) return false;
     const taken = this.early.get(call);
-    if (taken) {
-      this.early.delete(call);
-      this.pending.delete(call.id);
-      this.recorded.add(call.id, taken);
-      this.ids.giveBack(call.id);
-    }
+    if (taken) this.giveBack(call, taken);
     this.number(call, id);
     return true;
   }
@@ -142,6 +142,12 @@ export class Calls {
   /** Once the server has a call, the journal decides whether its cancellation came in time. */
   cancel(call: Call): void {
     call.isCancelled = true;
+    if (this.wasNeverSent(call)) {
+      const record = this.pastGap.get(call)?.record;
+      if (record) this.giveBack(call, record);
+      this.number(call, this.ids.peek(call.stem, this.recorded.ids));
+      return;
+    }
     if (this.pending.get(call.id) !== call) return;
     const isSent = !this.unsent.has(call) && !this.undecided.has(call);
     if (call.isRecorded || isSent) this.cancelled.add(call);
@@ -160,8 +166,32 @@ export class Calls {
     this.pending.delete(call.id);
     for (const set of [unmatched, undecided, unsent, inline, cancelled, early]) set.delete(call);
     this.approvals.delete(call);
+    this.pastGap.delete(call);
     if (this.closures.get(call.stem) === call) this.closures.delete(call.stem);
     call.close();
+  }
+
+  /**
+   * Whether an earlier attempt cancelled a call before sending it, which has left a gap in the IDs.
+   * That attempt rejected the call at once, so a replay must not let an entry come first.
+   */
+  private wasNeverSent(call: Call): boolean {
+    const gap = this.unsent.has(call) ? this.pastGap.get(call)?.gap : undefined;
+    if (gap === undefined && !this.unmatched.has(call)) return false;
+    if (gap === undefined && !this.recorded.mayStandFor(call)) return true;
+    const next = this.ids.peek(call.stem);
+    const isGap = gap === undefined ? !this.recorded.ids.has(next) : next === gap;
+    const isRival = (it: Call) => it !== call && it.stem === call.stem;
+    return isGap && !this.kept.has(next) && ![...this.unmatched].some(isRival);
+  }
+
+  /** Returns the record that a call has taken ahead of its turn. */
+  private giveBack(call: Call, record: Description): void {
+    this.early.delete(call);
+    this.pastGap.delete(call);
+    this.pending.delete(call.id);
+    this.recorded.add(call.id, record);
+    this.ids.giveBack(call.id);
   }
 
   private trace(): Trace {

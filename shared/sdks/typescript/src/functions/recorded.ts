@@ -102,6 +102,15 @@ export class RecordedCalls {
     return stemOf(id) === call.stem && this.records.get(id)?.fingerprint === call.fingerprint;
   }
 
+  /** Whether any record could be that of a call. */
+  mayStandFor(call: Call): boolean {
+    for (const { id, fingerprint } of this.records.values()) {
+      if ((!fingerprint || fingerprint === call.fingerprint) && stemOf(id) === call.stem)
+        return true;
+    }
+    return false;
+  }
+
   hasStem(stem: string): boolean {
     return Boolean(this.stems.get(stem));
   }
