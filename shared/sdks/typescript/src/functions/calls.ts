@@ -7,7 +7,7 @@ import { ChangedCalls } from "./changes.js";
 import type { CallIds } from "./identity.js";
 import { currentBranch } from "./promises.js";
 import type { Description, JournalEntry } from "./protocol.js";
-import { RecordedCalls, Trace } from "./recorded.js";
+import { areTwins, RecordedCalls, Trace } from "./recorded.js";
 
 /** The number of recent calls whose arguments are kept for sharing, in total and per handler. */
 const BASES_MAX = 6;
@@ -36,6 +36,8 @@ export class Calls {
   readonly inline = new Set<Call>();
   /** The pending calls whose cancellation has not been sent. */
   readonly cancelled = new Set<Call>();
+  /** The unmatched calls that are cancelled, and may never have been sent. */
+  readonly doubtful = new Set<Call>();
   /** The calls that may ask for an approval. */
   readonly approvals = new Set<Call>();
   readonly recorded = new RecordedCalls();
@@ -47,8 +49,6 @@ export class Calls {
   private readonly closures = new Map<string, Call>();
   /** The closures that took the ID of a later call, and the record that they took. */
   private readonly early = new Map<Call, Description>();
-  /** The calls that took a recorded ID beyond a gap in the IDs. */
-  private readonly pastGap = new Map<Call, { gap: string; record: Description }>();
   private bases: Base[] = [];
 
   constructor(
@@ -71,9 +71,7 @@ export class Calls {
 
   /** Whether the server has the next call of this name. */
   isRecorded(name: string, id?: string): boolean {
-    const stem = this.ids.stem(name, id);
-    const next = this.ids.peek(stem);
-    return this.recorded.ids.has(next) || this.kept.has(next);
+    return !this.isGap(this.ids.peek(this.ids.stem(name, id)));
   }
 
   /** Notes an entry, or an open call if there is no `position`. */
@@ -100,10 +98,8 @@ export class Calls {
       if (call.isCancelled) this.cancel(call);
       return call;
     }
-    const later = id !== next && this.recorded.get(id);
-    const record = later && { fingerprint: later.fingerprint, hint: later.trace.hint };
-    if (record && spec.closure) this.early.set(call, record);
-    if (record && !this.recorded.ids.has(next)) this.pastGap.set(call, { gap: next, record });
+    const later = id !== next && spec.closure && this.recorded.get(id);
+    if (later) this.early.set(call, { fingerprint: later.fingerprint, hint: later.trace.hint });
     this.number(call, id);
     return call;
   }
@@ -116,7 +112,12 @@ export class Calls {
     const call = this.recorded.choose(id, isDesperate ? this.early.keys() : this.unmatched, choice);
     if (!call) return false;
     const taken = this.early.get(call);
-    if (taken) this.giveBack(call, taken);
+    if (taken) {
+      this.early.delete(call);
+      this.pending.delete(call.id);
+      this.recorded.add(call.id, taken);
+      this.ids.giveBack(call.id);
+    }
     this.number(call, id);
     return true;
   }
@@ -142,16 +143,22 @@ export class Calls {
   /** Once the server has a call, the journal decides whether its cancellation came in time. */
   cancel(call: Call): void {
     call.isCancelled = true;
-    if (this.wasNeverSent(call)) {
-      const record = this.pastGap.get(call)?.record;
-      if (record) this.giveBack(call, record);
-      this.number(call, this.ids.peek(call.stem, this.recorded.ids));
+    if (this.unmatched.has(call) && !this.recorded.hasRankOf(call)) {
+      // A call that was cancelled before it was sent has no record, and was rejected at once.
+      if (this.possibleRecord(call)) this.doubtful.add(call);
+      else this.number(call, this.gapOf(call) ?? this.ids.peek(call.stem, this.recorded.ids));
       return;
     }
     if (this.pending.get(call.id) !== call) return;
     const isSent = !this.unsent.has(call) && !this.undecided.has(call);
     if (call.isRecorded || isSent) this.cancelled.add(call);
     else this.settle(call, { step: call.id, status: "cancelled" });
+  }
+
+  /** Returns a record that may be that of an unmatched call, unless the call has left a gap. */
+  possibleRecord(call: Call): string | undefined {
+    const isUnsent = this.gapOf(call) !== undefined && !this.recorded.hasRankOf(call);
+    return isUnsent ? undefined : this.recorded.firstFor(call);
   }
 
   settle(call: Call, entry: JournalEntry): void {
@@ -166,32 +173,26 @@ export class Calls {
     this.pending.delete(call.id);
     for (const set of [unmatched, undecided, unsent, inline, cancelled, early]) set.delete(call);
     this.approvals.delete(call);
-    this.pastGap.delete(call);
+    this.doubtful.delete(call);
     if (this.closures.get(call.stem) === call) this.closures.delete(call.stem);
     call.close();
   }
 
-  /**
-   * Whether an earlier attempt cancelled a call before sending it, which has left a gap in the IDs.
-   * That attempt rejected the call at once, so a replay must not let an entry come first.
-   */
-  private wasNeverSent(call: Call): boolean {
-    const gap = this.unsent.has(call) ? this.pastGap.get(call)?.gap : undefined;
-    if (gap === undefined && !this.unmatched.has(call)) return false;
-    if (gap === undefined && !this.recorded.mayStandFor(call)) return true;
-    const next = this.ids.peek(call.stem);
-    const isGap = gap === undefined ? !this.recorded.ids.has(next) : next === gap;
-    const isRival = (it: Call) => it !== call && it.stem === call.stem;
-    return isGap && !this.kept.has(next) && ![...this.unmatched].some(isRival);
+  /** Returns the ID of an unmatched call in order of arrival, if that is a gap in the records. */
+  private gapOf(call: Call): string | undefined {
+    const free = this.ids.free(call.stem);
+    for (const it of this.unmatched) {
+      if (it.stem !== call.stem) continue;
+      const id: string = free.next().value;
+      if (it === call) return this.isGap(id) ? id : undefined;
+      if (!this.isGap(id) && !this.recorded.resembles(id, it)) break;
+    }
+    return undefined;
   }
 
-  /** Returns the record that a call has taken ahead of its turn. */
-  private giveBack(call: Call, record: Description): void {
-    this.early.delete(call);
-    this.pastGap.delete(call);
-    this.pending.delete(call.id);
-    this.recorded.add(call.id, record);
-    this.ids.giveBack(call.id);
+  /** A call that was withdrawn, or cancelled before it was sent, has left a gap. */
+  private isGap(id: string): boolean {
+    return !this.recorded.ids.has(id) && !this.kept.has(id);
   }
 
   private trace(): Trace {
@@ -218,10 +219,20 @@ export class Calls {
     const { activity, runtime } = this.host;
     if (runtime === 1 || !this.recorded.hasStem(call.stem) || this.kept.has(next)) return next;
     const isOrdered = activity.isOrdered && !this.recorded.isUnordered;
-    // A call that was withdrawn, or cancelled before it was sent, has left a gap.
-    const isGap = !this.recorded.ids.has(next);
-    if (isOrdered && (isGap || !activity.isWaiting)) return next;
-    return this.recorded.match(call, next);
+    if (isOrdered && (this.isGap(next) || !activity.isWaiting)) return next;
+    const id = this.recorded.match(call, next);
+    return id !== undefined && this.mayTake(call, id) ? id : undefined;
+  }
+
+  /** Identical calls keep their order, and one that can be cancelled may own an earlier gap. */
+  private mayTake(call: Call, id: string): boolean {
+    if (call.trace.rank !== undefined) return true;
+    for (const it of this.unmatched) if (areTwins(it, call)) return false;
+    if (!call.spec.signal) return true;
+    for (const earlier of this.ids.free(call.stem)) {
+      if (earlier === id || this.isGap(earlier)) return earlier === id;
+    }
+    return true;
   }
 
   private number(call: Call, id: string): void {
@@ -232,6 +243,7 @@ export class Calls {
     else this.changes.checkNew(call);
     this.ids.take(id);
     this.unmatched.delete(call);
+    this.doubtful.delete(call);
     this.pending.set(id, call);
     this.unsent.add(call);
     if (kept && kept.position < this.host.position) this.settle(call, kept.entry);

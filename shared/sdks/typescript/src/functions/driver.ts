@@ -205,6 +205,8 @@ export class Driver implements Runner {
     if (host.signal.aborted) return execution.streams.advance() ? undefined : this.stop();
     if (this.isActive || execution.followRaces()) return undefined;
     if (execution.holds > 0) return this.idle();
+    const [doubtful] = calls.doubtful;
+    if (doubtful) return this.matchCancelled(doubtful);
     const unblocking = this.unblockSignal();
     if (unblocking) return unblocking;
     if (execution.streams.advance()) return undefined;
@@ -340,6 +342,13 @@ export class Driver implements Runner {
     const stems = new Set([...calls.unmatched].map(({ stem }) => stem));
     const id = [...expected].find((it) => stems.has(stemOf(it)));
     return id === undefined ? void this.numberUnmatched(false) : this.awaitCall(id);
+  }
+
+  /** If the call was never sent, it was rejected before the next event. */
+  private matchCancelled(call: Call): Action {
+    const { execution } = this;
+    const id = execution.calls.possibleRecord(call);
+    return id ? this.awaitCall(id) : void execution.turn(() => execution.calls.cancel(call));
   }
 
   private numberUnmatched(onlyCancelled: boolean): boolean {

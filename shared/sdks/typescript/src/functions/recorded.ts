@@ -102,13 +102,21 @@ export class RecordedCalls {
     return stemOf(id) === call.stem && this.records.get(id)?.fingerprint === call.fingerprint;
   }
 
-  /** Whether any record could be that of a call. */
-  mayStandFor(call: Call): boolean {
-    for (const { id, fingerprint } of this.records.values()) {
-      if ((!fingerprint || fingerprint === call.fingerprint) && stemOf(id) === call.stem)
-        return true;
+  /** Returns the first record that could be that of a call. */
+  firstFor(call: Call): string | undefined {
+    let first: Recorded | undefined;
+    for (const record of this.records.values()) {
+      const isEqual = !record.fingerprint || record.fingerprint === call.fingerprint;
+      if (isEqual && stemOf(record.id) === call.stem) first = earlier(record, first ?? record);
     }
-    return false;
+    return first?.id;
+  }
+
+  /** Whether a call has a rank, and a record has its whole trace. */
+  hasRankOf(call: Call): boolean {
+    const { rank } = call.trace;
+    const twins = this.twins.get(twinKey(call.stem, call)) ?? [];
+    return rank !== undefined && [...twins].some(({ trace }) => trace.rank === rank);
   }
 
   hasStem(stem: string): boolean {
@@ -151,8 +159,8 @@ export class RecordedCalls {
     const [first] = matches;
     if (!first || matches.length === 1) return first;
     if (trace.rank !== undefined) return this.byRank(record, matches);
-    const areTwins = matches.every((call) => twinKey(stem, call) === twinKey(stem, first));
-    return areTwins || isOrdered || !trace.hasCaptures ? first : undefined;
+    const areAlike = matches.every((call) => areTwins(call, first));
+    return areAlike || isOrdered || !trace.hasCaptures ? first : undefined;
   }
 
   /** Ranks shift with every change to the code, but their order stays. */
@@ -175,6 +183,12 @@ export interface Choice {
   mayGrow: boolean;
   /** Whether this replay has depended on nothing but the journal. */
   isOrdered: boolean;
+}
+
+/** Whether only their ranks or their order can tell two calls apart. */
+export function areTwins(one: Call, other: Call): boolean {
+  if (one.fingerprint !== other.fingerprint) return false;
+  return twinKey(one.stem, one) === twinKey(other.stem, other);
 }
 
 function twinKey(stem: string, { fingerprint, trace }: Omit<Recorded, "id">): string {
