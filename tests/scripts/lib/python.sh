@@ -12,6 +12,8 @@ PYTHON_PACKAGES+=("langchain==1.7.1" "langchain-core==1.9.7" "langchain-openai==
 PYTHON_PACKAGES+=("opentelemetry-sdk==1.46.2" "opentelemetry-proto==1.46.2")
 # The producers of the events and webhooks in tests/e2e/events.
 PYTHON_PACKAGES+=("celery==5.7.0" "cloudevents==2.2.0" "standardwebhooks==1.4.2" "stripe==17.2.0")
+# The last version that does not defer to asyncio.timeout, as all do on Python 3.10.
+PYTHON_PACKAGES+=("async-timeout==4.0.3")
 # The back end of examples/web-chat.
 PYTHON_PACKAGES+=("fastapi==0.168.5" "uvicorn==0.58.0")
 # Reads docstrings for tests/scripts/sdk-reference.
@@ -23,7 +25,7 @@ has_packages() {
 from importlib.util import find_spec
 assert all(map(find_spec, ["agents", "fastmcp", "genai_prices", "opentelemetry.proto", "pydantic_ai", "pytest"]))
 assert all(map(find_spec, ["anthropic", "griffe", "langchain", "langchain_openai", "langgraph", "pandas"]))
-assert all(map(find_spec, ["celery", "cloudevents", "fastapi", "standardwebhooks", "stripe"]))' >/dev/null 2>&1
+assert all(map(find_spec, ["async_timeout", "celery", "cloudevents", "fastapi", "standardwebhooks", "stripe"]))' >/dev/null 2>&1
 }
 
 # A launcher around `pip install --target`, for a Python that came without the

@@ -10,6 +10,7 @@ from typing import Any
 from unittest import mock
 
 import anyio
+import async_timeout
 
 import standfast as sf
 from function_harness import FunctionTest
@@ -37,7 +38,12 @@ async def with_comparison(deadline: float, call: Callable[[], Awaitable[Any]]) -
     await call()
 
 
-FORMS = [with_remaining_time, with_anyio, with_comparison]
+async def with_backport(deadline: float, call: Callable[[], Awaitable[Any]]) -> None:
+    async with async_timeout.timeout(3600), async_timeout.timeout_at(deadline):
+        await call()
+
+
+FORMS = [with_remaining_time, with_anyio, with_comparison, with_backport]
 
 if sys.version_info >= (3, 11):
 
@@ -167,11 +173,36 @@ class Clock(FunctionTest):
         self.rewind(handle, "echo-1")
         self.assertEqual((self.finish(handle), self.runs), ("in time", [1, 1]))
 
+    def test_a_child_task_and_a_continuation_have_their_own_readings(self) -> None:
+        async def measure(name: str) -> None:
+            began = now()
+            await sf.uuid()
+            elapsed.setdefault(name, []).append(round(now() - began, 6))
+            await sf.sleep(0.2)
+
+        @self.app.task
+        async def job(is_first: bool) -> None:
+            if is_first:
+                now()
+                await child("child")
+                await sf.continue_as_new(False)
+            await measure("continuation")
+
+        child = self.app.task(measure)
+        elapsed: dict[str, list[float]] = {}
+        self.serve(cache_size=0)
+        self.finish(job.start(True))
+        self.assertEqual(list(elapsed), ["child", "continuation"])
+        for first, *replays in elapsed.values():
+            self.assertEqual(set(replays), {first})
+
     def test_relative_timeouts_record_nothing(self) -> None:
         @self.app.task
         async def job() -> None:
             with anyio.fail_after(3600), anyio.move_on_after(3600):
                 await asyncio.wait_for(self.echo(1), 3600)
+            async with async_timeout.timeout(3600):
+                await asyncio.sleep(0)
             if sys.version_info >= (3, 11):
                 async with asyncio.timeout(3600):
                     await asyncio.sleep(0)

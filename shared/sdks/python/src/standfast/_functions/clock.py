@@ -23,7 +23,11 @@ RESOLUTION_MICROS = 1000
 IDLE_RECORDS_MAX = 3
 """Code that keeps reading the clock without any result or timer must still be able to suspend."""
 
-_DEADLINE_CHECKS = {("asyncio.timeouts", "reschedule"), ("anyio._backends._asyncio", "_timeout")}
+_DEADLINE_CHECKS = {
+    ("asyncio.timeouts", "reschedule"),
+    ("anyio._backends._asyncio", "_timeout"),
+    ("async_timeout", "_reschedule"),
+}
 """These expire a timeout without a timer if its deadline has passed."""
 
 _CALL_AT = (f"{__package__}.interception", "call_at")
