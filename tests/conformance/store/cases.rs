@@ -394,6 +394,16 @@ pub async fn time_never_goes_back(store: &dyn Store) {
     }
 }
 
+pub async fn a_removal_leaves_other_fields_alone(store: &dyn Store) {
+    let scope = Scope::Task(task_id(1));
+    assert!(applied(store, &commit(&scope).put("", "kept").put("a", "removed")).await);
+    let mut removal = commit(&scope);
+    removal.writes.push(("a".to_owned(), None));
+    assert!(applied(store, &removal).await);
+    assert_eq!(text(store, &scope, "a").await, None);
+    assert_eq!(text(store, &scope, "").await.as_deref(), Some("kept"));
+}
+
 pub async fn scopes_and_homes_are_apart(store: &dyn Store) {
     let id = task_id(1);
     let other = (0..64).map(partition).find(|number| *number != id.partition()).unwrap();

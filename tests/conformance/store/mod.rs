@@ -65,6 +65,7 @@ each! {
     an_erased_task_leaves_nothing_and_others_alone
     a_scope_is_replaced_with_its_versions_if_the_guard_holds
     time_never_goes_back
+    a_removal_leaves_other_fields_alone
     scopes_and_homes_are_apart
     absent_things_are_empty
     health_names_the_product

@@ -32,8 +32,9 @@ local key, arg = 2, 4
 local flags = tonumber(ARGV[3])
 
 -- Redis checks its memory limit only at a script's first write, and never rejects a deletion.
+-- This one deletes nothing, because field names are UTF-8.
 if flags >= 2 then
-  call('HDEL', KEYS[2], '')
+  call('HDEL', KEYS[2], '\255')
 end
 
 -- Gives what the last command said.
