@@ -123,6 +123,22 @@ fn a_fork_with_a_changed_request_is_held() {
 }
 
 #[test]
+fn an_inherited_effect_that_did_not_happen_gets_the_key_of_the_fork() {
+    let mut world = start_task(vec![effect(EffectClass::Checkable, step("mail", &[]))]);
+    assert_eq!(world.claim(0, "mail", "w1"), Ok(true));
+    let at = world.attempt_of("mail");
+    assert_eq!(world.intend(0, &at, MAIN_EFFECT, EffectClass::Checkable), Ok(true));
+    assert_eq!(world.complete(0, at, broken()), Ok(true));
+
+    let mut fork = world.fork(|_| {}).expect("a fork");
+    let inherited = fork.effect("mail", MAIN_EFFECT).expect("known");
+    assert!(inherited.origin.is_some());
+    fork.now = fork.now.max(inherited.settled_by);
+    assert_eq!(fork.answer(Some("mail"), Answer::NotHappened), Ok(true));
+    assert_eq!(fork.effect("mail", MAIN_EFFECT).expect("known").origin, None);
+}
+
+#[test]
 fn a_new_dependency_of_an_inherited_step_runs_first() {
     let mut world = start_task(vec![step("a", &[]), step("b", &["a"]), step("c", &["b"])]);
     ["a", "b"].into_iter().for_each(|step| world.work(step, done()));

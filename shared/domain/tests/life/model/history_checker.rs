@@ -267,6 +267,10 @@ impl HistoryChecker {
                 );
                 *outside = ExternalEffect::Nothing;
             }
+            Change::EffectReopened { is_ruled_out: true, .. } => assert!(
+                *outside == ExternalEffect::Nothing,
+                "an effect that may have happened got a new key: {trail:#?}"
+            ),
             _ => {
                 assert!(
                     *outside == ExternalEffect::Confirmed,
