@@ -98,6 +98,9 @@ pub fn stage(
     view.drop_unchanged();
     let changes: Vec<RecordChange<'_>> = view.changes().collect();
     let mut indexes = index_changes(view, &changes);
+    if is_reopened(&changes) {
+        restore_undo_entries(view, &mut indexes)?;
+    }
     indexes.extend(mail_check(view, events).map(|it| IndexChange::add((TIMERS, it.member()))));
     let commit = Commit {
         id,
@@ -366,6 +369,23 @@ fn index_changes(view: &View, changes: &[RecordChange<'_>]) -> Vec<IndexChange> 
         entries.dedup();
     }
     removed.into_iter().map(change(false)).chain(added.into_iter().map(change(true))).collect()
+}
+
+/// Restores the entries of the undos that were open when a reopened task ended. The rewind waits
+/// for those steps without changing their records.
+fn restore_undo_entries(view: &View, indexes: &mut Vec<IndexChange>) -> Result<(), DecideError> {
+    for undo in view.definitions()?.into_iter().filter(|it| it.step_group() == StepGroup::Undo) {
+        let key = Key::Step(undo.plan.id.clone());
+        let Some(record) = view.get(&key)? else { continue };
+        let is_claimed = view.claim(&undo.plan.id).is_ok_and(|claim| claim.is_some());
+        for entry in entries_beside_claim(view.task(), &key, record, is_claimed) {
+            let change = IndexChange::add(entry);
+            if !indexes.contains(&change) {
+                indexes.push(change);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// True if the batch reopens an ended task, whose step entries were cleared when it ended.

@@ -283,6 +283,35 @@ fn a_failed_undo_blocks_its_step_until_an_operator_resolves_it() {
 }
 
 #[test]
+fn an_undo_that_was_open_when_its_task_failed_continues_after_a_rewind() {
+    for is_held in [true, false] {
+        let other = StepPlan { on_failure: Some(OnFailure::Fail), ..step("other", &[]) };
+        let mut world = start_task([sending(), vec![other]].concat());
+        ["a", "b"].into_iter().for_each(|step| send(&mut world, step));
+        let undo = UndoSelection { undo: [(id("b"), None)].into(), ..UndoSelection::default() };
+        rewind_as(&mut world, RewindRequest { undo, ..to(Some("b")) });
+        if is_held {
+            world.work("b~undo-2", broken());
+        }
+        world.work("other", broken());
+        world.drive();
+        assert_eq!(world.header().state, TaskState::Failed);
+
+        rewind_as(&mut world, to(None));
+        if is_held {
+            let asked = world.store.members("asked");
+            assert!(asked.iter().any(|member| member.ends_with("|b~undo-2")), "{asked:?}");
+            assert_eq!(world.answer(Some("b~undo-2"), Answer::Retry), Ok(true));
+        }
+        assert!(world.ready().contains(&id("b~undo-2")), "held: {is_held}");
+        world.work("b~undo-2", done());
+        world.work("other", done());
+        ["b", "c", "d"].into_iter().for_each(|step| send(&mut world, step));
+        assert_eq!(world.header().state, TaskState::Completed);
+    }
+}
+
+#[test]
 fn a_corrected_output_reruns_only_its_dependents() {
     let mut world = start_task(diamond());
     ["a", "b", "c", "d"].into_iter().for_each(|step| world.work(step, done()));
