@@ -312,6 +312,21 @@ fn an_undo_that_was_open_when_its_task_failed_continues_after_a_rewind() {
 }
 
 #[test]
+fn a_claimed_undo_of_a_rewind_finishes_after_a_cancellation() {
+    let mut world = start_task(sending());
+    ["a", "b"].into_iter().for_each(|step| send(&mut world, step));
+    let undo = UndoSelection { all: true, ..UndoSelection::default() };
+    rewind_as(&mut world, RewindRequest { undo, ..to(Some("b")) });
+    assert_eq!(world.claim(0, "b~undo-2", "w1"), Ok(true));
+    let at = world.attempt_of("b~undo-2");
+    assert_eq!(world.stop(), Ok(true));
+    assert_eq!(world.intend(0, &at, "main", EffectClass::Irreversible), Ok(true));
+    assert_eq!(world.complete(0, at, done()), Ok(true));
+    world.sweep_all();
+    assert_eq!((world.header().state, world.status_name("b")), (TaskState::Cancelled, "pending"));
+}
+
+#[test]
 fn a_corrected_output_reruns_only_its_dependents() {
     let mut world = start_task(diamond());
     ["a", "b", "c", "d"].into_iter().for_each(|step| world.work(step, done()));

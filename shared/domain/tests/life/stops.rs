@@ -452,3 +452,19 @@ fn an_effect_that_was_confirmed_twice_is_undone_twice() {
     assert_eq!(undone(&world), ["a~undo-2", "a~undo-1"]);
     assert!(matches!(world.header().phase, Phase::Ended { .. }));
 }
+
+#[test]
+fn undoing_an_ended_task_does_not_return_its_holds_to_the_inbox() {
+    let mut world = start_task(vec![sends("a", &[]), step("other", &[])]);
+    confirm_effect(&mut world, "a");
+    world.work("other", broken());
+    assert_eq!(world.store.members("asked").len(), 1);
+    assert_eq!(world.stop(), Ok(true));
+    world.sweep_all();
+    assert_eq!(world.header().state, TaskState::Cancelled);
+
+    assert_eq!(world.stop_as(StopMode::Undo), Ok(true));
+    world.sweep_all();
+    assert_eq!(world.ready(), [id("a~undo-1")]);
+    assert_eq!(world.store.members("asked"), [""; 0]);
+}

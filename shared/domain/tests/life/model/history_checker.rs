@@ -45,6 +45,8 @@ pub struct HistoryChecker {
     pub stop: Option<StopMode>,
     /// Whether the epoch was raised, which fences all attempts of the main steps.
     raised: bool,
+    /// Whether the task had ended before its undo. Its main steps then stay out of the indexes.
+    is_reopened_for_undo: bool,
     /// The confirmation numbers of effects that can be undone and have no undo yet.
     to_undo: BTreeSet<u32>,
     landings: u32,
@@ -66,6 +68,7 @@ impl HistoryChecker {
             results: ResultChecker::new(submission),
             stop: None,
             raised: false,
+            is_reopened_for_undo: false,
             to_undo: BTreeSet::new(),
             landings: 0,
             history: Vec::new(),
@@ -130,7 +133,7 @@ impl HistoryChecker {
         match &event.change {
             Change::StopRequested { mode, .. } => self.stop = Some(*mode),
             Change::TreeChanged(TreeChange::ReopenedForUndo { .. }) => {
-                self.stop = Some(StopMode::Undo);
+                (self.stop, self.is_reopened_for_undo) = (Some(StopMode::Undo), true);
             }
             Change::StopStrengthened { mode, .. } => {
                 assert!(self.stop < Some(*mode) && !self.raised, "a stop is weakened: {trail:#?}");
@@ -240,7 +243,9 @@ impl HistoryChecker {
             _ => return,
         };
         let drains = self.stop == Some(StopMode::Drain) && !self.raised;
-        let may_send = self.stop.is_none() || drains || self.is_of_the_end(&step);
+        // A stop does not fence an undo that a rewind has started. New claims are checked above.
+        let is_undo = self.part(&step) == StepGroup::Undo;
+        let may_send = self.stop.is_none() || drains || is_undo || self.is_of_the_end(&step);
         let outside = self.effects.entry((step, name)).or_default();
         match change {
             Change::EffectIntended { intent, .. } => {
@@ -332,7 +337,12 @@ impl HistoryChecker {
             let of_plan = !finally.any(|step| member_step.ends_with(&format!("|{step}")))
                 && !member_step.contains("~undo-");
             let excused = ready && (!starts || (header.phase != Phase::Main && of_plan));
-            !excused && (!header.state.is_final() || of_the_end(index, member))
+            let is_of_main_step = |part: &str| {
+                let step = StepId::new(part).ok().filter(|it| self.part(it) == StepGroup::Main);
+                step.is_some_and(|step| now.contains_key(&Key::Definition(step)))
+            };
+            let is_left = self.is_reopened_for_undo && member.split('|').any(is_of_main_step);
+            !excused && !is_left && (!header.state.is_final() || of_the_end(index, member))
         });
         let missing: Vec<_> = missing.collect();
         assert!(missing.is_empty(), "entries are missing: {missing:?}\nafter {:#?}", self.history);
