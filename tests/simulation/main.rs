@@ -55,6 +55,9 @@ const SEEDS: SeedCounts = SeedCounts { daily: 60, long: 300 };
 /// Worlds from which on every kind of fault and state must have occurred.
 const SEEDS_FOR_COVERAGE: u64 = 250;
 
+/// A long run reports its progress after this many seeds.
+const SEEDS_PER_REPORT: u64 = 100;
+
 /// What must occur in a run, besides every fault.
 const MUST_OCCUR: &[&str] = &[
     "installation embedded",
@@ -296,6 +299,9 @@ fn run_seeds(
                 result.lines.iter().for_each(|line| println!("{line}"));
             }
             totals.lock().unwrap().add(name, seed, &result);
+            if seed.is_multiple_of(SEEDS_PER_REPORT) {
+                println!("{name}: seed {seed} after {} s", began.elapsed().as_secs());
+            }
         }
     };
     // A short run shares the machine with other tests, and its length must be reproducible.
