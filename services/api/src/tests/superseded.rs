@@ -195,6 +195,18 @@ async fn a_renamed_step_in_a_forked_plan_is_held() {
 }
 
 #[tokio::test]
+async fn a_step_keeps_its_result_although_another_handler_had_paid_under_its_id() {
+    let task = Scenario::start(only("pay")).await;
+    task.pay("pay", 10).await;
+    let steps = json!([{ "id": "pay", "uses": "other" }, step("end", &["pay"])]);
+    let plan = json!({ "kind": "test", "wait_for_handlers": true, "steps": steps });
+    let first = task.fork(json!({ "from": "0", "plan": plan })).await;
+    assert_eq!(first.pay("pay", 10).await["do"], "send");
+    let second = first.fork(json!({})).await;
+    assert_eq!(second.status("pay").await, "succeeded");
+}
+
+#[tokio::test]
 async fn a_corrected_item_does_not_pay_again() {
     let each =
         json!({ "plan": { "kind": "sub", "steps": only("pay") }, "each": "${{ [input.usd] }}" });

@@ -1,12 +1,14 @@
 //! Forks: a new task inherits the results and the confirmed effects of its source.
 
 use standfast_domain::error::CommandRejection;
-use standfast_domain::plan::{EffectClass, OnFailure};
+use standfast_domain::plan::{EffectClass, OnFailure, Plan, StepPlan};
 use standfast_domain::state::hold::{Answer, HoldReason};
 use standfast_domain::state::record::{MAIN_EFFECT, TaskState};
 
 use crate::model::drive::success;
+use crate::model::harness::DomainHarness;
 use crate::model::plans::{effect, id, step, undo};
+use crate::rewinds::{planned_as, rewind, to};
 use crate::scenarios::{broken, done, start_task, with};
 
 #[test]
@@ -148,10 +150,101 @@ fn a_new_dependency_of_an_inherited_step_runs_first() {
             plan.steps[2].needs.push(id("new"));
         })
         .expect("a fork");
-    let status = |fork: &mut crate::model::harness::DomainHarness| {
-        ["a", "new", "b", "c"].map(|step| fork.status_name(step))
-    };
+    let status =
+        |fork: &mut DomainHarness| ["a", "new", "b", "c"].map(|step| fork.status_name(step));
     assert_eq!(status(&mut fork), ["succeeded", "ready", "pending", "pending"]);
     fork.work("new", done());
     assert_eq!(status(&mut fork), ["succeeded", "succeeded", "succeeded", "ready"]);
+}
+
+/// Puts the step `new` before all others, which delays their restoring.
+pub fn after_new_step(plan: &mut Plan) {
+    plan.steps.iter_mut().for_each(|step| step.needs.push(id("new")));
+    plan.steps.insert(0, step("new", &[]));
+}
+
+/// Returns a task in which `think` has added `look`, and both have succeeded.
+fn looked() -> DomainHarness {
+    let mut world = start_task(vec![step("think", &[]), step("end", &["think"])]);
+    world.work("think", success(vec![step("look", &[])]));
+    world.work("look", done());
+    world
+}
+
+fn mail() -> StepPlan {
+    effect(EffectClass::Irreversible, step("mail", &[]))
+}
+
+fn send_mail(world: &mut DomainHarness) {
+    assert_eq!(world.claim(0, "mail", "w1"), Ok(true));
+    let at = world.attempt_of("mail");
+    assert_eq!(world.intend(0, &at, MAIN_EFFECT, EffectClass::Irreversible), Ok(true));
+    assert_eq!(world.confirm(0, &at, MAIN_EFFECT), Ok(true));
+    assert_eq!(world.complete(0, at, done()), Ok(true));
+    world.settle(0);
+}
+
+#[test]
+fn a_new_plan_cannot_use_the_id_of_an_inherited_added_step() {
+    let edits: [fn(&mut Plan); 2] = [
+        |plan| plan.steps.insert(0, step("look", &[])),
+        |plan| plan.finally.push(step("look", &[])),
+    ];
+    for edit in edits {
+        let Some(CommandRejection::ForkRefused(why)) = looked().fork(edit).err() else {
+            panic!("the fork has two steps `look`")
+        };
+        assert!(why.starts_with("step `think` has already added a step `look`"), "{why}");
+    }
+}
+
+#[test]
+fn a_step_is_held_if_the_id_of_a_step_that_it_restores_is_taken() {
+    let mut fork = looked().fork(after_new_step).expect("a fork");
+    fork.work("new", success(vec![step("look", &[])]));
+    assert_eq!(fork.status_name("look"), "ready", "it is not the step that `think` added");
+    fork.work("look", done());
+    assert_eq!(fork.held(), [(id("think"), HoldReason::Failures)]);
+    assert_eq!(fork.answer(Some("think"), Answer::Retry), Ok(true));
+    assert_eq!(fork.held(), [(id("think"), HoldReason::Failures)]);
+    assert_eq!(fork.answer(Some("think"), Answer::Skip), Ok(true));
+    fork.drive();
+    fork.history_checker.fold(&fork.task, &mut fork.store);
+}
+
+#[test]
+fn a_step_that_is_added_after_a_rewind_does_not_get_the_inherited_result() {
+    for with in [step("look", &[]).with, serde_json::json!({ "at": "something else" })] {
+        let mut fork = looked().fork(after_new_step).expect("a fork");
+        fork.work("new", broken());
+        rewind(&mut fork, Some("new"));
+        fork.work("new", done());
+        fork.work("think", success(vec![StepPlan { with, ..step("look", &[]) }]));
+        assert_eq!(fork.status_name("look"), "ready");
+        ["look", "end"].into_iter().for_each(|step| fork.work(step, done()));
+        assert_eq!(fork.header().state, TaskState::Completed);
+    }
+}
+
+#[test]
+fn a_fork_is_not_rewound_or_forked_before_it_has_restored_its_effects() {
+    let mut world = start_task(vec![step("think", &[]), step("end", &["think"])]);
+    world.work("think", success(vec![step("look", &[])]));
+    world.work("look", success(vec![mail()]));
+    send_mail(&mut world);
+
+    let mut fork = world.fork(after_new_step).expect("a fork");
+    fork.work("new", broken());
+    let refusals = (planned_as(&mut fork, to(Some("new"))).err(), fork.fork_at_beginning().err());
+    let (Some(CommandRejection::RewindRefused(why)), Some(CommandRejection::ForkRefused(same))) =
+        refusals
+    else {
+        panic!("{refusals:?}")
+    };
+    assert!(why.starts_with("step `mail` has yet to be restored") && why == same, "{why}");
+
+    assert_eq!(fork.answer(Some("new"), Answer::Retry), Ok(true));
+    fork.work("new", done());
+    let plan = planned_as(&mut fork, to(Some("new"))).expect("a preview");
+    assert_eq!(Vec::from_iter(plan.effects.iter().map(|it| it.step.as_str())), ["mail"]);
 }

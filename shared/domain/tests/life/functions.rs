@@ -8,10 +8,12 @@ use standfast_domain::queries::stop_plan::{self, PlannedAction, StopSubject};
 use standfast_domain::rules::functions::offers::BuildMatch;
 use standfast_domain::rules::functions::{FunctionAction, FunctionRequest, NewCall, SdkSupport};
 use standfast_domain::rules::{Command, TimerKind};
+use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::outcome::FailureClass;
 use standfast_domain::state::record::{Call, CallKind, Runtime, StopMode, TaskState};
 use standfast_domain::state::view::Attempt;
 
+use crate::forks::after_new_step;
 use crate::model::approval_requests::approve;
 use crate::model::drive::{failure, success};
 use crate::model::harness::{CommandResult, DomainHarness};
@@ -340,4 +342,17 @@ fn a_cleanup_outlasts_repeated_crashes() {
         assert!(function.world.fire(Some(CLEANUP), TimerKind::Retry).is_ok());
         assert_eq!(function.world.claim(0, CLEANUP, "w2"), Ok(true));
     }
+}
+
+#[test]
+fn a_fork_does_not_restore_a_call_over_another_step() {
+    let mut function = waiting(&[]);
+    function.world.work("wait", success(Vec::new()));
+    let refused = function.world.fork(|plan| plan.steps.push(step("wait", &[]))).err();
+    assert!(matches!(refused, Some(CommandRejection::ForkRefused(_))), "{refused:?}");
+
+    let mut fork = function.world.fork(after_new_step).expect("a fork");
+    fork.work("new", success(vec![step("wait", &[])]));
+    fork.work("wait", success(Vec::new()));
+    assert_eq!(fork.held(), [(id("main"), HoldReason::Failures)]);
 }

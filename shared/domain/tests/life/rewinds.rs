@@ -57,7 +57,7 @@ fn rewind_as(world: &mut DomainHarness, wanted: RewindRequest) -> Vec<String> {
     plan.steps.iter().map(ToString::to_string).collect()
 }
 
-fn rewind(world: &mut DomainHarness, step: Option<&str>) -> Vec<String> {
+pub fn rewind(world: &mut DomainHarness, step: Option<&str>) -> Vec<String> {
     rewind_as(world, to(step))
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::unrestored::{unrestored, unrestored_effects};
 use super::{Inheritance, definitions};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
@@ -33,28 +34,17 @@ fn ledgers<'v>(
     task: &'v View,
     steps: &[&'v Definition],
 ) -> Result<Vec<(&'v StepId, Effects)>, DecideError> {
-    let (mut own, mut unreached) = (Vec::new(), Vec::new());
+    let mut own = Vec::new();
     for definition in steps {
         let step = &definition.plan.id;
-        if definition.inherits && !task.step(step)?.has_inherited {
-            unreached.push(step);
-        } else if task.has_work_to_supersede(step)? {
+        let is_reached = !definition.inherits || task.step(step)?.has_inherited;
+        if is_reached && task.has_work_to_supersede(step)? {
             own.push(step);
         }
     }
     task.require(own.iter().map(|step| Key::Effects((*step).clone())))?;
-    let mut ledgers = Vec::new();
-    while !unreached.is_empty() {
-        task.require(unreached.iter().map(|step| Key::Inherited((*step).clone())))?;
-        for step in std::mem::take(&mut unreached) {
-            let Some(inherited) = task.inherited(step)? else { continue };
-            let added = inherited.result.iter().flat_map(|result| &result.added);
-            unreached.extend(added.map(|added| &added.definition.plan.id));
-            let calls = inherited.journal.iter().flat_map(|journal| &journal.calls);
-            unreached.extend(calls.skip(task.function(step)?.length as usize));
-            ledgers.push((step, inherited.effects.clone()));
-        }
-    }
+    let inherited = unrestored(task, steps)?.into_iter();
+    let mut ledgers = Vec::from_iter(inherited.map(|(it, of)| (&it.plan.id, of.effects.clone())));
     for step in own {
         ledgers.push((step, task.effects(step)?));
     }
@@ -65,6 +55,12 @@ impl Inheritance {
     /// Adds the effects that a task has sent or inherited so far, or may have sent. Undone effects
     /// and those of `finally` steps are excluded.
     pub fn add_effects(&mut self, task: &View) -> Result<(), DecideError> {
+        if self.forked_from.is_some()
+            && let Some(why) =
+                unrestored_effects(task, definitions(task)?.into_iter().map(|it| &it.plan.id))?
+        {
+            return Err(CommandRejection::ForkRefused(why).into());
+        }
         // A fork is in another partition, so it cannot share the ledgers of its source.
         self.add_effects_of(task, self.forked_from.is_some())
     }

@@ -1,5 +1,7 @@
 //! The conditions under which a task can be forked.
 
+use std::collections::BTreeSet;
+
 use super::Inheritance;
 use crate::error::{CommandRejection, DecideError};
 use crate::plan::{Fault, Plan, StepPlan, Uses};
@@ -50,15 +52,29 @@ impl Inheritance {
             Uses::Input(request) => !request.by.is_empty() || !plan.approvers.is_empty(),
             uses => matches!(uses, Uses::Approval(_)),
         };
-        let kept = plan.steps.iter().find(|step| {
-            is_decision(step)
-                && self.steps.get(&step.id).is_some_and(|inherited| inherited.result.is_some())
-        });
+        let kept = plan.steps.iter().find(|step| is_decision(step) && self.keeps(&step.id));
         let Some(StepPlan { id, .. }) = kept else { return Ok(()) };
         Err(CommandRejection::ForkRefused(format!(
             "the approval at `{id}` does not cover the new input or plan; fork from an earlier \
              step, or from 0"
         )))
+    }
+
+    /// Rejects a new plan that uses the ID of an inherited added step or call.
+    pub(super) fn require_free_ids(&self, plan: &Plan) -> Result<(), CommandRejection> {
+        let planned = BTreeSet::from_iter(plan.steps.iter().chain(&plan.finally).map(|it| &it.id));
+        for (by, inherited) in &self.steps {
+            let added = inherited.result.iter().flat_map(|result| &result.added);
+            let calls = inherited.journal.iter().flat_map(|journal| &journal.calls);
+            let mut ids = added.map(|added| &added.definition.plan.id).chain(calls);
+            if let Some(id) = ids.find(|id| planned.contains(id)) {
+                return Err(CommandRejection::ForkRefused(format!(
+                    "step `{by}` has already added a step `{id}`; use another ID in the new plan, \
+                     or fork from before `{by}`"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Checks the inherited added steps against the ceiling of the caller who forks.

@@ -10,11 +10,13 @@ use crate::rules::decision::{Decision, digest};
 use crate::rules::effects::superseded;
 use crate::rules::tasks::submit::definition_records;
 use crate::state::event::{Change, Forking, Inheriting, SettledState};
+use crate::state::hold::{Hold, HoldReason};
 use crate::state::record::{
     Definition, InheritedDefinition, InheritedJournal, InheritedResult, InheritedStep, Key, Record,
     StepState,
 };
 use crate::state::view::View;
+use crate::time::Time;
 
 /// The number of calls whose records are loaded in one round trip.
 const PREFETCH_CALLS: usize = 64;
@@ -28,10 +30,26 @@ fn result_to_take<'v>(
     if !definition.inherits || state.has_inherited || state.round > 1 {
         return Ok(None);
     }
-    // If a rewind interrupts the restoring of a journal, the code may make other calls.
-    let is_same =
-        |it: &&InheritedStep| it.call.as_ref().is_none_or(|it| it.call == definition.call);
-    Ok(view.inherited(&definition.plan.id)?.filter(is_same).and_then(|it| it.result.as_deref()))
+    let Some(inherited) = view.inherited(&definition.plan.id)? else { return Ok(None) };
+    let Some(result) = inherited.result.as_deref() else { return Ok(None) };
+    Ok(is_same_step(view, definition, inherited)?.then_some(result))
+}
+
+/// Returns false if the step merely has the ID of the one whose state it inherits. That happens
+/// if it was added by a step that ran in this task, for example after a rewind.
+fn is_same_step(
+    view: &View,
+    definition: &Definition,
+    inherited: &InheritedStep,
+) -> Result<bool, DecideError> {
+    if let Some(call) = &inherited.call {
+        return Ok(call.call == definition.call);
+    }
+    let Some(by) = &definition.added_by else { return Ok(true) };
+    view.require([Key::Inherited(by.clone()), Key::Step(by.clone())])?;
+    let result = view.inherited(by)?.and_then(|it| it.result.as_deref());
+    let mut added = result.into_iter().flat_map(|result| &result.added);
+    Ok(view.step(by)?.round == 1 && added.any(|it| it.definition.plan == definition.plan))
 }
 
 /// Returns true if the step inherits its result, so its expressions need no evaluation.
@@ -48,6 +66,7 @@ pub(crate) fn take_over(
     view: &View,
     definition: &Definition,
     state: &StepState,
+    now: Time,
 ) -> Result<Option<Decision>, DecideError> {
     let step = &definition.plan.id;
     if !definition.inherits || state.has_inherited {
@@ -55,13 +74,17 @@ pub(crate) fn take_over(
     }
     let Some(inherited) = view.inherited(step)? else { return Ok(None) };
     if let Some(journal) = inherited.journal.as_ref().filter(|_| state.round == 1)
-        && let Some(next) = restore_call(view, step, journal)?
+        && let Some(next) = restore_call(view, step, journal, now)?
     {
         return Ok(Some(next));
     }
     let result = result_to_take(view, definition, state)?;
     let mut decision = Decision::default();
     if let Some(result) = result.filter(|result| !result.added.is_empty()) {
+        let ids = result.added.iter().map(|it| &it.definition.plan.id);
+        if let Some(held) = hold_if_taken(view, step, ids, now)? {
+            return Ok(Some(held));
+        }
         let added = with_predecessors(view, &result.added)?.into_iter();
         let records =
             added.flat_map(|it| definition_records(it.definition, &it.needs, it.dependents));
@@ -82,6 +105,25 @@ pub(crate) fn take_over(
         inherited_sha256: digest(inherited),
     }));
     Ok(Some(decision))
+}
+
+/// Holds a step if another one has taken the ID of a step that it restores. Running it instead
+/// could repeat the effects of those steps.
+fn hold_if_taken<'s>(
+    view: &View,
+    step: &StepId,
+    mut ids: impl Iterator<Item = &'s StepId> + Clone,
+    now: Time,
+) -> Result<Option<Decision>, DecideError> {
+    view.require(ids.clone().cloned().map(Key::Definition))?;
+    Ok(ids.find(|id| view.definition(id).is_ok()).map(|id| {
+        let message = format!(
+            "it had added step `{id}` in the original task, but another step has used that ID \
+             here; give the steps different IDs, and fork again"
+        );
+        let hold = Hold::new(HoldReason::Failures, message, now);
+        Change::StepHeld { step: step.clone(), hold }.into()
+    }))
 }
 
 /// Links restored steps to those that replaced them in the source after the checkpoint.
@@ -122,6 +164,7 @@ fn restore_call(
     view: &View,
     function: &StepId,
     journal: &InheritedJournal,
+    now: Time,
 ) -> Result<Option<Decision>, DecideError> {
     let state = view.function(function)?;
     let position = state.length as usize;
@@ -130,8 +173,11 @@ fn restore_call(
         return Ok(Some(Decision::unchanged()));
     }
     let page = journal.calls[position..].iter().take(PREFETCH_CALLS - position % PREFETCH_CALLS);
-    let keys = [Key::Inherited, Key::Step, Key::Effects];
+    let keys = [Key::Inherited, Key::Definition, Key::Step, Key::Effects];
     view.require(page.flat_map(|call| keys.map(|key| key(call.clone()))))?;
+    if let Some(held) = hold_if_taken(view, function, std::iter::once(step), now)? {
+        return Ok(Some(held));
+    }
     let Some(definition) = view.inherited(step)?.and_then(|it| it.call.clone()) else {
         return Ok(None);
     };

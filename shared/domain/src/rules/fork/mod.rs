@@ -10,6 +10,7 @@ pub(crate) mod inherit;
 mod journals;
 pub mod predecessors;
 mod undone;
+pub(crate) mod unrestored;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -101,6 +102,11 @@ impl Inheritance {
     /// Returns true if the step inherits anything.
     pub fn knows(&self, step: &StepId) -> bool {
         self.steps.contains_key(step)
+    }
+
+    /// Returns true if the step keeps its result.
+    pub fn keeps(&self, step: &StepId) -> bool {
+        self.steps.get(step).is_some_and(|it| it.result.is_some())
     }
 
     /// Iterates over the inherited state of each step.
@@ -342,7 +348,7 @@ impl Inheritance {
         for (by, definitions) in added {
             self.add_definitions(task, plan, &by, &definitions)?;
         }
-        Ok(())
+        Ok(self.require_free_ids(plan)?)
     }
 
     fn add_result(

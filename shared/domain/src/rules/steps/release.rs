@@ -71,7 +71,7 @@ pub(crate) fn release(
     if !is_releasable(view, definition, &state)? {
         return Ok(Decision::unchanged());
     }
-    if let Some(taken) = inherit::take_over(view, definition, &state)? {
+    if let Some(taken) = inherit::take_over(view, definition, &state, given.now)? {
         return Ok(taken);
     }
     let stage = Stage::Release { resolution, reads };

@@ -1,10 +1,12 @@
 //! Predicts a task's result from its events, and compares that with the domain's.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::results::{ResultStatus, status};
 use standfast_domain::rules::Submission;
-use standfast_domain::state::event::{Change, Rewinding, SetResult, StepsRewound};
+use standfast_domain::state::event::{Change, Inheriting, Rewinding, SetResult, StepsRewound};
 use standfast_domain::state::invariants::Records;
 use standfast_domain::state::record::{Key, Payload, Record, TaskState};
 
@@ -16,6 +18,8 @@ pub struct ResultChecker {
     last_step: StepId,
     /// The results of steps that have not been reopened since, oldest first.
     set: Vec<(StepId, Record)>,
+    /// The steps in `set` whose inherited results a fork has not restored, and may never restore.
+    unrestored: BTreeSet<StepId>,
     /// Whether the task was pending after the previous commit.
     was_pending: bool,
 }
@@ -27,18 +31,18 @@ impl ResultChecker {
             output: submission.plan.output.clone(),
             last_step,
             set: Vec::new(),
+            unrestored: BTreeSet::new(),
             was_pending: true,
         }
     }
 
     /// Starts with the results of the task from which this one was forked.
     pub fn inheriting(submission: &Submission, from: &Self) -> Self {
-        let is_kept = |step: &StepId| {
-            let mut steps = submission.inherited.iter().flat_map(|it| it.steps());
-            steps.any(|(id, inherited)| id == step && inherited.result.is_some())
-        };
-        let set = from.set.iter().filter(|(step, _)| is_kept(step)).cloned().collect();
-        Self { set, ..Self::new(submission) }
+        let is_kept =
+            |step: &StepId| submission.inherited.as_ref().is_some_and(|it| it.keeps(step));
+        let set = Vec::from_iter(from.set.iter().filter(|(step, _)| is_kept(step)).cloned());
+        let unrestored = set.iter().map(|(step, _)| step.clone()).collect();
+        Self { set, unrestored, ..Self::new(submission) }
     }
 
     pub fn event(&mut self, change: &Change, now: &Records) {
@@ -49,7 +53,11 @@ impl ResultChecker {
         }
         match change {
             Change::ResultSet(SetResult { step: Some(step), number, .. }) => {
+                self.unrestored.remove(step);
                 self.set.push((step.clone(), now[&Key::Result(*number)].clone()));
+            }
+            Change::StepInherited(Inheriting { step, settled: Some(_), .. }) => {
+                self.unrestored.remove(step);
             }
             Change::RoundOpened { steps, .. }
             | Change::StepsRepeated { steps, .. }
@@ -87,8 +95,7 @@ impl ResultChecker {
             panic!("no step")
         };
         let default = now.get(&Key::Output(self.last_step.clone(), last.round));
-        // A fork never adds the inherited steps of a step that was rewound first.
-        let set = self.set.iter().rfind(|(step, _)| now.contains_key(&Key::Step(step.clone())));
+        let set = self.set.iter().rfind(|(step, _)| !self.unrestored.contains(step));
         let stored = set.map(|(_, result)| result).or(default).cloned();
         self.output.clone().map(inline).or(stored).unwrap_or_else(|| inline(Value::Null))
     }
