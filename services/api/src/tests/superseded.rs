@@ -207,6 +207,27 @@ async fn a_step_keeps_its_result_although_another_handler_had_paid_under_its_id(
 }
 
 #[tokio::test]
+async fn a_failed_child_starts_over_if_its_results_do_not_fit_the_new_plan() {
+    let parent = |steps: Value| {
+        let with = json!({ "plan": { "kind": "sub", "steps": steps } });
+        json!([{ "id": "sub", "uses": "task", "with": with, "on_failure": "fail" }])
+    };
+    let last = with(step("last", &["think"]), json!({ "on_failure": "fail" }));
+    let task = Scenario::start(parent(json!([step("think", &[]), last]))).await;
+    task.add("think", only("pay")).await;
+    assert_eq!(task.pay("pay", 10).await["do"], "send");
+    task.run("last", json!({ "status": "failed", "class": "permanent", "message": "no" })).await;
+    task.assert_state("failed").await;
+
+    let steps = parent(json!([step("think", &[]), step("pay", &["think"])]));
+    let plan = json!({ "kind": "test", "wait_for_handlers": true, "steps": steps });
+    let fork = task.fork(json!({ "plan": plan })).await;
+    fork.run("think", json!({})).await;
+    assert_eq!(fork.pay("pay", 10).await["do"], "kept");
+    fork.assert_state("completed").await;
+}
+
+#[tokio::test]
 async fn a_corrected_item_does_not_pay_again() {
     let each =
         json!({ "plan": { "kind": "sub", "steps": only("pay") }, "each": "${{ [input.usd] }}" });

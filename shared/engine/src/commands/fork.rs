@@ -71,8 +71,7 @@ impl<'e> ForkPoint<'e> {
             Ok(all)
         });
         let mut all = settled.await?.ok_or_else(|| self.damaged())?;
-        let kept = all.steps().filter(|(_, inherited)| inherited.result.is_some());
-        let left = kept.filter_map(|(step, _)| Some((step, self.then.artifacts.get(step)?)));
+        let left = all.kept_steps().filter_map(|step| Some((step, self.then.artifacts.get(step)?)));
         let left: Vec<(StepId, Vec<ArtifactSummary>)> =
             left.map(|(step, artifacts)| (step.clone(), artifacts.clone())).collect();
         let keys: Vec<Key> = left.iter().map(|(step, _)| Key::Artifacts(step.clone())).collect();

@@ -109,6 +109,11 @@ impl Inheritance {
         self.steps.get(step).is_some_and(|it| it.result.is_some())
     }
 
+    /// Iterates over the steps that keep their results.
+    pub fn kept_steps(&self) -> impl Iterator<Item = &StepId> {
+        self.steps.keys().filter(|step| self.keeps(step))
+    }
+
     /// Iterates over the inherited state of each step.
     pub fn steps(&self) -> impl Iterator<Item = (&StepId, &InheritedStep)> {
         self.steps.iter()

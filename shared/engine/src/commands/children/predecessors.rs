@@ -149,30 +149,47 @@ pub(super) async fn inherit(
     }
     let how = how.or_else(|| cancelled.map(|it| ChildRestart::after(it.clone(), step, restart)));
     let how = how.unwrap_or(ChildRestart::Afresh);
-    let mut inherited = submission.inherited.take().map_or_else(Inheritance::default, |it| *it);
-    if how == ChildRestart::Resume {
-        inherited.resume_as(child.clone(), submission.ceiling.effects.clone());
+    let begun = submission.inherited.take().map_or_else(Inheritance::default, |it| *it);
+    let root = link.ancestors.first();
+    let mut resumed = None;
+    if let (ChildRestart::Resume, Some(nearest)) = (&how, nearest) {
+        let mut begun = begun.clone();
+        begun.resume_as(child.clone(), submission.ceiling.effects.clone());
+        let begun = with_effects_of_all(engine, predecessors, root, begun).await?;
+        resumed = match with_results_of(engine, nearest, child, plan, begun).await {
+            // The results do not fit the new task, so it starts over with the effects alone.
+            Err(EngineError::Refused(CommandRejection::ForkRefused(_))) => None,
+            all => Some(all?),
+        };
     }
-    inherited.root = link.ancestors.first().cloned();
-    for task in predecessors {
+    let mut inherited = match resumed {
+        Some(resumed) => resumed,
+        None => with_effects_of_all(engine, predecessors, root, begun).await?,
+    };
+    let mut actor = Principal::system();
+    if let ChildRestart::Cancelled(earlier) = how {
+        inherited.cancelled = Some(cancelled_again(&earlier, link.parent(), step));
+        actor = earlier.by;
+    }
+    submission.inherited = (!inherited.is_empty()).then(|| Box::new(inherited));
+    Ok(actor)
+}
+
+/// Adds the side effects of those `tasks` that still exist. `root` is that of the new task.
+async fn with_effects_of_all(
+    engine: &Engine,
+    tasks: &[TaskId],
+    root: Option<&TaskId>,
+    mut inherited: Inheritance,
+) -> Result<Inheritance, EngineError> {
+    inherited.root = root.cloned();
+    for task in tasks {
         if engine.read_header(task).await?.is_some() {
             inherited = with_effects_of(engine, task, inherited).await?;
         }
     }
     inherited.root = None;
-    let mut actor = Principal::system();
-    match (how, nearest) {
-        (ChildRestart::Resume, Some(nearest)) => {
-            inherited = with_results_of(engine, nearest, child, plan, inherited).await?;
-        }
-        (ChildRestart::Cancelled(earlier), _) => {
-            inherited.cancelled = Some(cancelled_again(&earlier, link.parent(), step));
-            actor = earlier.by;
-        }
-        (ChildRestart::Afresh | ChildRestart::Resume, _) => {}
-    }
-    submission.inherited = (!inherited.is_empty()).then(|| Box::new(inherited));
-    Ok(actor)
+    Ok(inherited)
 }
 
 /// Adds the results of a failed task's finished steps, with copies of their files.
@@ -186,8 +203,7 @@ async fn with_results_of(
     let add = |view: &View| {
         let mut all = begun.clone();
         all.add_results(view, plan)?;
-        let kept = all.steps().filter(|(_, inherited)| inherited.result.is_some());
-        let kept = Vec::from_iter(kept.map(|(step, _)| step.clone()));
+        let kept = Vec::from_iter(all.kept_steps().cloned());
         view.require(kept.iter().cloned().map(Key::Artifacts))?;
         for step in kept {
             if let artifacts @ [_, ..] = view.artifacts(&step)? {
