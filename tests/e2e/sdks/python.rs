@@ -43,11 +43,12 @@ fn run_sdk(index: usize, count: usize) {
     assert!(output.status.success() && ran_all, "{text}");
 }
 
-/// Prints as it goes, so that a timeout shows which test was running.
+/// Prints one line for each file, so that a truncated log still shows a failure. A test that hangs
+/// prints its stack.
 fn run_adapters(index: usize, count: usize) {
     let tests = source().join("tests/agents");
     let (_installed, mut python) = install();
-    python.current_dir(source()).args(["-m", "pytest", "-v", "-p", "no:cacheprovider"]);
+    python.current_dir(source()).args(["-m", "pytest", "--tb=short", "-p", "no:cacheprovider"]);
     python.args(["-o", "faulthandler_timeout=200"]).arg(&tests);
     // The first shard also runs the files that only `--long` collects.
     python.args((index > 0).then_some("--ignore-glob=*/long_*.py"));
