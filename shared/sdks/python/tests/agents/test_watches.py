@@ -21,7 +21,7 @@ from pydantic_cases import calls
 from standfast import StepFailed, UsageError, current_attempt, run_step, sleep, sync
 from standfast._agents.bindings import ToolBinding
 from standfast.langgraph import durable
-from standfast.testing import run_task
+from standfast.testing import run_task, run_task_async
 from world import World
 
 
@@ -403,7 +403,8 @@ def test_middleware_cannot_change_a_list_just_after_a_comparison_read_it(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     started, read, changed, ended = (threading.Event() for _ in range(4))
-    values = ToolBinding.values
+    values, runner = ToolBinding.values, asyncio.Runner()
+    loop = runner.get_loop()
 
     def read_before_the_change(binding: ToolBinding) -> Any:
         found = values(binding)
@@ -415,7 +416,9 @@ def test_middleware_cannot_change_a_list_just_after_a_comparison_read_it(
     @tool(description="Charges.")
     def charge(runtime: ToolRuntime[Any]) -> int:
         started.set()
-        changed.wait(PATIENCE_SECONDS)
+        # The loop may be idle by now. Any callback of the tool makes it compare the values.
+        loop.call_soon_threadsafe(loop.call_soon, int)
+        assert changed.wait(PATIENCE_SECONDS)
         return len(runtime.context.lines)
 
     @tool(description="Looks up an order.")
@@ -428,7 +431,7 @@ def test_middleware_cannot_change_a_list_just_after_a_comparison_read_it(
 
     def hook(request: Any, handler: Any) -> Any:
         if request.tool_call["name"] == "look":
-            read.wait(PATIENCE_SECONDS)
+            assert read.wait(PATIENCE_SECONDS)
             request.runtime.context.lines.append("gold")
             pause()
         try:
@@ -443,5 +446,5 @@ def test_middleware_cannot_change_a_list_just_after_a_comparison_read_it(
     steps = {"charge": {"approval": True}}
     graph = agent_of(world, charge, look, middleware=[wrap_tool_call(hook)], tool_steps=steps)
     input = {"prompt": world.model.script(calls("charge", "look"), "done")}
-    with pytest.raises(Exception, match=r"other code .*changed `runtime\.context\.lines`"):
-        run_task(world.app.task(run), input, approvals={"charge": True})
+    with runner, pytest.raises(Exception, match=r"other code .*changed `runtime\.context\.lines`"):
+        runner.run(run_task_async(world.app.task(run), input, approvals={"charge": True}))
