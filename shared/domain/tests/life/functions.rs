@@ -26,13 +26,13 @@ const CLEANUP: &str = "main~cleanup-1";
 const RELEASE: &str = "main~cleanup-1.release";
 
 /// A task whose function `main` is running, in an SDK with the given cleanup steps.
-struct Function {
-    world: DomainHarness,
+pub struct Function {
+    pub world: DomainHarness,
     sdk: SdkSupport,
 }
 
 impl Function {
-    fn start(cleanup: &[&str]) -> Self {
+    pub fn start(cleanup: &[&str]) -> Self {
         let main = StepPlan { function: true, retry: Retry::default(), ..step("main", &[]) };
         let mut world = DomainHarness::new(submission(plan(vec![main], Vec::new())), 0, 400);
         assert_eq!(world.claim(0, "main", "w1"), Ok(true));
@@ -63,7 +63,7 @@ impl Function {
         self.request(at, action)
     }
 
-    fn call(&mut self, function: &str, call: NewCall) {
+    pub fn call(&mut self, function: &str, call: NewCall) {
         assert_eq!(self.sync(function, FunctionAction::Call(vec![call])), Ok(true));
     }
 
@@ -92,7 +92,7 @@ impl Function {
     }
 }
 
-fn call(name: &str, handler: &str) -> NewCall {
+pub fn call(name: &str, handler: &str) -> NewCall {
     let plan = StepPlan {
         uses: Uses::Handler(HandlerName::new(handler).expect("a valid name")),
         ..step(name, &[])

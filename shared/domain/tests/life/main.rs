@@ -3,6 +3,7 @@
 
 mod approval_requests;
 mod attempts;
+mod callbacks;
 mod children;
 mod effects;
 mod endings;

@@ -116,7 +116,16 @@ async fn a_fork_never_waits_for_the_url_of_its_source() {
     late.idle().await;
     assert_eq!(late.get("steps/callback-1.wait").await["output"], 1);
     late.rewind(json!({ "to": "callback-1.wait" })).await;
-    wait(&late, &late.claim("main").await, 2, &signal).await;
+    let main = late.claim("main").await;
+    wait(&late, &main, 2, &signal).await;
+    assert_eq!(late.get("steps/callback-1.wait").await["output"], 1);
+    late.complete(&main, json!({})).await;
+
+    late.rewind(json!({ "to": "send" })).await;
+    let main = late.claim("main").await;
+    late.make(&main, call("send", 1, Value::Null)).await;
+    late.run("send", json!({})).await;
+    wait(&late, &main, 2, &signal).await;
     assert_eq!(late.get("steps/callback-1.wait").await["state"], "failed");
 }
 

@@ -23,7 +23,7 @@ use crate::state::record::{
     CallKind, Definition, KeptSignal, Key, Payload, Phase, Record, StepState, StepStatus,
 };
 use crate::state::view::View;
-use crate::time::Time;
+use crate::time::{Span, Time};
 
 /// Accepts the first body. Repeating it changes nothing.
 pub(crate) fn receive(
@@ -325,7 +325,7 @@ impl Sends {
         let received = state.called_back.filter(|_| !self.senders.is_empty());
         let Some((round, received_at)) = received else { return Ok(None) };
         for step in &self.senders {
-            if has_run_since(view, step, received_at)? {
+            if has_run_since(view, step, received_at.after(Span(1)))? {
                 return Ok(None);
             }
         }
@@ -339,13 +339,24 @@ impl Sends {
         state: &StepState,
         body: &Value,
     ) -> Result<Option<String>, DecideError> {
+        let received_at = state.called_back.map_or(Time(0), |it| it.1);
+        let why = |step: &StepId, what: &str| {
+            Ok(Some(format!(
+                "`{step}` {what} since the reply arrived, so another may be due; set the right \
+                 one with `standfast correct`. It was: {:.500}",
+                body.to_string()
+            )))
+        };
         for step in &self.replacements {
-            if has_run_since(view, step, state.called_back.map_or(Time(0), |it| it.1))? {
-                return Ok(Some(format!(
-                    "`{step}` has changed since the reply arrived, so another may be due; set the \
-                     right one with `standfast correct`. It was: {:.500}",
-                    body.to_string()
-                )));
+            if has_run_since(view, step, received_at)? {
+                return why(step, "has changed");
+            }
+        }
+        // A sender can have the same timestamp as the reply, especially if the store's clock was
+        // set back. It is known to have come first only if it has not sent the URL again.
+        for step in &self.senders {
+            if has_run_since(view, step, received_at)? && may_have_resent(view, step)? {
+                return why(step, "may have run again");
             }
         }
         Ok(None)
@@ -376,6 +387,16 @@ fn has_run_since(view: &View, step: &StepId, time: Time) -> Result<bool, DecideE
             .any(|it| !it.is_confirmed() || (it.intended_at >= time && it.reused_key.is_none())),
         _ => settled_at >= time,
     })
+}
+
+/// Returns false if a step has sent its request only once, and is not new since a rewind.
+fn may_have_resent(view: &View, step: &StepId) -> Result<bool, DecideError> {
+    let effects = view.effects(step)?;
+    let is_repeated = match effects.is_empty() {
+        true => view.step(step)?.round > 1,
+        false => effects.values().any(|it| it.generation > it.inherited + 1),
+    };
+    Ok(is_repeated || view.definition(step)?.follows_rerun)
 }
 
 pub(crate) fn inline<'v>(view: &'v View, key: &Key) -> Result<Option<&'v Value>, DecideError> {
