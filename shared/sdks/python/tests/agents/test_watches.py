@@ -417,7 +417,7 @@ def test_middleware_cannot_change_a_list_just_after_a_comparison_read_it(
     def charge(runtime: ToolRuntime[Any]) -> int:
         started.set()
         # The loop may be idle by now. Any callback of the tool makes it compare the values.
-        loop.call_soon_threadsafe(loop.call_soon, int)
+        loop.call_soon_threadsafe(lambda: loop.call_soon(int))
         assert changed.wait(PATIENCE_SECONDS)
         return len(runtime.context.lines)
 
