@@ -8,6 +8,7 @@ mod ledger;
 mod manual;
 mod retention;
 mod status;
+mod stopping;
 mod uncertain;
 
 use serde_json::{Value, json};

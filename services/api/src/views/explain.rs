@@ -13,7 +13,7 @@ mod why;
 use std::collections::{BTreeMap, BTreeSet};
 
 use standfast_domain::amounts::{USD, show_amount, show_dollars};
-use standfast_domain::ids::StepId;
+use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::stop_plan::{ItemOutcome, PlanItem, StopSubject};
 use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::record::{Definition, Fork, Phase};
@@ -72,6 +72,8 @@ pub(crate) struct ExplainContext<'a> {
     pub staged_among: usize,
     /// The tasks that were forked from it.
     pub forks: &'a [Fork],
+    /// The open tasks that its rewind has replaced.
+    pub replaced: &'a [TaskId],
     /// The preview or outcome of a stop.
     pub stop: &'a StopStatus,
     /// The limits and paused queues that delay its steps.
@@ -106,6 +108,7 @@ pub(crate) fn view(
         staged: &facts.staged,
         staged_among: facts.staged_among,
         forks: &facts.forks,
+        replaced: &facts.replaced,
         stop: &facts.stop,
         flow: &facts.flow,
     });

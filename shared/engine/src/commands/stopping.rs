@@ -13,6 +13,7 @@ use standfast_domain::queries::stop_plan::{
 use standfast_domain::rules::Command;
 use standfast_domain::state::record::{Header, Key, Record, StopMode};
 use standfast_domain::state::view::View;
+use standfast_domain::time::Time;
 
 use crate::ports::{BATCH_MAX, LoadRequest, READ_RETRY_TIMEOUT, StoreError};
 use crate::runtime::lane::ExecutionResult;
@@ -72,7 +73,7 @@ impl Engine {
             Ok((stop_plan::plans(view, modes)?, view.header()?.clone(), view.forks()?.to_vec()))
         };
         let ((own, header, mut forks), of_one_moment) = self.read_consistent(task, read).await?;
-        for (earlier, _) in self.generations_to_undo(&header).await?.0 {
+        for (earlier, _) in self.generations_to_undo(task, &header).await?.0 {
             forks.extend(self.query(&earlier, |view| Ok(view.forks()?.to_vec())).await?);
         }
         let (children, omits_generations) = self.job_effects(task, &header).await?;
@@ -98,10 +99,11 @@ impl Engine {
         header: &Header,
     ) -> Result<(Vec<ChildEffects>, bool), EngineError> {
         let mut effects = self.descendant_effects(task, header).await?;
-        let (generations, has_more) = self.generations_to_undo(header).await?;
+        let (generations, has_more) = self.generations_to_undo(task, header).await?;
         for (earlier, header) in generations {
             let below = self.descendant_effects(&earlier, &header).await?;
-            let read = |view: &View| stop_plan::child_effects(view, header.created_at, &below);
+            // Generations are undone last and in this order, even if a replaced one is newer.
+            let read = |view: &View| stop_plan::child_effects(view, Time(0), &below);
             effects.push(self.read_consistent(&earlier, read).await?.0);
         }
         Ok((effects, has_more))

@@ -79,6 +79,8 @@ pub struct Explanation {
     pub corrections: Vec<RoundFailure>,
     /// The tasks forked from this one.
     pub forks: Vec<Fork>,
+    /// The open tasks that its rewind has replaced. It waits for them to end.
+    pub replaced: Vec<TaskId>,
     /// The preview or outcome of a stop.
     pub stop: StopStatus,
     /// Totals of the descendants, if any.
@@ -168,6 +170,7 @@ pub async fn explain_task(
             Some(Record::Forks(forks)) => forks,
             _ => Vec::new(),
         },
+        replaced: open_replaced_tasks(engine, base).await?,
         corrections: corrections(engine, base).await?,
         stop: stop_status(engine, &summary).await?,
         descendants: descendant_totals(engine, base).await?,
@@ -185,6 +188,17 @@ pub async fn explain_task(
         approval_requests,
         summary,
     })
+}
+
+async fn open_replaced_tasks(
+    engine: &Engine,
+    base: &TaskRecords,
+) -> Result<Vec<TaskId>, EngineError> {
+    if !base.header.lineage().is_collecting {
+        return Ok(Vec::new());
+    }
+    let tasks = engine.uncollected_tasks(&base.task).await?.into_iter();
+    Ok(tasks.filter(|(_, header)| !header.state.is_final()).map(|(task, _)| task).collect())
 }
 
 async fn visible_holders(

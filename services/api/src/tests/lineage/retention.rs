@@ -135,6 +135,22 @@ async fn a_task_is_cancelled_if_one_that_it_replaces_is_deleted_before_the_colle
     parent.task.assert_state("cancelled").await;
     let task = parent.task.get("").await.to_string();
     assert!(task.contains(&format!("task {}, which it had started", detached.task.task)), "{task}");
+    let fork = parent.task.send("own", "POST", "forks", json!({ "from": "0" })).await.json();
+    assert!(fork["detail"].to_string().contains("has been deleted"), "{fork}");
+}
+
+#[tokio::test]
+async fn an_undo_covers_a_replaced_generation_whose_detached_task_was_deleted() {
+    let mut first = Function::begin().await;
+    let mut second = first.continue_as_new(json!({})).await;
+    second.pay_refundable("pay", 5).await;
+    let detached = second.child("notify", json!({}), "none").await;
+    detached.finish().await;
+    first.task.rewind(json!({ "to": "start" })).await;
+    first.task.ok("own", "stop", json!({ "mode": "undo" })).await;
+    detached.expire().await;
+    second.end_attempt().await;
+    first.assert_refunds(&["pay"]).await;
 }
 
 #[tokio::test]

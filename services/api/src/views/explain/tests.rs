@@ -212,6 +212,7 @@ fn explanation(
         effects: &outside,
         questions: &[],
         forks: &[],
+        replaced: &[],
         stop: &stopping,
     };
     explain(&facts)

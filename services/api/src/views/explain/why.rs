@@ -34,6 +34,10 @@ pub(super) fn why(facts: &ExplainContext<'_>, view: &TaskView) -> TaskBlockers {
     let left = facts.summary.records.header.rewinding;
     text.extend((left > 0).then(|| format!("rewinding: {} left", count(left.into(), "step"))));
     text.extend(view.holds.iter().flat_map(shown));
+    text.extend(facts.replaced.first().map(|first| {
+        let tasks = count(facts.replaced.len() as u64, "task");
+        format!("waiting for the end of {tasks} that a rewind replaced: standfast explain {first}")
+    }));
     for (live, word, since) in facts.current().into_iter().take(SHOWN_MAX) {
         match word {
             StepState::Running => text.push(running_line(facts, live, now)),
@@ -267,6 +271,9 @@ fn not_starting_lines(
         }
         (_, None) if facts.summary.records.gate.paused_by_ancestor => {
             vec![format!("`{name}` is ready, but a parent task is paused")]
+        }
+        (_, None) if !facts.replaced.is_empty() && live.step_group == StepGroup::Main => {
+            vec![format!("`{name}` starts once the replaced tasks have ended")]
         }
         (_, None) if let Some(why) = build_line(facts, live) => vec![why],
         (_, None) if let Some(id) = live.state.throttled_by() => {

@@ -404,7 +404,9 @@ pub(super) fn waits_for(base: &TaskRecords, settlement: &domain::Settlement) -> 
             _ => None,
         }
     });
-    below.into_iter().chain(each).collect()
+    let replaced =
+        base.header.lineage().is_collecting.then_some("the tasks that a rewind replaced");
+    below.into_iter().chain(replaced.map(str::to_owned)).chain(each).collect()
 }
 
 /// Lists unresolved items with the commands that resolve them.

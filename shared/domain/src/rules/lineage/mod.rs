@@ -68,6 +68,9 @@ pub struct Collection {
     pub cancelled: Vec<CancelledTask>,
     /// What replaced generations have spent and received.
     pub carried: Option<CarriedState>,
+    /// Lets a cancelled task end although some of the remaining tasks have been deleted. Their
+    /// steps stay listed, so that a fork is refused.
+    pub is_abandoned: bool,
 }
 
 pub(crate) fn decide(view: &View, command: &LineageCommand) -> Result<Decision, DecideError> {
@@ -117,7 +120,8 @@ pub(crate) fn decide(view: &View, command: &LineageCommand) -> Result<Decision, 
 
 /// Adds effects only while their tasks are still listed, so that none is added again once matched.
 fn collect(view: &View, collection: &Collection) -> Result<Decision, DecideError> {
-    let Collection { round, effects, records, finished, cancelled, carried } = collection.clone();
+    let Collection { round, effects, records, finished, cancelled, carried, is_abandoned } =
+        collection.clone();
     let listed = replaced_tasks(view)?;
     let is_listed = |step: &StepId| listed.iter().any(|it| it.parent.step == *step);
     let mut steps = effects.iter().map(|it| &it.step).chain(finished.iter().map(|it| &it.step));
@@ -130,6 +134,9 @@ fn collect(view: &View, collection: &Collection) -> Result<Decision, DecideError
     if let Some(mut carried) = carried {
         successor::renumber_signals(view, &mut carried, &mut decision.payloads)?;
         decision.changes.push(LineageChange::StateCarried(Box::new(carried)).into());
+    }
+    if is_abandoned && view.header()?.phase != Phase::Main {
+        decision.changes.push(LineageChange::CollectionFinished.into());
     }
     Ok(decision)
 }

@@ -34,8 +34,9 @@ pub(crate) fn decide(
     }
 }
 
-/// Ends the epoch once none of its attempts is running and no child task is open. If there are more
-/// claims than one commit can guard, it waits for a later check, which omits those that have ended.
+/// Ends the epoch once none of its attempts is running, and no child task or replaced task is open.
+/// If there are more claims than one commit can guard, it waits for a later check, which omits
+/// those that have ended.
 fn close(
     view: &View,
     claimed: &[StepId],
@@ -43,8 +44,9 @@ fn close(
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let header = view.header()?;
-    // The next turn inherits this one's ledger, which must therefore be complete.
-    let is_collecting = header.turn().is_some() && header.lineage().is_collecting;
+    // An undo finds replaced generations only once they are collected, and the next turn of a
+    // conversation inherits the ledger.
+    let is_collecting = header.lineage().is_collecting;
     if claimed.len() > CLAIMS_COVERED_MAX || header.children_open > 0 || is_collecting {
         return Ok(Decision::unchanged());
     }

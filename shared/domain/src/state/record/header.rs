@@ -433,7 +433,7 @@ impl Header {
     /// True if only the completion checks remain.
     pub fn is_done(&self) -> bool {
         self.open + self.undo_open + self.children_open + self.task_holds == 0
-            && !(self.turn().is_some() && self.lineage().is_collecting)
+            && !self.lineage().is_collecting
     }
 
     /// Computes the displayed state by precedence: ended, cancelling, a task-level hold or a replay

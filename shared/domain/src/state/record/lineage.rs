@@ -40,7 +40,7 @@ pub struct Lineage {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub finishes_work: bool,
     /// True until the tasks that it replaces have ended and their effects are in its ledger. No
-    /// step starts in the meantime.
+    /// step starts in the meantime, and the task does not end.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_collecting: bool,
     /// Whether its ledger has ever collected the effects of other tasks.

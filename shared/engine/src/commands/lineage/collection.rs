@@ -9,7 +9,7 @@ use standfast_domain::rules::lineage::{
     Collection, LineageCommand, carried_back, collect_cancellations, collect_effects,
     replaced_tasks,
 };
-use standfast_domain::state::record::{CarriedState, Header, Key, TaskState};
+use standfast_domain::state::record::{CarriedState, Header, Key, Phase, TaskState};
 use standfast_domain::state::superseded::ReplacedTasks;
 use standfast_domain::state::view::View;
 
@@ -40,12 +40,20 @@ impl Engine {
             self.rewind_conversation(task, turn).await?;
         }
         let mut part = Collection { round: header.round, ..Collection::default() };
+        let may_abandon = header.phase != Phase::Main && header.turn().is_none();
+        let mut incomplete = Vec::new();
+        let mut have_ended = true;
         for mut replaced in listed {
             let members = self.members(&replaced).await?;
-            if replaced.is_stopped && !self.stop_members(task, &replaced, &members).await? {
+            if replaced.is_stopped && !self.stop_members(&replaced, &members).await? {
+                have_ended = false;
                 continue;
             }
             replaced.parent.child.clone_from(&members.child);
+            if may_abandon && !self.check_collected_tasks(task, &replaced).await? {
+                incomplete.push((replaced, members));
+                continue;
+            }
             if replaced.is_collected {
                 self.collect_members(task, &replaced, &members, &mut part).await?;
             }
@@ -54,14 +62,35 @@ impl Engine {
                 // The later messages could repeat the effects that are now unknown.
                 self.close_conversation(&turn.mailbox, u64::MAX, &Principal::system()).await?;
             }
-            if replaced.is_stopped && replaced.successor.is_some() {
-                self.carry_back(task, &header, &members, &mut part).await?;
-            }
+            self.carry_back(task, &header, &replaced, &members, &mut part).await?;
             part.finished.push(replaced.parent);
             self.flush(task, &mut part, COLLECTED_MAX).await?;
         }
         self.flush(task, &mut part, 1).await?;
+        if have_ended && !incomplete.is_empty() {
+            return self.abandon_collection(task, &header, &incomplete).await;
+        }
         self.command_lineage(task, LineageCommand::FinishCollection).await.map(drop)
+    }
+
+    /// Collects the tasks that still exist, so that a cancelled task can undo them and end.
+    #[boxed]
+    async fn abandon_collection(
+        &self,
+        task: &TaskId,
+        header: &Header,
+        incomplete: &[(ReplacedTasks, Members)],
+    ) -> Result<(), EngineError> {
+        let mut part = Collection { round: header.round, ..Collection::default() };
+        for (replaced, members) in incomplete {
+            self.collect_members(task, replaced, members, &mut part).await?;
+        }
+        // Usage must be added once, and only the last commit cannot be repeated.
+        for (replaced, members) in incomplete {
+            self.carry_back(task, header, replaced, members, &mut part).await?;
+        }
+        part.is_abandoned = true;
+        self.flush(task, &mut part, 0).await
     }
 
     /// Adds the effects and the cancellations of some tasks.
@@ -154,13 +183,19 @@ impl Engine {
     /// Marks the tasks as superseded and cancels the open ones. Returns true if all had ended.
     async fn stop_members(
         &self,
-        task: &TaskId,
         replaced: &ReplacedTasks,
         members: &Members,
     ) -> Result<bool, EngineError> {
+        // A fork may be collecting for the rewind of its source.
+        let task = &replaced.parent.task;
         let mut have_ended = true;
+        let mut replaced_by_members = BTreeSet::new();
         for (member, header) in &members.tasks {
+            if replaced_by_members.contains(member) {
+                continue;
+            }
             let mut is_open = !header.state.is_final();
+            let mut is_collecting = header.lineage().is_collecting;
             let has_work = header.effects + header.children > 0
                 || header.has_superseded
                 || header.state == TaskState::Cancelled;
@@ -180,7 +215,13 @@ impl Engine {
                     }
                     have_ended &= marked.round == header.round;
                     is_open |= !marked.state.is_final();
+                    is_collecting |= marked.lineage().is_collecting;
                 }
+            }
+            if is_open && is_collecting && header.turn().is_none() {
+                // It collects them before it ends, but would skip those with this rewind's mark.
+                let uncollected = self.uncollected_tasks(member).await?;
+                replaced_by_members.extend(uncollected.into_iter().map(|(task, _)| task));
             }
             have_ended &= !is_open;
             // A parent stops its own child tasks.
@@ -197,12 +238,13 @@ impl Engine {
         &self,
         task: &TaskId,
         header: &Header,
+        replaced: &ReplacedTasks,
         members: &Members,
         part: &mut Collection,
     ) -> Result<(), EngineError> {
-        let Some(first) = header.lineage().chain.as_ref().map(|chain| &chain.first) else {
-            return Ok(());
-        };
+        let has_successors = replaced.is_stopped && replaced.successor.is_some();
+        let chain = header.lineage().chain.as_ref().filter(|_| has_successors);
+        let Some(first) = chain.map(|chain| &chain.first) else { return Ok(()) };
         let Some(last) = members.last_generation(first, |_| true) else { return Ok(()) };
         let own = self.view(task, &[Key::Header, Key::Gate, Key::Lease, Key::Signals]).await?;
         let read = |view: &View| Ok((carried_back(view, &own)?, view.gate()?.stop));

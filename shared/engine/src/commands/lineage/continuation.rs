@@ -1,5 +1,7 @@
 //! Creates successors, finds the latest generation of a chain, and undoes earlier ones.
 
+use std::collections::BTreeSet;
+
 use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::rules::Submission;
@@ -149,17 +151,41 @@ impl Engine {
     /// whether there are more.
     pub(crate) async fn generations_to_undo(
         &self,
+        task: &TaskId,
         header: &Header,
     ) -> Result<(Vec<(TaskId, Header)>, bool), EngineError> {
-        let (mut found, mut pending) = (Vec::new(), self.undone_after(header).await?);
+        let mut found = Vec::new();
+        let mut seen = BTreeSet::from([task.clone()]);
+        let mut pending = self.undone_once_collected(task, header).await?;
         while let Some(task) = pending.pop() {
+            if !seen.insert(task.clone()) {
+                continue;
+            }
             let Some(header) = self.read_header(&task).await? else { continue };
             if found.len() == GENERATIONS_LISTED_MAX {
                 return Ok((found, true));
             }
-            pending.extend(self.undone_after(&header).await?);
+            pending.extend(self.undone_once_collected(&task, &header).await?);
             found.push((task, header));
         }
         Ok((found, false))
+    }
+
+    /// Like [`Self::undone_after`], with the generations that a rewind is still stopping.
+    async fn undone_once_collected(
+        &self,
+        task: &TaskId,
+        header: &Header,
+    ) -> Result<Vec<TaskId>, EngineError> {
+        let mut generations = self.undone_after(header).await?;
+        if header.lineage().is_collecting && header.lineage().chain.is_some() {
+            for (later, other) in self.uncollected_tasks(task).await? {
+                let may_have_undo = other.may_have_undo() || !other.state.is_final();
+                if may_have_undo && other.series() == header.series() {
+                    generations.push(later);
+                }
+            }
+        }
+        Ok(generations)
     }
 }

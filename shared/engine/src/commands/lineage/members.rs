@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::queries::rewind_plan::{RewindPlan, RewoundTasks, TasksChoice};
 use standfast_domain::rules::lineage::{count_collected_effects, replaced_tasks};
@@ -52,17 +53,25 @@ impl Engine {
             if !header.lineage().is_collecting || header.turn().is_some() {
                 continue;
             }
-            // Except for a turn, a task that is stopped while it collects never finishes its
-            // ledger.
-            let task = task.clone();
-            let (pending, _) = self.read_consistent(&task, replaced_tasks).await?;
-            for tasks in pending.iter().filter(|it| it.is_stopped && it.parent.task == task) {
-                let mut more = self.direct_members(tasks).await?.tasks;
-                more.retain(|(new, _)| members.tasks.iter().all(|(known, _)| known != new));
-                members.tasks.extend(more);
-            }
+            let mut more = self.uncollected_tasks(task).await?;
+            more.retain(|(new, _)| members.tasks.iter().all(|(known, _)| known != new));
+            members.tasks.extend(more);
         }
         Ok(members)
+    }
+
+    /// Reads the tasks that a rewind of `task` is stopping, and has yet to collect.
+    #[boxed]
+    pub(crate) async fn uncollected_tasks(
+        &self,
+        task: &TaskId,
+    ) -> Result<Vec<(TaskId, Header)>, EngineError> {
+        let (pending, _) = self.read_consistent(task, replaced_tasks).await?;
+        let mut found = Vec::new();
+        for replaced in pending.iter().filter(|it| it.is_stopped && it.parent.task == *task) {
+            found.extend(self.direct_members(replaced).await?.tasks);
+        }
+        Ok(found)
     }
 
     /// Like [`Self::members`], without any task that another rewind has replaced.
@@ -74,21 +83,22 @@ impl Engine {
         let own =
             inherited.filter(|_| replaced.round == 0).or(Some((parent.clone(), replaced.round)));
         if let Some(successor) = &replaced.successor {
-            let mut first = match header.as_ref().and_then(Header::turn) {
+            let first = match header.as_ref().and_then(Header::turn) {
                 Some(turn) => self.later_turns(turn).await?,
                 None => vec![successor.clone()],
             };
+            let mut tasks = self.with_started(first, own.clone()).await?;
             // The latest generation is found even if one before it was deleted.
             if let Some(chain) = header.as_ref().and_then(|it| it.lineage().chain.as_ref()) {
                 for task in self.indexed_generations(&chain.first).await? {
                     let other = self.read_header(&task).await?;
                     let other = other.as_ref().and_then(|it| it.lineage().chain.as_ref());
-                    if other.is_some_and(|it| it.generation > chain.generation) {
-                        first.push(task);
+                    let is_later = other.is_some_and(|it| it.generation > chain.generation);
+                    if is_later && tasks.iter().all(|(known, _)| *known != task) {
+                        tasks.extend(self.with_started(vec![task], own.clone()).await?);
                     }
                 }
             }
-            let tasks = self.with_started(first, own).await?;
             return Ok(Members { tasks, ..Members::default() });
         }
         let keys = [Key::Definition(step.clone()), Key::Step(step.clone())];

@@ -86,11 +86,6 @@ impl Engine {
             self.cascade(task).await?;
         }
         if header.state.is_final() {
-            let lineage = header.lineage();
-            if let (true, Some((by, _))) = (lineage.is_collecting, &lineage.superseded) {
-                // The task that has replaced this one waits for the tasks that this one replaced.
-                self.core.defer(DeferredWork::Continue(by.clone()));
-            }
             return match header.has_stale_entries {
                 true => self.clear_index_entries(task, header).await.map(|()| true),
                 false => Ok(false),
