@@ -1,7 +1,7 @@
 //! A store that counts what is asked of it.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
 use standfast_domain::commit::{Commit, CommitResult, Guard, IndexScope, Scope, StoredRecord};
@@ -10,6 +10,7 @@ use standfast_domain::time::Time;
 use standfast_engine::ports::{
     IndexRange, LoadRequest, ScopeContents, Store, StoreError, StoreHealth,
 };
+use tokio::sync::Barrier;
 
 /// Counts the calls to another store and keeps what was written.
 pub(crate) struct CountingStore<S> {
@@ -20,12 +21,30 @@ pub(crate) struct CountingStore<S> {
     commits: AtomicUsize,
     /// The scopes and fields of all commits and removals.
     written: Mutex<Vec<String>>,
+    /// A field, and the barrier at which the next commit that writes it waits.
+    pause: Mutex<Option<(String, Arc<Barrier>)>>,
 }
 
 impl<S: Store> CountingStore<S> {
     pub fn new(store: S) -> Self {
         let [reads, records, ranges, commits] = [0; 4].map(AtomicUsize::new);
-        Self { store, reads, records, ranges, commits, written: Mutex::default() }
+        Self {
+            store,
+            reads,
+            records,
+            ranges,
+            commits,
+            written: Mutex::default(),
+            pause: Mutex::default(),
+        }
+    }
+
+    /// Pauses the next commit that writes a field. Wait at the barrier once for that commit to
+    /// arrive, and again to let it continue.
+    pub fn pause_before(&self, field: String) -> Arc<Barrier> {
+        let barrier = Arc::new(Barrier::new(2));
+        *self.pause.lock().unwrap() = Some((field, barrier.clone()));
+        barrier
     }
 
     /// Gives how many calls have read, whatever each has read.
@@ -79,6 +98,11 @@ impl<S: Store> Store for CountingStore<S> {
         for commit in commits {
             let fields: Vec<&String> = commit.writes.iter().map(|(field, _)| field).collect();
             self.note(format!("{:?}: {fields:?}, {} events", commit.scope, commit.events.len()));
+            let pause = self.pause.lock().unwrap().take_if(|it| fields.contains(&&it.0));
+            if let Some((_, barrier)) = pause {
+                barrier.wait().await;
+                barrier.wait().await;
+            }
         }
         self.store.commit(commits).await
     }

@@ -107,7 +107,7 @@ pub(crate) struct TestApi {
     pub store: Arc<CountingStore<RedbStore>>,
     broker: Arc<InProcessBroker>,
     router: Router,
-    _dir: TempDir,
+    dir: Arc<TempDir>,
 }
 
 /// An answer, read whole.
@@ -139,7 +139,25 @@ impl TestApi {
     pub async fn with(access: AuthMode, public_hosts: Vec<String>, admin: AdminEndpoints) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let store = Arc::new(CountingStore::new(RedbStore::open(dir.path()).unwrap()));
-        let broker = Arc::new(InProcessBroker::default());
+        Self::on_store(Arc::new(dir), store, Arc::default(), access, public_hosts, admin).await
+    }
+
+    /// Starts the API of another process on the same store and broker.
+    pub async fn second_api(&self) -> Self {
+        let access = AuthMode::Tokens { open_if_none: true };
+        let admin = AdminEndpoints::default();
+        let Self { dir, store, broker, .. } = self;
+        Self::on_store(dir.clone(), store.clone(), broker.clone(), access, Vec::new(), admin).await
+    }
+
+    async fn on_store(
+        dir: Arc<TempDir>,
+        store: Arc<CountingStore<RedbStore>>,
+        broker: Arc<InProcessBroker>,
+        access: AuthMode,
+        public_hosts: Vec<String>,
+        admin: AdminEndpoints,
+    ) -> Self {
         let engine = Engine::start(
             store.clone(),
             broker.clone(),
@@ -173,7 +191,7 @@ impl TestApi {
         };
         let shutdown = CancellationToken::new();
         let api = Api::new(parts, shutdown.clone());
-        Self { router: api.router(), api, shutdown, store, broker, _dir: dir }
+        Self { router: api.router(), api, shutdown, store, broker, dir }
     }
 
     /// Starts the engine of another process on the same store and broker.

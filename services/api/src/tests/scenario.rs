@@ -177,6 +177,21 @@ impl Scenario {
         self.of(&self.ok("own", "forks", request).await["id"])
     }
 
+    /// Like [`Self::ok`], in a process that dies before it has done the follow-up work.
+    pub async fn ok_then_crash(&self, path: &'static str, body: Value) -> Value {
+        self.idle().await;
+        let mut scenario = self.clone();
+        let request = async move {
+            scenario.world = Arc::new(scenario.world.second_api().await);
+            scenario.ok("own", path, body).await
+        };
+        let process = || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime.unwrap().block_on(request)
+        };
+        tokio::task::spawn_blocking(process).await.unwrap()
+    }
+
     /// Waits for the engine's background work.
     pub async fn idle(&self) {
         self.world.api.engine().finish_follow_ups(std::time::Duration::from_secs(60)).await;

@@ -58,6 +58,22 @@ pub(crate) async fn prewrite_records(
     .await
 }
 
+/// Makes a pending creation fail, unless the task exists already. Its ID can be reserved again.
+pub(crate) async fn revoke_reservation(engine: &Engine, task: &TaskId) -> Result<(), EngineError> {
+    let scope = Scope::Task(task.clone());
+    let [Some(stored)] = engine.load_stored(scope.clone(), [Key::Prewrite.field()]).await? else {
+        return Ok(());
+    };
+    let expired = Record::Value(prewrite_record("", Time(0)));
+    let commit = engine
+        .new_commit(scope)
+        .guard(Key::Header.field(), None)
+        .guard(Key::Prewrite.field(), Some(stored.version))
+        .put(Key::Prewrite.field(), expired.encode());
+    engine.commit_raw(commit).await?;
+    Ok(())
+}
+
 /// Returns the records to prewrite: those that the creating commit does not carry.
 async fn plan_records(
     engine: &Engine,

@@ -1,10 +1,19 @@
 //! Commands that arrive while a rewind is still stopping the tasks that it replaces.
 
-use serde_json::json;
+use std::sync::Arc;
 
-use super::Function;
+use serde_json::json;
+use standfast_domain::state::record::Key;
+
+use super::{Function, Scenario};
 
 impl Function {
+    async fn claim_of(task: &Scenario) -> Self {
+        let function = Self::claim(task).await;
+        assert_eq!(function.task.id(), task.id());
+        function
+    }
+
     pub(super) async fn pay_refundable(&mut self, id: &str, usd: u32) {
         self.pay_with(id, usd, json!({ "undo": { "uses": "echo", "with": {} } })).await;
     }
@@ -104,20 +113,64 @@ async fn an_undo_covers_a_generation_that_was_replaced_during_its_own_rewind() {
 }
 
 #[tokio::test]
-async fn concurrent_rewinds_of_two_generations_lose_no_payment() {
-    for order in [[0, 1], [1, 0]] {
-        let chain = paying_chain().await;
-        let mut rewinds = Vec::new();
-        for task in order.map(|index| &chain[index].task) {
-            let preview = task.ok("own", "rewind/plan", json!({ "to": "start" })).await;
-            let request = json!({ "to": "start", "digest": preview["digest"] });
-            rewinds.push(task.send("own", "POST", "rewind", request));
-        }
-        tokio::join!(rewinds.remove(0), rewinds.remove(0));
-        chain[2].end_attempt().await;
-        let mut current = Function::claim(&chain[0].task).await;
-        assert_eq!(current.pay("b", 2).await["do"], "kept");
-        assert_eq!(current.pay("c", 3).await["do"], "kept");
+async fn a_rewind_collects_the_successor_of_a_generation_whose_own_rewind_crashed() {
+    let [first, second, third] = paying_chain().await;
+    let preview = second.task.ok("own", "rewind/plan", json!({ "to": "start" })).await;
+    let request = json!({ "to": "start", "digest": preview["digest"] });
+    second.task.ok_then_crash("rewind", request).await;
+    first.task.rewind(json!({ "to": "start" })).await;
+    third.end_attempt().await;
+    let mut current = Function::claim_of(&first.task).await;
+    assert_eq!(current.pay("b", 2).await["do"], "kept");
+    assert_eq!(current.pay("c", 3).await["do"], "kept");
+}
+
+#[tokio::test]
+async fn a_fork_is_refused_until_the_replaced_tasks_have_ended() {
+    let [first, _, third] = paying_chain().await;
+    first.task.rewind(json!({ "to": "start" })).await;
+    let refusal = first.task.send("own", "POST", "forks", json!({ "from": "0" })).await.json();
+    assert!(refusal["detail"].to_string().contains("a rewind is in progress"), "{refusal}");
+    third.end_attempt().await;
+    Function::claim_of(&first.task).await.suspend().await;
+    let mut fork = Function::claim_of(&first.task.fork(json!({ "from": "0" })).await).await;
+    assert_eq!(fork.pay("c", 3).await["do"], "kept");
+}
+
+#[tokio::test]
+async fn a_fork_knows_the_payments_of_tasks_that_are_replaced_before_it_starts() {
+    for is_continued in [true, false] {
+        let mut source = Function::begin().await;
+        let mut payer = match is_continued {
+            true => source.continue_as_new(json!({})).await,
+            false => source.child("order", json!({}), "all").await,
+        };
+        payer.pay("pay", 5).await;
+        let created = source.task.ok_then_crash("forks", json!({ "from": "0" })).await;
+        let fork = source.task.of(&created["id"]);
+        source.task.rewind(json!({ "to": "start" })).await;
+        fork.idle().await;
+        fork.world.api.engine().continue_task(&fork.id()).await.unwrap();
+        assert_eq!(Function::claim_of(&fork).await.pay("pay", 5).await["do"], "kept");
+    }
+}
+
+#[tokio::test]
+async fn a_fork_is_refused_if_a_rewind_overtakes_its_creation() {
+    for key in [Key::Prewrite, Key::Meta] {
+        let [first, ..] = paying_chain().await;
+        let mut other = first.task.clone();
+        other.world = Arc::new(other.world.second_api().await);
+        let barrier = other.world.store.pause_before(key.field());
+        let rewind = async {
+            barrier.wait().await;
+            first.task.rewind(json!({ "to": "start" })).await;
+            first.task.idle().await;
+            barrier.wait().await;
+        };
+        let fork = other.send("own", "POST", "forks", json!({ "from": "0" }));
+        let refusal = tokio::join!(fork, rewind).0.json();
+        assert!(refusal["detail"].to_string().contains("a rewind is in progress"), "{refusal}");
     }
 }
 

@@ -51,6 +51,13 @@ fn ledgers<'v>(
     Ok(ledgers)
 }
 
+/// Returns true while a rewind is stopping tasks whose effects belong in the ledger.
+fn is_stopping_calls(task: &View) -> Result<bool, DecideError> {
+    let mut replaced = task.superseded()?.into_iter().flat_map(|list| &list.replaced);
+    Ok(task.header()?.lineage().is_collecting
+        && replaced.any(|it| it.is_stopped && it.is_collected))
+}
+
 impl Inheritance {
     /// Adds the effects that a task has sent or inherited so far, or may have sent. Undone effects
     /// and those of `finally` steps are excluded.
@@ -60,6 +67,11 @@ impl Inheritance {
                 unrestored_effects(task, definitions(task)?.into_iter().map(|it| &it.plan.id))?
         {
             return Err(CommandRejection::ForkRefused(why).into());
+        }
+        // The source reuses their steps as soon as they have ended.
+        if self.forked_from.is_some() && is_stopping_calls(task)? {
+            let why = "a rewind is in progress; try again once the replaced tasks have ended";
+            return Err(CommandRejection::ForkRefused(why.to_owned()).into());
         }
         // A fork is in another partition, so it cannot share the ledgers of its source.
         self.add_effects_of(task, self.forked_from.is_some())
@@ -136,7 +148,9 @@ impl Inheritance {
         work.effects.retain(|it| with_shared || it.ledger.is_none());
         for listed in task.superseded()? {
             work.children.extend_from_slice(&listed.children);
-            work.replaced.extend_from_slice(&listed.replaced);
+            // Only the rewound task stops them. Another one could stop their replacements instead.
+            let collected = listed.replaced.iter().filter(|it| it.is_collected).cloned();
+            work.replaced.extend(collected.map(|it| ReplacedTasks { is_stopped: false, ..it }));
         }
         let cancellations = task.outstanding_cancellations()?.into_iter();
         let cancellations = cancellations.filter(|(_, ledger)| with_shared || ledger.is_none());

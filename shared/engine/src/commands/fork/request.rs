@@ -21,7 +21,7 @@ use crate::commands::submitter::{SubmittedTask, Submitter};
 use crate::queries::access::require_visible;
 use crate::queries::checkpoints::find_checkpoint;
 use crate::queries::records::{TaskRecords, find_task};
-use crate::runtime::creation::prewrite_records;
+use crate::runtime::creation::{prewrite_records, revoke_reservation};
 use crate::{Engine, EngineError, RequestError};
 
 /// Where a fork starts and what it changes.
@@ -47,7 +47,8 @@ pub async fn fork_task(
     of: &TaskRecords,
     options: ForkOptions,
 ) -> Result<SubmittedTask, RequestError> {
-    let (ref new, submission) = prepare_fork(submitter, of, options).await?;
+    let PreparedFork { task: ref new, submission, source, source_round } =
+        prepare_fork(submitter, of, options).await?;
     let engine = submitter.engine;
     engine.prepare(&submission).await?;
     engine.require_memory(new).await?;
@@ -67,9 +68,42 @@ pub async fn fork_task(
     {
         blobs.link_workspace(&origin.task, new).await?;
     }
+    // A concurrent rewind replaces the tasks whose effects the fork collects. Either this check
+    // sees that rewind, or the rewind sees the reservation or the fork.
+    let superseded = submission.inherited.as_ref().and_then(|it| it.superseded());
+    if superseded.is_some_and(|it| !it.replaced.is_empty()) {
+        require_same_round(engine, new, &source, source_round).await?;
+    }
     let submission = Submission { prewritten: true, ..submission };
     let command = Command::Submit(Box::new(submission));
-    Ok(engine.execute(new, command, by, vec![Key::Header]).await?.into())
+    let result = engine.execute(new, command, by, vec![Key::Header]).await;
+    if let Err(EngineError::Refused(CommandRejection::IdempotencyKeyReused(_))) = result {
+        require_same_round(engine, new, &source, source_round).await?;
+    }
+    Ok(result?.into())
+}
+
+/// Rejects a fork, and frees its ID, if its source has been rewound since it was read.
+async fn require_same_round(
+    engine: &Engine,
+    fork: &TaskId,
+    source: &TaskId,
+    round: u32,
+) -> Result<(), EngineError> {
+    if engine.read_header(source).await?.is_none_or(|it| it.round == round) {
+        return Ok(());
+    }
+    revoke_reservation(engine, fork).await?;
+    Err(CommandRejection::ForkRefused("a rewind is in progress; try again soon".to_owned()).into())
+}
+
+/// A fork that has not been created yet.
+pub struct PreparedFork {
+    pub task: TaskId,
+    pub submission: Submission,
+    source: TaskId,
+    /// The source's round before its records were read.
+    source_round: u32,
 }
 
 /// Returns a fork's ID and submission without creating it.
@@ -77,7 +111,7 @@ pub async fn prepare_fork(
     submitter: &Submitter<'_>,
     of: &TaskRecords,
     options: ForkOptions,
-) -> Result<(TaskId, Submission), RequestError> {
+) -> Result<PreparedFork, RequestError> {
     let (engine, caller) = (submitter.engine, submitter.caller);
     let ForkOptions { from, input, plan, plan_dir, key, sha256 } = options;
     let latest = match from {
@@ -96,6 +130,10 @@ pub async fn prepare_fork(
     let (current, _) = engine.latest_generation(&of.task, &of.header).await?;
     engine.query(&current, require_no_pending_undo).await?;
     engine.query(&of.task, require_no_foreign_callback).await?;
+    if of.header.lineage().is_collecting {
+        // A fork right after a rewind is refused only if replaced tasks are still open.
+        engine.collect_ended(&of.task).await?;
+    }
     let mut origin = origin(engine, of, from.as_deref()).await?;
     move_before_undone(engine, &mut origin).await?;
     let mut point = ForkPoint::read(engine, origin).await?;
@@ -134,7 +172,13 @@ pub async fn prepare_fork(
         inherited.require_no_kept_approval(&submission.plan).map_err(EngineError::Refused)?;
     }
     let inherited = Some(Box::new(inherited));
-    Ok((new, Submission { sha256, idempotency_key: key, inherited, ..submission }))
+    let submission = Submission { sha256, idempotency_key: key, inherited, ..submission };
+    Ok(PreparedFork {
+        task: new,
+        submission,
+        source: of.task.clone(),
+        source_round: of.header.round,
+    })
 }
 
 /// Returns the latest generation of a task that has continued as new.

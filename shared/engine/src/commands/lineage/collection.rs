@@ -3,22 +3,28 @@
 use std::collections::BTreeSet;
 
 use async_recursion::async_recursion as boxed;
+use standfast_domain::error::DecideError;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::rules::Command;
 use standfast_domain::rules::lineage::{
     Collection, LineageCommand, carried_back, collect_cancellations, collect_effects,
     replaced_tasks,
 };
-use standfast_domain::state::record::{CarriedState, Header, Key, Phase, TaskState};
+use standfast_domain::state::record::{CarriedState, Fork, Header, Key, Phase, Record, TaskState};
 use standfast_domain::state::superseded::ReplacedTasks;
 use standfast_domain::state::view::View;
 
 use super::members::Members;
 use crate::commands::children::Job;
+use crate::runtime::creation::revoke_reservation;
 use crate::{Engine, EngineError};
 
 /// The number of entries or steps in one commit. Each effect has a receipt and a short request.
 const COLLECTED_MAX: usize = 50;
+
+fn read_listed(view: &View) -> Result<(Vec<ReplacedTasks>, Header), DecideError> {
+    Ok((replaced_tasks(view)?, view.header()?.clone()))
+}
 
 impl Engine {
     /// Collects as much as possible. The end of a replaced task calls this again.
@@ -33,19 +39,34 @@ impl Engine {
         }
     }
 
-    async fn collect_ended(&self, task: &TaskId) -> Result<(), EngineError> {
-        let read = |view: &View| Ok((replaced_tasks(view)?, view.header()?.clone()));
-        let ((listed, header), _) = self.read_consistent(task, read).await?;
+    /// Makes one pass, even if this process is already making another.
+    #[boxed]
+    pub(crate) async fn collect_ended(&self, task: &TaskId) -> Result<(), EngineError> {
+        let read = |view: &View| Ok((read_listed(view)?, view.forks()?.to_vec()));
+        let (((listed, header), forks), _) = self.read_consistent(task, read).await?;
         if let Some(turn) = header.turn().filter(|_| header.lineage().is_collecting) {
             self.rewind_conversation(task, turn).await?;
         }
+        if listed.iter().any(|it| it.is_collected && it.parent.task == *task) {
+            self.collect_for_forks(forks).await?;
+        }
+        self.collect_listed(task, header, listed).await
+    }
+
+    #[boxed]
+    async fn collect_listed(
+        &self,
+        task: &TaskId,
+        header: Header,
+        listed: Vec<ReplacedTasks>,
+    ) -> Result<(), EngineError> {
         let mut part = Collection { round: header.round, ..Collection::default() };
         let may_abandon = header.phase != Phase::Main && header.turn().is_none();
         let mut incomplete = Vec::new();
         let mut have_ended = true;
         for mut replaced in listed {
             let members = self.members(&replaced).await?;
-            if replaced.is_stopped && !self.stop_members(&replaced, &members).await? {
+            if replaced.is_stopped && !self.stop_members(task, &replaced, &members).await? {
                 have_ended = false;
                 continue;
             }
@@ -71,6 +92,27 @@ impl Engine {
             return self.abandon_collection(task, &header, &incomplete).await;
         }
         self.command_lineage(task, LineageCommand::FinishCollection).await.map(drop)
+    }
+
+    /// Completes the ledgers of new forks, which could not find the tasks once they are replaced.
+    /// A fork that is still being created fails instead.
+    async fn collect_for_forks(&self, forks: Vec<Fork>) -> Result<(), EngineError> {
+        let wants = Vec::from_iter(forks.into_iter().map(|fork| (fork.task, Key::Header)));
+        for (record, (fork, _)) in self.read_each(&wants).await?.into_iter().zip(wants) {
+            let header = if let Some(Record::Header(header)) = record {
+                Some(header)
+            } else {
+                revoke_reservation(self, &fork).await?;
+                self.read_header(&fork).await?
+            };
+            if header.is_some_and(|it| it.lineage().is_collecting) {
+                let ((listed, header), _) = self.read_consistent(&fork, read_listed).await?;
+                if listed.iter().any(|it| it.parent.task != fork) {
+                    self.collect_listed(&fork, header, listed).await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Collects the tasks that still exist, so that a cancelled task can undo them and end.
@@ -183,11 +225,10 @@ impl Engine {
     /// Marks the tasks as superseded and cancels the open ones. Returns true if all had ended.
     async fn stop_members(
         &self,
+        task: &TaskId,
         replaced: &ReplacedTasks,
         members: &Members,
     ) -> Result<bool, EngineError> {
-        // A fork may be collecting for the rewind of its source.
-        let task = &replaced.parent.task;
         let mut have_ended = true;
         let mut replaced_by_members = BTreeSet::new();
         for (member, header) in &members.tasks {

@@ -12,7 +12,9 @@ use standfast_domain::json::PLAN_BYTES_MAX;
 use standfast_domain::rules::Submission;
 use standfast_domain::rules::fork::Inheritance;
 use standfast_domain::rules::permissions::Permission;
-use standfast_engine::commands::fork::request::{ForkOptions, fork_task, prepare_fork};
+use standfast_engine::commands::fork::request::{
+    ForkOptions, PreparedFork, fork_task, prepare_fork,
+};
 use standfast_engine::queries::approvals;
 use standfast_engine::queries::records::TaskRecords;
 use standfast_protocol::forks::{ForkPlan, ForkRequest, InheritedEffect};
@@ -39,7 +41,7 @@ pub(crate) async fn plan(
     let request = extract::json(&headers, body, PLAN_BYTES_MAX).await?;
     refuse_masks(&api, &records.task, &request).await?;
     let options = options(&caller, &records, request, None)?;
-    let (new, submission) =
+    let PreparedFork { task: new, submission, .. } =
         prepare_fork(&api.submitter(&caller.identity), &records, options).await?;
     let approvals = approvals::in_fork(api.engine(), &new, &submission).await?;
     Ok(Json(view(&records, &submission, &approvals)))
