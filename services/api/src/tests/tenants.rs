@@ -179,11 +179,12 @@ async fn a_limit_applies_to_each_tenant_unless_it_is_shared() {
 #[tokio::test]
 async fn a_backlog_of_one_tenant_does_not_delay_another() {
     let shop = Client::back_end().await;
-    for tenant in ["acme"; 30].into_iter().chain(["globex"]) {
+    for tenant in ["acme"; 100].into_iter().chain(["globex"]) {
         shop.tenant(tenant).submit(json!([step("a", &[])]), json!({})).await;
     }
+    // A tenant's turn is at most eight steps, which alternate with the queue's oldest ones.
     let mut first = Vec::new();
-    for _ in 0..10 {
+    for _ in 0..2 * (8 + 1) {
         first.push(shop.staff.run("a", json!({})).await["tenant"].take());
     }
     assert!(first.contains(&json!("globex")), "{first:?}");
