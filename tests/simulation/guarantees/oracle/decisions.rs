@@ -47,6 +47,8 @@ impl Oracle<'_> {
                 == (cancelled.job, &cancelled.input, &cancelled.path)
                 && other.parent_step == cancelled.parent_step
                 && other.created() > stop.moment
+                // A task that `keep` has left running is not a rerun of its replacement.
+                && self.kept_at(other).is_none_or(|rewind| rewind > stop.moment)
                 && self.shared_until(cancelled, other).is_some_and(|until| stop.moment < until)
         };
         for other in self.journal.tasks.iter().filter(is_same_work) {

@@ -102,8 +102,15 @@ impl Oracle<'_> {
         // A rewind of an ended generation does not take the slot again.
         let rewinds = self.relatives(first).flat_map(|task| task.all("task_rewound"));
         let ended = rewinds.map(|it| it.moment).fold(ended, u64::min);
+        // If two schedulers create runs at once, the one that loses the key is cancelled unstarted.
+        let superseded = format!("superseded by task {}", first.id);
+        let has_lost_key = |run: &Task| {
+            run.all("stop_requested").any(|it| it.data["reason"] == superseded)
+                && !run.events.iter().any(is_main_claim)
+        };
         let next = self.journal.tasks[first.index + 1..].iter().find(|it| {
             it.job == first.job
+                && !has_lost_key(it)
                 && it.fork_call.is_none()
                 && self.journal.origin(it).index == it.index
         });
