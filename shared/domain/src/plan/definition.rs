@@ -112,7 +112,10 @@ impl HandlerDefinition {
 
 /// The queues that serve each handler, and its definition on each.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Definitions(BTreeMap<String, Vec<Served>>);
+pub struct Definitions {
+    served: BTreeMap<String, Vec<Served>>,
+    is_cumulative: bool,
+}
 
 #[derive(Clone, Debug, PartialEq)]
 struct Served {
@@ -123,16 +126,26 @@ struct Served {
 
 impl Definitions {
     /// No definitions.
-    pub const NONE: Self = Self(BTreeMap::new());
+    pub const NONE: Self = Self { served: BTreeMap::new(), is_cumulative: false };
+
+    /// Creates the definitions of all workers, including those that have left.
+    pub fn cumulative() -> Self {
+        Self { is_cumulative: true, ..Self::NONE }
+    }
+
+    /// Returns true unless these are one worker's definitions, and include the handler.
+    pub fn may_lack(&self, name: &str, queue: &Queue) -> bool {
+        self.is_cumulative || self.on(name, queue).is_none()
+    }
 
     /// Adds a queue that serves a handler. The first receives the starts that name no queue.
     pub fn add(&mut self, name: &str, queue: Queue, definition: Option<Arc<HandlerDefinition>>) {
-        self.0.entry(name.to_owned()).or_default().push(Served { queue, definition });
+        self.served.entry(name.to_owned()).or_default().push(Served { queue, definition });
     }
 
     /// Returns the definition of a handler on a queue.
     pub fn on(&self, name: &str, queue: &Queue) -> Option<&HandlerDefinition> {
-        self.0.get(name)?.iter().find(|it| it.queue == *queue)?.definition.as_deref()
+        self.served.get(name)?.iter().find(|it| it.queue == *queue)?.definition.as_deref()
     }
 
     /// Returns the definition of a step's handler on the step's queue.
@@ -142,19 +155,19 @@ impl Definitions {
 
     /// Returns the queue of a function whose start or step names none.
     pub fn route(&self, name: &str) -> Option<&Queue> {
-        let first = self.0.get(name)?.first().filter(|_| !FREE_HANDLERS.contains(&name))?;
+        let first = self.served.get(name)?.first().filter(|_| !FREE_HANDLERS.contains(&name))?;
         first.definition.as_ref()?.is_function().then_some(&first.queue)
     }
 
     /// Returns the queue that the definition of a step names.
     pub fn step_queue(&self, name: &str) -> Option<&Queue> {
-        let first = self.0.get(name)?.first().filter(|_| !FREE_HANDLERS.contains(&name))?;
+        let first = self.served.get(name)?.first().filter(|_| !FREE_HANDLERS.contains(&name))?;
         first.definition.as_ref().filter(|it| !it.is_function())?.queue()
     }
 
     /// Returns true if a function requires approval for effects of this class.
     pub fn any_approves(&self, class: EffectClass) -> bool {
-        let mut all = self.0.values().flatten().filter_map(|it| it.definition.as_ref());
+        let mut all = self.served.values().flatten().filter_map(|it| it.definition.as_ref());
         all.any(|definition| definition.approve().contains(&class))
     }
 }

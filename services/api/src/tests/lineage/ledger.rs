@@ -461,3 +461,18 @@ async fn keep_fails_a_step_whose_effect_was_undone_while_it_was_held() {
     assert!(step.to_string().contains("has since been undone"), "{step}");
     assert_eq!(step["state"], "failed");
 }
+
+#[tokio::test]
+async fn a_renamed_payment_is_held_although_its_worker_has_no_announcement() {
+    let effect = json!({ "effect": "irreversible" });
+    let mut first = Function::begin().await;
+    first.pay_with("pay", 5, effect.clone()).await;
+    let earlier_build = json!({ "worker": "old", "queues": ["default"],
+        "handlers": [{ "name": "other" }, { "name": "echo" }],
+        "functions": { "other": {} }, "steps": { "echo": effect } });
+    first.task.ok("worker", "/v1/workers", earlier_build).await;
+    let mut again = first.restart().await;
+    let renamed = json!({ "uses": "other", "function": false, "effect": "irreversible" });
+    assert_eq!(again.pay_with("pay_card", 6, renamed).await["do"], "ended");
+    assert_eq!(again.task.status("pay_card").await, "effect_changed");
+}

@@ -78,7 +78,8 @@ impl Caller<'_> {
         policy::strengthen(view, call, own, self.definition(&function.plan))
     }
 
-    /// Returns the handlers of outstanding effects that the worker no longer defines.
+    /// Returns the handlers of outstanding effects that the worker no longer defines. If its
+    /// announcement has expired, that may be any of them.
     fn removed_handlers(
         &self,
         view: &View,
@@ -92,8 +93,7 @@ impl Caller<'_> {
         else {
             return Ok(removed);
         };
-        let is_missing =
-            |name: &str| handlers.definitions().on(name, &function.plan.queue).is_none();
+        let is_missing = |name: &str| handlers.definitions().may_lack(name, &function.plan.queue);
         for effect in view.outstanding_effects(|it| is_missing(&it.handler))? {
             if view.is_of_named_step(&effect)? {
                 removed.insert(effect.handler);

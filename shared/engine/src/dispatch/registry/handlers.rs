@@ -196,7 +196,7 @@ impl WorkerRegistry {
     #[boxed]
     async fn load_handlers(&self) -> Result<Arc<AnnouncedHandlers>, EngineError> {
         let names = self.engine.installation_members(HANDLERS).await?;
-        let mut definitions = Definitions::default();
+        let mut definitions = Definitions::cumulative();
         for (name, (mut all, _)) in names.iter().zip(self.read_served(&names).await?) {
             self.put_default_first(name, &mut all).await?;
             for Served { queue, options, .. } in all {
