@@ -4,6 +4,7 @@ mod callbacks;
 mod cancellations;
 mod chains;
 mod children;
+mod decisions;
 mod ledger;
 mod manual;
 mod retention;

@@ -337,7 +337,7 @@ fn takes_place_of(
     if earlier.ledger.is_some() {
         // A former child task runs beside its replacement.
         let was_child = view.meta()?.parent.as_ref().is_some_and(|it| !it.detached);
-        return Ok(view.header()?.is_child || !was_child);
+        return Ok((view.header()?.is_child || !was_child) && !is_below_other_step(view, earlier)?);
     }
     if view.step(step)?.round > 1 && earlier.sender.is_none() {
         return Ok(false); // it already existed beside the earlier one
@@ -345,7 +345,7 @@ fn takes_place_of(
     if view.names(&Key::Order(0))?.len() == 1 {
         return Ok(true); // one function, or one step, has added all others
     }
-    Ok(match planned_steps(view, [&earlier.step, step])? {
+    Ok(match planned_steps(view.definitions()?, [&earlier.step, step]) {
         [Some(planned), own] => own == Some(planned),
         // The earlier step belongs to the source of a fork.
         [None, _] => view.definition(step)?.added_by.is_none(),
@@ -358,28 +358,51 @@ fn is_in_other_branch(
     step: &StepId,
     earlier: &SupersededEffect,
 ) -> Result<bool, DecideError> {
-    if view.definition(step)?.call.is_some() || !is_local(earlier) {
+    let is_call = view.definition(step)?.call.is_some();
+    // A call can take a collected receipt without a decision, so that receipt must be used up.
+    if earlier.ledger.is_some() && !(is_call && earlier.sender.is_some()) {
+        return is_below_other_step(view, earlier);
+    }
+    if is_call || !is_local(earlier) {
         return Ok(false);
     }
-    Ok(match planned_steps(view, [&earlier.step, step])? {
+    Ok(match planned_steps(view.definitions()?, [&earlier.step, step]) {
         [Some(planned), own] => own != Some(planned),
         // A fork may have yet to add the earlier step.
         [None, own] => own == Some(step),
     })
 }
 
+/// Returns true if an entry of an ancestor's ledger may belong to another step of that ancestor's
+/// plan than this task does.
+fn is_below_other_step(view: &View, earlier: &SupersededEffect) -> Result<bool, DecideError> {
+    let (Some(owner), Some(link)) = (&earlier.ledger, &view.meta()?.parent) else {
+        return Ok(false);
+    };
+    let Some(depth) = link.ancestors.iter().position(|it| it == owner) else { return Ok(false) };
+    let planned = view.get(&view.key_of(owner, Key::Order(0)))?;
+    if !matches!(planned, Some(Record::Names(steps)) if steps.len() > 1) {
+        return Ok(false);
+    }
+    let child = link.ancestors.get(depth + 1).unwrap_or(view.task());
+    let Some(Record::Meta(meta)) = view.get(&view.key_of(child, Key::Meta))? else {
+        return Ok(true);
+    };
+    let Some(link) = &meta.parent else { return Ok(true) };
+    let [planned, own] =
+        planned_steps(view.definitions_of(owner)?, [&earlier.step, &link.position.step]);
+    Ok(planned.is_none() || planned != own)
+}
+
 /// Returns the steps of the plan that are, or have added, these steps.
-fn planned_steps<'v>(
-    view: &'v View,
-    of: [&'v StepId; 2],
-) -> Result<[Option<&'v StepId>; 2], DecideError> {
-    let steps = view.definitions()?.into_iter().filter(|it| it.step_group() == StepGroup::Main);
+fn planned_steps<'v>(all: Vec<&'v Definition>, of: [&'v StepId; 2]) -> [Option<&'v StepId>; 2] {
+    let steps = all.into_iter().filter(|it| it.step_group() == StepGroup::Main);
     let adders = BTreeMap::from_iter(steps.map(|it| (&it.plan.id, it.added_by.as_ref())));
-    Ok(of.map(|step| {
+    of.map(|step| {
         let chain = std::iter::successors(Some(step), |it| *adders.get(it)?);
         // An ID can be reused by a step that its earlier owner had added.
         chain.take(adders.len()).last().filter(|it| adders.contains_key(it))
-    }))
+    })
 }
 
 fn stored_receipt(view: &View, key: Option<Key>) -> Result<Payload, DecideError> {

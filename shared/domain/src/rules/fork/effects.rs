@@ -160,7 +160,8 @@ impl Inheritance {
         // If two steps share a receipt, the added one needs the entry, because its ID may change.
         let planned = steps.iter().filter(|it| it.added_by.is_none()).map(|it| &it.plan.id);
         let planned = BTreeSet::from_iter(planned);
-        work.effects.sort_by_key(|effect| planned.contains(&effect.step));
+        // Among added steps, an entry that a decision has settled must not hide one that is open.
+        work.effects.sort_by_key(|effect| (planned.contains(&effect.step), effect.exact_only));
         work.effects.retain(|effect| excluded.insert(effect.key.clone()));
         task.require(work.effects.iter().filter_map(receipt_key))?;
         for (number, effect) in (self.superseded.effects.len()..).zip(&mut work.effects) {

@@ -12,7 +12,7 @@ use crate::rules::effects::{repeats, superseded, undo};
 use crate::rules::steps::transitions;
 use crate::rules::tasks::verify;
 use crate::rules::{approvals, children, effects, leases, rewind, sources, stop};
-use crate::state::event::{Change, EffectsSuperseded, JournalChange};
+use crate::state::event::{Change, Collected, EffectsSuperseded, JournalChange, LineageChange};
 use crate::state::hold::{Answer, HeldEffect, Hold, HoldReason};
 use crate::state::outcome::{FailureClass, truncate};
 use crate::state::record::{
@@ -320,13 +320,10 @@ fn resolve_changed_request(
         // The ledger forgets the earlier generation, and the new one may never be sent.
         let earlier = EffectsSuperseded { steps: vec![step.clone()], inherited_sha256: None };
         changes.push(Change::EffectsSuperseded(earlier));
-        let (step, name, generation) = (step.clone(), name.clone(), own.generation + 1);
-        changes.extend((answer == Answer::SendAlso).then_some(Change::EffectReopened {
-            step,
-            name,
-            generation,
-            is_ruled_out: false,
-        }));
+        if answer == Answer::SendAlso {
+            let was_shown = repeated.is_none_or(is_own);
+            changes.extend(reopen_effect(view, &step, &name, own, was_shown)?);
+        }
     }
     let request_sha256 = held.request_sha256.clone().unwrap_or_default();
     // The ID of a call may have shifted, so a later call may still make the earlier request.
@@ -361,6 +358,30 @@ fn resolve_changed_request(
         repeats::complete_from_receipt(view, &definition.plan.id, hold, &mut decision)?;
     }
     Ok(decision)
+}
+
+/// Lets a step send its confirmed effect again. That settles the earlier request, so it is listed
+/// again unless the operator `was_shown` it.
+fn reopen_effect(
+    view: &View,
+    step: &StepId,
+    name: &str,
+    own: &Effect,
+    was_shown: bool,
+) -> Result<Vec<Change>, DecideError> {
+    let mut changes = vec![Change::EffectReopened {
+        step: step.clone(),
+        name: name.to_owned(),
+        generation: own.generation + 1,
+        is_ruled_out: false,
+    }];
+    if !was_shown {
+        let mut effects = view.work_of(std::slice::from_ref(step))?.effects;
+        effects.retain(|it| it.name == name);
+        let listed = Collected { effects, finished: Vec::new(), cancelled: Vec::new() };
+        changes.push(LineageChange::EffectsCollected(listed).into());
+    }
+    Ok(changes)
 }
 
 /// Returns the request that a step's own receipt confirms, as its hold has shown it.
