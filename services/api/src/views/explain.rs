@@ -74,6 +74,8 @@ pub(crate) struct ExplainContext<'a> {
     pub forks: &'a [Fork],
     /// The open tasks that its rewind has replaced.
     pub replaced: &'a [TaskId],
+    /// What prevents the rewind of each blocked function, if anything does.
+    pub rewind_obstacles: &'a [(StepId, String)],
     /// The preview or outcome of a stop.
     pub stop: &'a StopStatus,
     /// The limits and paused queues that delay its steps.
@@ -109,6 +111,7 @@ pub(crate) fn view(
         staged_among: facts.staged_among,
         forks: &facts.forks,
         replaced: &facts.replaced,
+        rewind_obstacles: &facts.rewind_obstacles,
         stop: &facts.stop,
         flow: &facts.flow,
     });

@@ -10,9 +10,10 @@ use standfast_domain::queries::results::ResultStatus;
 use standfast_domain::queries::stop_plan::Settlement;
 use standfast_domain::recovery::LoggedEffect;
 use standfast_domain::rules::permissions::Identity;
+use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::outcome::Artifact;
 use standfast_domain::state::record::{
-    Definition, EffectClass, Fork, Key, LIST_CHUNK, Record, RoundFailure, StopMode,
+    Definition, EffectClass, Fork, Key, LIST_CHUNK, Record, RoundFailure, StepStatus, StopMode,
 };
 
 use crate::commands::children::DescendantSummary;
@@ -81,6 +82,8 @@ pub struct Explanation {
     pub forks: Vec<Fork>,
     /// The open tasks that its rewind has replaced. It waits for them to end.
     pub replaced: Vec<TaskId>,
+    /// For each blocked function, what prevents the rewind that would otherwise be suggested.
+    pub rewind_obstacles: Vec<(StepId, String)>,
     /// The preview or outcome of a stop.
     pub stop: StopStatus,
     /// Totals of the descendants, if any.
@@ -171,6 +174,7 @@ pub async fn explain_task(
             _ => Vec::new(),
         },
         replaced: open_replaced_tasks(engine, base).await?,
+        rewind_obstacles: rewind_obstacles(engine, &summary).await?,
         corrections: corrections(engine, base).await?,
         stop: stop_status(engine, &summary).await?,
         descendants: descendant_totals(engine, base).await?,
@@ -199,6 +203,28 @@ async fn open_replaced_tasks(
     }
     let tasks = engine.uncollected_tasks(&base.task).await?.into_iter();
     Ok(tasks.filter(|(_, header)| !header.state.is_final()).map(|(task, _)| task).collect())
+}
+
+async fn rewind_obstacles(
+    engine: &Engine,
+    summary: &TaskSummary,
+) -> Result<Vec<(StepId, String)>, EngineError> {
+    let TaskRecords { task, header, meta, .. } = &summary.records;
+    let mut obstacles = Vec::new();
+    if header.children == 0 && header.lineage.is_none() && meta.forked_from.is_none() {
+        return Ok(obstacles);
+    }
+    for live in &summary.active_steps {
+        if let StepStatus::Held { hold } = &live.state.status
+            && live.state.function.is_some()
+            && matches!(hold.reason, HoldReason::ReplayMismatch | HoldReason::Failures)
+        {
+            let target = hold.call.as_ref().unwrap_or(&live.step);
+            let obstacle = engine.rewind_obstacle(task, header, target).await?;
+            obstacles.extend(obstacle.map(|why| (live.step.clone(), why)));
+        }
+    }
+    Ok(obstacles)
 }
 
 async fn visible_holders(

@@ -195,3 +195,21 @@ async fn a_deletion_reaches_child_tasks_after_the_clock_has_gone_back() {
     root.expire().await;
     assert!(!is_child_kept().await);
 }
+
+#[tokio::test]
+async fn explain_does_not_suggest_a_rewind_that_needs_a_deleted_task() {
+    let failed = json!({ "status": "failed", "class": "permanent", "message": "uncaught" });
+    for (path, report) in
+        [("sync", json!({ "missing": "notify" })), ("complete", json!({ "outcome": failed }))]
+    {
+        let mut parent = Function::begin().await;
+        let detached = parent.child("notify", json!({}), "none").await;
+        detached.finish().await;
+        parent.task.report(&parent.claim, path, report).await;
+        let explain = async || parent.task.get("explain").await["why"]["text"].to_string();
+        assert!(explain().await.contains("standfast rewind"), "{path}");
+        assert!(detached.purge().await);
+        let why = explain().await;
+        assert!(why.contains("has been deleted") && !why.contains("standfast rewind"), "{why}");
+    }
+}

@@ -213,6 +213,7 @@ fn explanation(
         questions: &[],
         forks: &[],
         replaced: &[],
+        rewind_obstacles: &[],
         stop: &stopping,
     };
     explain(&facts)

@@ -336,6 +336,12 @@ fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Vec<String> {
         {
             format!("{} A rewind must wait until its side effects are resolved", plain(problem))
         }
+        Some(HoldReason::ReplayMismatch)
+            if let Some(why) = rewind_obstacle(facts, hold)
+                && let Some((problem, _)) = message.split_once(REWIND_HINT) =>
+        {
+            format!("{} The task cannot be rewound to that call: {why}", plain(problem))
+        }
         _ => plain(message),
     };
     let mut lines = vec![match message.starts_with("waits for ") {
@@ -363,10 +369,18 @@ fn can_rewind(facts: &ExplainContext<'_>) -> bool {
     facts.summary.records.header.effects_unresolved == 0
 }
 
+fn rewind_obstacle<'a>(facts: &ExplainContext<'a>, hold: &HoldView) -> Option<&'a str> {
+    let step = hold.step.as_deref()?;
+    facts.rewind_obstacles.iter().find(|(it, _)| it.as_str() == step).map(|(_, why)| why.as_str())
+}
+
 /// Names the way out for a function that may fail on a recorded result, which a retry replays.
 fn rewind_advice(facts: &ExplainContext<'_>, hold: &HoldView) -> Option<String> {
     let step = hold.step.as_deref().filter(|_| hold.reason == HoldReason::Failures.as_str())?;
     let live = facts.summary.active_steps.iter().find(|live| live.step.as_str() == step)?;
+    if let Some(why) = rewind_obstacle(facts, hold) {
+        return Some(format!("a rewind may be refused: {why}"));
+    }
     let task = &facts.summary.records.task;
     (live.state.function.as_ref()?.length > 0 && can_rewind(facts)).then(|| {
         format!(

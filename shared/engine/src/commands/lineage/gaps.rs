@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 
 use async_recursion::async_recursion as boxed;
 use standfast_domain::error::CommandRejection;
-use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::queries::rewind_plan::{RewindPlan, TasksChoice};
 use standfast_domain::rules::lineage::sources_of_calls;
+use standfast_domain::rules::{Command, DecisionContext, RewindRequest, RewindTarget, decide};
 use standfast_domain::state::hold::{Answer, HoldReason};
 use standfast_domain::state::record::{Header, Key, Record, StepStatus};
 use standfast_domain::state::superseded::{ParentStep, ReplacedTasks};
 
+use crate::ports::BATCH_MAX;
 use crate::{Engine, EngineError};
 
 /// The most generations that one rewind or fork replaces. It holds all their headers in memory.
@@ -89,6 +91,34 @@ impl Engine {
         match self.find_gap(&owners, &replaced).await? {
             Some(gap) => Err(CommandRejection::RewindRefused(gap.to_string()).into()),
             None => Ok(()),
+        }
+    }
+
+    /// Returns why the other tasks of its job prevent a task's rewind to a step, if they do.
+    #[boxed]
+    pub(crate) async fn rewind_obstacle(
+        &self,
+        task: &TaskId,
+        header: &Header,
+        step: &StepId,
+    ) -> Result<Option<String>, EngineError> {
+        let to = RewindTarget::Step(step.clone());
+        let preview = Command::Rewind(Box::new(RewindRequest { to, ..RewindRequest::default() }));
+        let given = DecisionContext {
+            now: self.now().await?,
+            actor: Principal::system(),
+            changes_max: BATCH_MAX,
+            pause: None,
+        };
+        let plan = match self.query(task, |it| decide(it, &preview, &given)).await {
+            Err(EngineError::Refused(CommandRejection::RewindNotConfirmed(plan))) => plan,
+            Ok(_) | Err(EngineError::Refused(_)) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        match self.check_rewound_tasks(task, header, &plan).await {
+            Err(EngineError::Refused(CommandRejection::RewindRefused(why))) => Ok(Some(why)),
+            Ok(()) | Err(EngineError::Refused(_)) => Ok(None),
+            Err(error) => Err(error),
         }
     }
 
