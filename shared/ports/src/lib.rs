@@ -208,7 +208,7 @@ pub trait Store: Send + Sync {
     async fn erase(&self, task: &TaskId, limit: usize) -> Result<bool, StoreError>;
 
     /// Removes all records and events under a task's ID, unless it has a header: an ID can be
-    /// reused. A store that several processes share must check and remove atomically.
+    /// reused. This default is for tests. Concurrent callers need the check to be atomic.
     async fn erase_remains(&self, task: &TaskId) -> Result<(), StoreError> {
         let header =
             [LoadRequest { scope: Scope::Task(task.clone()), fields: vec![Key::Header.field()] }];

@@ -136,6 +136,11 @@ impl<S: Store> Store for CountingStore<S> {
         self.store.erase(task, limit).await
     }
 
+    async fn erase_remains(&self, task: &TaskId) -> Result<(), StoreError> {
+        self.note(format!("{task}: erased"));
+        self.store.erase_remains(task).await
+    }
+
     async fn read_records(&self, scope: &Scope) -> Result<Vec<(String, StoredRecord)>, StoreError> {
         self.store.read_records(scope).await
     }

@@ -31,7 +31,7 @@ use standfast_domain::commit::{Commit, CommitResult, Guard, IndexScope, Scope, S
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::{Span, Time};
 use standfast_ports::{
-    IndexRange, Inventory, ListableStore, LoadRequest, ScopeContents, Store, StoreError,
+    BATCH_MAX, IndexRange, Inventory, ListableStore, LoadRequest, ScopeContents, Store, StoreError,
     StoreHealth,
 };
 
@@ -198,7 +198,16 @@ impl Store for RedbStore {
     async fn erase(&self, task: &TaskId, limit: usize) -> Result<bool, StoreError> {
         limits::check_size("records and events erased", limit);
         let task = task.clone();
-        self.writer.run_job(|reply| WriteJob::Erase { task, limit, reply }).await
+        self.writer
+            .run_job(|reply| WriteJob::Erase { task, limit, only_remains: false, reply })
+            .await
+    }
+
+    async fn erase_remains(&self, task: &TaskId) -> Result<(), StoreError> {
+        let (limit, only_remains) = (BATCH_MAX, true);
+        let job = |reply| WriteJob::Erase { task: task.clone(), limit, only_remains, reply };
+        while self.writer.run_job(job).await? {}
+        Ok(())
     }
 
     async fn read_records(&self, scope: &Scope) -> Result<Vec<(String, StoredRecord)>, StoreError> {

@@ -112,6 +112,19 @@ async fn time_stands_still_where_the_system_clock_went_back() {
 }
 
 #[tokio::test]
+async fn erasing_remains_keeps_a_task_that_is_created_meanwhile() {
+    let store = open(&SimulatedDisk::default(), || Time(1));
+    for number in 0..20 {
+        let task = TaskId::random([number; 16]);
+        let scope = Scope::Task(task.clone());
+        let create = [Commit::new(CommitId(1), scope.clone()).put("header", vec![1])];
+        tokio::try_join!(store.erase_remains(&task), store.commit(&create)).unwrap();
+        store.erase_remains(&task).await.unwrap();
+        assert_eq!(store.read_records(&scope).await.unwrap().len(), 1);
+    }
+}
+
+#[tokio::test]
 async fn commits_of_waiting_calls_share_transactions() {
     let disk = SimulatedDisk::default();
     let store = Arc::new(open(&disk, || Time(1)));

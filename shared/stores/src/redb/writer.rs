@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use ::redb::{Database, Error, ReadableTable, Table, WriteTransaction};
 use standfast_domain::commit::{Commit, CommitResult, Guard, Scope};
 use standfast_domain::ids::TaskId;
+use standfast_domain::state::record::Key;
 use standfast_domain::time::Time;
 use standfast_ports::{ScopeContents, StoreError};
 use tokio::sync::oneshot;
@@ -33,8 +34,8 @@ type WriteReply<T> = oneshot::Sender<Result<T, StoreError>>;
 pub(super) enum WriteJob {
     /// Commits, in order.
     Commit { commits: Vec<Commit>, reply: WriteReply<(Time, Vec<CommitResult>)> },
-    /// A step of an erasure.
-    Erase { task: TaskId, limit: usize, reply: WriteReply<bool> },
+    /// A step of an erasure. With `only_remains`, a task that has a header is kept.
+    Erase { task: TaskId, limit: usize, only_remains: bool, reply: WriteReply<bool> },
     /// The replacement of a scope, if a guard holds.
     Replace { replacement: Box<(Scope, Guard, ScopeContents)>, reply: WriteReply<bool> },
 }
@@ -161,6 +162,9 @@ fn write_group(
             answers.push(match job {
                 WriteJob::Commit { commits, .. } => {
                     WriteAnswer::Commit(open.commits(commits, &mut changed)?)
+                }
+                WriteJob::Erase { task, limit, only_remains: true, .. } => {
+                    WriteAnswer::Flag(open.erase_remains(task, *limit, &mut changed)?)
                 }
                 WriteJob::Erase { task, limit, .. } => {
                     WriteAnswer::Flag(open.erase(task, *limit, &mut changed)?)
@@ -325,6 +329,22 @@ impl<'a> OpenTables<'a> {
         }
         *changed = *changed || room < limit.max(1) || !numbers.is_empty();
         Ok(!self.fields_from(&scope, 1)?.is_empty() || !self.numbers_from(&scope, 1)?.is_empty())
+    }
+
+    fn erase_remains(
+        &mut self,
+        task: &TaskId,
+        limit: usize,
+        changed: &mut bool,
+    ) -> Result<bool, Error> {
+        let scope = Scope::Task(task.clone());
+        let scope = scope_name(&scope);
+        if self.records.get((&*scope, HEADER))?.is_some() {
+            return Ok(false);
+        }
+        // The ID is free once its reservation is gone, so the prewritten records go with that.
+        let is_reserved = self.records.get((&*scope, Key::Prewrite.field().as_str()))?.is_some();
+        self.erase(task, if is_reserved { usize::MAX } else { limit }, changed)
     }
 
     fn replace(
