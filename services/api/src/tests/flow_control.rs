@@ -1,7 +1,11 @@
 //! Limits, priorities, singleton keys and queue settings, as an SDK worker sees them.
 
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
 use serde_json::{Value, json};
-use standfast_domain::ids::TaskId;
+use standfast_domain::ids::{Partition, TaskId};
+use standfast_engine::ports::Clock;
 
 use super::scenario::with;
 use super::{TestApi, chain, claim_path};
@@ -123,6 +127,42 @@ async fn a_rate_limit_counts_weights() {
     api.run_next().await;
     api.throttle(1).await;
     assert_eq!(api.get("/v1/limits").await.json()["limits"][0]["used"], 80);
+}
+
+/// A monotonic clock that advances without the store's, as it does once that was set back.
+#[derive(Default)]
+struct ManualClock(Mutex<Duration>);
+
+#[async_trait::async_trait]
+impl Clock for ManualClock {
+    fn monotonic(&self) -> Duration {
+        *self.0.lock().unwrap()
+    }
+
+    async fn sleep(&self, span: Duration) {
+        tokio::time::sleep(span).await;
+    }
+}
+
+#[tokio::test]
+async fn a_process_whose_clock_is_ahead_does_not_end_a_period_early() {
+    let (api, clock) = (TestApi::open().await, Arc::new(ManualClock::default()));
+    let other = api.second_api_with(clock.clone()).await;
+    let used_after = async |minutes: u64| {
+        *clock.0.lock().unwrap() += Duration::from_secs(60 * minutes);
+        other.api.engine().check_limits(&Vec::from_iter(Partition::all())).await.unwrap();
+        api.get("/v1/limits").await.json()["limits"][0]["used"].as_u64()
+    };
+    assert_eq!(used_after(0).await, None);
+    assert_eq!(used_after(120).await, None);
+    let limited = plan(json!({ "rate": { "key": "model", "limit": 2, "per": "1h" } }), json!({}));
+    for starts in [1, 2] {
+        api.submit(&limited).await;
+        api.run_next().await;
+        assert_eq!(used_after(0).await, Some(starts));
+        assert_eq!(used_after(50).await, Some(starts));
+    }
+    assert_eq!(used_after(20).await, None);
 }
 
 #[tokio::test]

@@ -76,6 +76,7 @@ use standfast_engine::commands::submission::{HandlerCatalog, RETENTION_DEFAULT};
 use standfast_engine::dispatch::claims::ClaimService;
 use standfast_engine::dispatch::registry::WorkerRegistry;
 use standfast_engine::installation::tokens::{Role, TokenService};
+use standfast_engine::ports::Clock;
 use standfast_engine::runtime::time::{SystemClock, SystemRandom};
 use standfast_stores::redb::RedbStore;
 use tempfile::TempDir;
@@ -139,31 +140,34 @@ impl TestApi {
     pub async fn with(access: AuthMode, public_hosts: Vec<String>, admin: AdminEndpoints) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let store = Arc::new(CountingStore::new(RedbStore::open(dir.path()).unwrap()));
-        Self::on_store(Arc::new(dir), store, Arc::default(), access, public_hosts, admin).await
+        let clock = Arc::new(SystemClock::default());
+        Self::on_store(Arc::new(dir), store, Arc::default(), clock, access, public_hosts, admin)
+            .await
     }
 
     /// Starts the API of another process on the same store and broker.
     pub async fn second_api(&self) -> Self {
+        self.second_api_with(Arc::new(SystemClock::default())).await
+    }
+
+    pub async fn second_api_with(&self, clock: Arc<dyn Clock>) -> Self {
         let access = AuthMode::Tokens { open_if_none: true };
         let admin = AdminEndpoints::default();
         let Self { dir, store, broker, .. } = self;
-        Self::on_store(dir.clone(), store.clone(), broker.clone(), access, Vec::new(), admin).await
+        Self::on_store(dir.clone(), store.clone(), broker.clone(), clock, access, Vec::new(), admin)
+            .await
     }
 
     async fn on_store(
         dir: Arc<TempDir>,
         store: Arc<CountingStore<RedbStore>>,
         broker: Arc<InProcessBroker>,
+        clock: Arc<dyn Clock>,
         access: AuthMode,
         public_hosts: Vec<String>,
         admin: AdminEndpoints,
     ) -> Self {
-        let engine = Engine::start(
-            store.clone(),
-            broker.clone(),
-            Arc::new(SystemClock::default()),
-            Arc::new(SystemRandom),
-        );
+        let engine = Engine::start(store.clone(), broker.clone(), clock, Arc::new(SystemRandom));
         let url = dir.path().join("blobs").display().to_string();
         let blobs = BlobStore::open(&url, "test").await.unwrap();
         let registry = Arc::new(WorkerRegistry::new(engine.clone()));

@@ -165,6 +165,14 @@ impl Limit {
         }
     }
 
+    /// If the rate has granted a start or backed off since `earlier`, returns a time that the
+    /// writer's clock had certainly reached.
+    pub fn rate_changed_since(&self, earlier: &Self) -> Option<Time> {
+        let (_, start) = self.grants.back()?;
+        (self.grants.back() != earlier.grants.back() || self.backoff_until > earlier.backoff_until)
+            .then(|| Time(start.0.saturating_sub_unsigned(GRANT_DELAY_MAX.0)))
+    }
+
     /// Lets a step pass, or queues it. `is_resumed` is true if this limit has woken the step.
     pub fn acquire(
         &mut self,

@@ -1,6 +1,7 @@
 //! Extrapolates the store's time with the monotonic clock. Also the system clock and random source.
 
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -19,6 +20,7 @@ pub struct StoreClock {
     last: Mutex<Option<(Time, Duration)>>,
     /// The times to which it has jumped forward, and by how much.
     jumps: Mutex<Vec<(Time, Span)>>,
+    lead_ms: AtomicU64,
 }
 
 impl StoreClock {
@@ -28,11 +30,18 @@ impl StoreClock {
         let carried = last.map(|(time, at)| extrapolate(time, at, clock.monotonic()));
         let newest = carried.map_or(now, |carried| carried.max(now));
         *last = Some((newest, clock.monotonic()));
+        self.lead_ms.store(newest.since(now).0, Ordering::Relaxed);
         if let Some(jump) = carried.map(|it| now.since(it)).filter(|jump| *jump >= JUMP_MIN) {
             let mut jumps = self.jumps.lock().expect("no panic while held");
             jumps.insert(0, (now, jump));
             jumps.truncate(JUMPS_MAX);
         }
+    }
+
+    /// Returns how far this clock was ahead of the store's last response. That is only latency,
+    /// unless the store's clock was set back.
+    pub fn lead(&self) -> Span {
+        Span(self.lead_ms.load(Ordering::Relaxed))
     }
 
     /// Returns how much of the time since `start` this process has seen the clock skip.

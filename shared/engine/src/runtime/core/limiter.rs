@@ -2,6 +2,10 @@
 //!
 //! Like a lane, it decides all pending operations of a limit on a cached record, and stores many
 //! limits in one call. Every round writes the record, so a stale cache is always detected.
+//!
+//! After the store's clock was set back, each process is ahead of it by a different amount. One
+//! that finds another's starts in a rate limit then continues from their time, because its own
+//! would end the period early.
 
 mod round;
 
@@ -85,13 +89,23 @@ impl Limiter {
 struct Known {
     limit: Limit,
     version: Option<CommitId>,
+    /// How far the limit's time is behind that of this process.
+    lag: Span,
 }
 
 impl Known {
-    fn decode(id: &LimitId, stored: Option<StoredRecord>) -> Result<Self, StoreError> {
+    /// Reads another process's version. `ahead` is this one's time, if it is ahead of the store's.
+    fn reload(
+        self,
+        id: &LimitId,
+        stored: Option<StoredRecord>,
+        ahead: Option<Time>,
+    ) -> Result<Self, StoreError> {
         let Some(stored) = stored else { return Ok(Self::default()) };
-        let limit = versioned::decode(&id.field(), &stored.bytes)?;
-        Ok(Self { limit, version: Some(stored.version) })
+        let limit: Limit = versioned::decode(&id.field(), &stored.bytes)?;
+        let changed = ahead.zip(limit.rate_changed_since(&self.limit));
+        let lag = changed.map_or(self.lag, |(now, at)| now.since(at));
+        Ok(Self { limit, version: Some(stored.version), lag })
     }
 }
 
@@ -169,7 +183,10 @@ impl Actor {
         };
         let mut rounds = Vec::with_capacity(pending.len());
         for (id, messages) in pending {
-            let known = self.known.get(id).cloned().unwrap_or_default();
+            let known = self.known.get_mut(id).map_or_else(Known::default, |known| {
+                known.lag = known.lag.min(core.time.lead()); // no writer is behind the store
+                known.clone()
+            });
             let operations = messages.iter().map(|message| &message.operation);
             rounds.push(Round::new(id.clone(), known, operations, now));
         }
@@ -195,6 +212,7 @@ impl Actor {
         pending: &mut BTreeMap<LimitId, Vec<LimitMessage>>,
     ) -> Result<(), StoreError> {
         let (now, results) = core.commit(&commits, READ_RETRY_TIMEOUT).await?;
+        let is_ahead = rounds.iter().any(|round| round.now.after(round.lag) > now);
         let mut conflicts = Vec::new();
         for ((round, commit), result) in rounds.into_iter().zip(&commits).zip(results) {
             if !result.applied {
@@ -216,7 +234,9 @@ impl Actor {
         let loads: Vec<LoadRequest> = conflicts.iter().map(load_request).collect();
         for (id, records) in conflicts.into_iter().zip(core.load(&loads, READ_RETRY_TIMEOUT).await?)
         {
-            match Known::decode(&id, records.into_iter().flatten().next()) {
+            let known = self.known.remove(&id).unwrap_or_default();
+            let ahead = core.now().filter(|_| is_ahead);
+            match known.reload(&id, records.into_iter().flatten().next(), ahead) {
                 Ok(known) => drop(self.known.insert(id, known)),
                 Err(error) => fail(pending.remove(&id).unwrap_or_default(), &error),
             }
@@ -226,7 +246,7 @@ impl Actor {
 
     /// Schedules the follow-up work of a committed round, and updates the cache.
     fn finish(&mut self, core: &Arc<EngineCore>, round: Round, version: CommitId, now: Time) {
-        let Round { id, limit, woken, upkeep, .. } = round;
+        let Round { id, limit, woken, upkeep, lag, .. } = round;
         for ticket in woken {
             core.defer(DeferredWork::WakeWaiter(id.clone(), ticket));
         }
@@ -234,6 +254,7 @@ impl Actor {
             core.defer(DeferredWork::CheckLimit(id.clone(), upkeep));
         }
         let due = limit.due.filter(|due| limit.waiting > 0 && due.since(now) <= LOCAL_TIMER_MAX);
+        let (due, now) = (due.map(|due| due.after(lag)), now.after(lag));
         self.timers.retain(|_, at| *at > now);
         if let Some(due) = due.filter(|due| self.timers.get(&id).is_none_or(|at| due < at)) {
             self.timers.insert(id.clone(), due);
@@ -244,7 +265,7 @@ impl Actor {
             });
         }
         match limit.due {
-            Some(_) => self.known.insert(id, Known { limit, version: Some(version) }),
+            Some(_) => self.known.insert(id, Known { limit, version: Some(version), lag }),
             None => self.known.remove(&id),
         };
     }

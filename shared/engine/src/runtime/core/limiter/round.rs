@@ -3,7 +3,7 @@
 use standfast_domain::commit::{Commit, CommitId, IndexChange, Scope};
 use standfast_domain::flow::{Acquisition, Limit, LimitId, Ticket, Upkeep, Waiter};
 use standfast_domain::state::index::{SEPARATOR, time_key};
-use standfast_domain::time::Time;
+use standfast_domain::time::{Span, Time};
 
 use super::{Known, LIMITS, LimitOperation, encode};
 use crate::ports::IndexRange;
@@ -19,16 +19,19 @@ pub(super) struct Round {
     /// The `due` and `waiting` of the stored record.
     stored: (Option<Time>, u64),
     queued: Vec<Waiter>,
+    /// The limit's time, which is `lag` behind that of the process.
     pub now: Time,
+    pub lag: Span,
 }
 
 impl Round {
     pub fn new<'o>(
         id: LimitId,
-        Known { mut limit, version }: Known,
+        Known { mut limit, version, lag }: Known,
         operations: impl Iterator<Item = &'o LimitOperation>,
         now: Time,
     ) -> Self {
+        let now = Time(now.0.saturating_sub_unsigned(lag.0));
         let stored = (limit.due, limit.waiting);
         let (mut starts, mut queued, mut upkeep) = (Vec::new(), Vec::new(), None);
         for operation in operations {
@@ -50,7 +53,7 @@ impl Round {
             starts.push(start);
         }
         let (woken, upkeep) = (Vec::new(), upkeep.unwrap_or_default());
-        Self { id, limit, starts, woken, upkeep, version, stored, queued, now }
+        Self { id, limit, starts, woken, upkeep, version, stored, queued, now, lag }
     }
 
     /// Returns the page of stored waiters that [`Round::finish`] needs, if there are any.
