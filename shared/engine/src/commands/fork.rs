@@ -5,6 +5,8 @@
 
 pub mod request;
 
+use std::collections::BTreeSet;
+
 use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::Scope;
 use standfast_domain::error::CommandRejection;
@@ -12,9 +14,9 @@ use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::plan::Plan;
 use standfast_domain::rules::fork::{Inheritance, PlanOfTask, UndoneWork, plan_of, require_root};
 use standfast_domain::state::ceiling::Ceiling;
-use standfast_domain::state::event::{ArtifactSummary, decode_event};
+use standfast_domain::state::event::{ArtifactSummary, Change, decode_event};
 use standfast_domain::state::outcome::Artifact;
-use standfast_domain::state::record::{ForkOrigin, Key, Record};
+use standfast_domain::state::record::{FORKS_KEPT_MAX, Fork, ForkOrigin, Key, Record};
 use standfast_domain::state::view::View;
 
 use crate::ports::{BATCH_MAX, StoreError};
@@ -105,22 +107,54 @@ pub(crate) async fn move_before_undone(
     origin: &mut ForkOrigin,
 ) -> Result<(), EngineError> {
     let undone = engine.query(&origin.task, UndoneWork::read).await?;
-    let (scope, mut next) = (Scope::Task(origin.task.clone()), 0);
+    let mut next = 0;
     while !undone.is_empty() && next < origin.checkpoint {
-        let page = engine.store().read_events(&scope, next, BATCH_MAX).await?;
+        let page = read_changes(engine, &origin.task, next).await?;
         if page.is_empty() {
             break;
         }
-        for bytes in &page {
-            let stored =
-                decode_event(next, bytes).map_err(|it| StoreError::Corrupt(it.to_string()))?;
-            if next < origin.checkpoint && undone.begins_with(&stored.event.change) {
+        for change in &page {
+            if next < origin.checkpoint && undone.begins_with(change) {
                 (origin.checkpoint, origin.step) = (next, None);
             }
             next += 1;
         }
     }
     Ok(())
+}
+
+/// Returns every fork of a task. Its record has the `latest` ones, and only its log has the rest.
+pub(crate) async fn all_forks(
+    engine: &Engine,
+    task: &TaskId,
+    latest: Vec<Fork>,
+) -> Result<BTreeSet<TaskId>, EngineError> {
+    let (mut has_more, mut next) = (latest.len() >= FORKS_KEPT_MAX, 0);
+    let mut forks = BTreeSet::from_iter(latest.into_iter().map(|fork| fork.task));
+    while has_more {
+        let page = read_changes(engine, task, next).await?;
+        (has_more, next) = (!page.is_empty(), next + page.len() as u64);
+        for change in page {
+            if let Change::TaskForked(fork) = change {
+                forks.insert(fork.task);
+            }
+        }
+    }
+    Ok(forks)
+}
+
+/// Reads one page of a task's log.
+async fn read_changes(
+    engine: &Engine,
+    task: &TaskId,
+    from: u64,
+) -> Result<Vec<Change>, StoreError> {
+    let page = engine.store().read_events(&Scope::Task(task.clone()), from, BATCH_MAX).await?;
+    let decode = |(number, bytes): (u64, Vec<u8>)| match decode_event(number, &bytes) {
+        Ok(stored) => Ok(stored.event.change),
+        Err(error) => Err(StoreError::Corrupt(error.to_string())),
+    };
+    (from..).zip(page).map(decode).collect()
 }
 
 /// Adds a task's side effects, in their current state, to an inheritance.

@@ -10,12 +10,13 @@ use standfast_domain::rules::lineage::{
     Collection, LineageCommand, carried_back, collect_cancellations, collect_effects,
     replaced_tasks,
 };
-use standfast_domain::state::record::{CarriedState, Fork, Header, Key, Phase, Record, TaskState};
+use standfast_domain::state::record::{CarriedState, Header, Key, Phase, Record, TaskState};
 use standfast_domain::state::superseded::ReplacedTasks;
 use standfast_domain::state::view::View;
 
 use super::members::Members;
 use crate::commands::children::Job;
+use crate::commands::fork::all_forks;
 use crate::runtime::creation::revoke_reservation;
 use crate::{Engine, EngineError};
 
@@ -48,7 +49,7 @@ impl Engine {
             self.rewind_conversation(task, turn).await?;
         }
         if listed.iter().any(|it| it.is_collected && it.parent.task == *task) {
-            self.collect_for_forks(forks).await?;
+            self.collect_for_forks(all_forks(self, task, forks).await?).await?;
         }
         self.collect_listed(task, header, listed).await
     }
@@ -96,8 +97,8 @@ impl Engine {
 
     /// Completes the ledgers of new forks, which could not find the tasks once they are replaced.
     /// A fork that is still being created fails instead.
-    async fn collect_for_forks(&self, forks: Vec<Fork>) -> Result<(), EngineError> {
-        let wants = Vec::from_iter(forks.into_iter().map(|fork| (fork.task, Key::Header)));
+    async fn collect_for_forks(&self, forks: BTreeSet<TaskId>) -> Result<(), EngineError> {
+        let wants = Vec::from_iter(forks.into_iter().map(|fork| (fork, Key::Header)));
         for (record, (fork, _)) in self.read_each(&wants).await?.into_iter().zip(wants) {
             let header = if let Some(Record::Header(header)) = record {
                 Some(header)
