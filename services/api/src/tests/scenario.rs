@@ -65,6 +65,14 @@ impl Scenario {
             .await
     }
 
+    /// Requests a fork from the start, always with the same idempotency key.
+    pub async fn fork_with_key(&self) -> Value {
+        let token = ("authorization", self.tokens["own"].as_str());
+        let headers = [JSON, token, ("idempotency-key", "fork")];
+        let (path, body) = (format!("/v1/tasks/{}/forks", self.task), json!({ "from": "0" }));
+        self.world.send(request("POST", &path, &headers, body.to_string())).await.json()
+    }
+
     pub async fn ok(&self, who: &str, path: &str, body: Value) -> Value {
         let response = self.send(who, "POST", path, body).await;
         assert!(response.status.is_success(), "{path}: {}", response.json());

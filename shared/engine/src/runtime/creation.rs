@@ -34,17 +34,18 @@ enum TaskReservation {
     Created,
 }
 
+/// Returns false if the task exists already.
 pub(crate) async fn prewrite_records(
     engine: &Engine,
     task: &TaskId,
     submission: &Submission,
-) -> Result<(), EngineError> {
+) -> Result<bool, EngineError> {
     let payloads = plan_records(engine, task, submission).await?;
     retry_on_conflict(|| async {
-        match reserve_task(engine, task, &submission.sha256).await? {
-            TaskReservation::Created => Ok(Some(())),
+        match reserve_task(engine, task, submission).await? {
+            TaskReservation::Created => Ok(Some(false)),
             TaskReservation::Own(version) => {
-                Ok(write_records(engine, task, version, &payloads).await?.then_some(()))
+                Ok(write_records(engine, task, version, &payloads).await?.then_some(true))
             }
             TaskReservation::Other(since) => {
                 if engine.now().await?.since(since) < RESERVATION_TTL {
@@ -105,10 +106,10 @@ async fn plan_records(
 async fn reserve_task(
     engine: &Engine,
     task: &TaskId,
-    sha256: &str,
+    submission: &Submission,
 ) -> Result<TaskReservation, EngineError> {
     let now = engine.now().await?;
-    let own = Record::Value(prewrite_record(sha256, now));
+    let own = Record::Value(submission.reservation(now));
     let scope = Scope::Task(task.clone());
     let entries = index::entries(task, &Key::Prewrite, &own);
     let commit = engine
@@ -135,8 +136,11 @@ async fn reserve_task(
     let record = Record::decode(&Key::Prewrite, &stored.bytes)
         .map_err(|error| StoreError::Corrupt(error.to_string()))?;
     Ok(match &record {
-        Record::Value(found) if found["sha256"] == sha256 => TaskReservation::Own(stored.version),
-        Record::Value(found) => TaskReservation::Other(Time(found["at"].as_i64().unwrap_or(0))),
+        Record::Value(found) if submission.owns(found) => TaskReservation::Own(stored.version),
+        Record::Value(found) if found["sha256"] != submission.sha256 => {
+            TaskReservation::Other(Time(found["at"].as_i64().unwrap_or(0)))
+        }
+        // The retry of a fork replaces the records of its earlier attempt at once.
         _ => TaskReservation::Other(Time(0)),
     })
 }

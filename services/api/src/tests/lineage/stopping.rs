@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::json;
-use standfast_domain::state::record::Key;
+use standfast_domain::state::record::{FORKS_KEPT_MAX, Key};
 
 use super::{Function, Scenario};
 
@@ -139,7 +139,7 @@ async fn a_fork_is_refused_until_the_replaced_tasks_have_ended() {
 
 #[tokio::test]
 async fn a_fork_knows_the_payments_of_tasks_that_are_replaced_before_it_starts() {
-    for is_continued in [true, false] {
+    for (is_continued, later_forks) in [(true, 0), (false, 0), (false, FORKS_KEPT_MAX)] {
         let mut source = Function::begin().await;
         let mut payer = match is_continued {
             true => source.continue_as_new(json!({})).await,
@@ -148,6 +148,9 @@ async fn a_fork_knows_the_payments_of_tasks_that_are_replaced_before_it_starts()
         payer.pay("pay", 5).await;
         let created = source.task.ok_then_crash("forks", json!({ "from": "0" })).await;
         let fork = source.task.of(&created["id"]);
+        for _ in 0..later_forks {
+            source.task.fork(json!({ "from": "0" })).await.ok("own", "stop", json!({})).await;
+        }
         source.task.rewind(json!({ "to": "start" })).await;
         fork.idle().await;
         fork.world.api.engine().continue_task(&fork.id()).await.unwrap();
@@ -172,6 +175,32 @@ async fn a_fork_is_refused_if_a_rewind_overtakes_its_creation() {
         let refusal = tokio::join!(fork, rewind).0.json();
         assert!(refusal["detail"].to_string().contains("a rewind is in progress"), "{refusal}");
     }
+}
+
+#[tokio::test]
+async fn a_stalled_fork_does_not_use_the_reservation_of_its_retry() {
+    let [first, _, third] = paying_chain().await;
+    let paused_fork = async || {
+        let mut other = first.task.clone();
+        other.world = Arc::new(other.world.second_api().await);
+        let barrier = other.world.store.pause_before(Key::Meta.field());
+        let request = tokio::spawn(async move { other.fork_with_key().await });
+        barrier.wait().await;
+        (barrier, request)
+    };
+    let stalled = paused_fork().await;
+    first.task.rewind(json!({ "to": "start" })).await;
+    third.end_attempt().await;
+    Function::claim_of(&first.task).await.suspend().await;
+    let mut replies = Vec::new();
+    for (barrier, request) in [stalled, paused_fork().await] {
+        barrier.wait().await;
+        replies.push(request.await.unwrap());
+    }
+    assert!(replies[0]["detail"].to_string().contains("a rewind is in progress"), "{replies:?}");
+    let fork = first.task.of(&replies[1]["id"]);
+    fork.world.api.engine().continue_task(&fork.id()).await.unwrap();
+    assert_eq!(Function::claim_of(&fork).await.pay("c", 3).await["do"], "kept");
 }
 
 #[tokio::test]

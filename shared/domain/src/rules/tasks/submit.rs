@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
+use sha2::{Digest, Sha256};
 
 use crate::digest::RecordsDigest;
 use crate::error::{CommandRejection, DecideError};
@@ -64,6 +65,32 @@ impl Submission {
     pub fn key_owner(&self) -> Principal {
         self.plan.flow.key_owner(&self.submitted_by)
     }
+
+    /// Builds the record that reserves the task's ID while its records are prewritten.
+    pub fn reservation(&self, at: Time) -> Value {
+        let mut record = prewrite_record(&self.sha256, at);
+        if let Some(digest) = self.fork_sha256() {
+            record["fork_sha256"] = digest.into();
+        }
+        record
+    }
+
+    /// Returns true if a reservation was made for exactly the records of this submission.
+    pub fn owns(&self, reservation: &Value) -> bool {
+        reservation["sha256"] == self.sha256
+            && reservation["fork_sha256"].as_str() == self.fork_sha256().as_deref()
+    }
+
+    /// Identifies what a fork inherits, which differs for a retry if the source has changed.
+    fn fork_sha256(&self) -> Option<String> {
+        let inherited = self.inherited.as_ref().filter(|it| it.forked_from.is_some())?;
+        let mut hasher = Sha256::new();
+        for (key, record) in inherited.records() {
+            hasher.update(key.field());
+            hasher.update(record.encode());
+        }
+        Some(hex::encode(hasher.finalize()))
+    }
 }
 
 /// Returns true for the payloads that are never prewritten. List and outbox entries derive from
@@ -72,7 +99,7 @@ pub fn is_written_at_creation(key: &Key) -> bool {
     matches!(key, Key::Meta | Key::Outgoing(_))
 }
 
-/// Builds the record that reserves a large task's ID for one body while its records are prewritten.
+/// Builds the reservation of a task's ID for one request body.
 pub fn prewrite_record(sha256: &str, at: Time) -> serde_json::Value {
     serde_json::json!({ "sha256": sha256, "at": at })
 }
@@ -91,11 +118,11 @@ pub(crate) fn decide(
     }
     if submission.prewritten {
         let own = match view.get(&Key::Prewrite)? {
-            Some(Record::Value(found)) => found["sha256"] == submission.sha256,
+            Some(Record::Value(found)) => submission.owns(found),
             _ => false,
         };
         if !own {
-            // A different body with the same idempotency key has since reserved the ID.
+            // Another request with the same idempotency key has since reserved the ID.
             return Err(CommandRejection::IdempotencyKeyReused(view.task().clone()).into());
         }
     }

@@ -22,7 +22,7 @@ use crate::queries::access::require_visible;
 use crate::queries::checkpoints::find_checkpoint;
 use crate::queries::records::{TaskRecords, find_task};
 use crate::runtime::creation::{prewrite_records, revoke_reservation};
-use crate::{Engine, EngineError, RequestError};
+use crate::{Engine, EngineError, RequestError, retry_on_conflict};
 
 /// Where a fork starts and what it changes.
 pub struct ForkOptions {
@@ -47,40 +47,45 @@ pub async fn fork_task(
     of: &TaskRecords,
     options: ForkOptions,
 ) -> Result<SubmittedTask, RequestError> {
-    let PreparedFork { task: ref new, submission, source, source_round } =
-        prepare_fork(submitter, of, options).await?;
-    let engine = submitter.engine;
-    engine.prepare(&submission).await?;
+    let fork = prepare_fork(submitter, of, options).await?;
+    let (engine, new, submission) = (submitter.engine, &fork.task, &fork.submission);
+    engine.prepare(submission).await?;
     engine.require_memory(new).await?;
-    let by = submission.submitted_by.clone();
     if let Some(inherited) = &submission.inherited
         && let Some(ForkOrigin { task, checkpoint, .. }) = &inherited.forked_from
     {
         let note = Command::NoteFork { task: new.clone(), checkpoint: *checkpoint };
-        engine.execute(task, note, by.clone(), Vec::new()).await?;
+        engine.execute(task, note, submission.submitted_by.clone(), Vec::new()).await?;
     }
-    prewrite_records(engine, new, &submission).await?;
-    for (to, from) in submission.inherited.iter().flat_map(|inherited| inherited.blobs()) {
-        blobs.link(from, to).await?;
+    retry_on_conflict(|| create(engine, blobs, &fork)).await
+}
+
+/// Returns `None` if a rewind or a concurrent retry has taken the fork's reservation.
+async fn create(
+    engine: &Engine,
+    blobs: &BlobStore,
+    fork: &PreparedFork,
+) -> Result<Option<SubmittedTask>, RequestError> {
+    let PreparedFork { task: new, submission, source, source_round } = fork;
+    let is_new = prewrite_records(engine, new, submission).await?;
+    if let Some(inherited) = submission.inherited.as_ref().filter(|_| is_new) {
+        for (to, from) in inherited.blobs() {
+            blobs.link(from, to).await?;
+        }
+        if let (Some(_), Some(origin)) = (&inherited.workspace, &inherited.forked_from) {
+            blobs.link_workspace(&origin.task, new).await?;
+        }
+        // A concurrent rewind replaces the tasks whose effects the fork collects. Either this check
+        // sees that rewind, or the rewind sees the reservation or the fork.
+        if inherited.superseded().is_some_and(|it| !it.replaced.is_empty()) {
+            require_same_round(engine, new, source, *source_round).await?;
+        }
     }
-    if let Some(inherited) = submission.inherited.as_ref().filter(|it| it.workspace.is_some())
-        && let Some(origin) = &inherited.forked_from
-    {
-        blobs.link_workspace(&origin.task, new).await?;
+    let command = Command::Submit(Box::new(Submission { prewritten: true, ..submission.clone() }));
+    match engine.execute(new, command, submission.submitted_by.clone(), vec![Key::Header]).await {
+        Err(EngineError::Refused(CommandRejection::IdempotencyKeyReused(_))) if is_new => Ok(None),
+        result => Ok(Some(result?.into())),
     }
-    // A concurrent rewind replaces the tasks whose effects the fork collects. Either this check
-    // sees that rewind, or the rewind sees the reservation or the fork.
-    let superseded = submission.inherited.as_ref().and_then(|it| it.superseded());
-    if superseded.is_some_and(|it| !it.replaced.is_empty()) {
-        require_same_round(engine, new, &source, source_round).await?;
-    }
-    let submission = Submission { prewritten: true, ..submission };
-    let command = Command::Submit(Box::new(submission));
-    let result = engine.execute(new, command, by, vec![Key::Header]).await;
-    if let Err(EngineError::Refused(CommandRejection::IdempotencyKeyReused(_))) = result {
-        require_same_round(engine, new, &source, source_round).await?;
-    }
-    Ok(result?.into())
 }
 
 /// Rejects a fork, and frees its ID, if its source has been rewound since it was read.
