@@ -146,6 +146,9 @@ fn element<'a>(list: &ExprList<'a>, position: &ExprValue<'_>) -> Option<ExprValu
     match position {
         ExprValue::Int(position) => list.get(usize::try_from(*position).ok()?),
         ExprValue::UInt(position) => list.get(usize::try_from(*position).ok()?),
+        ExprValue::Double(position) if position.fract() == 0.0 => {
+            list.get(usize::try_from(*position as i64).ok()?)
+        }
         _ => None,
     }
 }
@@ -157,13 +160,15 @@ fn no_element(
 ) -> ExpressionError {
     let path = operand.path();
     let length = list.len();
+    let out_of_range = |position: &dyn std::fmt::Display| {
+        ExpressionError::new(format!(
+            "index {position} is out of range for {path}, which has length {length}"
+        ))
+    };
     match position {
-        ExprValue::Int(position) => ExpressionError::new(format!(
-            "index {position} is out of range for {path}, which has length {length}"
-        )),
-        ExprValue::UInt(position) => ExpressionError::new(format!(
-            "index {position} is out of range for {path}, which has length {length}"
-        )),
+        ExprValue::Int(position) => out_of_range(position),
+        ExprValue::UInt(position) => out_of_range(position),
+        ExprValue::Double(position) if position.fract() == 0.0 => out_of_range(position),
         other => ExpressionError::new(format!(
             "{path} is a list and is indexed by int, found {}",
             other.type_name()

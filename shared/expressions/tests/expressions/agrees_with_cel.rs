@@ -152,6 +152,20 @@ fn expression() -> impl Strategy<Value = String> {
     })
 }
 
+#[test]
+fn a_whole_double_is_a_list_index() {
+    let context = EvaluationContext { input: input(), ..EvaluationContext::default() };
+    let evaluate = |index: &str| {
+        let result = Expression::parse(&format!("input.l[{index}]")).unwrap().evaluate(&context);
+        result.map_err(|error| error.message)
+    };
+    assert_eq!(evaluate("input.d - 1.5"), Ok(json!(2)));
+    assert!(evaluate("0.5").unwrap_err().contains("indexed by int"));
+    for index in ["-1.0", "3.0", "1e30"] {
+        assert!(evaluate(index).unwrap_err().contains("out of range"), "{index}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_500))]
 
