@@ -139,8 +139,8 @@ impl Clock for ManualClock {
         *self.0.lock().unwrap()
     }
 
-    async fn sleep(&self, span: Duration) {
-        tokio::time::sleep(span).await;
+    async fn sleep(&self, _: Duration) {
+        std::future::pending().await
     }
 }
 
