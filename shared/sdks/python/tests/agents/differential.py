@@ -193,8 +193,9 @@ class _Tasks:
                     self._collect(summary["id"])
             if time.monotonic() > deadline:
                 print_stacks(worker)
-                for task in list(self._open):
-                    self._stop(task, "the test timed out")
+                worker.join(POLL_SECONDS)
+                # pytest shows the stacks only if the test that runs the whole suite fails.
+                raise TimeoutError([self._runs[task].case.name for task in self._open])
 
     def _root(self, task: str) -> str:
         if task not in self._roots:
