@@ -10,6 +10,7 @@ import traceback
 from types import FrameType
 
 from ._worker.handoffs import handoff
+from ._worker.stacks import current_frames
 from ._worker.state import Returned
 from .errors import UsageError
 
@@ -58,7 +59,7 @@ def is_under_test() -> bool:
     """Whether unittest or pytest is running a test in this process."""
     if "unittest.case" not in sys.modules and "_pytest.runner" not in sys.modules:
         return False
-    main = sys._current_frames().get(threading.main_thread().ident or 0)
+    main = current_frames().get(threading.main_thread().ident or 0)
     frames = (frame for top in (sys._getframe(), main) for frame, _ in traceback.walk_stack(top))
     return any(frame.f_globals.get("__name__") in _TEST_RUNNERS for frame in frames)
 

@@ -19,6 +19,7 @@ from typing import Any
 
 from .._functions.approvals.bytecode import COLLECTING, TAKING
 from .._worker.handoffs import Work, working
+from .._worker.stacks import current_frames
 from .closures import is_of_framework, module_level_values
 from .objects import is_application
 
@@ -66,7 +67,7 @@ class WriterProbe:
 
 def middleware_positions(task: str) -> set[tuple[FrameType, int]]:
     """Returns where such functions are in the threads of a task's graphs, outside their steps."""
-    tops = sys._current_frames()
+    tops = current_frames()
     return {
         (frame, frame.f_lasti)
         for thread, handoff in working.copy().items()
@@ -79,7 +80,7 @@ def middleware_positions(task: str) -> set[tuple[FrameType, int]]:
 
 def raw_threads(task: str, step: Any) -> dict[threading.Thread, Any]:
     """Returns the code of the threads that a task has started itself, other than in `step`."""
-    found, tops = {}, sys._current_frames()
+    found, tops = {}, current_frames()
     for thread in threading.enumerate():
         handoff, top = working.get(thread.ident or 0), tops.get(thread.ident or 0)
         if not (handoff and top and handoff.name.startswith(f"{task}/")):
@@ -133,7 +134,7 @@ def shared_beyond_task(task: Any, objects: dict[int, Any]) -> tuple[dict[str, An
 
 def _held_by_other_threads() -> Iterator[Any]:
     own = {it.ident for it in threading.enumerate() if it.name.startswith("standfast-")}
-    for thread, top in sys._current_frames().items():
+    for thread, top in current_frames().items():
         if thread in own or thread == threading.get_ident():
             continue
         for frame, _ in traceback.walk_stack(top):

@@ -23,6 +23,7 @@ from types import FrameType
 from typing import Any
 
 from .._agents.objects import has_parts, is_application, parts_of
+from .._worker.stacks import current_frames
 from .._worker.state import current
 from .waits import frames_of
 
@@ -90,7 +91,7 @@ class _Earlier:
     def _stack(self) -> list[FrameType]:
         if not isinstance(self._runner, int):
             return list(filter(None, reversed(frames_of(self._runner.get_coro()))))
-        top = sys._current_frames().get(self._runner)
+        top = current_frames().get(self._runner)
         return [frame for frame, _ in traceback.walk_stack(top)] if top else []
 
     def variables(self) -> list[Any]:

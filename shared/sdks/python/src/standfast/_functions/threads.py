@@ -9,13 +9,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
-import sys
 import threading
 from collections.abc import Awaitable, Callable
 from queue import SimpleQueue
 from typing import Any
 
 from .._transport.loops import settle
+from .._worker.stacks import current_frames
 from .._worker.state import Returned
 from .execution import Execution
 from .origins import origin
@@ -97,7 +97,7 @@ class Branch:
 
     def _check(self, elapsed: float) -> None:
         execution = self._execution
-        frame = sys._current_frames().get(self._thread.ident or 0)
+        frame = current_frames().get(self._thread.ident or 0)
         caller = frame and frame.f_back
         is_locked = caller and caller.f_code is threading.Semaphore.acquire.__code__
         if not is_locked and elapsed < TURN_SECONDS:
