@@ -152,6 +152,24 @@ async fn a_build_that_makes_the_call_again_may_run_it() {
 }
 
 #[tokio::test]
+async fn an_open_call_is_described_even_if_it_settles_during_the_request() {
+    let task = Scenario::start(json!([{ "id": "main", "uses": "other", "function": true }])).await;
+    let worker = Worker(&task, "v1");
+    worker.announce().await;
+    let main = worker.claim("main").await;
+    let ids = |calls: &Value| json!(Vec::from_iter(calls.as_object().unwrap().keys()));
+    for number in 0..20 {
+        let id = format!("timer-{number}");
+        worker.send(&main, "sync", json!({ "calls": [timer(&id)] })).await;
+        let (read, _) = tokio::join!(
+            worker.send(&main, "sync", json!({ "describe": true })),
+            worker.send(&main, "sync", json!({ "cancel": [id] })),
+        );
+        assert_eq!(ids(&read["described"]), read["open"]);
+    }
+}
+
+#[tokio::test]
 async fn an_open_call_cannot_be_kept_or_run_by_another_application_but_can_be_rewound() {
     let task = paying("v1").await;
     Worker(&task, "v1").leave().await;

@@ -23,6 +23,8 @@ pub(crate) struct CountingStore<S> {
     written: Mutex<Vec<String>>,
     /// A field, and the barrier at which the next commit that writes it waits.
     pause: Mutex<Option<(String, Arc<Barrier>)>>,
+    /// The same for the next load that reads it.
+    read_pause: Mutex<Option<(String, Arc<Barrier>)>>,
 }
 
 impl<S: Store> CountingStore<S> {
@@ -36,6 +38,7 @@ impl<S: Store> CountingStore<S> {
             commits,
             written: Mutex::default(),
             pause: Mutex::default(),
+            read_pause: Mutex::default(),
         }
     }
 
@@ -44,6 +47,13 @@ impl<S: Store> CountingStore<S> {
     pub fn pause_before(&self, field: String) -> Arc<Barrier> {
         let barrier = Arc::new(Barrier::new(2));
         *self.pause.lock().unwrap() = Some((field, barrier.clone()));
+        barrier
+    }
+
+    /// Like [`Self::pause_before`], for the next load of a field.
+    pub fn pause_before_read(&self, field: String) -> Arc<Barrier> {
+        let barrier = Arc::new(Barrier::new(2));
+        *self.read_pause.lock().unwrap() = Some((field, barrier.clone()));
         barrier
     }
 
@@ -90,6 +100,12 @@ impl<S: Store> Store for CountingStore<S> {
         self.count_read();
         let fields = loads.iter().map(|load| load.fields.len()).sum();
         self.records.fetch_add(fields, Ordering::SeqCst);
+        let is_read = |field: &String| loads.iter().any(|load| load.fields.contains(field));
+        let pause = self.read_pause.lock().unwrap().take_if(|it| is_read(&it.0));
+        if let Some((_, barrier)) = pause {
+            barrier.wait().await;
+            barrier.wait().await;
+        }
         self.store.load(loads).await
     }
 

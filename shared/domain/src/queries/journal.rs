@@ -113,7 +113,16 @@ pub struct CallIdentity {
 
 /// Describes the open calls of a function. A cleanup step also replays those of its function.
 pub fn open_calls(view: &View, function: &StepId) -> Result<Vec<CallIdentity>, DecideError> {
-    let mut open = Vec::from_iter(&view.function(function)?.open);
+    describe_calls(view, function, &view.function(function)?.open)
+}
+
+/// Like [`open_calls`], for calls that were open at an earlier read and may have settled since.
+pub fn describe_calls(
+    view: &View,
+    function: &StepId,
+    open: &[StepId],
+) -> Result<Vec<CallIdentity>, DecideError> {
+    let mut open = Vec::from_iter(open);
     if let Some(target) = function.cleanup_target() {
         open.extend(&view.function(&target)?.open);
     }

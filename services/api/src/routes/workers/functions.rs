@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use standfast_domain::ids::{HandlerName, StepId, TaskId};
 use standfast_domain::plan::definition::{Definitions, HandlerSet};
-use standfast_domain::queries::journal::{CallIdentity, open_calls};
+use standfast_domain::queries::journal::{CallIdentity, describe_calls};
 use standfast_domain::rules::functions::{
     CALLS_MAX, ChangedCalls, Cleanup, FunctionAction, FunctionRequest, SdkSupport, read_publication,
 };
@@ -107,7 +107,9 @@ pub(crate) async fn execute(
         api.engine().return_unread(&task, &unread).await?;
     }
     let open = match describe {
-        true => Some(api.engine().query(&task, |view| open_calls(view, &at.step)).await),
+        true => Some(
+            api.engine().query(&task, |view| describe_calls(view, &at.step, &synced.open)).await,
+        ),
         false => None,
     };
     let open = open.map(|open| found_or_fenced(path, open)).transpose()?;
