@@ -158,17 +158,18 @@ class Driver:
         if not cached:
             return False
         fresh, run = self.code, cached.run
+        is_next = self._attempt.claim["attempt"] == cached.attempt.claim["attempt"] + 1
         self._attempt.is_sensitive |= cached.attempt.is_sensitive
         cached.attempt = self._attempt
         self._use(cached)
         await self._sync({})
-        if cached.run != run:
-            cached.close()
-            self._use(fresh)
-            return False
-        while self._is_behind:
+        while self._is_behind and cached.run == run:
             await self._sync({})
-        return True
+        if cached.run == run and (is_next or cached.can_catch_up()):
+            return True
+        cached.close()
+        self._use(fresh)
+        return False
 
     async def _start(self, main: Callable[[], Awaitable[Any]]) -> None:
         """Reads the journal, and starts the code."""

@@ -21,7 +21,7 @@ from ..types import Json
 from .calls import CALLBACK_SIGNAL, Call, Hint
 from .captures import captures
 from .cleanup import Cleanup
-from .events import Events
+from .events import Events, own_kind
 from .identity import CallIds
 from .origins import current_origin, origin
 from .patches import exact_bytes
@@ -128,6 +128,19 @@ class Execution(Scheduler):
         if frontier := self.replay.frontier:
             return (self.seen, self.events_seen) <= frontier
         return self.is_catching_up and bool(self.replay.records)
+
+    def can_catch_up(self) -> bool:
+        """Whether the calls that other attempts have made since the suspension were sequential.
+
+        Only a replay repeats their timers, clock readings and order of concurrent calls.
+        """
+        known = self.calls.keys() | self.events.calls.keys()
+        for index, entry in enumerate(self.entries, self.seen):
+            if (id := entry["step"]) not in known:
+                hint = None if own_kind(id) else Record.of(id, entry).hint
+                if not hint or hint.seen != index:
+                    return False
+        return self.open <= known
 
     def pending_calls(self) -> list[Call]:
         """Returns the calls that the code is waiting for."""

@@ -144,6 +144,8 @@ class Replay:
 
     def may_have_record(self, call: Call) -> bool:
         """Whether an earlier attempt may have sent an unmatched call."""
+        if (own := self.records.get(call.id)) and not own.hint:
+            return True
         return call.position in self._positions or any(
             record.stem == call.stem
             and not (record.hint and record.hint.seen > call.seen)

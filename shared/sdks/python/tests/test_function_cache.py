@@ -1,0 +1,84 @@
+"""A function whose journal has advanced since its worker last read it."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+from unittest.mock import patch
+
+import standfast as sf
+from function_harness import FunctionTest
+from standfast._functions.driver import Driver
+
+
+class StaleCacheTest(FunctionTest):
+    def run_with_detour(self, middle: Any) -> tuple[Any, int]:
+        """Runs `middle` in a second execution. Returns its result and the number of executions."""
+        starts: list[None] = []
+        kept: list[Any] = []
+        resume = Driver._resume
+
+        @self.app.task
+        async def job() -> Any:
+            starts.append(None)
+            await sf.wait_for_signal("first")
+            result = await middle()
+            await sf.wait_for_signal("last")
+            return result
+
+        async def alternate(driver: Driver, cached: Any) -> bool:
+            if cached and len(starts) == 1:
+                kept.append(cached)
+                cached = None
+            elif cached and kept and "signal.last-1" in cached.calls:
+                cached.close()
+                cached = kept.pop()
+            return await resume(driver, cached)
+
+        with patch.object(Driver, "_resume", alternate):
+            self.serve()
+            handle = job.start()
+            for name in ("first", "second", "last"):
+                self.suspended(handle, f"signal.{name}-1")
+                handle.signal(name)
+            return self.finish(handle), len(starts)
+
+    def test_a_timer_that_has_fired_elsewhere_also_fires_here(self) -> None:
+        async def middle() -> Any:
+            timer = asyncio.ensure_future(asyncio.sleep(0.2))
+            call = asyncio.ensure_future(sf.wait_for_signal("second"))
+            await asyncio.wait([timer, call], return_when=asyncio.FIRST_COMPLETED)
+            is_timer_first = timer.done()
+            await call
+            return is_timer_first
+
+        self.assertEqual(self.run_with_detour(middle), (True, 3))
+
+    def test_sequential_calls_need_no_replay(self) -> None:
+        async def middle() -> Any:
+            await sf.wait_for_signal("second")
+            return [await self.echo(1), await self.echo(2)]
+
+        self.assertEqual(self.run_with_detour(middle), ([1, 2], 2))
+
+
+class UndescribedCallTest(FunctionTest):
+    def test_an_open_wait_without_a_description_is_not_sent_again(self) -> None:
+        """An earlier server omits the description of a call that settles during the request."""
+        sync = Driver._sync
+
+        @self.app.task
+        async def job() -> Any:
+            return await asyncio.gather(sf.wait_for_signal("b"), sf.wait_for_signal("b"))
+
+        async def undescribed(driver: Driver, *arguments: Any) -> Any:
+            return {**await sync(driver, *arguments), "described": {}}
+
+        with patch.object(Driver, "_sync", undescribed):
+            self.serve(cache_size=0)
+            handle = job.start()
+            for number in (1, 2):
+                self.suspended(handle, "signal.b-2")
+                self.assertNotIn("signal.b-3", self.client.journal(handle.id)["open"])
+                handle.signal("b", number)
+            self.assertEqual(self.finish(handle), [1, 2])
