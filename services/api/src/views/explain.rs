@@ -233,13 +233,21 @@ impl ExplainContext<'_> {
     fn following_steps(&self, from: &StepId) -> Vec<StepId> {
         let base = &self.summary.records;
         let comes = |step: &&StepId| !base.header.phase.is_past(base.meta.step_group(step));
+        let is_held = |step: &StepId| {
+            let mut active = self.summary.active_steps.iter();
+            active.any(|it| it.step == *step && self.step_state(it) == StepState::Held)
+        };
         let mut seen = BTreeSet::from([from]);
         let mut order: Vec<&StepId> = vec![from];
         let mut at = 0;
         while at < order.len() && order.len() <= SHOWN_MAX {
             // After the last added step come the dependents of the step that waits for it.
             let own = self.definitions.get(order[at]);
+            at += 1;
             if let Some(function) = own.and_then(|it| it.called_by()) {
+                if is_held(function) {
+                    continue; // only an answer to its own hold resumes it
+                }
                 order.extend(seen.insert(function).then_some(function));
             }
             let waiter = own.filter(|it| it.dependents.is_empty()).and_then(|it| it.waiter());
@@ -249,7 +257,6 @@ impl ExplainContext<'_> {
                     order.push(&dependent.step);
                 }
             }
-            at += 1;
         }
         order.into_iter().skip(1).filter(comes).take(SHOWN_MAX).cloned().collect()
     }

@@ -16,7 +16,7 @@ use crate::views::text::{clock, names};
 /// Renders the upcoming steps and the next timer.
 pub(super) fn next(facts: &ExplainContext<'_>, view: &TaskView) -> UpcomingSteps {
     let mut steps = Vec::new();
-    let mut text = Vec::new();
+    let mut answers = Vec::new();
     let mut moving: Vec<StepId> = Vec::new();
     for (live, word, _) in facts.current().into_iter().take(SHOWN_MAX) {
         let after = facts.following_steps(&live.step);
@@ -32,10 +32,14 @@ pub(super) fn next(facts: &ExplainContext<'_>, view: &TaskView) -> UpcomingSteps
                     after.into_iter().filter(|step| !moving.contains(step)).collect::<Vec<_>>(),
                 );
             }
-            Some(hold) => text.push(after_answers(facts, live, hold, &mut steps)),
+            Some(hold) => answers.push((&live.step, after_answers(facts, live, hold, &mut steps))),
         }
     }
-    text.retain(|line| !line.is_empty());
+    answers.retain(|(_, line)| !line.is_empty());
+    let mut text = match &answers[..] {
+        [(_, line)] => vec![line.clone()],
+        several => Vec::from_iter(several.iter().map(|(step, line)| format!("`{step}` {line}"))),
+    };
     if !moving.is_empty() {
         text.insert(0, run_text(&moving, facts.reapprovals.after(None)));
         let by_itself = |step: &StepId| NextStep { step: step.to_string(), after: None };
