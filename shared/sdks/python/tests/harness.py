@@ -19,8 +19,8 @@ from standfast import Client, TaskBlocked, TaskHandle, Worker
 from standfast.testing import LocalServer
 
 PROGRAM = os.environ.get("STANDFAST_TEST_BINARY", "standfast")
-SLOWDOWN = 5 if os.environ.get("STANDFAST_TEST_LONG") == "1" else 1
-"""A long run shares the machine with stress tests, which can stall a process for seconds."""
+SLOWDOWN = 5
+"""These tests share the machine with stress tests, which can stall a process for seconds."""
 
 PATIENCE_SECONDS = 60.0 * SLOWDOWN
 SHORT_CLAIM = f"{3 * SLOWDOWN}s"

@@ -21,7 +21,7 @@ from commands import HERE, SDKS, python_worker, typescript_worker
 from server import Api, server
 
 FIXTURES = HERE.parents[2] / "fixtures/journals"
-PATIENCE_SECONDS = 600 if os.environ.get("STANDFAST_TEST_LONG") else 60
+PATIENCE_SECONDS = 600
 WORKER = "released"
 
 Case = dict[str, Any]

@@ -25,6 +25,8 @@ from server import BUILT, Api, server
 CHANGES = ["patched", "field", "prompt", "inserted", "renamed"]
 RELEASED = "dca36c81"
 PATIENCE_SECONDS = 180
+#: Attempts count from a function's last result, and each of the 11 kills can cost a waiting one.
+RETRY = {"max_attempts": 12, "factor": 1}
 #: The points at which a task waits. The others are signals.
 APPROVAL, END = 2, 4
 
@@ -98,7 +100,7 @@ class Rollout:
         order = len(self.tasks)
         task = Task("", self.changes[order % len(self.changes)], order)
         self.tasks.append(task)
-        start = {"function": task.change, "input": {"order": order}}
+        start = {"function": task.change, "input": {"order": order}, "retry": RETRY}
         task.id = (await self.api.request("/tasks", start))["id"]
         return task
 
@@ -108,6 +110,15 @@ class Rollout:
         stems = ("refund", "pay_back") if task.point == APPROVAL else (f"signal.p{task.point}",)
         held = (it["id"] for it in steps if "hold" in it and it["id"].startswith(stems))
         return next(held, None) if steps[0]["state"] not in ("ready", "running") else None
+
+    async def wait_for(self, task: Task, condition: Callable[[], Awaitable[bool]]) -> None:
+        try:
+            await until(f"{task}", condition)
+        except AssertionError as error:
+            for part in ("explain", "steps", "events"):
+                error.add_note(json.dumps(await self.api.request(f"/tasks/{task.id}/{part}")))
+            error.add_note((self.folder / "workers.log").read_text()[-3000:])
+            raise
 
     async def advance(self, task: Task, point: int) -> None:
         """Answers a task until it waits at `point`. No operator's command is ever sent."""
@@ -119,7 +130,7 @@ class Rollout:
             return bool(await self.open_call(task))
 
         async with self._slots:
-            await until(f"{task}", has_arrived)
+            await self.wait_for(task, has_arrived)
             while task.point < min(point, END):
                 if task.point == APPROVAL:
                     steps = await self.api.steps(task.id)
@@ -131,7 +142,7 @@ class Rollout:
                 else:
                     await self.api.request(f"{path}/signals", {"name": f"p{task.point}"})
                 task.point += 1
-                await until(f"{task}", has_arrived)
+                await self.wait_for(task, has_arrived)
 
     async def advance_all(self, tasks: Iterable[Task], point: Callable[[Task], int]) -> None:
         await asyncio.gather(*(self.advance(task, point(task)) for task in tasks))

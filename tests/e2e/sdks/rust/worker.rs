@@ -125,8 +125,14 @@ async fn misbehave(context: Context, how: String) -> Result<Value, HandlerError>
         "huge" => Ok("x".repeat(COMPLETE_BYTES_MAX).into()),
         "deep" => Ok((0..200).fold(json!(0), |inner, _| Value::Array(vec![inner]))),
         "verbose" => Err(HandlerError::permanent("ü".repeat(COMPLETE_BYTES_MAX / 2))),
-        _ => panic!("attempt {} fell over", context.attempt()),
+        _ => fall_over(&context),
     }
+}
+
+/// Has a stack frame of its own in an optimised build too.
+#[inline(never)]
+fn fall_over(context: &Context) -> ! {
+    panic!("attempt {} fell over", context.attempt())
 }
 
 async fn count_down(context: Context, left: u32) -> Result<(), HandlerError> {
@@ -145,7 +151,7 @@ async fn a_worker_survives_its_handlers_and_runs_a_chain() -> Result<(), ResultE
     let worker = dev.worker().handler("bad", misbehave).handler("count", count_down);
     let worker = Running::start(worker, &dev.client).await;
     for (input, expected) in [
-        (json!("panic"), "sdks::rust::worker::misbehave"),
+        (json!("panic"), "sdks::rust::worker::fall_over"),
         (json!("huge"), "the outcome was rejected"),
         (json!("deep"), "the outcome was rejected"),
         (json!("verbose"), "üüü"),

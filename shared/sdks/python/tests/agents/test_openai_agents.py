@@ -60,7 +60,9 @@ def test_an_mcp_tool_is_a_step_with_an_approval(world: World, tmp_path: Path) ->
     handle = world.start(run, world.model.script([("order", {"item": "tea"})], results))
     world.answer(handle, "approval", "modify", input={"item": "milk"})
     assert (world.finish(handle), ledger.read_text()) == ("ordered milk", "milk\n")
-    assert list(world.steps(handle)) == ["model-1", "order-1", "model-2"]
+    # If the server starts slowly, the client's discovery times out, and that timer is recorded.
+    steps = [step for step in world.steps(handle) if not step.startswith("asyncio.events-")]
+    assert steps == ["model-1", "order-1", "model-2"]
 
 
 def test_handoffs_are_durable_in_both_directions(world: World) -> None:

@@ -26,7 +26,7 @@ from pydantic_ai.mcp import MCPToolset
 from pydantic_ai.toolsets import DynamicToolset
 
 from frameworks import pydantic_model
-from harness import PROGRAM
+from harness import PATIENCE_SECONDS, PROGRAM
 from pydantic_cases import APIS, Counter, Stock
 from scripted_model import Answer, Failure, output_limit, results
 from standfast import TaskBlocked, wait_for_signal
@@ -54,7 +54,8 @@ def start(world: World, agent: Agent[None, Any], *turns: Any, **options: Any) ->
 def test_an_mcp_tool_is_a_step_with_an_approval(world: World, tmp_path: Path) -> None:
     ledger, script = tmp_path / "ledger", Path(__file__).with_name("mcp_server.py")
     transport = StdioTransport(sys.executable, ["-B", str(script), str(ledger)])
-    shop = MCPToolset(transport, id="shop").approval_required().prefixed("shop")
+    server = MCPToolset(transport, id="shop", init_timeout=PATIENCE_SECONDS)
+    shop = server.approval_required().prefixed("shop")
     durability: Any = Durability(tool_steps={"shop_order": {"effect": "irreversible"}})
     agent = build(world, toolsets=[shop], capabilities=[durability])
     lease = {"tools": ["model", "agent", "shop_order"]}
