@@ -112,6 +112,7 @@ fn suggested_rewind(client: &Client, task: usize, why: &Value) -> Option<String>
             let finished = task.records("step/").filter(|(step, record)| {
                 ["succeeded", "failed"].contains(&text(&record["status"]))
                     && task.caller(step).is_some()
+                    && !step.contains("~cleanup") // not in the journal that a retry replays
             });
             client.pick_any(finished.map(|(step, _)| step.to_owned()))
         }

@@ -78,10 +78,15 @@ impl Oracle<'_> {
         })
     }
 
-    /// Returns the runs that undo a payment.
+    /// Returns the runs that undo a payment. If its sender never learned the outcome, they belong
+    /// to the task that has replaced it.
     pub(super) fn refunds(&self, payment: &ReceivedRequest) -> impl Iterator<Item = &Run> {
-        let task = self.journal.sender(payment).task;
-        let runs = self.journal.runs.iter();
-        runs.filter(move |run| run.task == task && run.input["key"] == payment.request.key)
+        let root = |run: &Run| self.journal.root(run.task).index;
+        let sender = self.journal.sender(payment);
+        let runs = self.journal.runs.iter().filter(|run| run.input["key"] == payment.request.key);
+        runs.filter(move |run| {
+            run.task == sender.task
+                || (root(run) == root(sender) && self.confirmation(payment).is_none())
+        })
     }
 }

@@ -227,7 +227,9 @@ impl Oracle<'_> {
             // so that payment must not be refunded.
             let owner = payment.request.key.split('/').next().and_then(|id| self.journal.find(id));
             let is_of_kept_task = owner.is_some_and(|it| {
-                it != task.index && self.kept_at(&self.journal.tasks[it]).is_some()
+                let owner = &self.journal.tasks[it];
+                let was_open = |rewind| owner.all("task_ended").all(|end| end.moment > rewind);
+                it != task.index && self.kept_at(owner).is_some_and(was_open)
             });
             if task.parent.is_some()
                 && follows_root
