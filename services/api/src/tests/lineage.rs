@@ -5,6 +5,7 @@ mod cancellations;
 mod chains;
 mod children;
 mod decisions;
+mod forks;
 mod ledger;
 mod manual;
 mod retention;

@@ -12,6 +12,7 @@ use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::time::Span;
 use standfast_engine::installation::tokens::{Identity, Role, TokenGrant, sha256_hex};
 
+use super::scenario::{Scenario, step};
 use super::{JSON, TestApi, TestResponse, chain, request};
 use crate::middleware::auth::{AuthMode, Caller, can_still_see};
 use crate::routes::admin::health::AdminEndpoints;
@@ -396,6 +397,26 @@ async fn a_plan_beyond_its_submitters_ceiling_is_refused_with_every_place() {
     let faulty = send(&world, "POST", "/v1/tasks", Some(&bound), &plan).await;
     assert_eq!((faulty.status.as_u16(), faulty.problem().as_str()), (422, "invalid_plan"));
     assert_eq!(places(&faulty), ["/gaol", "/owner", "/steps/0/uses", "/steps/1/uses"]);
+}
+
+#[tokio::test]
+async fn the_child_task_of_a_fork_does_not_resume_steps_beyond_the_callers_ceiling() {
+    let child = json!({ "kind": "test", "steps": [step("plan", &[])] });
+    let steps = json!([{ "id": "fan", "uses": "task", "with": { "plan": child } }]);
+    let task = Scenario::start_with(steps, json!({ "operators": ["user:bound"] })).await;
+    let pay = json!([{ "id": "pay", "uses": "other" }]);
+    task.add("plan", pay.clone()).await;
+    task.run("pay", json!({ "status": "failed", "class": "permanent", "message": "no" })).await;
+    task.assert_state("blocked").await;
+
+    let handlers = Some(["task", "echo"].map(|it| HandlerName::new(it).unwrap()).into());
+    let ceiling = Ceiling { handlers, ..Ceiling::default() };
+    let bound = TokenGrant { ceiling, ..TokenGrant::new(who("user:bound"), Role::Publisher) };
+    let (bound, path) = (grant(&task.world, bound).await, format!("/v1/tasks/{}/forks", task.task));
+    let fork = send(&task.world, "POST", &path, Some(&bound), &json!({ "from": "0" })).await;
+    assert_eq!(fork.status, 201, "{}", fork.json());
+    task.add("plan", pay).await;
+    assert!(task.claims_nothing().await);
 }
 
 #[tokio::test]

@@ -206,7 +206,7 @@ function startedLines(tasks: Schemas["RewoundTasks"]): Line[] {
 
 function childrenLine({ step, total, open, choice }: Schemas["RewoundTasks"]): Line {
   const children = `${plural(total, "child task")} of ${step}`;
-  if (choice === "adopt") return ["Reuse", children];
+  if (choice === "adopt") return ["Reuse", `${children}, unless their call changes`];
   if (open === 0) return ["Rerun", `${children} (side effects are kept)`];
   return [choice === "keep" ? "Detach" : "Cancel", `${open} of ${children}, then rerun all`];
 }

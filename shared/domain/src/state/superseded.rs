@@ -185,18 +185,39 @@ pub struct SupersededEffect {
     /// Whether an operator has completed its step.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_manual: bool,
+    /// Whether it was copied from another task. The steps of this one count their own generations,
+    /// so only the key identifies it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_copied: bool,
     /// In a hold or an event: the task that lists it, if that is another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ledger: Option<TaskId>,
 }
 
+/// Identifies one generation of a step's effect.
+pub(crate) struct EffectRef<'a> {
+    pub step: &'a StepId,
+    pub name: &'a str,
+    /// `None` if another task has numbered it.
+    pub generation: Option<u32>,
+    pub key: String,
+}
+
 impl SupersededEffect {
-    /// Returns true if this is the given generation of a step's effect.
-    pub fn is(&self, step: &StepId, name: &str, generation: u32) -> bool {
+    /// Returns true if this is the entry of an effect.
+    pub(crate) fn is(&self, effect: &EffectRef<'_>) -> bool {
         self.sender.is_none()
-            && self.step == *step
-            && self.name == name
-            && self.generation == generation
+            && self.step == *effect.step
+            && self.name == effect.name
+            && match effect.generation.filter(|_| !self.is_copied) {
+                Some(generation) => self.generation == generation,
+                None => self.key == effect.key,
+            }
+    }
+
+    pub(crate) fn to_ref(&self) -> EffectRef<'_> {
+        let generation = (!self.is_copied).then_some(self.generation);
+        EffectRef { step: &self.step, name: &self.name, generation, key: self.key.clone() }
     }
 
     /// Returns true if it was collected from the child task of a step, or from a task below that.

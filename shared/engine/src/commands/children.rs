@@ -115,7 +115,10 @@ impl Engine {
                 }
                 (_, JoinStatus::Stopping | JoinStatus::Finishing | JoinStatus::Detaching) => {
                     stop_or_detach_children(self, task, step, &own).await?;
-                    return Ok(true); // they end asynchronously; the sweep checks again
+                    if own.children.join != JoinStatus::Detaching {
+                        return Ok(true); // they end asynchronously; the sweep checks again
+                    }
+                    Progress::Done // the same commit may have planned their replacements
                 }
                 _ => self.command_children(task, step, ChildrenCommand::Leave).await?,
             };

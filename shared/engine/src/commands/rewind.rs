@@ -118,10 +118,11 @@ pub(crate) async fn execute_rewind(
                         .check_turn_rewind(task, turn, request.to == RewindTarget::Failed)
                         .await?;
                 }
-                engine.check_rewound_tasks(task, &header, &plan).await?;
+                let expiring = engine.check_rewound_tasks(task, &header, &plan).await?;
                 if request.digest.is_none() {
                     return Ok(RewindOutcome::Preview(plan));
                 }
+                engine.retain_for_rewind(expiring).await?;
             }
             // The request may repeat a rewind that has been applied.
             None | Some(EngineError::Refused(_)) => {}

@@ -190,3 +190,48 @@ async fn a_cancelled_call_that_moves_to_the_id_of_the_rewound_one_stays_cancelle
     parent.task.rewind(json!({ "to": "task-1" })).await;
     Function::claim(&parent.task).await.assert_starts_cancelled("task-1").await;
 }
+
+/// Runs the call `notify` twice, cancels one of its tasks, and forks with the result of one.
+async fn fork_after_two_runs(cancelled: usize, kept: usize) -> Function {
+    let (mut parent, mut checkpoints) = (Function::begin().await, Vec::new());
+    for run in 0..2 {
+        if run > 0 {
+            parent.task.rewind(json!({ "to": "notify" })).await;
+            parent = Function::claim(&parent.task).await;
+        }
+        let mut child = parent.child("notify", json!({}), "none").await;
+        child.pay("pay", 5).await;
+        match run == cancelled {
+            true => child.cancel().await,
+            false => child.finish().await,
+        }
+        let listed = parent.task.get("checkpoints").await;
+        checkpoints.push(listed["checkpoints"].as_array().unwrap().last().unwrap().clone());
+    }
+    let from = checkpoints[kept]["sequence"].to_string();
+    Function::claim(&parent.task.fork(json!({ "from": from })).await).await
+}
+
+#[tokio::test]
+async fn the_cancellation_of_a_second_run_applies_in_a_fork() {
+    for kept in 0..2 {
+        let mut fork = fork_after_two_runs(1, kept).await.restart().await;
+        fork.assert_starts_cancelled("notify").await;
+    }
+}
+
+#[tokio::test]
+async fn a_reversed_cancellation_does_not_apply_in_a_fork() {
+    let mut fork = fork_after_two_runs(0, 1).await.restart().await;
+    assert_eq!(fork.child("notify", json!({}), "none").await.pay("pay", 5).await["do"], "kept");
+}
+
+#[tokio::test]
+async fn a_fork_revives_a_cancelled_task_of_its_source_by_naming_its_call() {
+    for run in 0..2 {
+        let fork = fork_after_two_runs(run, run).await;
+        fork.task.rewind(json!({ "to": "notify" })).await;
+        let mut child = Function::claim(&fork.task).await.child("notify", json!({}), "none").await;
+        assert_eq!(child.pay("pay", 5).await["do"], "kept");
+    }
+}

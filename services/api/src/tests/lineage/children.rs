@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::Function;
+use super::{Function, Scenario};
+use crate::tests::scenario::step;
 
 #[tokio::test]
 async fn detached_tasks_and_successors_draw_on_one_budget() {
@@ -144,7 +145,7 @@ async fn a_step_restarts_the_tasks_that_it_can_no_longer_adopt() {
     let fan =
         json!({ "id": "fan", "uses": "task", "on_stop": "detach", "with": { "plan": child } });
     let check = json!({ "id": "check", "uses": "echo", "on_failure": "fail" });
-    let task = super::Scenario::start(json!([check, fan])).await;
+    let task = Scenario::start(json!([check, fan])).await;
     let (check, work) = (task.claim("check").await, task.claim("work").await);
     let failed = json!({ "status": "failed", "class": "permanent", "message": "no" });
     task.complete(&check, failed).await;
@@ -162,7 +163,7 @@ async fn a_lease_can_be_renewed_while_its_task_waits_for_a_child_to_end() {
     let child = json!({ "kind": "test", "steps": [{ "id": "work", "uses": "echo" }] });
     let fan = json!({ "id": "fan", "uses": "task", "on_stop": "wait", "with": { "plan": child } });
     let lease = json!({ "lease": { "limits": { "usd": 1 } } });
-    let task = super::Scenario::start_with(json!([fan]), lease).await;
+    let task = Scenario::start_with(json!([fan]), lease).await;
     task.idle().await;
     task.ok("own", "stop", json!({})).await;
     task.assert_state("cancelling").await;
@@ -196,7 +197,7 @@ async fn the_shares_below_a_detached_task_do_not_block_its_former_parent() {
         let work = json!({ "id": "work", "uses": "echo", "cost": cost, "needs": ["nap"] });
         let nap = json!({ "id": "nap", "uses": "signal", "with": { "name": "nap" } });
         let lease = json!({ "lease": { "limits": { "usd": 5 } } });
-        let task = super::Scenario::start_with(json!([step, nap, work]), lease).await;
+        let task = Scenario::start_with(json!([step, nap, work]), lease).await;
         task.rewind(json!({ "to": "fan", "all_tasks": "keep" })).await;
         task.idle().await;
         task.ok("own", "signals", json!({ "name": "nap" })).await;
@@ -213,6 +214,28 @@ async fn a_rewind_does_not_adopt_an_open_task_that_changed_code_may_never_call()
     let preview = parent.task.rewind(json!({ "to": "start", "all_tasks": "adopt" })).await;
     assert_eq!(preview["tasks"][0]["choice"], "stop", "{preview}");
     child.task.assert_state("cancelled").await;
+}
+
+#[tokio::test]
+async fn a_call_adopts_only_the_task_that_had_its_input() {
+    let mut parent = Function::begin().await;
+    for (id, usd) in [("settle-1", 1), ("settle-2", 2), ("settle-3", 3)] {
+        let mut child = parent.child(id, json!({ "usd": usd }), "all").await;
+        child.pay("pay", usd).await;
+        child.finish().await;
+    }
+    let first = parent.started("settle-1").await;
+    parent.task.rewind(json!({ "to": "start", "all_tasks": "adopt" })).await;
+    let mut parent = Function::claim(&parent.task).await;
+    parent.mark("start").await;
+    parent.start_task("settle-1", json!({ "usd": 1 }), "all", json!({}), json!({})).await;
+    assert_eq!(parent.started("settle-1").await, first);
+    for (id, usd) in [("settle-2", 3), ("settle-3", 2)] {
+        let mut child = parent.child(id, json!({ "usd": usd }), "all").await;
+        assert_eq!(child.pay("pay", usd).await["receipt"], usd, "{id}");
+        child.finish().await;
+    }
+    parent.finish().await;
 }
 
 /// Forks a task after a child task that paid 1. A later run of that call has also paid 5.
@@ -266,4 +289,19 @@ async fn explain_names_a_blocked_child() {
     child.task.assert_state("blocked").await;
     let command = format!("  standfast explain {}", child.claim["task"].as_str().unwrap());
     assert_eq!(parent.task.get("explain").await["why"]["text"][1], command);
+}
+
+#[tokio::test]
+async fn a_changed_added_step_inherits_the_effects_of_the_detached_task_that_it_replaces() {
+    let task = Scenario::start(json!([step("plan", &[])])).await;
+    for (id, instruction) in [("first", "send"), ("second", "kept")] {
+        let child = json!({ "kind": "test", "steps": [step("pay", &[])] });
+        let input = json!({ "plan": child, "input": { "note": id } });
+        task.add("plan", json!([{ "id": id, "uses": "task", "join": "none", "with": input }]))
+            .await;
+        assert_eq!(task.pay("pay", 5).await["do"], instruction);
+        task.assert_state("completed").await;
+        task.rewind(json!({ "to": "plan" })).await;
+        task.idle().await;
+    }
 }

@@ -1,8 +1,12 @@
 //! Which outstanding effects an operator's `keep` or `send_also` settles.
 
 use serde_json::json;
+use standfast_domain::commit::Scope;
+use standfast_domain::ids::StepId;
+use standfast_domain::state::hold::Hold;
+use standfast_domain::state::record::{Key, Record, StepStatus};
 
-use super::{Function, Scenario};
+use super::{Function, Scenario, call};
 use crate::tests::scenario::step;
 
 #[tokio::test]
@@ -63,4 +67,56 @@ async fn a_fork_holds_a_changed_payment_whose_decision_was_rewound() {
         let mut fork = Function::claim(&third.task.fork(json!({ "from": "0" })).await).await;
         assert_eq!(fork.pay("pay-3", 6).await["do"], "ended", "{sender}");
     }
+}
+
+#[tokio::test]
+async fn a_changed_call_cannot_be_kept_while_its_child_task_may_still_pay() {
+    let mut parent = Function::begin().await;
+    let mut child = parent.child("settle", json!({ "order": 1 }), "all").await;
+    let changed = || call("settle", 1, json!({ "order": 2 }));
+    parent.task.make(&parent.claim, changed()).await;
+    let refused = parent.task.try_answer("own", "main", json!({ "answer": "keep" })).await;
+    assert_eq!(refused.status, 409);
+
+    child.pay("pay", 5).await;
+    child.finish().await;
+    parent.task.answer("own", "main", "retry").await;
+    parent.task.make(&Function::claim(&parent.task).await.claim, changed()).await;
+    parent.task.answer("own", "main", "keep").await;
+    let mut parent = Function::claim(&parent.task).await;
+    assert_eq!(parent.pay("moved", 5).await["do"], "ended");
+}
+
+#[tokio::test]
+async fn a_hold_from_an_earlier_release_also_refuses_keep_while_a_task_may_pay() {
+    for join in ["all", "none"] {
+        let mut parent = Function::begin().await;
+        parent.child("settle", json!({ "order": 1 }), join).await;
+        parent.task.make(&parent.claim, call("settle", 1, json!({ "order": 2 }))).await;
+        parent.task.idle().await;
+
+        let (engine, id) = (parent.task.world.api.engine(), parent.task.id());
+        let key = Key::Step(StepId::new("main").unwrap());
+        let found = engine.read(&id, std::slice::from_ref(&key)).await.unwrap().remove(&key);
+        let Some(Some(Record::Step(mut state))) = found else { panic!("no state") };
+        let StepStatus::Held { hold } = &mut state.status else { panic!("not held") };
+        **hold = Hold::new(hold.reason, hold.message.clone(), hold.since);
+        let commit = engine.new_commit(Scope::Task(id));
+        let commit = commit.put(key.field(), Record::Step(state).encode());
+        assert!(engine.commit_raw(commit).await.unwrap());
+
+        let refused = parent.task.try_answer("own", "main", json!({ "answer": "keep" })).await;
+        assert!(refused.json()["detail"].to_string().contains("standfast rewind"), "{join}");
+    }
+}
+
+#[tokio::test]
+async fn explain_does_not_predict_that_a_call_resumes_a_held_function() {
+    let mut function = Function::begin().await;
+    function.call("pay", json!(1), json!({ "approval": true }), json!({})).await;
+    function.task.make(&function.claim, call("pay", 1, json!(2))).await;
+    let next = &function.task.get("explain").await["next"];
+    let of_main = next["steps"].as_array().unwrap().iter().filter(|it| it["step"] == "main");
+    assert_eq!(Vec::from_iter(of_main.map(|it| &it["after"])), ["retry", "keep"], "{next}");
+    assert!(next["text"].to_string().contains("`pay` on approve: run pay ·"), "{next}");
 }

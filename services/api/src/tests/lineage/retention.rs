@@ -1,10 +1,13 @@
 //! Deletion of the tasks of a job.
 
 use serde_json::{Value, json};
+use standfast_domain::ids::{Principal, StepId};
+use standfast_domain::rules::Command;
 use standfast_domain::time::Time;
 use standfast_engine::commands::removal::TaskRemover;
 
-use super::Function;
+use super::{Function, Scenario};
+use crate::tests::scenario::{step, with};
 
 impl Function {
     fn remover(&self) -> TaskRemover<'_> {
@@ -211,5 +214,113 @@ async fn explain_does_not_suggest_a_rewind_that_needs_a_deleted_task() {
         assert!(detached.purge().await);
         let why = explain().await;
         assert!(why.contains("has been deleted") && !why.contains("standfast rewind"), "{why}");
+    }
+}
+
+/// Returns the step `fan`, which starts a task with one step.
+fn fan(join: &str, step: Value) -> Value {
+    json!({ "id": "fan", "uses": "task", "join": join,
+        "with": { "plan": { "kind": "test", "steps": [step] } } })
+}
+
+fn main_function() -> Value {
+    json!({ "id": "main", "uses": "other", "function": true })
+}
+
+#[tokio::test]
+async fn a_detached_task_is_kept_until_its_replacement_has_its_effects() {
+    let direct = fan("none", main_function());
+    for fan in [direct.clone(), fan("all", direct)] {
+        let fan = with(fan, json!({ "needs": ["a"] }));
+        let task = Scenario::start(json!([step("a", &[]), fan])).await;
+        task.run("a", json!({})).await;
+        let mut detached = Function::claim(&task).await;
+        detached.pay("pay", 5).await;
+        detached.finish().await;
+        assert!(!detached.is_retained().await);
+
+        task.rewind(json!({ "to": "a" })).await;
+        assert!(detached.is_retained().await);
+        assert!(!detached.purge().await);
+        task.run("a", json!({})).await;
+        let mut replacement = Function::claim(&task).await;
+        assert!(detached.purge().await);
+        assert_eq!(replacement.pay("pay", 5).await["do"], "kept");
+    }
+}
+
+#[tokio::test]
+async fn a_parent_continues_if_a_child_is_deleted_before_its_detachment_is_recorded() {
+    let task = Scenario::start(json!([fan("all", main_function())])).await;
+    let child = Function::claim(&task).await;
+    let request = json!({ "to": "fan", "all_tasks": "keep" });
+    let preview = task.ok("own", "rewind/plan", request.clone()).await;
+    task.ok_then_crash("rewind", with(request, json!({ "digest": preview["digest"] }))).await;
+    let (engine, id) = (task.world.api.engine(), child.task.id());
+    engine.execute(&id, Command::Detach, Principal::system(), Vec::new()).await.unwrap();
+    child.finish().await;
+    assert!(child.is_retained().await);
+
+    child.expire().await;
+    engine.follow_up(&task.id(), Some(&StepId::new("fan").unwrap())).await.unwrap();
+    Function::claim(&task).await.finish().await;
+    task.assert_state("completed").await;
+}
+
+/// Starts a plan whose step `fan` follows `a`, and claims the task that it starts.
+async fn start_fan(join: &str) -> (Scenario, Function) {
+    let fan = with(fan(join, main_function()), json!({ "needs": ["a"] }));
+    let task = Scenario::start(json!([step("a", &[]), fan])).await;
+    task.run("a", json!({})).await;
+    let started = Function::claim(&task).await;
+    (task, started)
+}
+
+#[tokio::test]
+async fn a_rerun_retains_the_continuations_and_detached_tasks_of_a_detached_task() {
+    let (task, mut first) = start_fan("none").await;
+    let mut second = first.continue_as_new(json!({})).await;
+    let nested = second.child("notify", json!({}), "none").await;
+    nested.finish().await;
+    second.finish().await;
+    assert!(!second.is_retained().await && !nested.is_retained().await);
+    task.rewind(json!({ "to": "a" })).await;
+    assert!(second.is_retained().await && nested.is_retained().await);
+}
+
+#[tokio::test]
+async fn a_rewind_aborts_the_expiry_of_a_task_that_it_replaces() {
+    let mut parent = Function::start(json!({ "retention": "1m" })).await;
+    let detached = parent.child("notify", json!({}), "none").await;
+    detached.finish().await;
+    assert!(!detached.is_retained().await);
+    let (remover, id) = (detached.remover(), detached.task.id());
+    let (header, version) = remover.read_header(&id).await.unwrap().unwrap();
+    parent.task.rewind(json!({ "to": "notify" })).await;
+    let (retained, _) = remover.read_header(&id).await.unwrap().unwrap();
+    assert!(retained.remove_at > header.remove_at);
+    assert!(!remover.remove_header(&id, header, version, Vec::new()).await.unwrap());
+}
+
+#[tokio::test]
+async fn a_fork_does_not_rerun_a_planned_step_whose_tasks_were_deleted() {
+    for join in ["none", "all"] {
+        let (source, mut started) = start_fan(join).await;
+        started.pay("pay", 5).await;
+        started.finish().await;
+        source.assert_state("completed").await;
+        let from = json!({ "from": "0" });
+        let fork = source.fork(from.clone()).await;
+        if join == "none" {
+            assert!(started.purge().await);
+            let refusal = source.send("own", "POST", "forks", from).await.json();
+            assert!(refusal["detail"].to_string().contains("has been deleted"), "{refusal}");
+        } else {
+            assert_eq!(source.send("own", "DELETE", "", Value::Null).await.status, 200);
+        }
+        fork.run("a", json!({})).await;
+        assert!(fork.claims_nothing().await, "{join}");
+        fork.assert_state("cancelled").await;
+        assert!(fork.get("").await.to_string().contains("has been deleted"));
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::json;
+use standfast_domain::ids::StepId;
 use standfast_domain::state::record::{FORKS_KEPT_MAX, Key};
 
 use super::{Function, Scenario};
@@ -237,4 +238,24 @@ async fn a_cancelled_task_waits_for_a_replaced_detached_task_but_does_not_undo_i
     assert!(waits_for.contains("a rewind replaced"), "{waits_for}");
     detached.end_attempt().await;
     parent.assert_refunds(&[]).await;
+}
+
+#[tokio::test]
+async fn a_stalled_collection_does_not_stop_the_tasks_of_the_new_run() {
+    let mut parent = Function::begin().await;
+    let old = parent.child("notify", json!({}), "none").await;
+    parent.task.rewind(json!({ "to": "start" })).await;
+    parent.task.idle().await;
+    let (other, id) = (parent.task.world.second_api().await, parent.task.id());
+    let children = Key::Children(StepId::new("notify").unwrap(), 0);
+    let barrier = other.store.pause_before_read(children.field());
+    let stalled = tokio::spawn(async move { other.api.engine().continue_task(&id).await });
+    barrier.wait().await;
+    old.end_attempt().await;
+    let mut parent = Function::claim_of(&parent.task).await;
+    parent.mark("start").await;
+    let new = parent.child("notify", json!({}), "none").await;
+    barrier.wait().await;
+    stalled.await.unwrap().unwrap();
+    new.finish().await;
 }

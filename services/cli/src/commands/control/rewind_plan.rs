@@ -28,7 +28,8 @@ pub struct RewindPlanArgs {
     keep: Vec<String>,
     /// What to do with the child tasks of rerun steps. stop (default): cancel those still running
     /// and start new child tasks. keep: let them finish on their own and start new child tasks.
-    /// adopt: reuse running and completed child tasks
+    /// adopt: reuse running and completed child tasks; a function reuses only those of finished,
+    /// unchanged calls
     #[arg(long, value_name = "[STEP=]stop|keep|adopt", value_parser = tasks_choice)]
     tasks: Vec<(Option<String>, TasksChoice)>,
     /// Show which steps would rerun, without changing anything
@@ -220,9 +221,10 @@ pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
                     text::plain(successor)
                 )
             }
-            TasksChoice::Adopt => {
-                format!("adopt       child tasks of `{step}` ({total}); unsuccessful ones rerun")
-            }
+            TasksChoice::Adopt => format!(
+                "adopt       child tasks of `{step}` ({total}); they rerun if unsuccessful, or if \
+                 their call changes"
+            ),
             TasksChoice::Stop if *open > 0 => {
                 format!("cancel      {open} of {total} child tasks of `{step}`, then rerun all")
             }

@@ -10,6 +10,7 @@
 //!
 //! Each child has an index, and only the first outcome reported for an index counts.
 
+mod adoption;
 pub(crate) mod detach;
 pub(crate) mod tree;
 
@@ -128,7 +129,11 @@ pub(super) fn release(
         return continuation::request(view, definition, state);
     }
     let before = state.children.as_deref();
-    let rewound = before.and_then(|children| children.rewound);
+    let withdrawn = adoption::withdraw_if_changed(view, definition, before)?;
+    let rewound = match withdrawn {
+        Some(_) => Some(RewoundChildren::Again),
+        None => before.and_then(|children| children.rewound),
+    };
     if let Some(before) = before.filter(|it| it.open() > 0)
         && rewound == Some(RewoundChildren::Again)
     {
@@ -154,6 +159,7 @@ pub(super) fn release(
     };
     let mut decision = Decision::from(Vec::from_iter(leave_replaced(view, definition)?));
     decision.changes.extend(leases::shares::share_with_detached(view, plan)?);
+    decision.changes.extend(withdrawn);
     let is_retried = before.is_some() && rewound.is_none();
     decision.changes.push(match is_retried {
         true => Change::ChildrenRestarted { step: step.clone(), count, share },
@@ -179,15 +185,18 @@ pub(super) fn release(
         decision.payloads.extend(joined.payloads);
         return Ok(decision);
     }
-    let message = match (plan.join, count) {
+    let hold = Hold::new(HoldReason::Task, describe_wait(plan.join, count), given.now);
+    decision.changes.push(Change::StepHeld { step, hold });
+    Ok(decision)
+}
+
+fn describe_wait(join: Join, count: u32) -> String {
+    match (join, count) {
         (Join::None, 1) => "starts a child task".to_owned(),
         (Join::None, _) => format!("starts {count} child tasks"),
         (_, 1) => "waits for its child task".to_owned(),
         (_, _) => format!("waits for {count} child tasks"),
-    };
-    let hold = Hold::new(HoldReason::Task, message, given.now);
-    decision.changes.push(Change::StepHeld { step, hold });
-    Ok(decision)
+    }
 }
 
 /// Holds a step until the child tasks of its previous round have ended, so it can restart them.

@@ -252,9 +252,7 @@ pub(crate) fn reuse(
         (None, Some(_)) => false,
         (None, None) if view.step(&earlier.step).is_err() => true,
         (None, None) => {
-            let own = view.effects(&earlier.step)?.remove(&earlier.name);
-            view.step(&earlier.step)?.is_withdrawn()
-                || own.is_none_or(|own| own.generation != earlier.generation)
+            view.step(&earlier.step)?.is_withdrawn() || !view.is_current_effect(earlier)?
         }
     };
     is_unused.then(|| decide(view, step, held, earlier, Answer::Keep)).transpose()

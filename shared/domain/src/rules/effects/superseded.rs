@@ -66,8 +66,9 @@ pub(crate) fn is_listed(
     effect: &Effect,
 ) -> Result<bool, DecideError> {
     let is_sent = effect.sent_sha256() == effect.request_sha256;
+    let own = view.effect_ref(step, name, effect);
     let mut entries = view.superseded_shard(shard_of(step))?.into_iter().flat_map(|it| &it.effects);
-    Ok(entries.any(|it| it.is(step, name, effect.generation) && (is_sent || !it.exact_only)))
+    Ok(entries.any(|it| it.is(&own) && (is_sent || !it.exact_only)))
 }
 
 /// Links added steps to the work that they inherit: that of the same step in the source task, and

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use super::unrestored::{unrestored, unrestored_effects};
 use super::{Inheritance, definitions};
 use crate::error::{CommandRejection, DecideError};
-use crate::ids::StepId;
+use crate::ids::{StepId, TaskId};
+use crate::plan::Plan;
 use crate::rules::effects::requests;
 use crate::state::record::{Continuation, Definition, Effect, EffectStatus, Effects, Key};
 use crate::state::superseded::{
-    ParentStep, ReceiptLocation, ReplacedTasks, Sender, SupersededChildren,
+    ParentStep, ReceiptLocation, ReplacedTasks, Sender, SupersededChildren, SupersededEffect,
 };
 use crate::state::view::{View, receipt_key};
 
@@ -75,6 +76,16 @@ impl Inheritance {
         }
         // A fork is in another partition, so it cannot share the ledgers of its source.
         self.add_effects_of(task, self.forked_from.is_some())
+    }
+
+    /// Returns the steps whose tasks the new task replaces, and whose effects it has yet to read.
+    pub fn replaced_tasks(&self, plan: &Plan) -> Vec<ReplacedTasks> {
+        let parents = plan.steps.iter().filter(|step| step.uses.children().is_some());
+        let planned = parents.filter_map(|step| {
+            let source = self.steps.get(&step.id).filter(|it| it.result.is_none())?;
+            Some(ReplacedTasks::in_use(ParentStep::new(&source.task, &step.id), None))
+        });
+        self.superseded.replaced.iter().cloned().chain(planned).collect()
     }
 
     /// Like [`Self::add_effects`], without the ledgers that the task shares.
@@ -174,6 +185,7 @@ impl Inheritance {
                 effect.sender =
                     Some(Box::new(Sender { task, step, child: None, kind: None, round: 0 }));
             }
+            effect.is_copied = effect.sender.is_none();
             // No effect name contains `~`, so the new task's own receipts cannot replace the copy.
             let copy = ReceiptLocation::Record(format!("{}~{number}", effect.name));
             (effect.receipt, effect.revised) = (from.as_ref().map(|_| copy), 0);
@@ -201,10 +213,28 @@ impl Inheritance {
         self.superseded
             .replaced
             .retain(|it| !is_kept(&it.parent.step) || rerun.contains(&it.parent));
-        let steps = self.superseded.effects.iter().map(|effect| &effect.step);
-        let steps: BTreeSet<StepId> = steps.filter(|step| is_kept(step)).cloned().collect();
-        let kept = then.work_of(&steps.into_iter().collect::<Vec<_>>())?.effects;
-        let mut kept: BTreeSet<String> = kept.into_iter().map(|effect| effect.key).collect();
+        self.keep_effects(then)
+    }
+
+    /// Restores the effects that kept steps had at the checkpoint, so that a rewind finds them
+    /// there. The effects of their later runs remain outstanding instead.
+    fn keep_effects(&mut self, then: &View) -> Result<(), DecideError> {
+        let entries = self.superseded.effects.iter();
+        let listed = BTreeSet::from_iter(entries.clone().map(|it| it.key.clone()));
+        let steps = BTreeSet::from_iter(entries.map(|it| &it.step).filter(|it| self.keeps(it)));
+        let steps = Vec::from_iter(steps.into_iter().cloned());
+        let mut work = then.work_of(&steps)?.effects;
+        if self.forked_from.is_some() {
+            let earlier = BTreeSet::from_iter(work.iter().map(|it| (&it.step, &it.key)));
+            for step in &steps {
+                self.remove_effects(then.task(), step, |name, effect| {
+                    let key = effect.key(then.task(), step, name);
+                    listed.contains(&key) && !earlier.contains(&(step, &key))
+                });
+            }
+        }
+        work.retain(|it| listed.contains(&it.key));
+        let mut kept = self.restore_effects(then, work)?;
         for effect in then.superseded()?.into_iter().flat_map(|listed| &listed.effects) {
             kept.remove(&effect.key);
         }
@@ -212,6 +242,45 @@ impl Inheritance {
             receipt_key(&effect).map(|key| self.records.remove(&key));
         }
         Ok(())
+    }
+
+    /// Makes steps record effects that they had at the checkpoint, and returns their keys. It skips
+    /// those whose outcome only the ledger knows.
+    fn restore_effects(
+        &mut self,
+        then: &View,
+        entries: Vec<SupersededEffect>,
+    ) -> Result<BTreeSet<String>, DecideError> {
+        let (mut keys, mut replaced) = (BTreeSet::new(), Vec::new());
+        for SupersededEffect { step, name, key, .. } in entries {
+            let current = self.step(&step, then.task()).effects.get(&name);
+            if current.is_none_or(|it| it.key(then.task(), &step, &name) != key) {
+                let confirmed = then.effects(&step)?.remove(&name).filter(Effect::is_confirmed);
+                let Some(effect) = confirmed else { continue };
+                replaced.push((step, name, effect));
+            }
+            keys.insert(key);
+        }
+        then.require(replaced.iter().flat_map(|(step, name, it)| records_of(step, name, it)))?;
+        for (step, name, effect) in replaced {
+            self.remove_effects(then.task(), &step, |other, _| other == name);
+            self.add_effect(then, &step, name, effect)?;
+        }
+        Ok(keys)
+    }
+
+    /// Removes some of a step's inherited effects, with their requests and receipts.
+    fn remove_effects(
+        &mut self,
+        source: &TaskId,
+        step: &StepId,
+        is_removed: impl Fn(&str, &Effect) -> bool,
+    ) {
+        let effects = &mut self.step(step, source).effects;
+        let removed = effects.extract_if(.., |name, effect| is_removed(name, effect));
+        for key in Vec::from_iter(removed.flat_map(|(name, it)| records_of(step, &name, &it))) {
+            self.records.remove(&key);
+        }
     }
 
     fn add_effect(

@@ -7,7 +7,6 @@ use super::connected::ConnectedBuilds;
 use super::parent_builds;
 use crate::error::DecideError;
 use crate::ids::{Build, StepId, TaskId};
-use crate::plan::EffectClass;
 use crate::rules::attempts::end_attempt;
 use crate::rules::decision::{Decision, DecisionContext, step_keys};
 use crate::rules::steps::transitions::{self, ReadyReason};
@@ -201,12 +200,10 @@ fn block(
         false => describe(task, function, call, last),
     };
     let hold = Hold::new(HoldReason::ReplayMismatch, message, given.now);
-    // A kept open call would send its old request, which the new code may send too.
     let refuses_keep = follows_parent
         || function.is_pinned
         || (last.is_open_call && !function.open.is_empty())
-        || (function.open.contains(call)
-            && view.definition(call)?.plan.effect_class() != EffectClass::None);
+        || view.may_still_send(&step, call)?;
     let hold = Hold { refuses_keep, call: Some(call.clone()), ..hold };
     Ok(Change::StepHeld { step, hold }.into())
 }

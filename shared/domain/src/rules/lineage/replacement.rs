@@ -11,11 +11,11 @@ use crate::rules::effects::superseded::has_tasks_in_source;
 use crate::rules::fork::Inheritance;
 use crate::state::hold::REWIND_ADVICE;
 use crate::state::record::{
-    CarriedState, ChildPosition, Header, Key, ParentLink, Phase, Record, Restart, Signals,
-    TaskOutcome,
+    CHILDREN_CHUNK, CarriedState, ChildPosition, Header, JoinStatus, Key, ParentLink, Phase,
+    Record, Restart, Signals, TaskOutcome,
 };
 use crate::state::superseded::{
-    CancelledTask, ReceiptLocation, ReplacedTasks, Sender, SupersededEffect, start_digest,
+    CancelledTask, ReceiptLocation, ReplacedTasks, Sender, SupersededEffect, shard_of, start_digest,
 };
 use crate::state::view::{View, receipt_key};
 use crate::time::{Span, Time};
@@ -26,6 +26,16 @@ pub fn replaced_tasks(view: &View) -> Result<Vec<ReplacedTasks>, DecideError> {
         return Ok(Vec::new());
     }
     Ok(view.superseded()?.into_iter().flat_map(|list| list.replaced.clone()).collect())
+}
+
+/// Returns true if these tasks have yet to be stopped or collected. Their step starts no others
+/// until then.
+pub fn is_uncollected(view: &View, replaced: &ReplacedTasks) -> Result<bool, DecideError> {
+    let shard = shard_of(&replaced.parent.step);
+    view.require([Key::Header, Key::Superseded(shard)])?;
+    let mut listed = view.superseded_shard(shard)?.into_iter().flat_map(|list| &list.replaced);
+    Ok(view.header()?.lineage().is_collecting
+        && listed.any(|it| it.parent.is(&replaced.parent) && it.round == replaced.round))
 }
 
 /// Returns the tasks from which some calls have inherited the results of child tasks.
@@ -61,6 +71,7 @@ pub fn collect_effects(
                 kind: sender.map_or(Some(kind), |it| it.kind.as_ref()).cloned(),
                 round: replaced.round,
             })),
+            is_copied: false,
             ..effect.clone()
         };
         // No effect name contains `~`, so the task's own receipts cannot replace the copy.
@@ -115,12 +126,26 @@ pub fn collect_cancellations(task: &View) -> Result<Vec<CancelledTask>, DecideEr
     let own = listed.filter(|(_, ledger)| ledger.is_none()).map(|(entry, _)| entry.clone());
     let mut found = Vec::from_iter(own);
     if let Some((cancelled, link)) = cancellation_of(task)?.filter(|(_, it)| it.item.is_none()) {
-        // If its step has started another task since, that one has reversed or repeated it.
-        let next = ChildPosition { start: link.position.start + 1, ..link.position.clone() };
-        let is_latest = task.get(&task.key_of(&next.task(link.parent()), Key::Header))?.is_none();
-        found.extend(is_latest.then_some(cancelled));
+        found.extend(is_latest_start(task, link)?.then_some(cancelled));
     }
     Ok(found)
+}
+
+/// Returns true if a task repeats an `earlier` one, and has a cancellation that still applies.
+pub fn is_cancelled_rerun(task: &View, earlier: &TaskId) -> Result<bool, DecideError> {
+    let Some((cancelled, link)) = cancellation_of(task)? else { return Ok(false) };
+    let Some(Record::Meta(meta)) = task.get(&task.key_of(earlier, Key::Meta))? else {
+        return Ok(false);
+    };
+    let is_same = cancelled.start_sha256 == start_digest(&meta.kind, &meta.input);
+    Ok(is_same && is_latest_start(task, link)?)
+}
+
+/// Returns false if the step has started another task since, which has reversed or repeated any
+/// cancellation.
+fn is_latest_start(task: &View, link: &ParentLink) -> Result<bool, DecideError> {
+    let next = ChildPosition { start: link.position.start + 1, ..link.position.clone() };
+    Ok(task.get(&task.key_of(&next.task(link.parent()), Key::Header))?.is_none())
 }
 
 /// Describes a task that a step has started and a person has cancelled, in any generation.
@@ -216,6 +241,25 @@ pub fn outlives_replacement(
     let link = earlier.meta()?.parent.as_ref();
     Ok(link.is_some_and(|link| link.ancestors.first() == Some(root))
         && kept_at.is_none_or(|at| at < header.created_at))
+}
+
+/// Returns true if an open parent still needs the detached tasks at or below a position. Without
+/// them, it could create one twice, or start a replacement that repeats their effects.
+pub fn needs_detached(parent: &View, position: &ChildPosition) -> Result<bool, DecideError> {
+    let ChildPosition { step, index, start } = position;
+    parent.require_steps([step])?;
+    let state = parent.step(step)?;
+    let Some(children) = &state.children else { return Ok(false) };
+    let is_open = children.open() > 0;
+    if is_open && (*index >= children.started || children.join == JoinStatus::Detaching) {
+        return Ok(true);
+    }
+    // The ledger has the effects of a call's replaced tasks.
+    if parent.definition(step)?.call.is_some() {
+        return Ok(false);
+    }
+    let is_replaced = parent.child_outcomes(step, *index)?.start(index % CHILDREN_CHUNK) > *start;
+    Ok(children.rewound.is_some() || (is_open && is_replaced))
 }
 
 fn has_run_cleanup(task: &View) -> Result<bool, DecideError> {

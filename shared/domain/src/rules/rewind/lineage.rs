@@ -84,8 +84,11 @@ pub(super) fn changes(
         RewindTarget::Output(..) | RewindTarget::Input(..) => Some(None),
     };
     let at = header.lineage().restart.as_ref().map_or(now, |last| now.max(last.at.after(Span(1))));
-    let restart = step.filter(|_| !rewound.is_empty()).map(|step| Restart { at, step });
-    changes.extend(restart.map(LineageChange::Restarted));
+    if let Some(step) = step
+        && (!rewound.is_empty() || has_inherited_tasks(view, scope)?)
+    {
+        changes.push(LineageChange::Restarted(Restart { at, step }));
+    }
     if rewound.iter().any(|it| it.choice == TasksChoice::Keep) {
         changes.push(LineageChange::TasksKept { kept_at: now });
     }
@@ -96,6 +99,20 @@ pub(super) fn changes(
         changes.extend(call.filter(|_| is_removed).map(|call| LineageChange::CallRemoved { call }));
     }
     Ok(changes.into_iter().map(Change::from).collect())
+}
+
+/// Returns true if a rewound step has kept the result of another task's child tasks.
+fn has_inherited_tasks(view: &View, scope: &RewindScope) -> Result<bool, DecideError> {
+    for step in scope.affected() {
+        let starts_tasks = view.definition(step)?.plan.uses.children().is_some();
+        if starts_tasks
+            && view.step(step)?.is_settled()
+            && view.inherited(step)?.is_some_and(|it| it.result.is_some())
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns true for a function that another build could not replay. That build may run it next.

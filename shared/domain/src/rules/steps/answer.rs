@@ -255,7 +255,10 @@ fn keep_journal(
     given: &DecisionContext,
 ) -> Result<Vec<Change>, DecideError> {
     let call = view.function(step)?.mismatch.clone();
-    if let Some(call) = call.as_ref().filter(|_| hold.refuses_keep) {
+    // Holds that earlier releases have stored lack `refuses_keep`.
+    if let Some(call) = &call
+        && (hold.refuses_keep || view.may_still_send(step, call)?)
+    {
         let why = format!(
             "the code does not repeat a call that is still open, or the task is pinned; use \
              `standfast rewind {}/{call}`",
@@ -307,12 +310,11 @@ fn resolve_changed_request(
         changes.extend(failed.changes);
         return Ok(Decision { changes, ..failed });
     }
+    let own_ref = own.as_ref().map(|own| view.effect_ref(step, &held.name, own));
+    let is_confirmed = own.as_ref().is_some_and(Effect::is_confirmed);
     let (step, name) = (step.clone(), held.name.clone());
     let is_own = |it: &SupersededEffect| {
-        it.ledger.is_none()
-            && own
-                .as_ref()
-                .is_some_and(|own| own.is_confirmed() && it.is(&step, &name, own.generation))
+        it.ledger.is_none() && is_confirmed && own_ref.as_ref().is_some_and(|own| it.is(own))
     };
     let repeated = hold.repeats.as_deref().filter(|it| answer != Answer::Keep || !is_own(it));
     let keeps_own = repeated.is_none() && answer == Answer::Keep;
@@ -328,11 +330,10 @@ fn resolve_changed_request(
     let request_sha256 = held.request_sha256.clone().unwrap_or_default();
     // The ID of a call may have shifted, so a later call may still make the earlier request.
     let may_shift = keeps_own && hold.repeats.is_none() && definition.call.is_some();
-    let listed = match own.as_ref().filter(|_| may_shift) {
-        Some(own) => view
-            .outstanding_effects(|it| it.is(&step, &name, own.generation))?
-            .into_iter()
-            .find(|it| it.ledger.is_none()),
+    let listed = match own_ref.as_ref().filter(|_| may_shift) {
+        Some(own) => {
+            view.outstanding_effects(|it| it.is(own))?.into_iter().find(|it| it.ledger.is_none())
+        }
         None => None,
     };
     let mut decision = match repeated.or(listed.as_ref()) {

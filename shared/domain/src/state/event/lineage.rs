@@ -41,6 +41,8 @@ pub enum LineageChange {
     Restarted(Restart),
     /// A rewind leaves open tasks running beside their replacements.
     TasksKept { kept_at: Time },
+    /// A call differs from the one whose child tasks a rewind has adopted, and starts its own.
+    AdoptionWithdrawn { call: StepId },
     /// A rewind has withdrawn a call that the code no longer makes.
     CallRemoved { call: StepId },
     /// An earlier generation is undone.

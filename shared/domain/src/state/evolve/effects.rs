@@ -8,7 +8,7 @@ use crate::state::record::{
     Confirmation, Effect, EffectCounts, EffectStatus, Effects, Key, MAIN_EFFECT, NotAppliedReason,
     Record, UndoOf,
 };
-use crate::state::superseded::SupersededEffect;
+use crate::state::superseded::{EffectRef, SupersededEffect};
 use crate::state::view::View;
 use crate::time::Time;
 
@@ -102,12 +102,23 @@ pub(super) fn effect_not_applied(view: &mut View, event: &Event) -> Result<(), D
     let Change::EffectNotApplied { step, name, how, generation } = &event.change else {
         return Ok(());
     };
-    superseded::remove(view, step, name, *generation)?;
+    superseded::remove(view, &current(view, step, name, *generation)?)?;
     let (at, how) = (event.at, *how);
     edit(view, step, name, |effect| match effect.is_confirmed() {
         true => next_generation(effect, at, how),
         false => effect.status = EffectStatus::NotApplied { at, how },
     })
+}
+
+/// Identifies the effect that an event is about to change.
+fn current<'a>(
+    view: &View,
+    step: &'a StepId,
+    name: &'a str,
+    generation: u32,
+) -> Result<EffectRef<'a>, DecideError> {
+    let key = view.effects(step)?.get(name).map(|it| it.key(view.task(), step, name));
+    Ok(EffectRef { step, name, generation: Some(generation), key: key.unwrap_or_default() })
 }
 
 /// Makes a confirmed effect one that has yet to be sent, under a new key.
@@ -140,7 +151,7 @@ pub(super) fn effect_reopened(view: &mut View, event: &Event) -> Result<(), Deci
         return edit(view, step, name, |effect| effect.origin = None);
     }
     let (at, generation) = (event.at, *generation);
-    superseded::sent_also(view, step, name, step, name, generation - 1)?;
+    superseded::sent_also(view, step, name, &current(view, step, name, generation - 1)?)?;
     edit(view, step, name, |effect| {
         effect.generation = generation;
         (effect.origin, effect.reused_key) = (None, None);
@@ -150,13 +161,14 @@ pub(super) fn effect_reopened(view: &mut View, event: &Event) -> Result<(), Deci
 
 /// Marks a confirmed effect as undone, so that its step sends it again under a new key.
 pub(super) fn effect_undone(view: &mut View, of: &UndoOf, at: Time) -> Result<(), DecideError> {
-    superseded::remove(view, &of.step, &of.name, of.generation)?;
+    let (key, generation) = (of.key(view.task()), Some(of.generation));
+    let undone = EffectRef { step: &of.step, name: &of.name, generation, key: key.clone() };
+    superseded::remove(view, &undone)?;
     // Rewound steps that had taken its receipt must not use it again.
-    let key = of.key(view.task());
     let listed = view.superseded()?.into_iter().flat_map(|list| &list.effects);
     let holders = Vec::from_iter(listed.filter(|it| it.key == key && it.sender.is_none()).cloned());
     for holder in holders {
-        superseded::remove(view, &holder.step, &holder.name, holder.generation)?;
+        superseded::remove(view, &holder.to_ref())?;
         give_up_receipt(view, &holder, at)?;
     }
     edit(view, &of.step, &of.name, |effect| {
@@ -183,8 +195,9 @@ pub(super) fn give_up_receipt(
     earlier: &SupersededEffect,
     at: Time,
 ) -> Result<(), DecideError> {
+    let is_current = view.is_current_effect(earlier)?;
     edit(view, &earlier.step, &earlier.name, |effect| {
-        if effect.is_confirmed() && effect.generation == earlier.generation {
+        if effect.is_confirmed() && is_current {
             next_generation(effect, at, NotAppliedReason::NotSent);
         }
     })

@@ -1,6 +1,6 @@
 //! Applies the changes that link a task to the other tasks of its job.
 
-use super::{lease, published, sources, superseded};
+use super::{children, lease, published, sources, superseded};
 use crate::error::DecideError;
 use crate::state::event::LineageChange;
 use crate::state::record::{
@@ -43,6 +43,7 @@ pub(super) fn changed(view: &mut View, change: &LineageChange) -> Result<(), Dec
             view.edit_lineage(|it| it.restart = Some(restart.clone()))
         }
         LineageChange::TasksKept { kept_at } => view.edit_lineage(|it| it.kept_at = Some(*kept_at)),
+        LineageChange::AdoptionWithdrawn { call } => children::rewound(view, call, false),
         LineageChange::CallRemoved { call } => {
             view.edit_lineage(|it| it.removed_call = Some(call.clone()))
         }

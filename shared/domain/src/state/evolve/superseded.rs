@@ -7,7 +7,9 @@ use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::state::event::{Collected, EffectsSuperseded, Remainder, RepeatDecided};
 use crate::state::record::{Key, Record};
-use crate::state::superseded::{Match, ReplacedTasks, Superseded, shard_of, shard_of_text};
+use crate::state::superseded::{
+    EffectRef, Match, ReplacedTasks, Superseded, shard_of, shard_of_text,
+};
 use crate::state::view::View;
 use crate::time::Time;
 
@@ -95,13 +97,8 @@ fn edit(
 }
 
 /// Removes an effect that was undone, did not happen, or whose receipt was reused.
-pub(super) fn remove(
-    view: &mut View,
-    step: &StepId,
-    name: &str,
-    generation: u32,
-) -> Result<(), DecideError> {
-    edit(view, shard_of(step), |list| list.effects.retain(|it| !it.is(step, name, generation)))
+pub(super) fn remove(view: &mut View, effect: &EffectRef<'_>) -> Result<(), DecideError> {
+    edit(view, shard_of(effect.step), |list| list.effects.retain(|it| !it.is(effect)))
 }
 
 /// Removes a step's current effect, because the step has reused its receipt. If it did so for
@@ -111,18 +108,18 @@ pub(super) fn reused(view: &mut View, step: &StepId, name: &str) -> Result<(), D
         return Ok(());
     }
     let Some(effect) = view.effects(step)?.remove(name) else { return Ok(()) };
+    let own = view.effect_ref(step, name, &effect);
     if effect.sent_sha256() != effect.request_sha256 {
         return edit(view, shard_of(step), |list| {
             for entry in &mut list.effects {
-                entry.exact_only |= entry.is(step, name, effect.generation);
+                entry.exact_only |= entry.is(&own);
             }
         });
     }
     if effect.origin.is_some() {
-        let key = effect.key(view.task(), step, name);
-        view.take_inherited(&key)?;
+        view.take_inherited(&own.key)?;
     }
-    remove(view, step, name, effect.generation)
+    remove(view, &own)
 }
 
 /// Records that a step may send an effect in addition to an earlier one with another request.
@@ -130,17 +127,15 @@ pub(super) fn sent_also(
     view: &mut View,
     step: &StepId,
     name: &str,
-    earlier_step: &StepId,
-    earlier_name: &str,
-    generation: u32,
+    earlier: &EffectRef<'_>,
 ) -> Result<(), DecideError> {
     if !view.header()?.has_superseded {
         return Ok(());
     }
     view.edit_step(step, |state| state.allowed_repeats.push(name.to_owned()))?;
-    edit(view, shard_of(earlier_step), |list| {
+    edit(view, shard_of(earlier.step), |list| {
         for effect in &mut list.effects {
-            effect.exact_only |= effect.is(earlier_step, earlier_name, generation);
+            effect.exact_only |= effect.is(earlier);
         }
     })
 }
@@ -178,9 +173,7 @@ pub(super) fn decided(view: &mut View, at: Time, event: &RepeatDecided) -> Resul
         (None, Some(Remainder::Similar)) => {
             view.edit_step(step, |state| state.allowed_repeats.push(name.clone()))?;
         }
-        (None, _) => {
-            sent_also(view, step, name, &earlier.step, &earlier.name, earlier.generation)?;
-        }
+        (None, _) => sent_also(view, step, name, &earlier.to_ref())?,
     }
     edit(view, shard_of(&earlier.step), |list| match event.remains {
         Some(Remainder::Identical) => {

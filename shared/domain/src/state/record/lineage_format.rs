@@ -49,6 +49,7 @@ impl SupersededEffect {
         self.sender.is_some()
             || self.is_manual
             || self.is_named
+            || self.is_copied
             || self.ledger.is_some()
             || self.request.is_some()
     }

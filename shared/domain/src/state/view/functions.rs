@@ -66,6 +66,16 @@ impl View {
             && state.effects == 0)
     }
 
+    /// Returns true for an open call that may still send a side effect. It cannot be kept after a
+    /// change, because the new code may send the same request.
+    pub fn may_still_send(&self, function: &StepId, call: &StepId) -> Result<bool, DecideError> {
+        if !self.function(function)?.open.contains(call) {
+            return Ok(false);
+        }
+        let plan = &self.definition(call)?.plan;
+        Ok(plan.effect_class() != EffectClass::None || plan.uses.children().is_some())
+    }
+
     /// Returns the input in a step's definition, including the parts shared with earlier calls.
     pub fn defined_input<'v>(
         &'v self,

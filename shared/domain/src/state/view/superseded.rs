@@ -5,9 +5,9 @@ use crate::canonical::digest_of;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::plan::StepPlan;
-use crate::state::record::{CallKind, EffectStatus, Key, Lineage, Record};
+use crate::state::record::{CallKind, Effect, EffectStatus, Key, Lineage, Record};
 use crate::state::superseded::{
-    Match, Matched, ParentStep, ReceiptLocation, SHARDS, Superseded, SupersededChildren,
+    EffectRef, Match, Matched, ParentStep, ReceiptLocation, SHARDS, Superseded, SupersededChildren,
     SupersededEffect, shard_of,
 };
 
@@ -45,6 +45,23 @@ impl View {
         edit: impl FnOnce(&mut Lineage),
     ) -> Result<(), DecideError> {
         self.edit_header(|header| edit(header.lineage.get_or_insert_default()))
+    }
+
+    /// Identifies the current generation of a step's effect.
+    pub(crate) fn effect_ref<'a>(
+        &self,
+        step: &'a StepId,
+        name: &'a str,
+        effect: &Effect,
+    ) -> EffectRef<'a> {
+        let key = effect.key(self.task(), step, name);
+        EffectRef { step, name, generation: Some(effect.generation), key }
+    }
+
+    /// Returns true if the step of an entry still has that generation of its effect.
+    pub(crate) fn is_current_effect(&self, entry: &SupersededEffect) -> Result<bool, DecideError> {
+        let own = self.effects(&entry.step)?.remove(&entry.name);
+        Ok(own.is_some_and(|own| entry.is(&self.effect_ref(&entry.step, &entry.name, &own))))
     }
 
     /// Returns the outstanding effects that `is_wanted` selects, from the task's own ledger and
@@ -245,6 +262,7 @@ impl View {
                     sender: None,
                     request: effect.sent_request.and_then(|sent| sent.shown),
                     is_named: false,
+                    is_copied: false,
                     is_manual: effect.is_manual,
                     ledger: None,
                 });

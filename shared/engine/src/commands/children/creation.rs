@@ -56,6 +56,8 @@ pub(super) struct Family {
     input: ChildrenInput,
     /// The earlier child tasks that these replace.
     earlier: Option<EarlierTasks>,
+    /// Why their effects are unknown, if some of them have been deleted.
+    gap: Option<String>,
     /// The cancelled task that a call repeats.
     cancelled: Option<CancelledTask>,
 }
@@ -71,7 +73,7 @@ pub(super) async fn start_children(
 ) -> Result<Progress, EngineError> {
     let step = &definition.plan.id;
     if cached.is_none() {
-        *cached = read_family(engine, task, definition, own).await?;
+        *cached = read_checked_family(engine, task, definition, own).await?;
     }
     let Some(family) = cached.as_ref() else { return Ok(Progress::Stalled) };
     let from = own.children.started;
@@ -176,6 +178,31 @@ fn evaluate_key(submission: &mut Submission, now: Time) {
     submission.plan.flow.debounce(now, now);
 }
 
+/// Reads a step's family. If it lacks effects to inherit, this cancels the task.
+async fn read_checked_family(
+    engine: &Engine,
+    task: &TaskId,
+    definition: &Definition,
+    own: &ChildrenStep,
+) -> Result<Option<Family>, EngineError> {
+    let Some(mut family) = read_family(engine, task, definition, own).await? else {
+        return Ok(None);
+    };
+    // The tasks of a call are checked when their effects are collected.
+    if let Some(earlier) = family.earlier.as_ref().filter(|_| definition.call.is_none())
+        && let Some(gap) = earlier.gap(engine, task).await?
+        && let Some(last) = own.children.total.checked_sub(1)
+    {
+        // Tasks that already exist have inherited the effects, and pass them on to a retry.
+        let last = ChildPosition { step: definition.plan.id.clone(), index: last, start: 1 };
+        if engine.read_header(&last.task(task)).await?.is_none() {
+            engine.cancel_as_system(task, gap.clone()).await?;
+            family.gap = Some(gap);
+        }
+    }
+    Ok(Some(family))
+}
+
 async fn read_family(
     engine: &Engine,
     task: &TaskId,
@@ -247,6 +274,7 @@ async fn read_family(
         sha256,
         input,
         earlier,
+        gap: None,
         cancelled,
     }))
 }
@@ -282,6 +310,10 @@ impl Family {
             true => parents.clone(),
             false => own.clone(),
         };
+        let mut inherited = self.lineage.clone().map(|it| Inheritance::of_lineage(it, Vec::new()));
+        if self.gap.is_some() {
+            inherited.get_or_insert_default().cancelled.clone_from(&self.gap);
+        }
         Submission {
             plan: Plan {
                 input,
@@ -308,10 +340,7 @@ impl Family {
             templated: self.plan.templated.clone(),
             named_in_if: self.plan.named_in_if.clone(),
             traceparent: meta.traceparent.clone(),
-            inherited: self
-                .lineage
-                .clone()
-                .map(|it| Box::new(Inheritance::of_lineage(it, Vec::new()))),
+            inherited: inherited.map(Box::new),
             outgoing: BTreeMap::new(),
             result_to: None,
             prewritten: false,

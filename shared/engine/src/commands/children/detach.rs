@@ -21,7 +21,7 @@ enum ChildCommandResult {
     Done,
     /// The child task had already ended, which its notice will report.
     HasEnded,
-    /// The child task has not been created.
+    /// The child task has not been created, or has been deleted.
     Absent,
 }
 
@@ -67,6 +67,8 @@ pub(super) async fn stop_or_detach_children(
                 ChildCommandResult::Done => {}
                 ChildCommandResult::HasEnded => have_ended = true,
                 ChildCommandResult::Absent if is_ending => never.push(never_created(position)),
+                // It was deleted after an earlier pass had detached it.
+                ChildCommandResult::Absent if position.index < own.children.started => {}
                 ChildCommandResult::Absent => return Ok(()), // it is about to be created
             }
         }

@@ -26,6 +26,21 @@ use crate::{Engine, EngineError};
 /// The steps that started matching child tasks, nearest first, with the index of each match.
 pub(super) struct EarlierTasks(Vec<(ParentStep, Vec<Option<EarlierChild>>)>);
 
+impl EarlierTasks {
+    /// Returns why the effects of the nearest earlier tasks are unknown, if another task had
+    /// started them.
+    pub async fn gap(&self, engine: &Engine, task: &TaskId) -> Result<Option<String>, EngineError> {
+        let nearest = self.0.iter().find(|(_, matches)| matches.iter().any(Option::is_some));
+        // The search for earlier tasks ends at a source that has been deleted.
+        match nearest.or(self.0.last()) {
+            Some((source, _)) if source.task != *task => {
+                engine.inheritance_gap(source.clone()).await
+            }
+            _ => Ok(None),
+        }
+    }
+}
+
 /// Finds the earlier child tasks for a step's current `items`.
 pub(super) async fn earlier_tasks(
     engine: &Engine,
@@ -159,7 +174,8 @@ pub(super) async fn inherit(
         resumed = match with_results_of(engine, nearest, child, plan, begun).await {
             // The results do not fit the new task, so it starts over with the effects alone.
             Err(EngineError::Refused(CommandRejection::ForkRefused(_))) => None,
-            all => Some(all?),
+            // Its added steps may exceed the ceiling of a caller who has forked an ancestor.
+            all => Some(all?).filter(|it| it.ceiling_violations(&submission.ceiling).is_empty()),
         };
     }
     let mut inherited = match resumed {

@@ -165,8 +165,8 @@ pub async fn prepare_fork(
     }
     let new = engine.new_task(&submission.submitted_by, key.as_deref());
     let inherited = point.inheritance(&new, &submission.plan, &submission.ceiling).await?;
-    let replaced = inherited.superseded().map(|it| it.replaced.as_slice()).unwrap_or_default();
-    if let Some(gap) = engine.find_gap(&of.header.lineage().ledgers, replaced).await? {
+    let replaced = inherited.replaced_tasks(&submission.plan);
+    if let Some(gap) = engine.find_gap(&of.header.lineage().ledgers, &replaced).await? {
         return Err(EngineError::Refused(CommandRejection::ForkRefused(gap.to_string())).into());
     }
     let faults = inherited.ceiling_violations(&submission.ceiling);

@@ -8,7 +8,7 @@ use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::rules::Command;
 use standfast_domain::rules::lineage::{
     Collection, LineageCommand, carried_back, collect_cancellations, collect_effects,
-    replaced_tasks,
+    is_uncollected, replaced_tasks,
 };
 use standfast_domain::state::record::{CarriedState, Header, Key, Phase, Record, TaskState};
 use standfast_domain::state::superseded::ReplacedTasks;
@@ -67,11 +67,16 @@ impl Engine {
         let mut have_ended = true;
         for mut replaced in listed {
             let members = self.members(&replaced).await?;
+            // If another process has finished first, they may include the tasks of the new run.
+            if !self.query(task, |view| is_uncollected(view, &replaced)).await? {
+                continue;
+            }
             if replaced.is_stopped && !self.stop_members(task, &replaced, &members).await? {
                 have_ended = false;
                 continue;
             }
-            replaced.parent.child.clone_from(&members.child);
+            // Only an identical call replaces a named child task, so the ledger needs its effects.
+            replaced.parent.child = members.child.clone().filter(|_| replaced.is_collected);
             if may_abandon && !self.check_collected_tasks(task, &replaced).await? {
                 incomplete.push((replaced, members));
                 continue;
@@ -146,8 +151,8 @@ impl Engine {
     ) -> Result<(), EngineError> {
         let mut keys = self.kept_effects(task, replaced).await?;
         // The replacement of a child task does not inherit the effects of the step's other runs.
-        let inheritable = match members.first_run {
-            Some(count) => Some(self.effect_keys(&members.tasks[..count], replaced).await?),
+        let inheritable = match members.child_run.clone() {
+            Some(run) => Some(self.effect_keys(&members.tasks[run], replaced).await?),
             None => None,
         };
         // A later task may have the receipt of an earlier one, and then stands for both.

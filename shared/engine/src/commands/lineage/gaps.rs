@@ -7,17 +7,22 @@ use async_recursion::async_recursion as boxed;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::queries::rewind_plan::{RewindPlan, TasksChoice};
-use standfast_domain::rules::lineage::sources_of_calls;
+use standfast_domain::rules::lineage::{LineageCommand, is_uncollected, sources_of_calls};
 use standfast_domain::rules::{Command, DecisionContext, RewindRequest, RewindTarget, decide};
 use standfast_domain::state::hold::{Answer, HoldReason};
 use standfast_domain::state::record::{Header, Key, Record, StepStatus};
 use standfast_domain::state::superseded::{ParentStep, ReplacedTasks};
+use standfast_domain::time::{Span, Time};
 
 use crate::ports::BATCH_MAX;
 use crate::{Engine, EngineError};
 
 /// The most generations that one rewind or fork replaces. It holds all their headers in memory.
 const REPLACED_GENERATIONS_MAX: usize = 10_000;
+
+/// How long the replaced tasks of a confirmed rewind are retained at least. Once the rewind is
+/// committed, retention sees that they are needed.
+const REWIND_RETENTION: Span = Span::from_secs(600);
 
 /// Why the work of some tasks cannot be replaced.
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +44,9 @@ pub(crate) enum Gap {
 /// A task to visit, and whether it is known to have been created.
 type Started = (TaskId, bool);
 
+/// An ended task, and when retention deletes it.
+type Expiring = (TaskId, Time);
+
 /// Rejects the replacement of a generation that waits for a finding about one of its effects.
 fn require_known_outcomes((task, header): (TaskId, Header)) -> Result<(), CommandRejection> {
     if header.effects_unresolved == 0 || (header.blocked == 0 && !header.state.is_final()) {
@@ -51,14 +59,15 @@ fn require_known_outcomes((task, header): (TaskId, Header)) -> Result<(), Comman
 }
 
 impl Engine {
-    /// Rejects a rewind unless all tasks that it replaces or depends on exist.
+    /// Rejects a rewind unless all tasks that it replaces or depends on exist. Returns those
+    /// of the replaced tasks that have their own retention.
     #[boxed]
     pub(crate) async fn check_rewound_tasks(
         &self,
         task: &TaskId,
         header: &Header,
         plan: &RewindPlan,
-    ) -> Result<(), EngineError> {
+    ) -> Result<Vec<Expiring>, EngineError> {
         if header.continued().is_some() {
             require_known_outcomes(self.latest_generation(task, header).await?)?;
         }
@@ -88,10 +97,41 @@ impl Engine {
         let sources = self.query(task, |view| sources_of_calls(view, &plan.withdrawn)).await?;
         let lineage = header.lineage();
         let owners = [lineage.budgets.as_slice(), &lineage.ledgers, &sources].concat();
-        match self.find_gap(&owners, &replaced).await? {
+        let mut expiring = Vec::new();
+        match self.scan_for_gap(&owners, &replaced, &mut expiring).await? {
             Some(gap) => Err(CommandRejection::RewindRefused(gap.to_string()).into()),
-            None => Ok(()),
+            None => Ok(expiring),
         }
+    }
+
+    /// Keeps replaced tasks from expiring while a rewind is being committed. A deletion that is in
+    /// progress either fails its version check, or causes the rewind to be rejected.
+    pub(crate) async fn retain_for_rewind(&self, tasks: Vec<Expiring>) -> Result<(), EngineError> {
+        if tasks.is_empty() {
+            return Ok(());
+        }
+        let until = self.now().await?.after(REWIND_RETENTION);
+        for (task, _) in tasks.into_iter().filter(|(_, at)| *at < until) {
+            match self.command_lineage(&task, LineageCommand::Retain(until)).await {
+                Err(EngineError::Refused(CommandRejection::TaskNotFound(_))) => {
+                    let why = Gap::Started(task).to_string();
+                    return Err(CommandRejection::RewindRefused(why).into());
+                }
+                retained => retained?,
+            };
+        }
+        Ok(())
+    }
+
+    /// Returns why a step cannot inherit the effects of the tasks that `source` has started.
+    pub(crate) async fn inheritance_gap(
+        &self,
+        source: ParentStep,
+    ) -> Result<Option<String>, EngineError> {
+        Ok(match self.find_gap(&[], &[ReplacedTasks::in_use(source, None)]).await? {
+            None | Some(Gap::Generations) => None,
+            Some(gap) => Some(format!("it cannot run again: {gap}")),
+        })
     }
 
     /// Returns why the other tasks of its job prevent a task's rewind to a step, if they do.
@@ -117,7 +157,7 @@ impl Engine {
         };
         match self.check_rewound_tasks(task, header, &plan).await {
             Err(EngineError::Refused(CommandRejection::RewindRefused(why))) => Ok(Some(why)),
-            Ok(()) | Err(EngineError::Refused(_)) => Ok(None),
+            Ok(_) | Err(EngineError::Refused(_)) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -132,8 +172,8 @@ impl Engine {
         let record = self.read(task, &[Key::Step(function.clone())]).await?;
         if let Some(Record::Step(state)) = record.into_values().flatten().next()
             && let StepStatus::Held { hold } = &state.status
-            && let Some(call) =
-                hold.call.as_ref().filter(|_| hold.reason == HoldReason::ReplayMismatch)
+            && hold.reason == HoldReason::ReplayMismatch
+            && let Some(call) = state.function.as_ref().and_then(|it| it.mismatch.as_ref())
             && let Some(why) = self.describe_detached(task, call).await?
         {
             let why = format!("{why} or use `standfast rewind {task}/{call}`");
@@ -177,6 +217,8 @@ impl Engine {
         }
         match self.find_gap(&[], std::slice::from_ref(replaced)).await? {
             None | Some(Gap::Generations) => Ok(true),
+            // Another process has collected them in the meantime.
+            Some(_) if !self.query(task, |view| is_uncollected(view, replaced)).await? => Ok(true),
             Some(gap) => {
                 self.cancel_as_system(task, format!("it cannot run again: {gap}")).await?;
                 Ok(false)
@@ -185,11 +227,20 @@ impl Engine {
     }
 
     /// Returns why the records of `owners`, or the effects of replaced tasks, cannot all be read.
-    #[boxed]
     pub(crate) async fn find_gap(
         &self,
         owners: &[TaskId],
         replaced: &[ReplacedTasks],
+    ) -> Result<Option<Gap>, EngineError> {
+        self.scan_for_gap(owners, replaced, &mut Vec::new()).await
+    }
+
+    #[boxed]
+    async fn scan_for_gap(
+        &self,
+        owners: &[TaskId],
+        replaced: &[ReplacedTasks],
+        expiring: &mut Vec<Expiring>,
     ) -> Result<Option<Gap>, EngineError> {
         let parents = replaced.iter().map(|it| &it.parent.task);
         for owner in BTreeSet::from_iter(owners.iter().chain(parents)) {
@@ -232,6 +283,7 @@ impl Engine {
                     level.push((continuation.task.clone(), true));
                     generations += 1;
                 }
+                expiring.extend(header.remove_at.filter(|_| !header.is_child).map(|at| (task, at)));
             }
             if generations >= REPLACED_GENERATIONS_MAX {
                 return Ok(Some(Gap::Generations));

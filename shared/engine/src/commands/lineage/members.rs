@@ -1,11 +1,14 @@
 //! Finds all tasks that a step has started: child tasks, detached tasks and successors.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::queries::rewind_plan::{RewindPlan, RewoundTasks, TasksChoice};
-use standfast_domain::rules::lineage::{count_collected_effects, replaced_tasks};
+use standfast_domain::rules::lineage::{
+    count_collected_effects, is_cancelled_rerun, replaced_tasks,
+};
 use standfast_domain::state::index::DETACHED;
 use standfast_domain::state::record::{Header, InheritedResult, Key, Record};
 use standfast_domain::state::superseded::{ParentStep, ReplacedTasks};
@@ -19,8 +22,8 @@ pub(super) struct Members {
     pub child: Option<TaskId>,
     /// Each task precedes those that it has started.
     pub tasks: Vec<(TaskId, Header)>,
-    /// If the step has run several times, the number of tasks that belong to the run of `child`.
-    pub first_run: Option<usize>,
+    /// If the step has run several times, the positions in `tasks` of the run of `child`.
+    pub child_run: Option<Range<usize>>,
 }
 
 impl Members {
@@ -120,7 +123,7 @@ impl Engine {
             return self.members_in_source(parent, step, None).await;
         }
         let child = tasks.first().filter(|_| places <= 1).map(|(task, _)| task.clone());
-        Ok(Members { child, tasks, first_run: None })
+        Ok(Members { child, tasks, child_run: None })
     }
 
     /// Reads the tasks of a call whose result was inherited. They belong to the source, which may
@@ -133,6 +136,7 @@ impl Engine {
     ) -> Result<Members, EngineError> {
         let keys = [Key::Step(step.clone()), Key::Inherited(step.clone())];
         let (mut source, mut members) = (task.clone(), Members::default());
+        let mut result = None;
         let places = loop {
             let view = self.view(&source, &keys).await?;
             if let Some(places) =
@@ -142,7 +146,8 @@ impl Engine {
             }
             match view.inherited(step) {
                 Ok(Some(it)) if it.result.is_some() && it.task != source => {
-                    source = it.task.clone()
+                    source = it.task.clone();
+                    result.clone_from(&it.result);
                 }
                 _ => return Ok(members),
             }
@@ -154,12 +159,23 @@ impl Engine {
                 continue;
             }
             let mark = header.lineage().superseded.clone();
-            if places == 1 && !members.tasks.is_empty() {
-                members.first_run.get_or_insert(members.tasks.len());
+            let from = members.tasks.len();
+            members.tasks.extend(self.with_started(vec![child.clone()], mark).await?);
+            // A rerun replaces the task behind the inherited result, or a later, cancelled one.
+            let is_later =
+                result.as_ref().is_some_and(|it| !it.had_started(&position, header.created_at));
+            if let Some(kept) = members.child.as_ref().filter(|_| is_later) {
+                let last = self.latest_task(&child).await?;
+                if !self.query(&last, |view| is_cancelled_rerun(view, kept)).await? {
+                    continue;
+                }
             }
-            members.tasks.extend(self.with_started(vec![child], mark).await?);
+            if places == 1 {
+                members.child = Some(child);
+                members.child_run = Some(from..members.tasks.len());
+            }
         }
-        members.child = members.tasks.first().filter(|_| places <= 1).map(|(task, _)| task.clone());
+        members.child_run.take_if(|run| run.len() == members.tasks.len());
         Ok(members)
     }
 

@@ -2,15 +2,18 @@
 
 use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::TaskId;
-use standfast_domain::rules::lineage::LineageCommand;
+use standfast_domain::rules::lineage::{LineageCommand, needs_detached};
 use standfast_domain::state::index::DEPENDENTS;
-use standfast_domain::state::record::Header;
+use standfast_domain::state::record::{Header, Key, ParentLink, Record};
 use standfast_domain::time::{Span, Time};
 
 use crate::{Engine, EngineError};
 
 /// The shortest extension. Each adds an event, so they also grow with the age of the task.
 const EXTENSION_MIN: Span = Span::from_secs(60);
+
+/// The most ancestors that a deletion checks. Detached tasks can start each other without limit.
+const ANCESTORS_MAX: usize = 64;
 
 impl Engine {
     /// Extends the retention of a task whose time is up, if other tasks need its ID, budget, ledger
@@ -59,6 +62,9 @@ impl Engine {
         {
             return Ok(Some((by.clone(), rewound)));
         }
+        if let Some(ancestor) = self.dependent_ancestor(task, header).await? {
+            return Ok(Some(ancestor));
+        }
         if header.children == 0 && header.lineage().chain.is_none() && header.turn().is_none() {
             return Ok(None);
         }
@@ -75,6 +81,49 @@ impl Engine {
             }
         }
         Ok(None)
+    }
+
+    /// Returns a former ancestor that has yet to record or replace a detached task.
+    async fn dependent_ancestor(
+        &self,
+        task: &TaskId,
+        header: &Header,
+    ) -> Result<Option<(TaskId, Header)>, EngineError> {
+        let mut link = self.parent_link(task, header).await?;
+        for _ in 0..ANCESTORS_MAX {
+            let Some(child) = link.take() else { break };
+            let id = child.parent();
+            // A newer task may have reused the parent's ID.
+            let parent = self.read_header(id).await?;
+            let Some(parent) = parent.filter(|it| it.created_at <= header.created_at) else {
+                break;
+            };
+            if !parent.state.is_final()
+                && self.query(id, |view| needs_detached(view, &child.position)).await?
+            {
+                return Ok(Some((id.clone(), parent)));
+            }
+            link = self.parent_link(id, &parent).await?;
+        }
+        Ok(None)
+    }
+
+    /// Reads the parent link of a task or of its first generation, without opening an archive.
+    async fn parent_link(
+        &self,
+        task: &TaskId,
+        header: &Header,
+    ) -> Result<Option<ParentLink>, EngineError> {
+        let task = header.lineage().chain.as_ref().map_or(task, |chain| &chain.first);
+        let mut found = match self.read_summaries(std::slice::from_ref(task), &[Key::Meta]).await {
+            Err(error) if error.is_outage() => return Err(error),
+            // A damaged task must remain deletable.
+            found => found.unwrap_or_default(),
+        };
+        Ok(match found.pop().and_then(|mut records| records.remove(&Key::Meta)) {
+            Some(Record::Meta(meta)) => meta.parent,
+            _ => None,
+        })
     }
 
     pub(super) async fn indexed_dependent(
