@@ -84,10 +84,6 @@ impl View {
         &self,
         is_wanted: impl Fn(&SupersededEffect) -> bool,
     ) -> Result<Vec<SupersededEffect>, DecideError> {
-        let lineage = self.header()?.lineage();
-        if !lineage.has_collected && lineage.ledgers.is_empty() {
-            return Ok(Vec::new());
-        }
         let entries = self.ledger_entries(is_wanted)?.into_iter();
         let inherited = entries.filter_map(|(effect, how)| match how? {
             Match::Inherited => Some(effect),
@@ -99,6 +95,11 @@ impl View {
 
     /// Records that a step uses the receipt of an effect, in the ledgers that have passed it on.
     pub(crate) fn take_inherited(&mut self, key: &str) -> Result<(), DecideError> {
+        // Stored events rely on this condition, although a copied ledger can pass effects on too.
+        let lineage = self.header()?.lineage();
+        if !lineage.has_collected && lineage.ledgers.is_empty() {
+            return Ok(());
+        }
         for effect in self.inherited_effects(|it| it.key == key)? {
             self.record_match(&effect, Match::Taken)?;
         }
