@@ -6,6 +6,7 @@
 mod budget;
 mod cascade;
 mod creation;
+mod deletions;
 mod descendants;
 mod detach;
 mod drivers;

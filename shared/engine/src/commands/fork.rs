@@ -144,7 +144,7 @@ pub(crate) async fn all_forks(
 }
 
 /// Reads one page of a task's log.
-async fn read_changes(
+pub(crate) async fn read_changes(
     engine: &Engine,
     task: &TaskId,
     from: u64,

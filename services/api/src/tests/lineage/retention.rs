@@ -250,7 +250,7 @@ async fn a_detached_task_is_kept_until_its_replacement_has_its_effects() {
 }
 
 #[tokio::test]
-async fn a_parent_continues_if_a_child_is_deleted_before_its_detachment_is_recorded() {
+async fn a_parent_ends_if_a_child_is_deleted_before_its_detachment_is_recorded() {
     let task = Scenario::start(json!([fan("all", main_function())])).await;
     let child = Function::claim(&task).await;
     let request = json!({ "to": "fan", "all_tasks": "keep" });
@@ -263,8 +263,7 @@ async fn a_parent_continues_if_a_child_is_deleted_before_its_detachment_is_recor
 
     child.expire().await;
     engine.follow_up(&task.id(), Some(&StepId::new("fan").unwrap())).await.unwrap();
-    Function::claim(&task).await.finish().await;
-    task.assert_state("completed").await;
+    assert_cancelled_for(&task, &child).await;
 }
 
 /// Starts a plan whose step `fan` follows `a`, and claims the task that it starts.
@@ -323,4 +322,70 @@ async fn a_fork_does_not_rerun_a_planned_step_whose_tasks_were_deleted() {
         fork.assert_state("cancelled").await;
         assert!(fork.get("").await.to_string().contains("has been deleted"));
     }
+}
+
+async fn assert_cancelled_for(task: &Scenario, deleted: &Function) {
+    assert!(task.claims_nothing().await);
+    task.assert_state("cancelled").await;
+    let shown = task.get("").await.to_string();
+    assert!(shown.contains("has been deleted") && shown.contains(&deleted.task.task), "{shown}");
+}
+
+/// The deletion has passed its checks before the rewind, and is committed after it.
+#[tokio::test]
+async fn a_step_does_not_run_again_if_a_deletion_races_with_its_rewind() {
+    for (join, deleted) in
+        [("none", "own"), ("none", "next"), ("none", "nested"), ("all", "nested")]
+    {
+        let (task, mut started) = start_fan(join).await;
+        let mut payer = match deleted {
+            "next" => started.continue_as_new(json!({})).await,
+            "nested" => {
+                let nested = started.child("notify", json!({}), "none").await;
+                started.finish().await;
+                nested
+            }
+            _ => started,
+        };
+        payer.pay("pay", 5).await;
+        payer.finish().await;
+        task.rewind(json!({ "to": "a" })).await;
+        payer.expire().await;
+        task.run("a", json!({})).await;
+        assert_cancelled_for(&task, &payer).await;
+    }
+}
+
+#[tokio::test]
+async fn a_fork_does_not_rerun_a_detached_task_that_is_deleted_after_the_request() {
+    let (source, mut started) = start_fan("all").await;
+    let mut payer = started.child("notify", json!({}), "none").await;
+    payer.pay("pay", 5).await;
+    payer.finish().await;
+    started.finish().await;
+    let fork = source.fork(json!({ "from": "0" })).await;
+    assert!(payer.purge().await);
+    fork.run("a", json!({})).await;
+    assert_cancelled_for(&fork, &payer).await;
+}
+
+#[tokio::test]
+async fn a_third_run_knows_the_effects_of_a_deleted_first_run() {
+    let (task, mut first) = start_fan("none").await;
+    let mut nested = first.child("notify", json!({}), "none").await;
+    nested.pay("pay", 5).await;
+    nested.finish().await;
+    first.finish().await;
+    task.rewind(json!({ "to": "a" })).await;
+    task.run("a", json!({})).await;
+    let second = Function::claim(&task).await;
+    assert!(first.is_retained().await && nested.is_retained().await);
+    second.finish().await;
+    assert!(nested.purge().await && first.purge().await);
+
+    task.rewind(json!({ "to": "a" })).await;
+    task.run("a", json!({})).await;
+    let mut nested = Function::claim(&task).await.child("notify", json!({}), "none").await;
+    assert_eq!(nested.pay("pay", 5).await["do"], "ended");
+    assert_eq!(nested.task.get("steps/pay").await["hold"]["reason"], "effect_changed");
 }

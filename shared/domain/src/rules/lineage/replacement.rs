@@ -3,6 +3,9 @@
 //! The rewound task starts nothing until they have ended and their effects are in its ledger. Its
 //! new run, and the tasks that this starts, are then matched with those effects by content.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
+
 use super::successor::{Records, numbered};
 use crate::error::DecideError;
 use crate::ids::{Principal, StepId, TaskId};
@@ -260,6 +263,36 @@ pub fn needs_detached(parent: &View, position: &ChildPosition) -> Result<bool, D
     }
     let is_replaced = parent.child_outcomes(step, *index)?.start(index % CHILDREN_CHUNK) > *start;
     Ok(children.rewound.is_some() || (is_open && is_replaced))
+}
+
+/// Returns true if the replacement of a task may have to read the tasks that this has started.
+pub fn needs_replaced(replacement: &Header, earlier: &Header) -> bool {
+    !replacement.state.is_final() && (earlier.children > 0 || earlier.lineage().chain.is_some())
+}
+
+/// Returns the tasks at some indexes that the current run of a step has created and detached.
+pub fn detached_tasks(
+    parent: &View,
+    step: &StepId,
+    indexes: Range<u32>,
+) -> Result<BTreeSet<TaskId>, DecideError> {
+    let mut tasks = BTreeSet::new();
+    let Some(Record::Step(state)) = parent.get(&Key::Step(step.clone()))? else { return Ok(tasks) };
+    let started = state.children.as_ref().filter(|it| it.detached > 0).map_or(0, |it| it.started);
+    let indexes = indexes.start..indexes.end.min(started);
+    let chunks = indexes.start / CHILDREN_CHUNK..indexes.end.div_ceil(CHILDREN_CHUNK);
+    parent.require(chunks.clone().map(|chunk| Key::Children(step.clone(), chunk)))?;
+    for first in chunks.map(|chunk| chunk * CHILDREN_CHUNK) {
+        let outcomes = parent.child_outcomes(step, first)?;
+        for index in indexes.start.max(first)..indexes.end.min(first + CHILDREN_CHUNK) {
+            if outcomes.get(index - first).is_none() {
+                let start = outcomes.start(index - first);
+                tasks
+                    .insert(ChildPosition { step: step.clone(), index, start }.task(parent.task()));
+            }
+        }
+    }
+    Ok(tasks)
 }
 
 fn has_run_cleanup(task: &View) -> Result<bool, DecideError> {

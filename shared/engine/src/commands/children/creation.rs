@@ -23,6 +23,7 @@ use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
 use standfast_expressions::json_bytes;
 
+use super::deletions::DeletionCheck;
 use super::leftovers::claim_id;
 use super::predecessors::EarlierTasks;
 use super::{ChildrenStep, Progress, buffered};
@@ -56,8 +57,7 @@ pub(super) struct Family {
     input: ChildrenInput,
     /// The earlier child tasks that these replace.
     earlier: Option<EarlierTasks>,
-    /// Why their effects are unknown, if some of them have been deleted.
-    gap: Option<String>,
+    deletions: DeletionCheck,
     /// The cancelled task that a call repeats.
     cancelled: Option<CancelledTask>,
 }
@@ -73,7 +73,7 @@ pub(super) async fn start_children(
 ) -> Result<Progress, EngineError> {
     let step = &definition.plan.id;
     if cached.is_none() {
-        *cached = read_checked_family(engine, task, definition, own).await?;
+        *cached = read_family(engine, task, definition, own).await?;
     }
     let Some(family) = cached.as_ref() else { return Ok(Progress::Stalled) };
     let from = own.children.started;
@@ -97,7 +97,8 @@ pub(super) async fn start_children(
             let is_call = definition.call.is_some();
             let mut before =
                 Vec::from_iter(definition.replaces.iter().flat_map(|it| it.child.clone()));
-            before.extend(predecessors(engine, task, &position, item, earlier, is_call).await?);
+            let replaced = predecessors(engine, task, &position, item, earlier, is_call).await?;
+            before.extend_from_slice(&replaced.found);
             let (root, kept_at) = (&family.ancestors[0], own.header.lineage().kept_at);
             if !stop_detached(engine, &before, root, kept_at).await? {
                 return Ok(false);
@@ -106,6 +107,7 @@ pub(super) async fn start_children(
             let cancelled = family.cancelled.as_ref();
             let actor =
                 inherit(engine, &child, &mut submission, &before, cancelled, restart).await?;
+            family.deletions.check(engine, &child, &replaced, &mut submission).await?;
             if is_withdrawn {
                 return create_cancelled(engine, task, &child, submission, actor, family).await;
             }
@@ -132,14 +134,23 @@ pub(super) async fn start_children(
             Err(error) => return Err(error),
         }
     }
-    // A concurrent ownership transfer may have missed these tasks. The owner is read first, because
-    // a command that changes nothing makes the lane reload the task.
-    let owner = engine.query(task, |view| Ok(view.owner()?.owner)).await?;
-    let created = TreeCommand::FinishCascade { number: None, owner: family.owner.clone() };
-    if owner != family.owner && engine.command_tree(task, created).await?.changed {
+    if repeat_transfer(engine, task, &family.owner).await? {
         *cached = None;
     }
     engine.command_children(task, step, command).await
+}
+
+/// Repeats a concurrent ownership transfer, which may have missed the tasks created for `owner`.
+/// Returns true if there was one.
+async fn repeat_transfer(
+    engine: &Engine,
+    task: &TaskId,
+    owner: &Principal,
+) -> Result<bool, EngineError> {
+    // This is read first, because a command that changes nothing makes the lane reload the task.
+    let current = engine.query(task, |view| Ok(view.owner()?.owner)).await?;
+    let created = TreeCommand::FinishCascade { number: None, owner: owner.clone() };
+    Ok(current != *owner && engine.command_tree(task, created).await?.changed)
 }
 
 /// Creates a detached task as cancelled, or cancels it if another process has created it. Returns
@@ -176,31 +187,6 @@ fn evaluate_key(submission: &mut Submission, now: Time) {
         submission.plan.flow.singleton = None;
     }
     submission.plan.flow.debounce(now, now);
-}
-
-/// Reads a step's family. If it lacks effects to inherit, this cancels the task.
-async fn read_checked_family(
-    engine: &Engine,
-    task: &TaskId,
-    definition: &Definition,
-    own: &ChildrenStep,
-) -> Result<Option<Family>, EngineError> {
-    let Some(mut family) = read_family(engine, task, definition, own).await? else {
-        return Ok(None);
-    };
-    // The tasks of a call are checked when their effects are collected.
-    if let Some(earlier) = family.earlier.as_ref().filter(|_| definition.call.is_none())
-        && let Some(gap) = earlier.gap(engine, task).await?
-        && let Some(last) = own.children.total.checked_sub(1)
-    {
-        // Tasks that already exist have inherited the effects, and pass them on to a retry.
-        let last = ChildPosition { step: definition.plan.id.clone(), index: last, start: 1 };
-        if engine.read_header(&last.task(task)).await?.is_none() {
-            engine.cancel_as_system(task, gap.clone()).await?;
-            family.gap = Some(gap);
-        }
-    }
-    Ok(Some(family))
 }
 
 async fn read_family(
@@ -259,6 +245,7 @@ async fn read_family(
     let span = SpanKey::Step(step.clone(), own.round);
     let meta = Meta { traceparent: engine.core.observers.traceparent(task, &meta, &span), ..*meta };
     let earlier = earlier_tasks(engine, task, definition, own, input.items.as_deref()).await?;
+    let deletions = DeletionCheck::new(task, definition, earlier.as_ref());
     let cancelled = engine.query_view(&mut view, |view| view.cancellation_for(step)).await?;
     Ok(Some(Family {
         meta,
@@ -274,7 +261,7 @@ async fn read_family(
         sha256,
         input,
         earlier,
-        gap: None,
+        deletions,
         cancelled,
     }))
 }
@@ -310,10 +297,7 @@ impl Family {
             true => parents.clone(),
             false => own.clone(),
         };
-        let mut inherited = self.lineage.clone().map(|it| Inheritance::of_lineage(it, Vec::new()));
-        if self.gap.is_some() {
-            inherited.get_or_insert_default().cancelled.clone_from(&self.gap);
-        }
+        let inherited = self.lineage.clone().map(|it| Inheritance::of_lineage(it, Vec::new()));
         Submission {
             plan: Plan {
                 input,

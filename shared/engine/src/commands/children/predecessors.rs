@@ -27,18 +27,20 @@ use crate::{Engine, EngineError};
 pub(super) struct EarlierTasks(Vec<(ParentStep, Vec<Option<EarlierChild>>)>);
 
 impl EarlierTasks {
-    /// Returns why the effects of the nearest earlier tasks are unknown, if another task had
-    /// started them.
-    pub async fn gap(&self, engine: &Engine, task: &TaskId) -> Result<Option<String>, EngineError> {
+    /// Returns the nearest task that had started matching ones, or the one at which the search
+    /// has ended, possibly because it was deleted.
+    pub fn source(&self) -> Option<&TaskId> {
         let nearest = self.0.iter().find(|(_, matches)| matches.iter().any(Option::is_some));
-        // The search for earlier tasks ends at a source that has been deleted.
-        match nearest.or(self.0.last()) {
-            Some((source, _)) if source.task != *task => {
-                engine.inheritance_gap(source.clone()).await
-            }
-            _ => Ok(None),
-        }
+        nearest.or(self.0.last()).map(|(source, _)| &source.task)
     }
+}
+
+/// The tasks that a new child task replaces.
+pub(super) struct Predecessors {
+    /// Those that exist, the nearest last.
+    pub found: Vec<TaskId>,
+    /// The parents and positions of nearer ones, which were deleted or never created.
+    pub missing: Vec<(TaskId, ChildPosition)>,
 }
 
 /// Finds the earlier child tasks for a step's current `items`.
@@ -74,7 +76,6 @@ pub(super) async fn earlier_tasks(
     Ok(Some(EarlierTasks(found)))
 }
 
-/// Returns the tasks that a new child task replaces, the nearest last.
 pub(super) async fn predecessors(
     engine: &Engine,
     task: &TaskId,
@@ -82,7 +83,7 @@ pub(super) async fn predecessors(
     item: Option<&Value>,
     earlier: Option<&EarlierTasks>,
     is_call: bool,
-) -> Result<Vec<TaskId>, EngineError> {
+) -> Result<Predecessors, EngineError> {
     let mut candidates = Vec::new();
     for (parent, matches) in earlier.into_iter().flat_map(|earlier| &earlier.0) {
         let Some(Some(child)) = matches.get(position.index as usize) else { continue };
@@ -94,14 +95,18 @@ pub(super) async fn predecessors(
     }
     // Nearer tasks are added last, so that their effects take precedence.
     // Every start counts: a task that was detached may have sent more since it was replaced.
-    let mut found = Vec::new();
+    let (mut found, mut missing) = (Vec::new(), Vec::new());
     for (parent, next, item) in candidates.into_iter().rev().chain([(task, position.clone(), item)])
     {
         let known = found.len();
         for start in 1..next.start {
-            let before = ChildPosition { start, ..next.clone() }.task(parent);
+            let position = ChildPosition { start, ..next.clone() };
+            let before = position.task(parent);
             let view = engine.view(&before, &[Key::Header, Key::Meta]).await?;
-            let (Ok(header), Ok(meta)) = (view.header(), view.meta()) else { continue };
+            let (Ok(header), Ok(meta)) = (view.header(), view.meta()) else {
+                missing.push((parent.clone(), position));
+                continue;
+            };
             if is_call && header.lineage().superseded.is_some() {
                 // The ledger has collected it, together with the starts before it.
                 found.truncate(known);
@@ -109,10 +114,11 @@ pub(super) async fn predecessors(
                 && !found.contains(&before)
             {
                 found.push(before);
+                missing.clear(); // it has inherited their effects
             }
         }
     }
-    Ok(found)
+    Ok(Predecessors { found, missing })
 }
 
 /// Cancels the predecessors that have outlived their parents. Returns true if all had ended, so

@@ -123,17 +123,6 @@ impl Engine {
         Ok(())
     }
 
-    /// Returns why a step cannot inherit the effects of the tasks that `source` has started.
-    pub(crate) async fn inheritance_gap(
-        &self,
-        source: ParentStep,
-    ) -> Result<Option<String>, EngineError> {
-        Ok(match self.find_gap(&[], &[ReplacedTasks::in_use(source, None)]).await? {
-            None | Some(Gap::Generations) => None,
-            Some(gap) => Some(format!("it cannot run again: {gap}")),
-        })
-    }
-
     /// Returns why the other tasks of its job prevent a task's rewind to a step, if they do.
     #[boxed]
     pub(crate) async fn rewind_obstacle(

@@ -2,9 +2,9 @@
 
 use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::TaskId;
-use standfast_domain::rules::lineage::{LineageCommand, needs_detached};
+use standfast_domain::rules::lineage::{LineageCommand, needs_detached, needs_replaced};
 use standfast_domain::state::index::DEPENDENTS;
-use standfast_domain::state::record::{Header, Key, ParentLink, Record};
+use standfast_domain::state::record::{ChildPosition, Header, Key, ParentLink, Record};
 use standfast_domain::time::{Span, Time};
 
 use crate::{Engine, EngineError};
@@ -83,13 +83,15 @@ impl Engine {
         Ok(None)
     }
 
-    /// Returns a former ancestor that has yet to record or replace a detached task.
+    /// Returns a former ancestor that has yet to record or replace a detached task, or the
+    /// replacement that has yet to inherit from it.
     async fn dependent_ancestor(
         &self,
         task: &TaskId,
         header: &Header,
     ) -> Result<Option<(TaskId, Header)>, EngineError> {
         let mut link = self.parent_link(task, header).await?;
+        let mut earlier = header.clone();
         for _ in 0..ANCESTORS_MAX {
             let Some(child) = link.take() else { break };
             let id = child.parent();
@@ -103,7 +105,14 @@ impl Engine {
             {
                 return Ok(Some((id.clone(), parent)));
             }
+            let next = ChildPosition { start: child.position.start + 1, ..child.position.clone() };
+            let next = next.task(id);
+            let replacement = self.read_header(&next).await?;
+            if let Some(replacement) = replacement.filter(|it| needs_replaced(it, &earlier)) {
+                return Ok(Some((next, replacement)));
+            }
             link = self.parent_link(id, &parent).await?;
+            earlier = parent;
         }
         Ok(None)
     }
