@@ -41,11 +41,27 @@ install_beside() {
     STANDFAST_TEST_PYTHON="$launcher"
 }
 
+# Prints the interpreter for the virtual environment. A Python without profile-guided optimisation,
+# such as pyenv's, runs the tests much more slowly than conda-forge's build of the same version.
+base_python() {
+    local prefix="$TARGET/test-tools/python" version
+    version=$(python3 -c 'import sysconfig
+if "--enable-optimizations" not in (sysconfig.get_config_var("CONFIG_ARGS") or ""):
+    print(sysconfig.get_python_version())')
+    if [ -n "$version" ] && micromamba create --quiet --yes --prefix "$prefix" \
+        --channel conda-forge "python=$version" </dev/null >/dev/null 2>&1; then
+        "$prefix/bin/python" -m compileall -qq "$prefix/lib/python$version"
+        echo "$prefix/bin/python"
+    else
+        echo python3
+    fi
+}
+
 install_venv() {
     local venv="$TARGET/test-python"
     if ! has_packages "$venv/bin/python"; then
         rm -rf "$venv"
-        python3 -m venv "$venv" >/dev/null 2>&1 || return 1
+        "$(base_python)" -m venv "$venv" >/dev/null 2>&1 || return 1
         "$venv/bin/python" -m pip install -q --disable-pip-version-check \
             "${PYTHON_PACKAGES[@]}" 2>/dev/null || return 1
     fi
@@ -64,5 +80,7 @@ use_python() {
     fi
     export STANDFAST_TEST_PYTHON
     has_packages "$STANDFAST_TEST_PYTHON" || fail "$STANDFAST_TEST_PYTHON lacks packages"
+    # Hundreds of processes import the SDK, and none of them writes bytecode.
+    "$STANDFAST_TEST_PYTHON" -m compileall -q "$(dirname "${BASH_SOURCE[0]}")/../../../shared/sdks/python/src"
     echo "python: $STANDFAST_TEST_PYTHON"
 }

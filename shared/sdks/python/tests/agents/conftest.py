@@ -6,6 +6,7 @@ which need a real model.
 
 from __future__ import annotations
 
+import gc
 import os
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -28,6 +29,10 @@ streams.UNRECORDED_SECONDS *= SLOWDOWN
 def pytest_configure(config: pytest.Config) -> None:
     if os.environ.get("STANDFAST_TEST_LONG") == "1":
         config.addinivalue_line("python_files", "long_*.py")
+
+
+def pytest_collection_finish() -> None:
+    gc.freeze()  # Each full garbage collection would otherwise traverse all the frameworks.
 
 
 @pytest.fixture(scope="session")
