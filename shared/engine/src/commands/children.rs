@@ -9,7 +9,6 @@ mod creation;
 mod deletions;
 mod descendants;
 mod detach;
-mod drivers;
 mod leftovers;
 mod notices;
 mod predecessors;
@@ -22,14 +21,13 @@ use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::rules::{ChildrenCommand, Command};
 use standfast_domain::state::index::{CHILDREN, parse_step_member, task_range};
 use standfast_domain::state::record::{
-    ChildrenState, Gate, Header, JoinStatus, Key, Phase, Record,
+    ChildrenState, Definition, Gate, Header, JoinStatus, Key, Phase, Record,
 };
 
 pub use self::descendants::DescendantSummary;
-pub(crate) use self::drivers::{ActiveDrivers, Job};
 pub use self::leftovers::is_displaced;
 pub use self::results::ChildResult;
-use crate::commands::children::creation::start_children;
+use crate::commands::children::creation::{Family, start_children};
 use crate::commands::children::detach::stop_or_detach_children;
 use crate::ports::{BATCH_MAX, IndexRange};
 use crate::{Engine, EngineError};
@@ -69,66 +67,64 @@ impl Engine {
         task: &TaskId,
         step: &StepId,
     ) -> Result<bool, EngineError> {
-        let Some(driver) = self.core.drivers.start(task, Some(step)) else { return Ok(true) };
+        let Some(mut driver) = self.core.drivers.start(task, Some(step)) else { return Ok(true) };
         // The input may hold a long list, so it is read once for each round.
         let (mut planned, mut family, mut moved) = (None, None, false);
         loop {
-            let Some(own) = self.read_children_step(task, step).await? else { return Ok(moved) };
-            match own.children.join {
-                // The last child task may have ended since this read began.
-                _ if !own.children.needs_work() && driver.is_wanted_again() => continue,
-                _ if !own.children.needs_work() => return Ok(moved),
-                JoinStatus::Reached if own.header.phase == Phase::Main => {
-                    match self.join_children(task, step, &own).await? {
-                        Progress::Stalled => return Ok(moved),
-                        Progress::Done if !driver.is_wanted_again() => return Ok(true),
-                        Progress::Partial | Progress::Done => moved = true,
-                    }
-                    continue;
-                }
-                _ => {}
-            }
-            if planned.as_ref().is_none_or(|(round, _)| *round != own.round) {
-                let definition =
-                    self.query(task, |view| view.definition_at(step, own.round).cloned());
-                (planned, family) = (Some((own.round, definition.await?)), None);
-            }
-            let Some((_, definition)) = &planned else { return Ok(moved) };
-            let progress = match (own.header.phase, own.children.join) {
-                // New tasks must not overlap with those that they replace.
-                (Phase::Main, JoinStatus::Waiting) if own.header.lineage().is_collecting => {
-                    Progress::Stalled
-                }
-                (Phase::Main, JoinStatus::Waiting) => {
-                    start_children(self, task, definition, &own, &mut family).await?
-                }
-                (Phase::Main, JoinStatus::Left | JoinStatus::Stopping | JoinStatus::Detaching)
-                    if own.children.started < own.children.total =>
-                {
-                    // Another process may still be creating child tasks. They must exist before
-                    // they can be stopped.
-                    match self.command_children(task, step, ChildrenCommand::Cut).await? {
-                        Progress::Stalled => {
-                            start_children(self, task, definition, &own, &mut family).await?
-                        }
-                        progress => progress,
-                    }
-                }
-                (_, JoinStatus::Stopping | JoinStatus::Finishing | JoinStatus::Detaching) => {
-                    stop_or_detach_children(self, task, step, &own).await?;
-                    if own.children.join != JoinStatus::Detaching {
-                        return Ok(true); // they end asynchronously; the sweep checks again
-                    }
-                    Progress::Done // the same commit may have planned their replacements
-                }
-                _ => self.command_children(task, step, ChildrenCommand::Leave).await?,
-            };
-            match progress {
-                Progress::Stalled => return Ok(moved),
-                Progress::Done if !driver.is_wanted_again() => return Ok(true),
-                Progress::Partial | Progress::Done => moved = true,
+            let progress = self.advance_children(task, step, &mut planned, &mut family).await?;
+            moved |= progress != Progress::Stalled;
+            // A child task may have ended during this pass, even if that has changed nothing.
+            if progress != Progress::Partial && driver.try_finish() {
+                return Ok(moved);
             }
         }
+    }
+
+    async fn advance_children(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        planned: &mut Option<(u32, Definition)>,
+        family: &mut Option<Family>,
+    ) -> Result<Progress, EngineError> {
+        let own = self.read_children_step(task, step).await?;
+        let Some(own) = own.filter(|it| it.children.needs_work()) else {
+            return Ok(Progress::Stalled);
+        };
+        if own.children.join == JoinStatus::Reached && own.header.phase == Phase::Main {
+            return self.join_children(task, step, &own).await;
+        }
+        if planned.as_ref().is_none_or(|(round, _)| *round != own.round) {
+            let definition = self.query(task, |view| view.definition_at(step, own.round).cloned());
+            (*planned, *family) = (Some((own.round, definition.await?)), None);
+        }
+        let Some((_, definition)) = planned else { return Ok(Progress::Stalled) };
+        Ok(match (own.header.phase, own.children.join) {
+            // New tasks must not overlap with those that they replace.
+            (Phase::Main, JoinStatus::Waiting) if own.header.lineage().is_collecting => {
+                Progress::Stalled
+            }
+            (Phase::Main, JoinStatus::Waiting) => {
+                start_children(self, task, definition, &own, family).await?
+            }
+            (Phase::Main, JoinStatus::Left | JoinStatus::Stopping | JoinStatus::Detaching)
+                if own.children.started < own.children.total =>
+            {
+                // Another process may still be creating child tasks. They must exist before
+                // they can be stopped.
+                match self.command_children(task, step, ChildrenCommand::Cut).await? {
+                    Progress::Stalled => {
+                        start_children(self, task, definition, &own, family).await?
+                    }
+                    progress => progress,
+                }
+            }
+            (_, JoinStatus::Stopping | JoinStatus::Finishing | JoinStatus::Detaching) => {
+                stop_or_detach_children(self, task, step, &own).await?;
+                Progress::Done // they end asynchronously; the sweep checks again
+            }
+            _ => self.command_children(task, step, ChildrenCommand::Leave).await?,
+        })
     }
 
     async fn command_children(

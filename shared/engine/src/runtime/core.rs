@@ -25,7 +25,6 @@ use tokio::sync::{broadcast, mpsc, watch};
 use self::limiter::Limiter;
 use crate::archive::ArchivingStore;
 use crate::blobs::BlobBackedStore;
-use crate::commands::children::ActiveDrivers;
 use crate::dispatch::claims::effects::DurabilityCache;
 use crate::installation::webhooks::KnownWebhooks;
 use crate::ports::crash;
@@ -35,6 +34,7 @@ use crate::ports::{
 };
 use crate::recovery::RecoveryState;
 use crate::runtime::cancel_notices;
+use crate::runtime::drivers::ActiveDrivers;
 use crate::runtime::labeled_counter::LabeledCounter;
 use crate::runtime::observation::{Latency, Observers};
 use crate::runtime::outbox::{Outbox, OutboxSummary};

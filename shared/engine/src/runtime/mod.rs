@@ -5,6 +5,7 @@ pub mod cancel_notices;
 pub(crate) mod conflict;
 pub(crate) mod core;
 pub(crate) mod creation;
+pub(crate) mod drivers;
 pub(crate) mod engine;
 pub mod labeled_counter;
 pub(crate) mod lane;

@@ -23,10 +23,10 @@ impl Engine {
     /// Applies all notices in a parent's inbox.
     #[boxed]
     pub async fn take_notices(&self, parent: &TaskId) -> Result<(), EngineError> {
-        let Some(driver) = self.core.drivers.start(parent, None) else { return Ok(()) };
+        let Some(mut driver) = self.core.drivers.start(parent, None) else { return Ok(()) };
         loop {
             while self.take_some_notices(parent).await? {}
-            if !driver.is_wanted_again() {
+            if driver.try_finish() {
                 return Ok(());
             }
         }

@@ -13,17 +13,17 @@ use standfast_domain::time::Time;
 
 use super::buffered;
 use super::detach::CONCURRENT_CHILDREN_MAX;
-use super::drivers::Job;
 use crate::dispatch::claims::view_error;
+use crate::runtime::drivers::Job;
 use crate::{Engine, EngineError};
 
 impl Engine {
     /// Starts the undo of the child tasks that are next in order, and records the finished ones.
     pub(crate) async fn undo_children(&self, task: &TaskId) -> Result<(), EngineError> {
-        let Some(driver) = self.core.drivers.start_job(task, Job::Undo) else { return Ok(()) };
+        let Some(mut driver) = self.core.drivers.start_job(task, Job::Undo) else { return Ok(()) };
         loop {
             self.undo_next_children(task).await?;
-            if !driver.is_wanted_again() {
+            if driver.try_finish() {
                 return Ok(());
             }
         }

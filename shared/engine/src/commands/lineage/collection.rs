@@ -15,9 +15,9 @@ use standfast_domain::state::superseded::ReplacedTasks;
 use standfast_domain::state::view::View;
 
 use super::members::Members;
-use crate::commands::children::Job;
 use crate::commands::fork::all_forks;
 use crate::runtime::creation::revoke_reservation;
+use crate::runtime::drivers::Job;
 use crate::{Engine, EngineError};
 
 /// The number of entries or steps in one commit. Each effect has a receipt and a short request.
@@ -31,10 +31,12 @@ impl Engine {
     /// Collects as much as possible. The end of a replaced task calls this again.
     #[boxed]
     pub(crate) async fn collect_replaced(&self, task: &TaskId) -> Result<(), EngineError> {
-        let Some(driver) = self.core.drivers.start_job(task, Job::Collect) else { return Ok(()) };
+        let Some(mut driver) = self.core.drivers.start_job(task, Job::Collect) else {
+            return Ok(());
+        };
         loop {
             self.collect_ended(task).await?;
-            if !driver.is_wanted_again() {
+            if driver.try_finish() {
                 return Ok(());
             }
         }

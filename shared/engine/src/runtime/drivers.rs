@@ -20,10 +20,11 @@ type Work = (TaskId, Job);
 #[derive(Clone, Default)]
 pub(crate) struct ActiveDrivers(Arc<Mutex<BTreeMap<Work, bool>>>);
 
-/// Marks a job as running until it is dropped.
+/// Marks a job as running until it finishes or is dropped.
 pub(crate) struct Driver {
     drivers: ActiveDrivers,
     work: Work,
+    is_finished: bool,
 }
 
 impl ActiveDrivers {
@@ -33,7 +34,7 @@ impl ActiveDrivers {
 
     /// Starts the job for a step's child tasks or, without a step, for the task's inbox. If the job
     /// is already running, flags it to run again and returns `None`.
-    pub(super) fn start(&self, task: &TaskId, step: Option<&StepId>) -> Option<Driver> {
+    pub(crate) fn start(&self, task: &TaskId, step: Option<&StepId>) -> Option<Driver> {
         self.start_job(task, step.cloned().map_or(Job::Inbox, Job::Children))
     }
 
@@ -46,19 +47,47 @@ impl ActiveDrivers {
             return None;
         }
         active.insert(work.clone(), false);
-        Some(Driver { drivers: self.clone(), work })
+        Some(Driver { drivers: self.clone(), work, is_finished: false })
     }
 }
 
 impl Driver {
-    /// Returns and clears the flag that is set when the job is requested again.
-    pub(crate) fn is_wanted_again(&self) -> bool {
-        self.drivers.lock().get_mut(&self.work).is_some_and(std::mem::take)
+    /// Ends the job, unless it has been requested again since the last call. This is atomic, so a
+    /// concurrent request either repeats the job or starts a new one.
+    pub(crate) fn try_finish(&mut self) -> bool {
+        let mut active = self.drivers.lock();
+        if !self.is_finished && !active.get_mut(&self.work).is_some_and(std::mem::take) {
+            active.remove(&self.work);
+            self.is_finished = true;
+        }
+        self.is_finished
     }
 }
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        self.drivers.lock().remove(&self.work);
+        if !self.is_finished {
+            self.drivers.lock().remove(&self.work);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_repeats_the_running_job_or_starts_a_new_one() {
+        let (drivers, task) =
+            (ActiveDrivers::default(), TaskId::parse("t07-4k9v2mq8r5x1c").unwrap());
+        let mut first = drivers.start(&task, None).unwrap();
+        assert!(drivers.start(&task, None).is_none());
+        assert!(!first.try_finish());
+        assert!(first.try_finish());
+
+        let mut second = drivers.start(&task, None).unwrap();
+        drop(first);
+        assert!(drivers.start(&task, None).is_none());
+        assert!(!second.try_finish());
     }
 }
