@@ -1,5 +1,6 @@
 //! Detects outages of the blob store, and lets callers wait for their end or avoid them.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -24,15 +25,24 @@ pub(super) struct OutageMonitor {
     store: Arc<dyn ObjectStore>,
     /// The cause of the current outage.
     cause: watch::Sender<Option<String>>,
+    recoveries: AtomicU64,
 }
 
 impl OutageMonitor {
     pub fn new(store: Arc<dyn ObjectStore>) -> Self {
-        Self { store, cause: watch::Sender::new(None) }
+        Self { store, cause: watch::Sender::new(None), recoveries: AtomicU64::new(0) }
     }
 
-    fn report(self: &Arc<Self>, cause: &str) {
-        if self.cause.send_replace(Some(cause.to_owned())).is_none() {
+    fn recoveries(&self) -> u64 {
+        self.recoveries.load(Ordering::SeqCst)
+    }
+
+    /// Reports the failure of a request that began after this many `recoveries`. One that began
+    /// before the last recovery does not indicate a new outage.
+    fn report(self: &Arc<Self>, cause: &str, recoveries: u64) {
+        if recoveries == self.recoveries()
+            && self.cause.send_replace(Some(cause.to_owned())).is_none()
+        {
             tracing::warn!(
                 error = cause,
                 "the blob store is unavailable; waiting for it to recover"
@@ -56,6 +66,7 @@ async fn probe_until_recovered(monitor: Weak<OutageMonitor>) {
     let path = s3::probe_path();
     while let Some(monitor) = monitor.upgrade() {
         if monitor.probe(&path).await.is_ok() {
+            monitor.recoveries.fetch_add(1, Ordering::SeqCst);
             monitor.cause.send_replace(None);
             tracing::info!("the blob store has recovered");
             return;
@@ -73,8 +84,11 @@ impl BlobStore {
     /// Writes and deletes a small file, to notice a full disk or an outage before a task does.
     #[async_recursion::async_recursion]
     pub async fn probe(&self) -> Result<(), BlobError> {
+        let recoveries = self.monitor.recoveries();
         let written = self.monitor.probe(&s3::probe_path()).await;
-        written.inspect_err(|cause| self.monitor.report(cause)).map_err(BlobError::Unavailable)
+        written
+            .inspect_err(|cause| self.monitor.report(cause, recoveries))
+            .map_err(BlobError::Unavailable)
     }
 
     /// Returns whether the backend has failed and not yet recovered.
@@ -99,6 +113,7 @@ impl BlobStore {
         F: Future<Output = Result<T, OperationError>>,
     {
         loop {
+            let recoveries = self.monitor.recoveries();
             let cause = match Box::pin(operation()).await {
                 Ok(value) => return Ok(value),
                 Err(OperationError::Local(error)) => return Err(error),
@@ -107,7 +122,7 @@ impl BlobStore {
                 }
                 Err(OperationError::Backend(error)) => s3::describe(&error),
             };
-            self.monitor.report(&cause);
+            self.monitor.report(&cause, recoveries);
             let Some(give_up) = &self.retry_until else {
                 return Err(BlobError::Unavailable(cause));
             };
@@ -134,9 +149,8 @@ impl BlobStore {
         let stalled = async {
             loop {
                 sleep(STALL_DELAY).await;
-                if let Err(cause) = self.monitor.probe(&s3::probe_path()).await {
-                    self.monitor.report(&cause);
-                    return BlobError::Unavailable(cause);
+                if let Err(error) = self.probe().await {
+                    return error;
                 }
             }
         };
@@ -146,5 +160,24 @@ impl BlobStore {
             result = operation => result,
             error = stalled => Err(error),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::memory::InMemory;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_request_from_before_a_recovery_does_not_start_another_outage() {
+        let monitor = Arc::new(OutageMonitor::new(Arc::new(InMemory::new())));
+        let before = monitor.recoveries();
+        monitor.report("refused", before);
+        monitor.cause.subscribe().wait_for(Option::is_none).await.unwrap();
+        monitor.report("timed out", before);
+        assert!(monitor.cause.borrow().is_none());
+        monitor.report("timed out", monitor.recoveries());
+        assert!(monitor.cause.borrow().is_some());
     }
 }
