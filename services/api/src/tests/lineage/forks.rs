@@ -101,3 +101,18 @@ async fn the_retry_of_a_kept_failure_is_held_by_a_later_uncertain_payment() {
     let message = fork.task.get("steps/pay").await["hold"]["message"].to_string();
     assert!(message.contains("may have sent"), "{message}");
 }
+
+#[tokio::test]
+async fn the_forks_of_a_later_generation_cannot_be_forked_with_a_new_plan() {
+    let mut first = Function::begin().await;
+    first.pay("pay", 5).await;
+    let second = first.continue_as_new(json!({})).await;
+    second.finish().await;
+    let fork = second.task.fork(json!({})).await;
+    let steps = json!([{ "id": "main", "uses": "other", "function": true }]);
+    let request = json!({ "from": "0", "plan": { "kind": "test", "steps": steps } });
+    for task in [fork.fork(json!({})).await, fork] {
+        let refusal = task.send("own", "POST", "forks", request.clone()).await.json();
+        assert!(refusal["detail"].to_string().contains("earlier generations"), "{refusal}");
+    }
+}

@@ -131,7 +131,7 @@ pub async fn prepare_fork(
         let why = "missing permission `reveal`: another plan could read the sensitive values";
         return Err(RequestError::Forbidden(Permission::Reveal, of.task.clone(), why.to_owned()));
     }
-    require_known_effects(&of.header, plan.is_some()).map_err(EngineError::Refused)?;
+    check_sources(engine, of, plan.is_some()).await?;
     let (current, _) = engine.latest_generation(&of.task, &of.header).await?;
     engine.query(&current, require_no_pending_undo).await?;
     engine.query(&of.task, require_no_foreign_callback).await?;
@@ -184,6 +184,28 @@ pub async fn prepare_fork(
         source: of.task.clone(),
         source_round: of.header.round,
     })
+}
+
+/// Checks that a fork would know the effects that it could repeat. An earlier fork of a later
+/// generation knows no more about its chain than that generation did.
+async fn check_sources(
+    engine: &Engine,
+    of: &TaskRecords,
+    has_plan: bool,
+) -> Result<(), EngineError> {
+    require_known_effects(&of.header, has_plan)?;
+    let (mut task, mut seen) = (of.task.clone(), Vec::new());
+    // A reused task ID can form a cycle.
+    while has_plan && !seen.contains(&task) {
+        let origin = engine.query(&task, |view| Ok(view.meta()?.forked_from.clone())).await?;
+        let Some(source) = origin.map(|it| it.task) else { break };
+        let Some(header) = engine.read_header(&source).await? else { break };
+        if header.lineage().chain.as_ref().is_some_and(|chain| chain.first != source) {
+            require_known_effects(&header, has_plan)?;
+        }
+        seen.push(std::mem::replace(&mut task, source));
+    }
+    Ok(())
 }
 
 /// Returns the latest generation of a task that has continued as new.
