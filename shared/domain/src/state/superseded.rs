@@ -112,6 +112,9 @@ pub struct ReplacedTasks {
     pub is_stopped: bool,
     /// Whether their effects are collected. The child tasks of a planned step inherit them instead.
     pub is_collected: bool,
+    /// Whether a restarted child task must find all of them, because no ledger has their effects.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_required: bool,
     /// The task that the step continued as.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<TaskId>,
@@ -120,7 +123,14 @@ pub struct ReplacedTasks {
 impl ReplacedTasks {
     /// Describes tasks whose effects are collected, although no rewind has replaced them.
     pub fn in_use(parent: ParentStep, successor: Option<TaskId>) -> Self {
-        Self { parent, round: 0, is_stopped: false, is_collected: true, successor }
+        Self {
+            parent,
+            round: 0,
+            is_stopped: false,
+            is_collected: true,
+            is_required: false,
+            successor,
+        }
     }
 }
 

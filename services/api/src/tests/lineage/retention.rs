@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use standfast_domain::ids::{Principal, StepId};
 use standfast_domain::rules::Command;
+use standfast_domain::state::record::{ChildPosition, Key};
 use standfast_domain::time::Time;
 use standfast_engine::commands::removal::TaskRemover;
 
@@ -26,6 +27,10 @@ impl Function {
     /// Deletes this generation alone, as retention does.
     async fn expire(&self) {
         self.task.idle().await;
+        self.delete_header().await;
+    }
+
+    async fn delete_header(&self) {
         let (remover, id) = (self.remover(), self.task.id());
         let (header, version) = remover.read_header(&id).await.unwrap().unwrap();
         assert!(remover.remove_header(&id, header, version, Vec::new()).await.unwrap());
@@ -388,4 +393,47 @@ async fn a_third_run_knows_the_effects_of_a_deleted_first_run() {
     let mut nested = Function::claim(&task).await.child("notify", json!({}), "none").await;
     assert_eq!(nested.pay("pay", 5).await["do"], "ended");
     assert_eq!(nested.task.get("steps/pay").await["hold"]["reason"], "effect_changed");
+}
+
+#[tokio::test]
+async fn a_restarted_child_is_cancelled_if_a_deletion_follows_its_creation_check() {
+    for join in ["all", "none"] {
+        let (task, mut started) = start_fan(join).await;
+        let mut payer = started.child("notify", json!({}), "none").await;
+        payer.pay("pay", 5).await;
+        payer.finish().await;
+        started.finish().await;
+        task.rewind(json!({ "to": "a" })).await;
+        task.idle().await;
+        let barrier = task.world.store.pause_before(Key::Meta.field());
+        let deletion = async {
+            barrier.wait().await;
+            payer.delete_header().await;
+            barrier.wait().await;
+        };
+        tokio::join!(task.run("a", json!({})), deletion);
+        assert!(task.claims_nothing().await, "{join}");
+        let position = ChildPosition { step: StepId::new("fan").unwrap(), index: 0, start: 2 };
+        started.task.task = position.task(&task.id()).to_string();
+        assert_cancelled_for(&started.task, &payer).await;
+
+        // Its own replacement does not know the payment either.
+        task.rewind(json!({ "to": "a" })).await;
+        task.run("a", json!({})).await;
+        assert!(task.claims_nothing().await, "{join}");
+    }
+}
+
+#[tokio::test]
+async fn a_deletion_is_detected_below_two_planned_steps() {
+    let nested = with(fan("none", fan("none", main_function())), json!({ "needs": ["a"] }));
+    let task = Scenario::start(json!([step("a", &[]), nested])).await;
+    task.run("a", json!({})).await;
+    let mut payer = Function::claim(&task).await.continue_as_new(json!({})).await;
+    payer.pay("pay", 5).await;
+    payer.finish().await;
+    task.rewind(json!({ "to": "a", "all_tasks": "stop" })).await;
+    payer.expire().await;
+    task.run("a", json!({})).await;
+    assert!(task.claims_nothing().await);
 }

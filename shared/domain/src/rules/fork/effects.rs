@@ -88,6 +88,13 @@ impl Inheritance {
         self.superseded.replaced.iter().cloned().chain(planned).collect()
     }
 
+    /// Requires that the tasks which a predecessor has started still exist at their collection.
+    pub fn require_tasks_of(&mut self, predecessor: &TaskId) {
+        for replaced in &mut self.superseded.replaced {
+            replaced.is_required |= replaced.parent.task == *predecessor;
+        }
+    }
+
     /// Like [`Self::add_effects`], without the ledgers that the task shares.
     pub(crate) fn add_own_effects(&mut self, task: &View) -> Result<(), DecideError> {
         self.add_effects_of(task, false)

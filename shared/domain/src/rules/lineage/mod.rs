@@ -23,8 +23,8 @@ pub use self::continuation::awaited_generation;
 pub use self::replacement::{
     ChildRestart, cancelled_again, carried_back, child_restart, collect_cancellations,
     collect_effects, count_collected_effects, describe_cancellation, detached_tasks,
-    is_cancelled_rerun, is_uncollected, needs_detached, needs_replaced, outlives_replacement,
-    replaced_tasks, sources_of_calls,
+    is_cancelled_rerun, is_collected_by_rewind, is_uncollected, needs_detached, needs_replaced,
+    outlives_replacement, replaced_tasks, sources_of_calls,
 };
 pub use self::successor::{Successor, after_turn, child_lineage, job_lease, successor};
 pub(crate) use crate::rules::effects::manual::covered_parent_steps;

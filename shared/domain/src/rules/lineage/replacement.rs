@@ -41,6 +41,22 @@ pub fn is_uncollected(view: &View, replaced: &ReplacedTasks) -> Result<bool, Dec
         && listed.any(|it| it.parent.is(&replaced.parent) && it.round == replaced.round))
 }
 
+/// Returns true if the rewind that has replaced a task collects its effects. That of a planned
+/// step does not: it leaves them for the replacement to inherit.
+pub fn is_collected_by_rewind(task: &View) -> Result<bool, DecideError> {
+    let Some((by, _)) = &task.header()?.lineage().superseded else { return Ok(false) };
+    let ancestors = task.meta()?.parent.as_ref().map_or(&[][..], |link| &link.ancestors);
+    // Otherwise it descends from a successor or a later turn, which are always collected.
+    let Some(depth) = ancestors.iter().position(|it| it == by) else { return Ok(true) };
+    let child = ancestors.get(depth + 1).unwrap_or(task.task());
+    let Some(Record::Meta(meta)) = task.get(&task.key_of(child, Key::Meta))? else {
+        return Ok(false);
+    };
+    let Some(link) = &meta.parent else { return Ok(false) };
+    let step = task.get(&task.key_of(by, Key::Definition(link.position.step.clone())))?;
+    Ok(matches!(step, Some(Record::Definition(step)) if step.call.is_some()))
+}
+
 /// Returns the tasks from which some calls have inherited the results of child tasks.
 pub fn sources_of_calls(view: &View, steps: &[StepId]) -> Result<Vec<TaskId>, DecideError> {
     view.require_steps(steps)?;

@@ -50,7 +50,8 @@ pub(super) fn changes(
             let (parent, successor) = (ParentStep::new(view.task(), step), successor.clone());
             // Adopted tasks stay in use, but the new code may send their effects from elsewhere.
             let round = if *choice == TasksChoice::Adopt { 0 } else { header.round + 1 };
-            tasks.push(ReplacedTasks { parent, round, is_stopped, is_collected, successor });
+            let in_use = ReplacedTasks::in_use(parent, successor);
+            tasks.push(ReplacedTasks { round, is_stopped, is_collected, ..in_use });
         }
     }
     for step in &scope.added.withdrawn {
@@ -68,14 +69,8 @@ pub(super) fn changes(
         changes.push(rewind_turn(view, turn, target, scope)?);
         // The mailbox stands for the later turns, which only it can list.
         let parent = ParentStep::new(view.task(), &view.names(&Key::Order(0))?[0]);
-        let (round, successor) = (header.round + 1, Some(turn.mailbox.clone()));
-        tasks.push(ReplacedTasks {
-            parent,
-            round,
-            is_stopped: true,
-            is_collected: true,
-            successor,
-        });
+        let in_use = ReplacedTasks::in_use(parent, Some(turn.mailbox.clone()));
+        tasks.push(ReplacedTasks { round: header.round + 1, is_stopped: true, ..in_use });
     }
     changes.extend((!tasks.is_empty()).then_some(LineageChange::TasksReplaced { tasks }));
     let step = match target {

@@ -68,8 +68,9 @@ fn add(view: &mut View, work: Superseded) -> Result<(), DecideError> {
             list.effects.retain(|old| new.effects.iter().all(|it| it.key != old.key));
             list.children.retain(|old| new.children.iter().all(|it| it.parent != old.parent));
             for tasks in new.replaced {
-                if !list.replaced.iter().any(|old| old.parent.is(&tasks.parent)) {
-                    list.replaced.push(tasks);
+                match list.replaced.iter_mut().find(|old| old.parent.is(&tasks.parent)) {
+                    Some(old) => old.is_required |= tasks.is_required,
+                    None => list.replaced.push(tasks),
                 }
             }
             for cancelled in new.cancelled {

@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 
 use async_recursion::async_recursion as boxed;
+use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::rules::Submission;
-use standfast_domain::rules::lineage::detached_tasks;
+use standfast_domain::rules::lineage::{detached_tasks, is_collected_by_rewind};
 use standfast_domain::state::event::Change;
 use standfast_domain::state::record::{ChildPosition, Definition};
 use tokio::sync::OnceCell;
@@ -69,18 +70,19 @@ impl DeletionCheck {
         &self,
         engine: &Engine,
         nearest: &TaskId,
-        submission: &Submission,
+        submission: &mut Submission,
     ) -> Result<Option<Gap>, EngineError> {
-        let Some(header) = engine.read_header(nearest).await? else {
-            return Ok(Some(Gap::Started(nearest.clone())));
+        let is_collected = match engine.query(nearest, is_collected_by_rewind).await {
+            Err(EngineError::Refused(CommandRejection::TaskNotFound(_))) => {
+                return Ok(Some(Gap::Started(nearest.clone())));
+            }
+            result => result?,
         };
-        // An ancestor's rewind has checked these tasks, and may have their effects in its ledger.
-        let by = header.lineage().superseded.as_ref().map(|(by, _)| by);
-        if by.is_some_and(|by| *by != self.task && Some(by) != self.source.as_ref()) {
+        let Some(inherited) = submission.inherited.as_mut().filter(|_| !is_collected) else {
             return Ok(None);
-        }
-        let replaced =
-            submission.inherited.iter().flat_map(|it| it.replaced_tasks(&submission.plan));
+        };
+        inherited.require_tasks_of(nearest);
+        let replaced = inherited.replaced_tasks(&submission.plan).into_iter();
         let replaced = Vec::from_iter(replaced.filter(|it| it.parent.task == *nearest));
         Ok(engine.find_gap(&[], &replaced).await?.filter(|it| !matches!(it, Gap::Generations)))
     }

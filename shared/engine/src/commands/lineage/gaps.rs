@@ -188,8 +188,8 @@ impl Engine {
         }))
     }
 
-    /// Cancels a task if tasks that it replaces were deleted after its rewind or fork was accepted.
-    /// Returns false in that case.
+    /// Cancels a task if tasks that it replaces were deleted after its rewind, fork or restart was
+    /// accepted. Returns false in that case.
     pub(super) async fn check_collected_tasks(
         &self,
         task: &TaskId,
@@ -199,6 +199,7 @@ impl Engine {
         // earlier rewinds have replaced, and whose effects are in a ledger already.
         let was_checked = match replaced.parent.task == *task {
             true => replaced.round > 0,
+            false if replaced.is_required => true,
             false => self.query(task, |view| Ok(view.meta()?.forked_from.is_some())).await?,
         };
         if !replaced.is_collected || !was_checked {
