@@ -183,7 +183,7 @@ async fn serving_ends_with_its_streams() {
 }
 
 /// Changes a stored record behind the engine's back.
-async fn tamper(world: &TestApi, task: &str, field: &str, from: &str, to: &str) {
+pub(super) async fn tamper(world: &TestApi, task: &str, field: &str, from: &str, to: &str) {
     let scope = Scope::Task(TaskId::parse(task).unwrap());
     let load = LoadRequest { scope: scope.clone(), fields: vec![field.to_owned()] };
     let (_, records) = world.api.engine().store().load(&[load]).await.unwrap();

@@ -470,6 +470,7 @@ pub fn decide(
         _ => None,
     };
     effects::repeats::finish_holds(view, &mut decision, sent)?;
+    fork::legacy::mark_copied_effects(view, &mut decision)?;
     steps::binding::add_rounds(view, &mut decision)?;
     functions::cancel::after_return(view, &mut decision, given)?;
     if let Command::Restricted { ceiling, .. } = command {

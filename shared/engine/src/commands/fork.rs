@@ -12,7 +12,9 @@ use standfast_domain::commit::Scope;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::plan::Plan;
-use standfast_domain::rules::fork::{Inheritance, PlanOfTask, UndoneWork, plan_of, require_root};
+use standfast_domain::rules::fork::{
+    Inheritance, PlanOfTask, UndoneWork, legacy, plan_of, require_root,
+};
 use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::state::event::{ArtifactSummary, Change, decode_event};
 use standfast_domain::state::outcome::Artifact;
@@ -121,6 +123,24 @@ pub(crate) async fn move_before_undone(
         }
     }
     Ok(())
+}
+
+/// Returns why a fork cannot be rewound or forked, if it lacks an effect of its checkpoint.
+#[boxed]
+pub(crate) async fn find_unrecorded_effect(
+    engine: &Engine,
+    task: &TaskId,
+) -> Result<Option<String>, EngineError> {
+    let origin = engine.query(task, |view| Ok(view.meta()?.forked_from.clone())).await?;
+    let Some(origin) = origin.filter(|it| it.checkpoint > 0) else { return Ok(None) };
+    if !engine.read_header(&origin.task).await?.is_some_and(|it| it.has_superseded) {
+        return Ok(None);
+    }
+    let mut then = LogFold::new(engine, &origin.task);
+    then.advance(Some(origin.checkpoint)).await?;
+    let sent = then.ask(legacy::confirmed_effects).await?.unwrap_or_default();
+    let missing = engine.query(task, |view| legacy::unrecorded_effects(view, &sent)).await?;
+    engine.query(&origin.task, |view| legacy::describe_unrecorded(view, &missing)).await
 }
 
 /// Returns every fork of a task. Its record has the `latest` ones, and only its log has the rest.

@@ -1,8 +1,12 @@
 //! A fork of a task that has run a step again knows the effects of both runs.
 
 use serde_json::{Value, json};
+use standfast_domain::ids::StepId;
+use standfast_domain::state::record::Key;
+use standfast_domain::state::superseded::shard_of;
 
 use super::Function;
+use crate::tests::history::tamper;
 
 impl Function {
     /// Returns the request for a fork from the latest checkpoint.
@@ -111,8 +115,34 @@ async fn the_forks_of_a_later_generation_cannot_be_forked_with_a_new_plan() {
     let fork = second.task.fork(json!({})).await;
     let steps = json!([{ "id": "main", "uses": "other", "function": true }]);
     let request = json!({ "from": "0", "plan": { "kind": "test", "steps": steps } });
+    assert_eq!(first.task.send("own", "DELETE", "", Value::Null).await.status, 200);
     for task in [fork.fork(json!({})).await, fork] {
         let refusal = task.send("own", "POST", "forks", request.clone()).await.json();
         assert!(refusal["detail"].to_string().contains("earlier generations"), "{refusal}");
+    }
+}
+
+#[tokio::test]
+async fn a_refused_payment_does_not_clear_one_that_an_earlier_version_has_copied() {
+    let (source, _) = paying_again(true).await;
+    let fork = source.task.fork(json!({ "from": "0" })).await;
+    let ledger = Key::Superseded(shard_of(&StepId::new("pay").unwrap())).field();
+    tamper(&fork.world, &fork.task, &ledger, r#","is_copied":true"#, "").await;
+    let mut fork = Function::claim(&fork).await;
+    fork.pay("pay", 7).await;
+    fork.task.answer("own", "pay", "send_also").await;
+    fork.fail_payment("pay", 7).await;
+    assert_eq!(fork.pay("moved", 5).await["receipt"], 5);
+}
+
+#[tokio::test]
+async fn a_fork_that_an_earlier_version_has_created_without_a_payment_cannot_run_again() {
+    let (source, checkpoint) = paying_again(true).await;
+    let fork = Function::claim(&source.task.fork(checkpoint).await).await.task;
+    let inherited = Key::Inherited(StepId::new("pay").unwrap()).field();
+    tamper(&fork.world, &fork.task, &inherited, r#""effects":"#, r#""ignored":"#).await;
+    for (path, body) in [("rewind/plan", json!({ "to": "start" })), ("forks", json!({}))] {
+        let refusal = fork.send("own", "POST", path, body).await.json();
+        assert!(refusal["detail"].to_string().contains("effect of step `pay`"), "{refusal}");
     }
 }

@@ -74,6 +74,11 @@ impl Inheritance {
             let why = "a rewind is in progress; try again once the replaced tasks have ended";
             return Err(CommandRejection::ForkRefused(why.to_owned()).into());
         }
+        if self.forked_from.is_some()
+            && let Some(first) = task.header()?.earlier_generations()
+        {
+            self.lineage.get_or_insert_default().forked_chain = Some(first.clone());
+        }
         // A fork is in another partition, so it cannot share the ledgers of its source.
         self.add_effects_of(task, self.forked_from.is_some())
     }

@@ -18,10 +18,9 @@ pub fn require_known_effects(source: &Header, has_new_plan: bool) -> Result<(), 
             "it is a turn of a conversation; rewind or correct it instead".to_owned()
         }
         (Some((by, _)), _) => format!("a rewind of task {by} has replaced it; fork that task"),
-        (None, Some(chain)) if has_new_plan && chain.generation > 1 => format!(
+        _ if has_new_plan && let Some(first) = source.earlier_generations() => format!(
             "a new plan could repeat the side effects of earlier generations; change only the \
-             input, or fork task {} with `--from`",
-            chain.first
+             input, or fork task {first} with `--from`"
         ),
         (None, Some(chain)) if chain.generation > 1 && chain.undone.is_some() => format!(
             "it relies on side effects of earlier generations, which have been undone; fork task \

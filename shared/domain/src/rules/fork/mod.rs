@@ -8,6 +8,7 @@ mod effects;
 pub mod eligibility;
 pub(crate) mod inherit;
 mod journals;
+pub mod legacy;
 pub mod predecessors;
 mod undone;
 pub(crate) mod unrestored;

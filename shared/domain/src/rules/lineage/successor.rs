@@ -63,6 +63,7 @@ pub fn successor(
             replaced: Vec::new(),
             ..chain.clone()
         }),
+        forked_chain: header.lineage().forked_chain.clone(),
         budgets: header.lineage().budgets.clone(),
         conversation_budget: header.lineage().conversation_budget.clone(),
         starters: header.lineage().starters.clone(),

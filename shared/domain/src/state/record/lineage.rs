@@ -20,6 +20,9 @@ pub struct Lineage {
     /// Its position in a chain of continuations.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub chain: Option<Chain>,
+    /// The chain from whose later generation it was forked, directly or through other forks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forked_chain: Option<TaskId>,
     /// Its successor, once its function has asked for one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub continuation: Option<Continuation>,
@@ -71,6 +74,14 @@ impl Header {
     pub fn series(&self) -> Option<&TaskId> {
         let first = self.lineage().chain.as_ref().map(|chain| &chain.first);
         self.turn().map(|turn| &turn.mailbox).or(first)
+    }
+
+    /// Returns the first of the generations before it, or before the source of its fork. Its own
+    /// records do not have their effects.
+    pub fn earlier_generations(&self) -> Option<&TaskId> {
+        let Lineage { chain, forked_chain, .. } = self.lineage();
+        let own = chain.as_ref().filter(|it| it.generation > 1).map(|it| &it.first);
+        forked_chain.as_ref().or(own)
     }
 
     /// Returns the owners of the budgets that it shares, other than its ancestors, nearest first.
@@ -213,6 +224,7 @@ pub struct CarriedState {
 /// The lineage of a task that is alone in its job.
 static ALONE: Lineage = Lineage {
     chain: None,
+    forked_chain: None,
     continuation: None,
     budgets: Vec::new(),
     starters: Vec::new(),

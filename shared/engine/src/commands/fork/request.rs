@@ -14,7 +14,7 @@ use standfast_domain::rules::{Command, Submission};
 use standfast_domain::state::record::{ForkOrigin, Key};
 
 use crate::blobs::BlobStore;
-use crate::commands::fork::{ForkPoint, move_before_undone};
+use crate::commands::fork::{ForkPoint, find_unrecorded_effect, move_before_undone};
 use crate::commands::overrides::replace_fields;
 use crate::commands::submission::{PlanRejection, SubmissionInput};
 use crate::commands::submitter::{SubmittedTask, Submitter};
@@ -131,10 +131,7 @@ pub async fn prepare_fork(
         let why = "missing permission `reveal`: another plan could read the sensitive values";
         return Err(RequestError::Forbidden(Permission::Reveal, of.task.clone(), why.to_owned()));
     }
-    check_sources(engine, of, plan.is_some()).await?;
-    let (current, _) = engine.latest_generation(&of.task, &of.header).await?;
-    engine.query(&current, require_no_pending_undo).await?;
-    engine.query(&of.task, require_no_foreign_callback).await?;
+    check_source(engine, of, plan.is_some()).await?;
     if of.header.lineage().is_collecting {
         // A fork right after a rewind is refused only if replaced tasks are still open.
         engine.collect_ended(&of.task).await?;
@@ -186,26 +183,19 @@ pub async fn prepare_fork(
     })
 }
 
-/// Checks that a fork would know the effects that it could repeat. An earlier fork of a later
-/// generation knows no more about its chain than that generation did.
-async fn check_sources(
+/// Rejects a source that cannot be forked from any checkpoint.
+async fn check_source(
     engine: &Engine,
     of: &TaskRecords,
     has_plan: bool,
 ) -> Result<(), EngineError> {
     require_known_effects(&of.header, has_plan)?;
-    let (mut task, mut seen) = (of.task.clone(), Vec::new());
-    // A reused task ID can form a cycle.
-    while has_plan && !seen.contains(&task) {
-        let origin = engine.query(&task, |view| Ok(view.meta()?.forked_from.clone())).await?;
-        let Some(source) = origin.map(|it| it.task) else { break };
-        let Some(header) = engine.read_header(&source).await? else { break };
-        if header.lineage().chain.as_ref().is_some_and(|chain| chain.first != source) {
-            require_known_effects(&header, has_plan)?;
-        }
-        seen.push(std::mem::replace(&mut task, source));
+    if let Some(why) = find_unrecorded_effect(engine, &of.task).await? {
+        return Err(CommandRejection::ForkRefused(why).into());
     }
-    Ok(())
+    let (current, _) = engine.latest_generation(&of.task, &of.header).await?;
+    engine.query(&current, require_no_pending_undo).await?;
+    engine.query(&of.task, require_no_foreign_callback).await
 }
 
 /// Returns the latest generation of a task that has continued as new.

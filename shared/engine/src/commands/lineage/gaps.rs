@@ -14,6 +14,7 @@ use standfast_domain::state::record::{Header, Key, Record, StepStatus};
 use standfast_domain::state::superseded::{ParentStep, ReplacedTasks};
 use standfast_domain::time::{Span, Time};
 
+use crate::commands::fork::find_unrecorded_effect;
 use crate::ports::BATCH_MAX;
 use crate::{Engine, EngineError};
 
@@ -68,6 +69,9 @@ impl Engine {
         header: &Header,
         plan: &RewindPlan,
     ) -> Result<Vec<Expiring>, EngineError> {
+        if let Some(why) = find_unrecorded_effect(self, task).await? {
+            return Err(CommandRejection::RewindRefused(why).into());
+        }
         if header.continued().is_some() {
             require_known_outcomes(self.latest_generation(task, header).await?)?;
         }
