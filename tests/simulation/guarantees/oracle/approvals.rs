@@ -179,7 +179,15 @@ impl Oracle<'_> {
                     && task.between(call.began, answer.moment).len() == 0
                     && task.all("children_left").all(|left| left.moment > answer.moment)
             });
-            if task.parent.is_some() && answer.data["reason"] == "approval" && is_awaited {
+            // The cancellation of an ancestor may have yet to reach the task.
+            let mut stops =
+                self.journal.ancestry(task.index).skip(1).flat_map(|it| it.all("stop_requested"));
+            let is_cancelled = stops.any(|it| (task.created()..call.began).contains(&it.moment));
+            if task.parent.is_some()
+                && answer.data["reason"] == "approval"
+                && is_awaited
+                && !is_cancelled
+            {
                 let is_shown = items(&call.explained["why"]["holds"])
                     .any(|hold| ["approval", "input"].contains(&text(&hold["reason"])));
                 self.require(

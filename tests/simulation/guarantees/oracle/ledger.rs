@@ -20,7 +20,9 @@ impl Oracle<'_> {
             let (attempt, task) = self.payer(payment);
             let earlier = app.payments[..number].iter().filter(|it| it.is_executed);
             if let Some(first) = earlier.clone().find(|it| it.key == payment.key) {
-                let holds = first.request == payment.request && !self.is_refunded(first, payment);
+                let is_valid =
+                    !self.is_refunded(first, payment) || self.is_fenced_duplicate(first, payment);
+                let holds = first.request == payment.request && is_valid;
                 self.require(Check::KeyNamesOnePayment, holds, task, payment.moment, &payment.key);
             }
             if !payment.is_executed {
@@ -82,6 +84,20 @@ impl Oracle<'_> {
 
     fn is_refunded(&self, earlier: &Payment, later: &Payment) -> bool {
         self.refunded_at(earlier).is_some_and(|at| at < later.moment)
+    }
+
+    /// Returns true if the provider has deduplicated a request, and its attempt had lost its claim
+    /// before the refund. It has then moved no money, and its receipt cannot become a result.
+    fn is_fenced_duplicate(&self, first: &Payment, duplicate: &Payment) -> bool {
+        let (attempt, task) = self.payer(duplicate);
+        let is_fenced = task.all("attempt_failed").any(|end| {
+            end.step == attempt.step
+                && end.data["attempt"] == attempt.claim["attempt"]
+                && self
+                    .refunded_at(first)
+                    .is_some_and(|at| (attempt.requested..at).contains(&end.moment))
+        });
+        is_fenced && !duplicate.is_executed && attempt.succeeded.is_none()
     }
 
     /// Returns true if the sender of a payment has to take an earlier one into account.
