@@ -146,3 +146,32 @@ async fn a_fork_that_an_earlier_version_has_created_without_a_payment_cannot_run
         assert!(refusal["detail"].to_string().contains("effect of step `pay`"), "{refusal}");
     }
 }
+
+#[tokio::test]
+async fn the_undo_preview_of_a_fork_says_that_only_the_payments_of_its_source_remain() {
+    for sender in ["fork", "child", "successor"] {
+        let mut source = Function::begin().await;
+        let checkpoint = source.checkpoint().await;
+        source.pay_refundable("old", 5).await;
+        let mut fork = Function::claim(&source.task.fork(checkpoint).await).await;
+        fork.pay_refundable("copy", 5).await;
+        if sender == "fork" {
+            fork.pay_refundable("pay", 6).await;
+        } else {
+            let mut payer = match sender {
+                "child" => fork.child("order", json!({}), "all").await,
+                _ => fork.continue_as_new(json!({})).await,
+            };
+            payer.pay_refundable("pay", 6).await;
+            payer.finish().await;
+        }
+        let mut fork = fork.restart().await;
+        assert_eq!(fork.pay("moved", 6).await["do"], "kept", "{sender}");
+        let plan = fork.task.get("stop-plan?mode=undo").await;
+        let steps = |fate: &str| {
+            let items = plan["items"].as_array().unwrap().iter().filter(|it| it["fate"] == fate);
+            Vec::from_iter(items.filter_map(|it| it["step"].as_str()?.rsplit('/').next()))
+        };
+        assert_eq!([steps("stays"), steps("undone")], [["copy"], ["pay"]], "{sender}: {plan}");
+    }
+}

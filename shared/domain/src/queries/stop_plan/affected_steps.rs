@@ -8,7 +8,7 @@ use crate::ids::{HandlerName, StepId, TaskId, WorkerId};
 use crate::plan::{EffectLabels, OnStop};
 use crate::state::record::{
     Claim, Definition, Effect, EffectClass, EffectStatus, Effects, Gate, Header, Key, LastAttempt,
-    MAIN_EFFECT, Phase, Record, StepGroup, StepState, StepStatus, StopMode,
+    MAIN_EFFECT, Phase, Record, StepGroup, StepState, StepStatus, StopMode, sender_of,
 };
 use crate::state::view::{View, finishes_before_undo};
 use crate::time::Time;
@@ -24,7 +24,8 @@ pub(super) enum AsOf {
 /// A task and the steps that a cancellation may affect.
 pub(super) struct AffectedSteps<'v> {
     task: &'v TaskId,
-    is_fork: bool,
+    /// In a fork, the effects that reuse a receipt of its source, which no other item lists.
+    reused_from_source: BTreeSet<StopSubject>,
     pub header: &'v Header,
     pub gate: Gate,
     /// In plan order, with undo steps last.
@@ -98,8 +99,55 @@ pub(super) fn load_affected_steps(view: &View) -> Result<AffectedSteps<'_>, Deci
         );
     }
     let places = steps.iter().enumerate().map(|(place, seen)| (seen.step, place)).collect();
-    let (task, is_fork) = (view.task(), view.meta()?.forked_from.is_some());
-    Ok(AffectedSteps { task, is_fork, header, gate: view.gate()?, steps, places, confirmations })
+    let (task, gate) = (view.task(), view.gate()?);
+    let reused_from_source = reused_from_source(view, &steps)?;
+    Ok(AffectedSteps { task, reused_from_source, header, gate, steps, places, confirmations })
+}
+
+fn reused_from_source(
+    view: &View,
+    steps: &[StepRecords<'_>],
+) -> Result<BTreeSet<StopSubject>, DecideError> {
+    let Some(source) = &view.meta()?.forked_from else { return Ok(BTreeSet::new()) };
+    let mut reused = Vec::new();
+    for seen in steps {
+        let effects = seen.effects.into_iter().flatten();
+        for (name, effect) in effects.filter(|(_, it)| it.origin.as_ref() == Some(view.task())) {
+            let sender = effect.reused_key.as_deref().and_then(sender_of).map(|(task, _)| task);
+            reused.push((
+                seen.effect(name, effect.generation),
+                sender.filter(|it| *it != source.task),
+            ));
+        }
+    }
+    let own = tasks_of_job(view, reused.iter().filter_map(|it| it.1.clone()).collect())?;
+    reused.retain(|(_, sender)| sender.as_ref().is_none_or(|it| !own.contains(it)));
+    Ok(reused.into_iter().map(|(subject, _)| subject).collect())
+}
+
+/// Returns a root task, and those of the `candidates` that it has started or continued as, directly
+/// or through other tasks.
+fn tasks_of_job(
+    root: &View,
+    candidates: BTreeSet<TaskId>,
+) -> Result<BTreeSet<TaskId>, DecideError> {
+    let mut found = BTreeSet::from([root.task().clone()]);
+    if root.header()?.children == 0 && root.header()?.lineage().chain.is_none() {
+        return Ok(found);
+    }
+    let keys = |task: &TaskId| [Key::Header, Key::Meta].map(|key| root.key_of(task, key));
+    root.require(candidates.iter().flat_map(keys))?;
+    for task in candidates {
+        let [header, meta] = keys(&task);
+        if let Some(Record::Header(header)) = root.get(&header)?
+            && let Some(Record::Meta(meta)) = root.get(&meta)?
+        {
+            let ancestors = meta.parent.iter().flat_map(|link| &link.ancestors);
+            let mut above = ancestors.chain(header.series()).chain(&header.lineage().starters);
+            found.extend(above.any(|it| it == root.task()).then_some(task));
+        }
+    }
+    Ok(found)
 }
 
 fn state<'v>(view: &'v View, step: &StepId) -> Result<Option<&'v StepState>, DecideError> {
@@ -196,8 +244,10 @@ impl AffectedSteps<'_> {
             let reused: Vec<StopSubject> = reused.take(count as usize).collect();
             items.retain(|item| !reused.contains(&item.subject));
         }
-        // In a fork, the step that sent the request may exist only in the source.
-        items.retain(|item| self.is_fork || item.sent_by.as_ref() != Some(self.task));
+        items.retain(|item| {
+            item.sent_by.as_ref() != Some(self.task)
+                || self.reused_from_source.contains(&item.subject)
+        });
     }
 
     /// Returns true if a rewind undid the effect before any cancellation was requested.
