@@ -1,7 +1,8 @@
 //! A private Redis server on a free port, stopped when the test ends.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 
 use crate::ports::free_port;
 use crate::wait;
@@ -9,6 +10,7 @@ use crate::wait;
 /// The server on the `PATH`.
 pub const SYSTEM_REDIS: &str = "redis-server";
 const CONFIGURATION: &str = "server.conf";
+const LOG: &str = "server.log";
 /// The folder of the append-only files within that of the server.
 const APPEND_ONLY_DIRECTORY: &str = "appendonlydir";
 
@@ -39,7 +41,7 @@ impl PrivateRedis {
         let arguments: Vec<String> = arguments.iter().map(|text| (*text).to_owned()).collect();
         std::fs::write(directory.path().join(CONFIGURATION), configuration).unwrap();
         let child = spawn(program, port, directory.path(), &arguments);
-        let redis = Self { program: program.to_owned(), child, port, directory, arguments };
+        let mut redis = Self { program: program.to_owned(), child, port, directory, arguments };
         redis.wait_until_ready().await;
         redis
     }
@@ -97,9 +99,13 @@ impl PrivateRedis {
         copy(from, &files);
     }
 
-    async fn wait_until_ready(&self) {
+    async fn wait_until_ready(&mut self) {
         let url = self.url();
         wait::until("redis-server to answer", async || {
+            if let Some(status) = self.child.try_wait().unwrap() {
+                let log = std::fs::read_to_string(self.path().join(LOG)).unwrap();
+                panic!("redis-server did not start ({status}):\n{log}");
+            }
             let client = redis::Client::open(url.as_str()).unwrap();
             let mut connection = client.get_multiplexed_async_connection().await.ok()?;
             match redis::cmd("PING").query_async::<String>(&mut connection).await {
@@ -137,7 +143,7 @@ fn spawn(program: &Path, port: u16, directory: &Path, arguments: &[String]) -> C
         .arg("--dir")
         .arg(directory)
         .args(arguments)
-        .stdout(Stdio::null())
+        .stdout(File::create(directory.join(LOG)).unwrap())
         .spawn()
         .expect("these tests start a Redis of their own: install redis-server")
 }

@@ -55,7 +55,9 @@ async fn a_redis_configuration_error_fails_startup_without_retries() {
     let at = |user: &str, redis: &PrivateRedis, database: &str| {
         redis.url().replace("redis://", &format!("redis://{user}")) + database
     };
-    let cluster = PrivateRedis::start(&["--cluster-enabled", "yes"]).await;
+    // The default bus port, 10,000 above the server's, may be another socket's ephemeral port.
+    let bus = free_port().to_string();
+    let cluster = PrivateRedis::start(&["--cluster-enabled", "yes", "--cluster-port", &bus]).await;
     for (url, wanted) in [
         (at("", &locked, ""), "requires a password"),
         (at(":wrong@", &locked, ""), "rejected the user or password"),
