@@ -7,6 +7,7 @@ mod children;
 mod decisions;
 mod forks;
 mod ledger;
+mod legacy_forks;
 mod manual;
 mod retention;
 mod status;

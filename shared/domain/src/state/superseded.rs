@@ -225,6 +225,12 @@ impl SupersededEffect {
             }
     }
 
+    /// Like [`Self::is`], but false for a copy that an earlier version stored without `is_copied`.
+    /// Events cannot use this, because stored ones must replay unchanged.
+    pub(crate) fn is_exactly(&self, effect: &EffectRef<'_>) -> bool {
+        self.is(effect) && self.key == effect.key
+    }
+
     pub(crate) fn to_ref(&self) -> EffectRef<'_> {
         let generation = (!self.is_copied).then_some(self.generation);
         EffectRef { step: &self.step, name: &self.name, generation, key: self.key.clone() }

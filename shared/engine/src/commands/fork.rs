@@ -125,20 +125,30 @@ pub(crate) async fn move_before_undone(
     Ok(())
 }
 
-/// Returns why a fork cannot be rewound or forked, if it lacks an effect of its checkpoint.
+/// Returns why a fork cannot be rewound or forked, if it lacks an effect of its source.
 #[boxed]
 pub(crate) async fn find_unrecorded_effect(
     engine: &Engine,
     task: &TaskId,
 ) -> Result<Option<String>, EngineError> {
-    let origin = engine.query(task, |view| Ok(view.meta()?.forked_from.clone())).await?;
+    let read =
+        |view: &View| Ok((legacy::describe_cleared(view)?, view.meta()?.forked_from.clone()));
+    let (cleared, origin) = engine.query(task, read).await?;
+    if cleared.is_some() {
+        return Ok(cleared);
+    }
     let Some(origin) = origin.filter(|it| it.checkpoint > 0) else { return Ok(None) };
     if !engine.read_header(&origin.task).await?.is_some_and(|it| it.has_superseded) {
         return Ok(None);
     }
     let mut then = LogFold::new(engine, &origin.task);
     then.advance(Some(origin.checkpoint)).await?;
-    let sent = then.ask(legacy::confirmed_effects).await?.unwrap_or_default();
+    let sent = then.ask(legacy::confirmed_effects).await?;
+    let Some(sent) = sent.filter(|_| !then.is_stuck) else {
+        let source = &origin.task;
+        let why = format!("the records of its source are damaged; see `standfast verify {source}`");
+        return Ok(Some(why));
+    };
     let missing = engine.query(task, |view| legacy::unrecorded_effects(view, &sent)).await?;
     engine.query(&origin.task, |view| legacy::describe_unrecorded(view, &missing)).await
 }

@@ -1,12 +1,8 @@
 //! A fork of a task that has run a step again knows the effects of both runs.
 
 use serde_json::{Value, json};
-use standfast_domain::ids::StepId;
-use standfast_domain::state::record::Key;
-use standfast_domain::state::superseded::shard_of;
 
 use super::Function;
-use crate::tests::history::tamper;
 
 impl Function {
     /// Returns the request for a fork from the latest checkpoint.
@@ -17,7 +13,7 @@ impl Function {
     }
 
     /// Runs a step whose payment the provider refuses.
-    async fn fail_payment(&self, id: &str, usd: u32) {
+    pub(super) async fn fail_payment(&self, id: &str, usd: u32) {
         let claim = self.task.claim(id).await;
         let intent = json!({ "class": "irreversible", "request": { "usd": usd } });
         assert_eq!(self.task.report(&claim, "effects/pay", intent).await["do"], "send");
@@ -31,7 +27,7 @@ fn failure() -> Value {
 }
 
 /// Pays 5, and is rewound to pay 6 from the same step. Returns the checkpoint between them too.
-async fn paying_again(is_refused: bool) -> (Function, Value) {
+pub(super) async fn paying_again(is_refused: bool) -> (Function, Value) {
     let mut first = Function::begin().await;
     first.pay("pay", 5).await;
     let checkpoint = first.checkpoint().await;
@@ -119,31 +115,6 @@ async fn the_forks_of_a_later_generation_cannot_be_forked_with_a_new_plan() {
     for task in [fork.fork(json!({})).await, fork] {
         let refusal = task.send("own", "POST", "forks", request.clone()).await.json();
         assert!(refusal["detail"].to_string().contains("earlier generations"), "{refusal}");
-    }
-}
-
-#[tokio::test]
-async fn a_refused_payment_does_not_clear_one_that_an_earlier_version_has_copied() {
-    let (source, _) = paying_again(true).await;
-    let fork = source.task.fork(json!({ "from": "0" })).await;
-    let ledger = Key::Superseded(shard_of(&StepId::new("pay").unwrap())).field();
-    tamper(&fork.world, &fork.task, &ledger, r#","is_copied":true"#, "").await;
-    let mut fork = Function::claim(&fork).await;
-    fork.pay("pay", 7).await;
-    fork.task.answer("own", "pay", "send_also").await;
-    fork.fail_payment("pay", 7).await;
-    assert_eq!(fork.pay("moved", 5).await["receipt"], 5);
-}
-
-#[tokio::test]
-async fn a_fork_that_an_earlier_version_has_created_without_a_payment_cannot_run_again() {
-    let (source, checkpoint) = paying_again(true).await;
-    let fork = Function::claim(&source.task.fork(checkpoint).await).await.task;
-    let inherited = Key::Inherited(StepId::new("pay").unwrap()).field();
-    tamper(&fork.world, &fork.task, &inherited, r#""effects":"#, r#""ignored":"#).await;
-    for (path, body) in [("rewind/plan", json!({ "to": "start" })), ("forks", json!({}))] {
-        let refusal = fork.send("own", "POST", path, body).await.json();
-        assert!(refusal["detail"].to_string().contains("effect of step `pay`"), "{refusal}");
     }
 }
 

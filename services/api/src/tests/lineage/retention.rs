@@ -435,5 +435,5 @@ async fn a_deletion_is_detected_below_two_planned_steps() {
     task.rewind(json!({ "to": "a", "all_tasks": "stop" })).await;
     payer.expire().await;
     task.run("a", json!({})).await;
-    assert!(task.claims_nothing().await);
+    assert_cancelled_for(&task, &payer).await;
 }

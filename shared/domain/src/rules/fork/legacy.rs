@@ -1,42 +1,120 @@
 //! Guards for forks that earlier versions have created. Their events must replay unchanged, so
 //! their records cannot be migrated.
 
+use std::collections::BTreeSet;
+
 use super::definitions;
 use crate::error::DecideError;
+use crate::ids::{StepId, TaskId};
 use crate::rules::decision::Decision;
 use crate::state::event::{Change, Collected, LineageChange, RepeatDecided};
-use crate::state::record::{Key, Record, sender_of};
+use crate::state::record::{EffectClass, Key, MAIN_EFFECT, Phase, Record, sender_of};
 use crate::state::superseded::{Match, SupersededEffect, shard_of};
 use crate::state::view::View;
 
-/// Sets `is_copied` on a ledger entry before the task's own effect gets the same step, name and
-/// generation. The outcome of that effect would otherwise remove the entry.
+/// Sets `is_copied` on the ledger entries that share their step, name and generation with an effect
+/// that the decision changes. Its events would otherwise remove those entries too.
 pub(crate) fn mark_copied_effects(view: &View, decision: &mut Decision) -> Result<(), DecideError> {
-    let mut effects = Vec::new();
-    for change in &decision.changes {
-        let (step, name, generation, adopted) = match change {
-            Change::EffectIntended { step, name, generation, .. }
-            | Change::EffectNotApplied { step, name, generation, .. } => {
-                (step, name, *generation, None)
-            }
-            Change::RepeatDecided(RepeatDecided { step, name, generation, earlier, .. }) => {
-                (step, name, *generation, Some(&earlier.key))
-            }
-            _ => continue,
-        };
-        for entry in view.superseded_shard(shard_of(step))?.into_iter().flat_map(|it| &it.effects) {
-            let collides = (&entry.step, &entry.name, entry.generation) == (step, name, generation);
-            if collides && adopted != Some(&entry.key) && is_unmarked_copy(view, entry)? {
-                effects.push(SupersededEffect { is_copied: true, ..entry.clone() });
-            }
+    let mut collisions = Collisions { view, marked: Vec::new() };
+    for change in &mut decision.changes {
+        if let Change::RepeatDecided(RepeatDecided { earlier, .. }) = change {
+            earlier.is_copied |= earlier.ledger.is_none() && is_unmarked_copy(view, earlier)?;
         }
+        collisions.check_change(change)?;
     }
-    if !effects.is_empty() {
-        effects.dedup();
-        let collected = Collected { effects, ..Collected::default() };
+    if !collisions.marked.is_empty() {
+        let collected = Collected { effects: collisions.marked, ..Collected::default() };
         decision.changes.insert(0, LineageChange::EffectsCollected(collected).into());
     }
     Ok(())
+}
+
+/// Finds the copied entries that an event would mistake for another effect.
+struct Collisions<'v> {
+    view: &'v View,
+    marked: Vec<SupersededEffect>,
+}
+
+impl Collisions<'_> {
+    /// Covers every event that selects entries with [`SupersededEffect::is`].
+    fn check_change(&mut self, change: &Change) -> Result<(), DecideError> {
+        match change {
+            Change::EffectIntended { step, name, generation, .. }
+            | Change::EffectConfirmed { step, name, generation, intent: Some(_), .. }
+            | Change::EffectNotApplied { step, name, generation, .. } => {
+                self.check(step, name, *generation, None)
+            }
+            Change::ReceiptReused { step, name, .. }
+            | Change::EffectReopened { step, name, is_ruled_out: false, .. } => {
+                self.check_current(step, name)
+            }
+            Change::RepeatDecided(RepeatDecided { step, name, generation, earlier, .. }) => {
+                self.check(step, name, *generation, Some(&earlier.key))?;
+                self.check_entry(earlier)
+            }
+            Change::StepSucceeded { step, .. } if self.view.header()?.has_superseded => {
+                self.check_success(step)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A step that succeeds removes the entries of its declared effect and of the one it undoes.
+    fn check_success(&mut self, step: &StepId) -> Result<(), DecideError> {
+        let view = self.view;
+        let Some(Record::Definition(definition)) = view.get(&Key::Definition(step.clone()))? else {
+            return Ok(());
+        };
+        if definition.plan.effect_class() != EffectClass::None {
+            self.check_current(step, MAIN_EFFECT)?;
+        }
+        if let Some(undone) = &definition.undo_of
+            && view.header()?.phase == Phase::Main
+        {
+            let key = undone.key(view.task());
+            self.check(&undone.step, &undone.name, undone.generation, Some(&key))?;
+            let entries = view.superseded()?.into_iter().flat_map(|list| &list.effects);
+            for holder in entries.filter(|it| it.key == key) {
+                self.check_entry(holder)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_current(&mut self, step: &StepId, name: &str) -> Result<(), DecideError> {
+        match self.view.effects(step)?.get(name) {
+            Some(effect) => self.check(step, name, effect.generation, None),
+            None => Ok(()),
+        }
+    }
+
+    fn check_entry(&mut self, entry: &SupersededEffect) -> Result<(), DecideError> {
+        if entry.is_copied || entry.sender.is_some() || entry.ledger.is_some() {
+            return Ok(());
+        }
+        self.check(&entry.step, &entry.name, entry.generation, Some(&entry.key))
+    }
+
+    /// Marks the copies with this step, name and generation, except the one with the `target` key.
+    fn check(
+        &mut self,
+        step: &StepId,
+        name: &str,
+        generation: u32,
+        target: Option<&String>,
+    ) -> Result<(), DecideError> {
+        let shard = self.view.superseded_shard(shard_of(step))?;
+        for entry in shard.into_iter().flat_map(|it| &it.effects) {
+            if (&entry.step, entry.name.as_str(), entry.generation) == (step, name, generation)
+                && target != Some(&entry.key)
+                && self.marked.iter().all(|it| it.id() != entry.id())
+                && is_unmarked_copy(self.view, entry)?
+            {
+                self.marked.push(SupersededEffect { is_copied: true, ..entry.clone() });
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Returns true for an outstanding entry of another task's effect that its step has not inherited.
@@ -56,6 +134,35 @@ pub fn confirmed_effects(task: &View) -> Result<Vec<SupersededEffect>, DecideErr
     let mut effects = task.work_of(&steps)?.effects;
     effects.retain(|it| it.receipt.is_some());
     Ok(effects)
+}
+
+/// Explains why a fork cannot run again, if an earlier version has removed a copied entry in place
+/// of the fork's own effect.
+pub fn describe_cleared(fork: &View) -> Result<Option<String>, DecideError> {
+    fork.require([Key::Meta, Key::InheritedEffects])?;
+    let (Some(origin), Some(Record::Superseded(copied))) =
+        (&fork.meta()?.forked_from, fork.get(&Key::InheritedEffects)?)
+    else {
+        return Ok(None);
+    };
+    let unmarked = copied.effects.iter().filter(|it| !it.is_copied && it.sender.is_none());
+    let confirmed = Vec::from_iter(unmarked.filter(|it| it.receipt.is_some()));
+    if confirmed.is_empty() {
+        return Ok(None);
+    }
+    fork.require(confirmed.iter().map(|it| Key::Effects(it.step.clone())))?;
+    let current = confirmed_effects(fork)?;
+    let known = fork.superseded()?.into_iter().flat_map(|list| &list.effects).chain(&current);
+    let known = BTreeSet::from_iter(known.flat_map(|it| [&it.key, &it.request_sha256]));
+    for entry in confirmed {
+        if !known.contains(&entry.key)
+            && !known.contains(&entry.request_sha256)
+            && fork.effects(&entry.step)?.contains_key(&entry.name)
+        {
+            return Ok(Some(describe_missing(entry, &origin.task)));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns those effects of a fork's checkpoint whose results it has kept without a record of the
@@ -87,12 +194,14 @@ pub fn describe_unrecorded(
     unrecorded: &[SupersededEffect],
 ) -> Result<Option<String>, DecideError> {
     let undone = source.undone_entries(unrecorded)?;
-    Ok(unrecorded.iter().find(|it| !undone.contains(&it.key)).map(|effect| {
-        format!(
-            "an earlier version of Standfast created it without the side effect of step `{}`, \
-             which could be repeated; fork task {} again",
-            effect.step,
-            source.task()
-        )
-    }))
+    let missing = unrecorded.iter().find(|it| !undone.contains(&it.key));
+    Ok(missing.map(|effect| describe_missing(effect, source.task())))
+}
+
+fn describe_missing(effect: &SupersededEffect, source: &TaskId) -> String {
+    format!(
+        "an earlier version of Standfast left it without the side effect of step `{}`, which \
+         could be repeated; fork task {source} again",
+        effect.step
+    )
 }

@@ -314,7 +314,9 @@ fn resolve_changed_request(
     let is_confirmed = own.as_ref().is_some_and(Effect::is_confirmed);
     let (step, name) = (step.clone(), held.name.clone());
     let is_own = |it: &SupersededEffect| {
-        it.ledger.is_none() && is_confirmed && own_ref.as_ref().is_some_and(|own| it.is(own))
+        it.ledger.is_none()
+            && is_confirmed
+            && own_ref.as_ref().is_some_and(|own| it.is_exactly(own))
     };
     let repeated = hold.repeats.as_deref().filter(|it| answer != Answer::Keep || !is_own(it));
     let keeps_own = repeated.is_none() && answer == Answer::Keep;
@@ -331,9 +333,10 @@ fn resolve_changed_request(
     // The ID of a call may have shifted, so a later call may still make the earlier request.
     let may_shift = keeps_own && hold.repeats.is_none() && definition.call.is_some();
     let listed = match own_ref.as_ref().filter(|_| may_shift) {
-        Some(own) => {
-            view.outstanding_effects(|it| it.is(own))?.into_iter().find(|it| it.ledger.is_none())
-        }
+        Some(own) => view
+            .outstanding_effects(|it| it.is_exactly(own))?
+            .into_iter()
+            .find(|it| it.ledger.is_none()),
         None => None,
     };
     let mut decision = match repeated.or(listed.as_ref()) {
