@@ -141,6 +141,21 @@ pub(crate) async fn find_unrecorded_effect(
     if !engine.read_header(&origin.task).await?.is_some_and(|it| it.has_superseded) {
         return Ok(None);
     }
+    let found = compare_with_source(engine, task, &origin).await;
+    // A source that is deleted during its replay appears to be damaged.
+    let is_refused = matches!(found, Ok(Some(_)) | Err(EngineError::Refused(_)));
+    if is_refused && engine.read_header(&origin.task).await?.is_none() {
+        return Ok(None);
+    }
+    found
+}
+
+/// Replays a fork's source up to the checkpoint, and describes an effect that the fork lacks.
+async fn compare_with_source(
+    engine: &Engine,
+    task: &TaskId,
+    origin: &ForkOrigin,
+) -> Result<Option<String>, EngineError> {
     let mut then = LogFold::new(engine, &origin.task);
     then.advance(Some(origin.checkpoint)).await?;
     let sent = then.ask(legacy::confirmed_effects).await?;
