@@ -231,6 +231,12 @@ impl SupersededEffect {
         self.is(effect) && self.key == effect.key
     }
 
+    /// Returns true for an entry that an earlier version may have removed by mistake. A stored copy
+    /// never has a sender.
+    pub(crate) fn is_recovered(&self) -> bool {
+        self.is_copied && self.sender.is_some()
+    }
+
     pub(crate) fn to_ref(&self) -> EffectRef<'_> {
         let generation = (!self.is_copied).then_some(self.generation);
         EffectRef { step: &self.step, name: &self.name, generation, key: self.key.clone() }

@@ -8,6 +8,7 @@ mod effect_labels;
 mod follow_up;
 mod functions;
 mod inherited;
+mod lost_effects;
 mod published;
 mod slots;
 mod sources;

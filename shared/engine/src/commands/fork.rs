@@ -131,12 +131,7 @@ pub(crate) async fn find_unrecorded_effect(
     engine: &Engine,
     task: &TaskId,
 ) -> Result<Option<String>, EngineError> {
-    let read =
-        |view: &View| Ok((legacy::describe_cleared(view)?, view.meta()?.forked_from.clone()));
-    let (cleared, origin) = engine.query(task, read).await?;
-    if cleared.is_some() {
-        return Ok(cleared);
-    }
+    let origin = engine.query(task, |view| Ok(view.meta()?.forked_from.clone())).await?;
     let Some(origin) = origin.filter(|it| it.checkpoint > 0) else { return Ok(None) };
     if !engine.read_header(&origin.task).await?.is_some_and(|it| it.has_superseded) {
         return Ok(None);

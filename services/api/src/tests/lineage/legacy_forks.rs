@@ -1,6 +1,8 @@
 //! Forks whose records are in the form that earlier versions stored.
 
-use serde_json::json;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
 use standfast_domain::ids::StepId;
 use standfast_domain::state::record::Key;
 use standfast_domain::state::superseded::shard_of;
@@ -25,6 +27,12 @@ async fn remove_effects(task: &Scenario, record: Key) {
     tamper(&task.world, &task.task, &record.field(), r#""effects":"#, r#""ignored":"#).await;
 }
 
+/// Switches to a new process, which has not cached the records as they were before an edit.
+async fn restart_server(task: &mut Scenario) {
+    task.idle().await;
+    task.world = Arc::new(task.world.second_api().await);
+}
+
 async fn assert_cannot_run_again(fork: &Scenario, reason: &str) {
     for (path, body) in [("rewind/plan", json!({ "to": "start" })), ("forks", json!({}))] {
         let refusal = fork.send("own", "POST", path, body).await.json();
@@ -42,6 +50,7 @@ async fn colliding_fork() -> Function {
     assert_eq!(fork.task.pay("pay", 7).await["do"], "send");
     unmark_copies(&fork.task, ledger()).await;
     unmark_copies(&fork.task, Key::InheritedEffects).await;
+    restart_server(&mut fork.task).await;
     fork
 }
 
@@ -97,11 +106,68 @@ async fn a_fork_that_has_reused_a_copied_payment_can_run_again() {
     }
 }
 
+/// Returns a fork whose ledger lost its source's payment of 5 when its own one was refused.
+async fn fork_with_lost_payment() -> Function {
+    let mut source = Function::begin().await;
+    source.pay("pay", 5).await;
+    let mut fork = Function::claim(&source.task.fork(json!({ "from": "0" })).await).await;
+    fork.mark("start").await;
+    fork.call("pay", json!({}), json!({ "uses": "other" }), json!({})).await;
+    fork.fail_payment("pay", 7).await;
+    fork.task.idle().await;
+    unmark_copies(&fork.task, Key::InheritedEffects).await;
+    remove_effects(&fork.task, ledger()).await;
+    restart_server(&mut fork.task).await;
+    fork
+}
+
+impl Function {
+    /// Calls a payment that must be held, and returns the instruction that follows the answer.
+    async fn pay_after_hold(&mut self, id: &str, usd: u32, answer: &str) -> Value {
+        assert_eq!(self.pay(id, usd).await["do"], "ended", "{id}");
+        self.task.answer("own", id, answer).await;
+        self.task.pay(id, usd).await
+    }
+}
+
 #[tokio::test]
-async fn a_fork_that_has_cleared_a_copied_payment_cannot_run_again() {
-    let fork = colliding_fork().await.task;
-    remove_effects(&fork, ledger()).await;
-    assert_cannot_run_again(&fork, "effect of step `pay`").await;
+async fn a_lost_payment_holds_its_repeat_once() {
+    for place in ["fork", "rewound", "child", "detached", "continuation"] {
+        let mut fork = fork_with_lost_payment().await;
+        let mut payer = match place {
+            "rewound" => fork.restart().await,
+            "child" => fork.child("child", json!({}), "all").await,
+            "detached" => fork.child("child", json!({}), "none").await,
+            "continuation" => fork.continue_as_new(json!({})).await,
+            _ => fork,
+        };
+        assert_eq!(payer.pay_after_hold("moved", 5, "keep").await["receipt"], 5, "{place}");
+        assert_eq!(payer.pay("twin", 5).await["do"], "send", "{place}");
+    }
+}
+
+#[tokio::test]
+async fn a_lost_payment_outlasts_a_decision_about_another_request() {
+    for (answer, instruction) in [("keep", "kept"), ("send_also", "send")] {
+        let mut fork = fork_with_lost_payment().await;
+        assert_eq!(fork.pay_after_hold("changed", 8, answer).await["do"], instruction);
+        assert_eq!(fork.pay("unrelated", 9).await["do"], "send", "{answer}");
+        assert_eq!(fork.pay_after_hold("moved", 5, "send_also").await["do"], "send", "{answer}");
+        assert_eq!(fork.pay("twin", 5).await["do"], "send", "{answer}");
+    }
+}
+
+#[tokio::test]
+async fn a_lost_payment_passes_to_a_new_fork() {
+    let fork = fork_with_lost_payment().await.task.fork(json!({ "from": "0" })).await;
+    assert_eq!(Function::claim(&fork).await.pay("moved", 5).await["receipt"], 5);
+}
+
+#[tokio::test]
+async fn a_payment_whose_receipt_was_taken_is_not_lost() {
+    let mut fork = colliding_fork().await;
+    assert_eq!(fork.pay_after_hold("moved", 5, "keep").await["receipt"], 5);
+    assert_eq!(fork.pay("twin", 5).await["do"], "send");
 }
 
 #[tokio::test]

@@ -239,7 +239,7 @@ pub(crate) fn reuse(
     {
         return Ok(None);
     }
-    if view.match_of(earlier)?.is_some_and(Match::is_inherited) {
+    if earlier.is_recovered() || view.match_of(earlier)?.is_some_and(Match::is_inherited) {
         return Ok(None);
     }
     view.require_steps([&earlier.step])?; // below, an error means that there is no such step

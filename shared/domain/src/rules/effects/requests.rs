@@ -25,7 +25,7 @@ pub(crate) fn of_entry(
     view: &View,
     entry: &SupersededEffect,
 ) -> Result<Option<String>, DecideError> {
-    if entry.request.is_some() || entry.sender.is_some() {
+    if entry.request.is_some() || (entry.sender.is_some() && !entry.is_recovered()) {
         return Ok(entry.request.clone());
     }
     let found = find(view, entry.ledger.as_ref(), &entry.step, &entry.name, &entry.request_sha256)?;

@@ -1,8 +1,6 @@
 //! Guards for forks that earlier versions have created. Their events must replay unchanged, so
 //! their records cannot be migrated.
 
-use std::collections::BTreeSet;
-
 use super::definitions;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
@@ -136,35 +134,6 @@ pub fn confirmed_effects(task: &View) -> Result<Vec<SupersededEffect>, DecideErr
     Ok(effects)
 }
 
-/// Explains why a fork cannot run again, if an earlier version has removed a copied entry in place
-/// of the fork's own effect.
-pub fn describe_cleared(fork: &View) -> Result<Option<String>, DecideError> {
-    fork.require([Key::Meta, Key::InheritedEffects])?;
-    let (Some(origin), Some(Record::Superseded(copied))) =
-        (&fork.meta()?.forked_from, fork.get(&Key::InheritedEffects)?)
-    else {
-        return Ok(None);
-    };
-    let unmarked = copied.effects.iter().filter(|it| !it.is_copied && it.sender.is_none());
-    let confirmed = Vec::from_iter(unmarked.filter(|it| it.receipt.is_some()));
-    if confirmed.is_empty() {
-        return Ok(None);
-    }
-    fork.require(confirmed.iter().map(|it| Key::Effects(it.step.clone())))?;
-    let current = confirmed_effects(fork)?;
-    let known = fork.superseded()?.into_iter().flat_map(|list| &list.effects).chain(&current);
-    let known = BTreeSet::from_iter(known.flat_map(|it| [&it.key, &it.request_sha256]));
-    for entry in confirmed {
-        if !known.contains(&entry.key)
-            && !known.contains(&entry.request_sha256)
-            && fork.effects(&entry.step)?.contains_key(&entry.name)
-        {
-            return Ok(Some(describe_missing(entry, &origin.task)));
-        }
-    }
-    Ok(None)
-}
-
 /// Returns those effects of a fork's checkpoint whose results it has kept without a record of the
 /// request. This happened if the source had run their steps again before the fork.
 pub fn unrecorded_effects(
@@ -201,7 +170,8 @@ pub fn describe_unrecorded(
 fn describe_missing(effect: &SupersededEffect, source: &TaskId) -> String {
     format!(
         "an earlier version of Standfast left it without the side effect of step `{}`, which \
-         could be repeated; fork task {source} again",
+         could be repeated; fork task {source} again, but note that the new fork will not know \
+         the effects that this one has sent",
         effect.step
     )
 }

@@ -70,7 +70,15 @@ impl View {
         &self,
         is_wanted: impl Fn(&SupersededEffect) -> bool,
     ) -> Result<Vec<SupersededEffect>, DecideError> {
-        let entries = self.ledger_entries(is_wanted)?.into_iter();
+        let header = self.header()?;
+        let own = header.has_superseded.then(|| self.task());
+        let mut lost = Vec::new();
+        for task in own.into_iter().chain(&header.lineage().ledgers) {
+            let keys = (0..SHARDS).map(Key::Superseded).chain([Key::InheritedEffects]);
+            self.require(keys.map(|key| self.key_of(task, key)))?;
+            lost.extend(self.lost_entries(task, &is_wanted)?);
+        }
+        let entries = self.ledger_entries(is_wanted)?.into_iter().chain(self.with_matches(lost)?);
         let outstanding = entries.filter_map(|(effect, how)| match how {
             Some(Match::Inherited | Match::InheritedDifferent | Match::Taken) => None,
             Some(Match::Different) => Some(SupersededEffect { exact_only: true, ..effect }),
@@ -122,6 +130,13 @@ impl View {
                 }));
             }
         }
+        self.with_matches(found)
+    }
+
+    fn with_matches(
+        &self,
+        found: Vec<SupersededEffect>,
+    ) -> Result<Vec<(SupersededEffect, Option<Match>)>, DecideError> {
         self.require(found.iter().map(matched_key))?;
         found.into_iter().map(|it| self.match_of(&it).map(|how| (it, how))).collect()
     }
