@@ -286,6 +286,7 @@ test.each(MODES)(
     await expect.poll(() => requests.length, { timeout: 500_000 }).toBe(turns + 1);
     await rig.suspended(task.id, "signal.end-1");
     await task.signal("end");
+    await task.result({ timeoutMs: 500_000 }); // every turn is replayed
     expect(await rig.result(task)).toEqual(["done", null]);
     expect(requests).toHaveLength(turns + 1);
     const bytes = async (turn: number) =>
