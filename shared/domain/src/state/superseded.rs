@@ -231,8 +231,8 @@ impl SupersededEffect {
         self.is(effect) && self.key == effect.key
     }
 
-    /// Returns true for an entry that an earlier version may have removed by mistake. A stored copy
-    /// never has a sender.
+    /// Returns true for an entry that an earlier version may have removed by mistake. Its receipt
+    /// may be in use, so a repeat is always held. No other entry has `is_copied` and a sender.
     pub(crate) fn is_recovered(&self) -> bool {
         self.is_copied && self.sender.is_some()
     }

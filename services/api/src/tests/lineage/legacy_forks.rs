@@ -112,16 +112,20 @@ async fn fork_with_lost_payment() -> Function {
     source.pay("pay", 5).await;
     let mut fork = Function::claim(&source.task.fork(json!({ "from": "0" })).await).await;
     fork.mark("start").await;
-    fork.call("pay", json!({}), json!({ "uses": "other" }), json!({})).await;
-    fork.fail_payment("pay", 7).await;
-    fork.task.idle().await;
-    unmark_copies(&fork.task, Key::InheritedEffects).await;
-    remove_effects(&fork.task, ledger()).await;
-    restart_server(&mut fork.task).await;
+    fork.lose_copied_payment().await;
     fork
 }
 
 impl Function {
+    async fn lose_copied_payment(&mut self) {
+        self.call("pay", json!({}), json!({ "uses": "other" }), json!({})).await;
+        self.fail_payment("pay", 7).await;
+        self.task.idle().await;
+        unmark_copies(&self.task, Key::InheritedEffects).await;
+        remove_effects(&self.task, ledger()).await;
+        restart_server(&mut self.task).await;
+    }
+
     /// Calls a payment that must be held, and returns the instruction that follows the answer.
     async fn pay_after_hold(&mut self, id: &str, usd: u32, answer: &str) -> Value {
         assert_eq!(self.pay(id, usd).await["do"], "ended", "{id}");
@@ -132,13 +136,14 @@ impl Function {
 
 #[tokio::test]
 async fn a_lost_payment_holds_its_repeat_once() {
-    for place in ["fork", "rewound", "child", "detached", "continuation"] {
+    for place in ["fork", "rewound", "child", "detached", "continuation", "new fork"] {
         let mut fork = fork_with_lost_payment().await;
         let mut payer = match place {
             "rewound" => fork.restart().await,
             "child" => fork.child("child", json!({}), "all").await,
             "detached" => fork.child("child", json!({}), "none").await,
             "continuation" => fork.continue_as_new(json!({})).await,
+            "new fork" => Function::claim(&fork.task.fork(json!({ "from": "0" })).await).await,
             _ => fork,
         };
         assert_eq!(payer.pay_after_hold("moved", 5, "keep").await["receipt"], 5, "{place}");
@@ -158,9 +163,34 @@ async fn a_lost_payment_outlasts_a_decision_about_another_request() {
 }
 
 #[tokio::test]
-async fn a_lost_payment_passes_to_a_new_fork() {
-    let fork = fork_with_lost_payment().await.task.fork(json!({ "from": "0" })).await;
-    assert_eq!(Function::claim(&fork).await.pay("moved", 5).await["receipt"], 5);
+async fn a_lost_payment_of_a_restarted_child_holds_its_repeat_once() {
+    for place in ["child", "parent"] {
+        let mut parent = Function::begin().await;
+        let mut first = parent.child("child", json!({}), "all").await;
+        first.pay("pay", 5).await;
+        first.finish().await;
+        let mut parent = parent.restart().await;
+        let mut payer = parent.child("child", json!({}), "all").await;
+        payer.lose_copied_payment().await;
+        if place == "parent" {
+            payer.task.complete(&payer.claim, json!({})).await;
+            payer.task.idle().await;
+            parent.task.world = Arc::clone(&payer.task.world);
+            payer = parent.restart().await;
+        }
+        assert_eq!(payer.pay_after_hold("moved", 5, "keep").await["receipt"], 5, "{place}");
+        assert_eq!(payer.pay("twin", 5).await["do"], "send", "{place}");
+    }
+}
+
+#[tokio::test]
+async fn a_lost_payment_holds_the_changed_request_of_a_planned_step() {
+    let plan = json!({ "kind": "test", "steps": [{ "id": "moved", "uses": "echo" }] });
+    let fork = fork_with_lost_payment().await.task.fork(json!({ "from": "0", "plan": plan })).await;
+    fork.idle().await;
+    assert_eq!(fork.pay("moved", 8).await["do"], "ended");
+    fork.answer("own", "moved", "keep").await;
+    assert_eq!(fork.pay("moved", 8).await["receipt"], 5);
 }
 
 #[tokio::test]

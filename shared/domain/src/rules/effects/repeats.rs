@@ -149,7 +149,8 @@ fn closest(
         new.is_comparable(it)
             && (new.has_handler_of(it) || (is_call && new.has_request_of(it)) || is_removed(it))
     })?;
-    view.require_steps(similar.iter().filter(|it| is_local(it)).map(|it| &it.step))?;
+    let own = similar.iter().filter(|it| is_local(it) || it.is_recovered());
+    view.require_steps(own.map(|it| &it.step))?;
     similar.retain(|it| new.has_request_of(it) || (!only_identical && may_replace(view, new, it)));
     similar.retain(|it| !is_local(it) || it.step == new.step.plan.id || !will_reuse(view, it));
     let rank = |it: &SupersededEffect| (!new.has_request_of(it), !new.has_handler_of(it), it.at);
@@ -206,12 +207,13 @@ fn may_replace(view: &View, new: NewEffect<'_>, earlier: &SupersededEffect) -> b
     if is_local(earlier) && earlier.step == new.step.plan.id {
         return is_same_name || !earlier.exact_only;
     }
+    let is_collected = earlier.sender.is_some() && !earlier.is_recovered();
+    let is_other_step = earlier.step != new.step.plan.id && view.definition(&earlier.step).is_ok();
     // All declared effects share a name, so it does not relate a planned step to another step.
     // A task that reads another task's ledger is itself part of the new run.
     let is_unrelated = new.step.added_by.is_none()
         && earlier.ledger.is_none()
-        && (earlier.sender.is_some()
-            || (is_declared(new.name) && view.definition(&earlier.step).is_ok()));
+        && (is_collected || (is_declared(new.name) && is_other_step));
     (is_same_name || is_declared(new.name)) && !earlier.exact_only && !is_unrelated
 }
 

@@ -191,13 +191,14 @@ impl Inheritance {
             let from = receipt_key(effect);
             effect.request = requests::of_entry(task, effect)?;
             effect.is_named = task.is_of_named_step(effect)?;
+            let is_recovered = effect.is_recovered();
             if let Some(task) = effect.ledger.take().filter(|_| effect.sender.is_none()) {
                 // Its step ID belongs to that task, and may name another effect in the new one.
                 let step = effect.step.clone();
                 effect.sender =
                     Some(Box::new(Sender { task, step, child: None, kind: None, round: 0 }));
             }
-            effect.is_copied = effect.sender.is_none();
+            effect.is_copied = is_recovered || effect.sender.is_none();
             // No effect name contains `~`, so the new task's own receipts cannot replace the copy.
             let copy = ReceiptLocation::Record(format!("{}~{number}", effect.name));
             (effect.receipt, effect.revised) = (from.as_ref().map(|_| copy), 0);

@@ -90,7 +90,7 @@ pub fn collect_effects(
                 kind: sender.map_or(Some(kind), |it| it.kind.as_ref()).cloned(),
                 round: replaced.round,
             })),
-            is_copied: false,
+            is_copied: effect.is_recovered(),
             ..effect.clone()
         };
         // No effect name contains `~`, so the task's own receipts cannot replace the copy.
