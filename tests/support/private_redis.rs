@@ -56,6 +56,11 @@ impl PrivateRedis {
         self.directory.path()
     }
 
+    /// Returns what the server has logged since it last started.
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(self.path().join(LOG)).unwrap()
+    }
+
     /// Returns the process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
@@ -103,8 +108,7 @@ impl PrivateRedis {
         let url = self.url();
         wait::until("redis-server to answer", async || {
             if let Some(status) = self.child.try_wait().unwrap() {
-                let log = std::fs::read_to_string(self.path().join(LOG)).unwrap();
-                panic!("redis-server did not start ({status}):\n{log}");
+                panic!("redis-server did not start ({status}):\n{}", self.log());
             }
             let client = redis::Client::open(url.as_str()).unwrap();
             let mut connection = client.get_multiplexed_async_connection().await.ok()?;

@@ -18,8 +18,12 @@ const DURABLE: [&str; 8] = [
     "1",
 ];
 const SLOTS: usize = 16_384;
+/// A timeout that no test reaches, in milliseconds.
+const NEVER_MS: &str = "86400000";
 
 /// A primary, one replica and one Sentinel.
+///
+/// Failover is off until a test enables it, so that a stalled machine cannot swap the roles.
 pub struct SentinelGroup {
     pub primary: PrivateRedis,
     pub replica: PrivateRedis,
@@ -33,12 +37,19 @@ impl SentinelGroup {
         replicate(&replica, &primary).await;
         let configuration = format!(
             "sentinel monitor main 127.0.0.1 {} 1\n\
-             sentinel down-after-milliseconds main 2000\n\
+             sentinel down-after-milliseconds main {NEVER_MS}\n\
              sentinel failover-timeout main 3000\n",
             primary.port
         );
         let sentinel =
             PrivateRedis::start_configured(program, &configuration, &["--sentinel"]).await;
+        // A two-second stall starts TILT mode, which delays a failover by 30 seconds. By then the
+        // replica has been disconnected for too long, and Sentinel never promotes it.
+        sentinel.command(&["SENTINEL", "DEBUG", "tilt-trigger", NEVER_MS]).await;
+        wait::until("Sentinel to find the replica", async || {
+            sentinel.command(&["INFO", "sentinel"]).await.contains("slaves=1").then_some(())
+        })
+        .await;
         Self { primary, replica, sentinel }
     }
 
@@ -57,15 +68,34 @@ impl SentinelGroup {
         self.replica.command(&["CONFIG", "SET", "masterauth", ""]).await;
     }
 
+    /// Lets Sentinel replace a primary that does not respond.
+    pub async fn enable_failover(&self) {
+        let info = self.replica.command(&["INFO", "replication"]).await;
+        let link_down_seconds = info
+            .lines()
+            .find_map(|line| line.strip_prefix("master_link_down_since_seconds:"))
+            .map_or(0, |seconds| seconds.parse::<i64>().unwrap());
+        // Sentinel rejects a replica whose link has been down for ten times this timeout.
+        self.set_down_after(&(link_down_seconds * 200).max(2000).to_string()).await;
+    }
+
+    async fn set_down_after(&self, milliseconds: &str) {
+        let command = ["SENTINEL", "SET", "main", "down-after-milliseconds", milliseconds];
+        self.sentinel.command(&command).await;
+    }
+
     /// Kills the primary, waits for the promotion, and restarts it as the new replica.
     pub async fn fail_over(&mut self) {
         self.primary.kill();
         self.restore_replication().await;
+        self.enable_failover().await;
         let promoted = format!("address=127.0.0.1:{},", self.replica.port);
-        wait::until("Sentinel to promote the replica", async || {
-            self.sentinel.command(&["INFO", "sentinel"]).await.contains(&promoted).then_some(())
+        wait::until_ok("Sentinel to promote the replica", async || {
+            let info = self.sentinel.command(&["INFO", "sentinel"]).await;
+            info.contains(&promoted).then_some(()).ok_or_else(|| self.sentinel.log())
         })
         .await;
+        self.set_down_after(NEVER_MS).await;
         std::mem::swap(&mut self.primary, &mut self.replica);
         self.replica.start_again().await;
         replicate(&self.replica, &self.primary).await;

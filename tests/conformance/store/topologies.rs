@@ -63,15 +63,26 @@ async fn a_promotion_ends_the_calls_that_wait_for_a_frozen_primary() {
     let options = RedisOptions { response_timeout, ..RedisOptions::new(group.url()) };
     let store = RedisStore::open(&options).unwrap();
     store.read_events(&task(), 0, 9).await.unwrap();
-    wait::until("Sentinel to find the replica", async || {
-        group.sentinel.command(&["INFO", "sentinel"]).await.contains("slaves=1").then_some(())
-    })
-    .await;
+    group.enable_failover().await;
 
     group.primary.signal("STOP");
     let error = store.read_events(&task(), 0, 9).await.unwrap_err();
     assert!(error.to_string().contains("the connection was replaced"), "{error}");
     store.read_events(&task(), 0, 9).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failover_completes_after_sentinel_stalls() {
+    let mut group = SentinelGroup::start(Path::new(SYSTEM_REDIS)).await;
+    let store = open(&group.url(), 1);
+    assert_eq!(append(&store, 0).await, store.confirm().await.unwrap());
+    group.sentinel.signal("STOP");
+    wait::elapse(Duration::from_secs(3)).await;
+    group.sentinel.signal("CONT");
+
+    group.fail_over().await;
+    let events = wait::until_ok("the new primary", async || store.read_events(&task(), 0, 9).await);
+    assert_eq!(events.await.len(), 1);
 }
 
 async fn check_cluster(program: &Path) {
