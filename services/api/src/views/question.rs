@@ -13,6 +13,7 @@ pub(crate) fn view(now: Time, request: PendingApprovalRequest) -> serde_json::Re
         state,
         content,
         confirmed_effects,
+        is_repeated: _,
         is_for_caller,
     } = request;
     let expires_at = base.gate.hold_ends_at(hold, now);

@@ -22,6 +22,7 @@ pub(crate) fn snapshot(
     for request in found.requests {
         let answers = caller.grant.answers(request.hold.reason);
         let id = request.id();
+        let is_repeated = request.is_repeated;
         let definition = request.definition.clone();
         let mut full = question::view(now, request)?;
         if let Some(Value::Array(evidence)) = full.asked.card.get_mut("evidence") {
@@ -34,7 +35,7 @@ pub(crate) fn snapshot(
             "answers": answers,
             "quorum": full.quorum,
             "approvals": full.approved_by.len(),
-            "is_repeated": !full.confirmed_effects.is_empty(),
+            "is_repeated": is_repeated,
             "expires_at": full.expires_at,
         }))?);
     }

@@ -3,11 +3,12 @@
 use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::ids::StepId;
+use standfast_domain::plan::EffectClass;
 use standfast_domain::rules::approval_request_content;
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::state::hold::{Hold, HoldReason};
 use standfast_domain::state::record::{
-    ApprovalRequestState, Definition, Key, Record, StepState, StepStatus, WORKSPACE_DIFF,
+    ApprovalRequestState, Definition, Effects, Key, Record, StepState, StepStatus, WORKSPACE_DIFF,
 };
 use standfast_domain::state::view::View;
 
@@ -33,6 +34,8 @@ pub struct PendingApprovalRequest {
     pub content: Value,
     /// The keys of the step's side effects that an earlier run has confirmed.
     pub confirmed_effects: Vec<String>,
+    /// Like a non-empty `confirmed_effects`, but false if their requests are known to differ.
+    pub is_repeated: bool,
     /// Whether it addresses the caller, who may then see its sensitive values.
     pub is_for_caller: bool,
 }
@@ -223,34 +226,39 @@ pub(crate) async fn own_approval_request(
     let keys =
         [description.clone()].into_iter().chain(input.clone()).chain(effects.clone()).collect();
     let mut found = read_task_records(engine, &base.task, keys).await?;
-    let mut confirmed_effects = match effects.and_then(|key| found.remove(&key)) {
-        Some(Record::Effects(effects)) => {
-            let confirmed = effects.iter().filter(|(_, effect)| effect.is_confirmed());
-            confirmed.map(|(name, effect)| effect.key(&base.task, step, name)).collect()
-        }
-        _ => Vec::new(),
+    let mut confirmed = match effects.and_then(|key| found.remove(&key)) {
+        Some(Record::Effects(effects)) => effects,
+        _ => Effects::new(),
     };
+    confirmed.retain(|_, effect| effect.is_confirmed());
+    let mut confirmed_effects =
+        Vec::from_iter(confirmed.iter().map(|(name, it)| it.key(&base.task, step, name)));
     let mut value = |key: &Key| match found.remove(key) {
         Some(Record::Value(value)) => Some(value),
         _ => None,
     };
     let input = input.and_then(|key| value(&key));
     let input = input.as_ref().unwrap_or(&definition.plan.with);
-    if confirmed_effects.is_empty()
+    let request_sha256 = standfast_domain::canonical::digest_of(&*definition.request(input));
+    // Only the declared effect of a call has a request that is known before the step runs.
+    let is_known = definition.call.is_some() && definition.plan.effect_class() != EffectClass::None;
+    let mut is_repeated =
+        confirmed.values().any(|it| !is_known || it.sent_sha256() == request_sha256);
+    if !is_repeated
         && definition.call.is_some()
         && (base.header.has_superseded || !base.header.lineage().ledgers.is_empty())
     {
         // Another step or task of the job may have sent the same request.
-        let (handler, request) = (
-            definition.plan.uses.as_str(),
-            standfast_domain::canonical::digest_of(&*definition.request(input)),
-        );
+        let handler = definition.plan.uses.as_str();
         let sent = engine.query(&base.task, |view| {
             view.outstanding_effects(|it| {
-                it.receipt.is_some() && it.handler == handler && it.request_sha256 == request
+                it.receipt.is_some() && it.handler == handler && it.request_sha256 == request_sha256
             })
         });
-        confirmed_effects.extend(sent.await?.into_iter().take(1).map(|it| it.key));
+        if let Some(sent) = sent.await?.into_iter().next() {
+            confirmed_effects.push(sent.key);
+            is_repeated = true;
+        }
     }
     let own =
         definition.plan.approval_request().map(|request| request.card.clone()).unwrap_or_default();
@@ -270,5 +278,6 @@ pub(crate) async fn own_approval_request(
         state: ApprovalRequestState::clone(request),
         content,
         confirmed_effects,
+        is_repeated,
     }))
 }

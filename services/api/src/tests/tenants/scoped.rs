@@ -6,7 +6,7 @@ use super::published::publish;
 use super::{Client, approval, conversation_options};
 use crate::tests::ALLOWED_ORIGIN;
 use crate::tests::functions::call;
-use crate::tests::scenario::{Scenario, step};
+use crate::tests::scenario::{Scenario, step, with};
 
 async fn say(task: &Scenario, main: &Value, seen: usize, text: &str) {
     let id = format!("say-{seen}");
@@ -184,5 +184,28 @@ async fn an_end_user_does_not_see_the_variables_that_a_call_captures() {
         let asked = &scope["requests"][0]["asked"];
         assert_eq!(asked["input"], json!({ "usd": 5 }));
         assert_eq!(asked["card"]["evidence"][0], "a photo");
+    }
+}
+
+#[tokio::test]
+async fn a_request_is_repeated_only_if_the_same_one_was_sent() {
+    let acme = Client::back_end().await.tenant("acme");
+    let (task, mut main) = acme.function(json!({})).await;
+    let token = json!({ "task": task.task, "can": ["answer"] });
+    let browser = acme.user("u-1", "").browser(token).await;
+    for (round, (usd, is_repeated)) in [(5, false), (7, false), (5, true)].into_iter().enumerate() {
+        task.make(&main, with(call("start", 0, json!(0)), json!({ "kind": "value" }))).await;
+        let mut refund = call("refund", 1, json!({ "usd": usd }));
+        refund["step"]["approval"] = json!({ "by": "user:u-1" });
+        refund["step"]["effect"] = json!("idempotent");
+        task.make(&main, refund).await;
+        task.idle().await;
+        assert_eq!(browser.get("/v1/scope").await["requests"][0]["is_repeated"], is_repeated);
+        if round == 0 {
+            browser.answer(&browser.request_id().await, "approve").await;
+            task.run("refund", json!({})).await;
+        }
+        task.rewind(json!({ "to": "start" })).await;
+        main = task.claim("main").await;
     }
 }
