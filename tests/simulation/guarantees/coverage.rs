@@ -163,6 +163,7 @@ const COMBINATIONS: &[&str] = &[
     "mail budget renewed",
     "mail BudgetIsShared",
     "mail MessageIsPaidOnce",
+    "mail AbandonedPaymentIsNotRepeated",
 ];
 
 /// Returns the counters that every run must have.

@@ -12,6 +12,7 @@ mod manual;
 mod retention;
 mod status;
 mod stopping;
+mod turns;
 mod uncertain;
 
 use serde_json::{Value, json};

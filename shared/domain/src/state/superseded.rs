@@ -6,6 +6,9 @@
 //! read that ledger too. An entry is outstanding until a step takes its receipt, it is undone, or
 //! an operator decides about it.
 //!
+//! A turn that is cancelled or fails also lists the effects of its calls that have not succeeded.
+//! The later turns of its conversation read that ledger.
+//!
 //! The ledger also lists the replaced tasks that a person had cancelled. Such an entry is
 //! outstanding until a call would start the same task again.
 

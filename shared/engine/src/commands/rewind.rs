@@ -137,7 +137,7 @@ pub(crate) async fn execute_rewind(
             let rewound = result?;
             // The caller must not read the replaced turns afterwards.
             if let Some(header) = engine.read_header(task).await?
-                && let Some(turn) = header.turn().filter(|_| header.lineage().is_collecting)
+                && let Some(turn) = header.rewinding_turn()
             {
                 engine.rewind_conversation(task, turn).await?;
             }

@@ -115,7 +115,7 @@ impl Draft<'_> {
         let current =
             self.conversation().turn.as_ref().filter(|it| it.task == *task).map(|it| it.rewinds);
         // A late request must not go back to a turn that has already run again.
-        if header.lineage().is_collecting && current != Some(turn.rewinds) {
+        if header.rewinding_turn().is_some() && current != Some(turn.rewinds) {
             let (message, last) =
                 (self.engine.read_message(&self.id, turn.number).await?, self.mailbox.next - 1);
             // A closing conversation waits for its latest turn, and so must follow that one's

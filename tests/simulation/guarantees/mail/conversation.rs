@@ -35,7 +35,7 @@ pub async fn run(client: &Client) {
         let (sent, _) = tokio::join!(biased; client.send_messages(&path, message), commands);
         // Twice in a row, because a command whose response was lost may still take effect.
         while !(is_idle(client).await && is_idle(client).await) {}
-        check(client, &sent, budget).await;
+        check(client, &sent, budget, &payments).await;
     };
     tokio::select! {
         biased;
@@ -45,6 +45,23 @@ pub async fn run(client: &Client) {
     }
     for paid in payments.take() {
         client.require("MessageIsPaidOnce", paid.1.len() == 1, &paid);
+    }
+}
+
+/// No user of this simulation answers a hold. So once a turn has ended without the result of its
+/// payment, the later turns of its conversation send none.
+fn check_abandoned_payments(client: &Client, messages: &[&Value], payments: &Payments) {
+    let payments = payments.borrow();
+    let has_paid = |task: &&str| payments.values().flatten().any(|key| key.starts_with(task));
+    let turns = messages.iter().filter(|it| it["status"] == "delivered");
+    let paying = Vec::from_iter(turns.map(|it| text(&it["task"])).filter(has_paid));
+    let is_abandoned = |task: &&str| {
+        let mail = client.mail();
+        let task = &mail.tasks[mail.find(task).expect("it has paid")];
+        task.records.get("step/credit-1").is_some_and(|it| it["status"] != "succeeded")
+    };
+    if let Some(first) = paying.iter().position(is_abandoned) {
+        client.require("AbandonedPaymentIsNotRepeated", first + 1 == paying.len(), &paying);
     }
 }
 
@@ -95,7 +112,7 @@ async fn unblock(client: &Client) {
     }
 }
 
-async fn check(client: &Client, sent: &[String], budget: u64) {
+async fn check(client: &Client, sent: &[String], budget: u64, payments: &Payments) {
     let closed = client.get(&url("")).await["closed_through"].as_u64();
     let (page, mut expected) = (client.get(&url("/messages")).await, Vec::new());
     client.require("MessageIsStored", items(&page["messages"]).map(|it| &it["id"]).eq(sent), &page);
@@ -105,6 +122,8 @@ async fn check(client: &Client, sent: &[String], budget: u64) {
             expected.push(&message["id"]);
         }
     }
+    let current = items(&page["messages"]).filter(|it| it["number"].as_u64() > closed);
+    check_abandoned_payments(client, &Vec::from_iter(current), payments);
     let state = &client.get(&url("/state")).await["state"];
     client.require(
         "MessageIsConsumedOnce",

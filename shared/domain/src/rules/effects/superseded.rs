@@ -7,7 +7,7 @@ use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::rules::steps::step_tree::AddedStep;
 use crate::state::event::{Change, EffectsSuperseded, LineageChange};
-use crate::state::record::{CallKind, Definition, Effect, Key};
+use crate::state::record::{CallKind, Definition, Effect, Key, StepGroup, StepStatus};
 use crate::state::superseded::{Match, ParentStep, ReplacedTasks, SupersededChildren, shard_of};
 use crate::state::view::{View, call_digest};
 
@@ -43,6 +43,34 @@ pub(crate) fn keep_call(view: &View, call: Option<&StepId>) -> Result<Vec<Change
         let tasks = vec![ReplacedTasks::in_use(ParentStep::new(view.task(), call), None)];
         changes.push(LineageChange::TasksReplaced { tasks }.into());
     }
+    Ok(changes)
+}
+
+/// Lists the work of the calls that have not succeeded in a turn that is ending. The state that it
+/// saves lacks their results, so the next turn could make the same calls again.
+pub(crate) fn abandon_calls(view: &View) -> Result<Vec<Change>, DecideError> {
+    let header = view.header()?;
+    // A rewind that has replaced the turn collects all of its effects.
+    let is_current = header.turn().is_some() && header.lineage().superseded.is_none();
+    if !is_current || header.effects + header.children == 0 {
+        return Ok(Vec::new());
+    }
+    let steps = view.definitions()?.into_iter().filter(|it| it.step_group() == StepGroup::Main);
+    let steps = Vec::from_iter(steps.map(|it| &it.plan.id));
+    view.require_steps(steps.iter().copied())?;
+    let (mut abandoned, mut tasks) = (Vec::new(), Vec::new());
+    for step in steps {
+        let state = view.step(step)?;
+        if state.is_withdrawn() || matches!(state.status, StepStatus::Succeeded { .. }) {
+            continue;
+        }
+        abandoned.push(step);
+        if state.children.is_some() {
+            tasks.push(ReplacedTasks::in_use(ParentStep::new(view.task(), step), None));
+        }
+    }
+    let mut changes = Vec::from_iter(list(view, abandoned.into_iter(), [])?);
+    changes.extend((!tasks.is_empty()).then(|| LineageChange::TasksReplaced { tasks }.into()));
     Ok(changes)
 }
 

@@ -121,8 +121,12 @@ pub(crate) fn decide(view: &View, command: &LineageCommand) -> Result<Decision, 
 
 /// Adds effects only while their tasks are still listed, so that none is added again once matched.
 fn collect(view: &View, collection: &Collection) -> Result<Decision, DecideError> {
-    let Collection { round, effects, records, finished, cancelled, carried, is_abandoned } =
+    let Collection { round, effects, records, finished, mut cancelled, carried, is_abandoned } =
         collection.clone();
+    // The next turn does not rerun an ending one, so a task that it starts is new work.
+    if matches!(view.header()?.phase, Phase::Finally { .. }) {
+        cancelled.clear();
+    }
     let listed = replaced_tasks(view)?;
     let is_listed = |step: &StepId| listed.iter().any(|it| it.parent.step == *step);
     let mut steps = effects.iter().map(|it| &it.step).chain(finished.iter().map(|it| &it.step));

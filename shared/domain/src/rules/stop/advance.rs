@@ -27,6 +27,8 @@ pub(crate) fn decide(
         Phase::Undoing { .. } if header.undo_open == 0 => {
             advance_stage(view, TaskOutcome::Cancelled, given)
         }
+        // The next turn of a conversation must find a complete ledger.
+        Phase::Finally { .. } if header.lineage().is_collecting => Ok(Decision::unchanged()),
         Phase::Finally { ending } if header.finally_open == 0 => advance_stage(view, ending, given),
         Phase::Main | Phase::Undoing { .. } | Phase::Finally { .. } | Phase::Ended { .. } => {
             Ok(Decision::unchanged())

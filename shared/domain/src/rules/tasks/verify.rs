@@ -5,6 +5,7 @@ use serde_json::Value;
 use super::results;
 use crate::error::DecideError;
 use crate::rules::decision::{Decision, DecisionContext};
+use crate::rules::effects::superseded;
 use crate::rules::flow;
 use crate::rules::functions::cleanup;
 use crate::rules::lineage::continuation;
@@ -67,6 +68,9 @@ pub(crate) fn finish(
 ) -> Result<Decision, DecideError> {
     let header = view.header()?;
     let mut decision = cleanup::add_steps(view)?;
+    if !decision.changes.is_empty() {
+        decision.changes.splice(..0, superseded::abandon_calls(view)?);
+    }
     let has_finally = header.finally_open > 0 || header.cleans_again;
     if !decision.changes.is_empty() || (has_finally && !flow::is_withdrawn(view)?) {
         if !matches!(header.phase, Phase::Finally { .. }) {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Header, Record, StepStatus, is_zero};
+use super::{Header, Phase, Record, StepStatus, is_zero};
 use crate::ids::{StepId, TaskId};
 use crate::state::hold::Hold;
 use crate::time::Time;
@@ -77,6 +77,13 @@ impl Turn {
 impl Header {
     pub fn turn(&self) -> Option<&Turn> {
         self.lineage().turn.as_deref()
+    }
+
+    /// Returns the turn while its rewind may have to move the conversation back. During its
+    /// cleanup, it collects only the effects of its own child tasks.
+    pub fn rewinding_turn(&self) -> Option<&Turn> {
+        let is_cleaning_up = matches!(self.phase, Phase::Finally { .. });
+        self.turn().filter(|_| self.lineage().is_collecting && !is_cleaning_up)
     }
 }
 

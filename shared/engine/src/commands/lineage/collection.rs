@@ -47,7 +47,7 @@ impl Engine {
     pub(crate) async fn collect_ended(&self, task: &TaskId) -> Result<(), EngineError> {
         let read = |view: &View| Ok((read_listed(view)?, view.forks()?.to_vec()));
         let (((listed, header), forks), _) = self.read_consistent(task, read).await?;
-        if let Some(turn) = header.turn().filter(|_| header.lineage().is_collecting) {
+        if let Some(turn) = header.rewinding_turn() {
             self.rewind_conversation(task, turn).await?;
         }
         if listed.iter().any(|it| it.is_collected && it.parent.task == *task) {
@@ -275,7 +275,11 @@ impl Engine {
             have_ended &= !is_open;
             // A parent stops its own child tasks.
             if is_open && !header.is_child {
-                self.cancel_as_system(member, format!("task {task} was rewound")).await?;
+                let reason = format!("task {task} was rewound");
+                match header.turn() {
+                    Some(_) => self.stop_turn_as_system(member, reason).await?,
+                    None => self.cancel_as_system(member, reason).await?,
+                }
             }
         }
         Ok(have_ended)

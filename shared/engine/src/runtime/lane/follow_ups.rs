@@ -16,8 +16,7 @@ pub(super) fn defer(core: &EngineCore, view: &View, events: &[Event]) {
         Phase::Closing { .. } => true,
         Phase::Undoing { .. } => header.undo_open == 0,
         Phase::Ended { .. } => header.has_stale_entries,
-        Phase::Main => header.lineage().is_collecting,
-        Phase::Finally { .. } => false,
+        Phase::Main | Phase::Finally { .. } => header.lineage().is_collecting,
     };
     for event in events {
         match &event.change {

@@ -1,0 +1,189 @@
+//! The side effects that a stopped or failed turn leaves to the later turns of its conversation.
+
+use serde_json::{Value, json};
+
+use super::{Function, Scenario, call, with};
+use crate::tests::scenario::step;
+
+impl Function {
+    async fn first_turn() -> Self {
+        let scenario = Scenario::start(json!([step("a", &[])])).await;
+        scenario.run("a", json!({})).await;
+        Self::turn(&scenario).await
+    }
+
+    /// Sends a message, and runs its turn until that has read the state.
+    async fn turn(any: &Scenario) -> Self {
+        let options =
+            json!({ "conversation": {}, "wait_for_handlers": true, "on_failure": "fail" });
+        let message = json!({ "message": 1, "options": options });
+        any.ok("own", "/v1/conversations/other/messages?key=k", message).await;
+        let mut turn = Self::claim(any).await;
+        let state = with(call("state", 0, Value::Null), json!({ "kind": "state" }));
+        let request = json!({ "cleanup": [], "calls": [state] });
+        turn.task.report(&turn.claim, "sync", request).await;
+        turn.seen = 1;
+        turn
+    }
+
+    /// Records the intent of a payment, and returns its claim.
+    async fn begin_payment(&mut self, usd: u32) -> Value {
+        self.call("pay", json!({ "usd": usd }), json!({}), json!({})).await;
+        self.await_last().await;
+        let claim = self.task.claim("pay").await;
+        let intent = json!({ "class": "irreversible", "request": { "usd": usd } });
+        assert_eq!(self.task.report(&claim, "effects/pay", intent).await["do"], "send");
+        claim
+    }
+
+    async fn leave_payment_uncertain(&mut self, usd: u32) {
+        let claim = self.begin_payment(usd).await;
+        self.task.complete(&claim, timeout()).await;
+        assert_eq!(self.task.status("pay").await, "uncertain_effect");
+    }
+
+    async fn stop_turn(&self, number: u64) {
+        let stop = json!({ "turn": number });
+        self.task.ok("own", "/v1/conversations/other/stop?key=k", stop).await;
+    }
+
+    async fn clean_up(&self, state: &str) {
+        self.task.idle().await;
+        self.task.run("main~cleanup-1", json!({})).await;
+        self.task.assert_state(state).await;
+    }
+
+    async fn assert_payment_is_held(&mut self, usd: u32) {
+        assert_eq!(self.pay("pay", usd).await["do"], "ended");
+        assert_eq!(self.task.status("pay").await, "effect_changed");
+    }
+}
+
+fn timeout() -> Value {
+    json!({ "status": "failed", "class": "timeout", "message": "no response" })
+}
+
+fn failure() -> Value {
+    json!({ "status": "failed", "class": "permanent", "message": "uncaught" })
+}
+
+/// Returns a turn that was stopped with an uncertain payment of 5.
+async fn stopped_turn() -> Function {
+    let mut turn = Function::first_turn().await;
+    turn.leave_payment_uncertain(5).await;
+    turn.stop_turn(1).await;
+    turn.clean_up("cancelled").await;
+    turn
+}
+
+#[tokio::test]
+async fn an_uncertain_payment_holds_the_next_one_until_a_decision() {
+    for (usd, answer, instruction) in
+        [(5, "keep", "kept"), (5, "send_also", "send"), (6, "send_also", "send")]
+    {
+        let stopped = stopped_turn().await;
+        Function::turn(&stopped.task).await.finish().await;
+        let mut third = Function::turn(&stopped.task).await;
+        third.assert_payment_is_held(usd).await;
+        let hold = third.task.get("steps/pay").await["hold"]["message"].to_string();
+        assert!(hold.contains(&format!("`{}/pay` may have sent", stopped.task.task)), "{hold}");
+        third.task.answer("own", "pay", answer).await;
+        assert_eq!(third.task.pay("pay", usd).await["do"], instruction);
+        third.finish().await;
+        assert_eq!(Function::turn(&stopped.task).await.pay("pay", usd).await["do"], "send");
+    }
+}
+
+#[tokio::test]
+async fn stopping_the_held_turn_does_not_release_the_payment() {
+    let mut second = Function::turn(&stopped_turn().await.task).await;
+    second.assert_payment_is_held(5).await;
+    second.stop_turn(2).await;
+    second.end_attempt().await;
+    second.clean_up("cancelled").await;
+    Function::turn(&second.task).await.assert_payment_is_held(5).await;
+}
+
+#[tokio::test]
+async fn an_uncertain_payment_holds_that_of_a_later_child_task() {
+    let mut second = Function::turn(&stopped_turn().await.task).await;
+    second.child("agent", json!({}), "all").await.assert_payment_is_held(5).await;
+}
+
+#[tokio::test]
+async fn a_receipt_that_a_cancellation_withholds_from_the_code_holds_its_repeat() {
+    let mut first = Function::first_turn().await;
+    let claim = first.begin_payment(5).await;
+    first.task.report(&claim, "effects/pay/receipt", json!({ "receipt": 5 })).await;
+    first.task.ok("own", "stop", json!({})).await;
+    first.task.complete(&claim, json!({})).await;
+    first.clean_up("cancelled").await;
+    let mut second = Function::turn(&first.task).await;
+    second.assert_payment_is_held(5).await;
+    second.task.answer("own", "pay", "keep").await;
+    assert_eq!(second.task.pay("pay", 5).await["receipt"], 5);
+}
+
+#[tokio::test]
+async fn an_idempotent_call_of_a_failed_turn_is_not_resent_under_a_new_key() {
+    let credit = json!({ "effect": "idempotent", "retry": 1 });
+    let mut first = Function::first_turn().await;
+    first.call("credit", json!(5), credit.clone(), json!({})).await;
+    first.task.run("credit", timeout()).await;
+    first.task.complete(&first.claim, failure()).await;
+    first.clean_up("failed").await;
+    let mut second = Function::turn(&first.task).await;
+    second.call("credit", json!(5), credit, json!({})).await;
+    assert_eq!(second.task.status("credit").await, "effect_changed");
+}
+
+#[tokio::test]
+async fn the_payments_of_an_unfinished_child_task_hold_their_repeats() {
+    let mut first = Function::first_turn().await;
+    let mut child = first.child("agent", json!({}), "all").await;
+    first.await_last().await;
+    child.pay("pay", 5).await;
+    child.suspend().await;
+    first.stop_turn(1).await;
+    first.clean_up("cancelled").await;
+    let mut second = Function::turn(&first.task).await;
+    second.child("agent", json!({}), "all").await.assert_payment_is_held(5).await;
+}
+
+#[tokio::test]
+async fn a_later_turn_can_start_a_child_task_that_was_cancelled() {
+    let mut first = Function::first_turn().await;
+    let mut child = first.child("agent", json!({}), "all").await;
+    child.suspend().await;
+    child.task.ok("own", "stop", json!({})).await;
+    child.task.assert_state("cancelled").await;
+    first.task.complete(&first.claim, failure()).await;
+    first.clean_up("failed").await;
+    Function::turn(&first.task).await.child("agent", json!({}), "all").await.finish().await;
+}
+
+#[tokio::test]
+async fn a_payment_that_finishes_during_a_stop_holds_nothing() {
+    let mut first = Function::first_turn().await;
+    let claim = first.begin_payment(5).await;
+    first.stop_turn(1).await;
+    first.task.report(&claim, "effects/pay/receipt", json!({ "receipt": 5 })).await;
+    first.task.complete(&claim, json!({})).await;
+    first.clean_up("cancelled").await;
+    assert_eq!(Function::turn(&first.task).await.pay("pay", 5).await["do"], "send");
+}
+
+#[tokio::test]
+async fn a_rewind_lets_the_payment_of_a_later_turn_finish() {
+    let mut first = Function::first_turn().await;
+    first.mark("start").await;
+    first.finish().await;
+    let mut second = Function::turn(&first.task).await;
+    let claim = second.begin_payment(5).await;
+    first.task.rewind(json!({ "to": "start" })).await;
+    second.task.assert_state("cancelling").await;
+    assert_eq!(second.task.report(&claim, "heartbeat", json!({})).await["stop"], false);
+    second.task.report(&claim, "effects/pay/receipt", json!({ "receipt": 5 })).await;
+    second.task.complete(&claim, json!({})).await;
+    assert_eq!(second.task.status("pay").await, "succeeded");
+}
