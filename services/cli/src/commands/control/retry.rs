@@ -213,8 +213,11 @@ fn is_cancelled(task: &TaskView) -> bool {
 fn nothing_to_retry(task: &TaskView, step: Option<&StepView>, server: &str) -> CliError {
     let id = &task.id;
     if is_cancelled(task) {
-        return CliError::new(format!("task {id} was cancelled and cannot be retried"))
-            .and(format!("to continue its work in a new task: standfast fork {id}{server}"));
+        let advice = match task.conversation {
+            Some(_) => "to continue its conversation, send another message".to_owned(),
+            None => format!("to continue its work in a new task: standfast fork {id}{server}"),
+        };
+        return CliError::new(format!("task {id} was cancelled and cannot be retried")).and(advice);
     }
     let error = CliError::new(match step {
         Some(step) => format!("nothing to retry: step `{}` has state `{}`", step.id, step.state),

@@ -53,9 +53,9 @@ fn require_known_outcomes((task, header): (TaskId, Header)) -> Result<(), Comman
     if header.effects_unresolved == 0 || (header.blocked == 0 && !header.state.is_final()) {
         return Ok(());
     }
+    let later = if header.turn().is_some() { "the later turn" } else { "its continuation" };
     Err(CommandRejection::RewindRefused(format!(
-        "its continuation {task} has an uncertain side effect; resolve that first: standfast \
-         explain {task}"
+        "{later} {task} has an uncertain side effect; resolve that first: standfast explain {task}"
     )))
 }
 
