@@ -37,7 +37,7 @@ use crate::time::Time;
 pub use self::attempt::Attempt;
 pub use self::follow_up::FollowUp;
 use self::slots::{Slot, Slots, StepRecordKind};
-pub(crate) use self::superseded::{call_digest, key_in, receipt_key};
+pub(crate) use self::superseded::{ReportedOutcome, call_digest, key_in, receipt_key};
 
 /// A point to which a view can be rolled back.
 #[derive(Clone, Copy, Debug)]

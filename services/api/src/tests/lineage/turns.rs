@@ -31,7 +31,8 @@ impl Function {
         self.call("pay", json!({ "usd": usd }), json!({}), json!({})).await;
         self.await_last().await;
         let claim = self.task.claim("pay").await;
-        let intent = json!({ "class": "irreversible", "request": { "usd": usd } });
+        let intent = json!({ "class": "irreversible", "request": { "usd": usd },
+            "window_ms": 1, "request_timeout_ms": 1 });
         assert_eq!(self.task.report(&claim, "effects/pay", intent).await["do"], "send");
         claim
     }
@@ -92,6 +93,39 @@ async fn an_uncertain_payment_holds_the_next_one_until_a_decision() {
         third.finish().await;
         assert_eq!(Function::turn(&stopped.task).await.pay("pay", usd).await["do"], "send");
     }
+}
+
+#[tokio::test]
+async fn keep_returns_the_receipt_that_an_operator_gave_to_the_stopped_turn() {
+    for is_held_first in [true, false] {
+        let stopped = stopped_turn().await;
+        let mut second = Function::turn(&stopped.task).await;
+        if is_held_first {
+            second.assert_payment_is_held(5).await;
+        }
+        let answer = json!({ "answer": "happened", "receipt": "re_1" });
+        stopped.task.ok("own", "steps/pay/answers", answer).await;
+        if !is_held_first {
+            second.assert_payment_is_held(5).await;
+            let hold = second.task.get("steps/pay").await["hold"]["message"].to_string();
+            assert!(hold.contains("/pay` sent `pay`"), "{hold}");
+        }
+        second.task.answer("own", "pay", "keep").await;
+        assert_eq!(second.task.pay("pay", 5).await["receipt"], "re_1");
+        second.finish().await;
+    }
+}
+
+#[tokio::test]
+async fn keep_is_refused_once_the_payment_is_known_not_to_have_happened() {
+    let stopped = stopped_turn().await;
+    let mut second = Function::turn(&stopped.task).await;
+    second.assert_payment_is_held(5).await;
+    super::uncertain::rule_out(&stopped.task).await;
+    let refusal = second.task.try_answer("own", "pay", json!({ "answer": "keep" })).await.json();
+    assert!(refusal["detail"].to_string().contains("did not happen"), "{refusal}");
+    second.task.answer("own", "pay", "send_also").await;
+    assert_eq!(second.task.pay("pay", 5).await["do"], "send");
 }
 
 #[tokio::test]

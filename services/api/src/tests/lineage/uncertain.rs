@@ -22,7 +22,7 @@ async fn uncertain() -> Scenario {
 }
 
 /// Repeats an answer until the earlier request can no longer be in flight.
-async fn rule_out(task: &Scenario) {
+pub(super) async fn rule_out(task: &Scenario) {
     let answer = json!({ "answer": "not_happened" });
     while task.try_answer("own", "pay", answer.clone()).await.status == 409 {
         tokio::task::yield_now().await;

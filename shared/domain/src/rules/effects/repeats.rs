@@ -23,7 +23,7 @@ use crate::state::record::{
     StepGroup, StepState, sender_of,
 };
 use crate::state::superseded::{Match, SupersededEffect};
-use crate::state::view::{View, receipt_key};
+use crate::state::view::{ReportedOutcome, View};
 use crate::time::Time;
 
 /// An effect that a step is about to send.
@@ -107,9 +107,10 @@ pub(crate) fn hold_repeat(
         (None, Some(task)) => format!("{task}/{}", earlier.step),
         (None, None) => earlier.step.to_string(),
     };
+    let receipt = view.latest_receipt_key(&earlier)?;
     let mut message = format!(
         "effect `{name}` may repeat an earlier run: step `{sender}` {} `{}` with {} request",
-        match earlier.receipt {
+        match receipt {
             _ if earlier.is_manual => "was completed by an operator, who may have sent",
             Some(_) => "sent",
             None => "may have sent",
@@ -117,10 +118,10 @@ pub(crate) fn hold_repeat(
         earlier.name,
         if new.has_request_of(&earlier) { "the same" } else { "a different" },
     );
-    if earlier.receipt.is_none() {
+    if receipt.is_none() {
         message += &format!(
             ". No response was stored: check the target system for key {}, and answer `keep` only \
-             if it happened",
+             if it happened. Without a receipt, the step's result is then null",
             earlier.key
         );
     }
@@ -291,7 +292,11 @@ pub(crate) fn decide(
     let own = view.effects(step)?.remove(&held.name);
     let generation = own.map_or(1, |own| own.generation + u32::from(own.is_confirmed()));
     let receipt = match answer {
-        Answer::Keep => Some(stored_receipt(view, receipt_key(earlier))?),
+        Answer::Keep if view.reported_outcome(earlier)? == Some(ReportedOutcome::NotApplied) => {
+            let why = format!("effect `{}` did not happen; answer `send_also`", earlier.key);
+            return Err(CommandRejection::AnswerNotApplicable { answer, why }.into());
+        }
+        Answer::Keep => Some(stored_receipt(view, view.latest_receipt_key(earlier)?)?),
         _ => None,
     };
     let remains = match held.request_sha256.as_ref() == Some(&earlier.request_sha256) {
@@ -455,7 +460,7 @@ pub(crate) fn complete_from_receipt(
     }
     let name = hold.effect.as_ref().map_or(MAIN_EFFECT, |held| &held.name);
     let key = match (&hold.repeats, view.effects(step)?.get(name)) {
-        (Some(earlier), _) => receipt_key(earlier),
+        (Some(earlier), _) => view.latest_receipt_key(earlier)?,
         (None, Some(own)) => Some(match own.status {
             EffectStatus::Confirmed { output_round: Some(round), .. } => {
                 Key::Output(step.clone(), round)

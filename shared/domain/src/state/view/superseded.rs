@@ -11,6 +11,13 @@ use crate::state::superseded::{
     SupersededEffect, shard_of,
 };
 
+/// The outcome of an effect that was uncertain when it was listed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ReportedOutcome {
+    Confirmed { receipt: Key },
+    NotApplied,
+}
+
 /// Returns the key of a superseded effect's receipt, if it has one.
 pub(crate) fn receipt_key(effect: &SupersededEffect) -> Option<Key> {
     let step = effect.step.clone();
@@ -62,6 +69,46 @@ impl View {
     pub(crate) fn is_current_effect(&self, entry: &SupersededEffect) -> Result<bool, DecideError> {
         let own = self.effects(&entry.step)?.remove(&entry.name);
         Ok(own.is_some_and(|own| entry.is(&self.effect_ref(&entry.step, &entry.name, &own))))
+    }
+
+    /// Returns the outcome of another task's uncertain effect, if an operator or a late worker has
+    /// reported it there since the entry was listed.
+    pub(crate) fn reported_outcome(
+        &self,
+        entry: &SupersededEffect,
+    ) -> Result<Option<ReportedOutcome>, DecideError> {
+        let (task, step) = match (&entry.sender, &entry.ledger) {
+            _ if entry.receipt.is_some() => return Ok(None),
+            (Some(sender), _) => (&sender.task, &sender.step),
+            (None, Some(task)) => (task, &entry.step),
+            (None, None) => return Ok(None),
+        };
+        let effects = self.get(&self.key_of(task, Key::Effects(step.clone())))?;
+        let Some(Record::Effects(effects)) = effects else { return Ok(None) };
+        let effect = effects.get(&entry.name);
+        let effect = effect.filter(|it| it.key(task, step, &entry.name) == entry.key);
+        Ok(effect.and_then(|effect| match effect.status {
+            EffectStatus::Confirmed { output_round, .. } => {
+                let receipt = match output_round {
+                    Some(round) => Key::Output(step.clone(), round),
+                    None => Key::Receipt(step.clone(), entry.name.clone(), effect.generation),
+                };
+                Some(ReportedOutcome::Confirmed { receipt: self.key_of(task, receipt) })
+            }
+            EffectStatus::NotApplied { .. } => Some(ReportedOutcome::NotApplied),
+            EffectStatus::InFlight | EffectStatus::Uncertain { .. } => None,
+        }))
+    }
+
+    /// Like [`receipt_key`], but also finds a receipt that was reported after the entry was listed.
+    pub(crate) fn latest_receipt_key(
+        &self,
+        entry: &SupersededEffect,
+    ) -> Result<Option<Key>, DecideError> {
+        Ok(match self.reported_outcome(entry)? {
+            Some(ReportedOutcome::Confirmed { receipt }) => Some(receipt),
+            _ => receipt_key(entry),
+        })
     }
 
     /// Returns the outstanding effects that `is_wanted` selects, from the task's own ledger and
