@@ -38,14 +38,28 @@ impl Worker<'_> {
     }
 
     /// Claims a step. A first poll may only wake the step's function.
-    async fn claim(&self, step: &str) -> Value {
+    async fn claim_any(&self) -> Value {
         let claim = match self.poll(&["echo", "other"]).await {
             None => self.poll(&["echo", "other"]).await,
             found => found,
         };
-        let claim = claim.unwrap_or_else(|| panic!("{} cannot claim `{step}`", self.1));
+        claim.unwrap_or_else(|| panic!("{} cannot claim a step", self.1))
+    }
+
+    async fn claim(&self, step: &str) -> Value {
+        let claim = self.claim_any().await;
         assert_eq!(claim["step"], step);
         claim
+    }
+
+    /// Finishes `pay` and then its function. Both are ready, so either may be claimed first.
+    async fn finish_payment_and_function(&self) {
+        let mut claims = [self.claim_any().await, self.claim_any().await];
+        claims.sort_by_key(|claim| claim["step"] != "pay");
+        for (claim, step) in claims.iter().zip(["pay", "main"]) {
+            assert_eq!(claim["step"], step);
+            self.finish(claim).await;
+        }
     }
 
     async fn send(&self, claim: &Value, path: &str, body: Value) -> Value {
@@ -95,8 +109,7 @@ async fn an_incompatible_build_leaves_the_task_to_a_connected_one() {
         assert_eq!(new.send(&main, "sync", inserted).await["status"], "ended");
         assert_eq!(new.poll(&["echo", "other"]).await, None, "it is not offered either again");
         assert_eq!(task.status("main").await, "ready");
-        old.finish(&old.claim("pay").await).await;
-        old.finish(&old.claim("main").await).await;
+        old.finish_payment_and_function().await;
         task.assert_state("completed").await;
     }
 }

@@ -39,8 +39,7 @@ async fn a_build_that_tasks_need_takes_no_new_ones_and_is_then_safe_to_stop() {
         assert_eq!(builds(&task).await, json!([["v2", "current", 0], [shown, "needed", 1]]));
         let open = read(&task, &format!("/v1/functions?build={shown}")).await;
         assert_eq!(open["functions"][0]["mismatch"]["call"], "pay", "{open}");
-        old.finish(&old.claim("pay").await).await;
-        old.finish(&old.claim("main").await).await;
+        old.finish_payment_and_function().await;
         assert_eq!(builds(&task).await[1], json!([shown, "safe_to_stop", 0]));
 
         let next = start_another(&task).await;
