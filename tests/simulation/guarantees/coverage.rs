@@ -163,6 +163,7 @@ const COMBINATIONS: &[&str] = &[
     "mail budget renewed",
     "mail BudgetIsShared",
     "mail MessageIsPaidOnce",
+    "mail payment retried",
     "mail AbandonedPaymentIsNotRepeated",
 ];
 

@@ -5,6 +5,7 @@ mod cancellations;
 mod chains;
 mod children;
 mod decisions;
+mod failed_calls;
 mod forks;
 mod ledger;
 mod legacy_forks;

@@ -4,14 +4,18 @@
 use std::collections::BTreeMap;
 
 use crate::ids::StepId;
-use crate::state::event::{Change, Event, IntentRecord};
+use crate::state::event::{Change, Event, IntentRecord, LineageChange, TreeChange};
 use crate::state::evolve::intended_effect;
 use crate::state::record::{Effect, EffectStatus, MAIN_EFFECT};
 use crate::time::Time;
 
 /// The generations that a task has sent itself, by step, name and generation.
 #[derive(Debug, Default)]
-pub struct EffectHistory(BTreeMap<(StepId, String, u32), Effect>);
+pub struct EffectHistory {
+    effects: BTreeMap<(StepId, String, u32), Effect>,
+    /// The keys that unconfirmed effects have taken over from failed calls, by step and name.
+    reused_keys: BTreeMap<(StepId, String), String>,
+}
 
 impl EffectHistory {
     /// Applies the next event of the log.
@@ -36,14 +40,23 @@ impl EffectHistory {
                 if let Some(intent) = intent {
                     self.intend(step, name, *generation, intent, at, [at; 2]);
                 }
-                if let Some(effect) = self.0.get_mut(&(step.clone(), name.clone(), *generation)) {
+                if let Some(effect) =
+                    self.effects.get_mut(&(step.clone(), name.clone(), *generation))
+                {
                     effect.status = EffectStatus::Confirmed {
                         at,
                         receipt_sha256: receipt_sha256.clone(),
                         output_round: *output_round,
                         confirmation: None,
                     };
+                    effect.reused_key = self.reused_keys.remove(&(step.clone(), name.clone()));
                 }
+            }
+            Change::TreeChanged(TreeChange::Lineage(LineageChange::KeyReused(it))) => {
+                self.reused_keys.insert((it.step.clone(), it.name.clone()), it.key.clone());
+            }
+            Change::TreeChanged(TreeChange::Lineage(LineageChange::EffectMoved { step, name })) => {
+                self.reused_keys.remove(&(step.clone(), name.clone()));
             }
             _ => {}
         }
@@ -59,13 +72,13 @@ impl EffectHistory {
         times: [Time; 2],
     ) {
         let effect = intended_effect(at, generation, intent, times);
-        self.0.insert((step.clone(), name.to_owned(), generation), effect);
+        self.effects.insert((step.clone(), name.to_owned(), generation), effect);
     }
 
     /// Returns the confirmed generations of an effect before a given one, oldest first.
     pub fn before(&self, step: &StepId, name: &str, generation: u32) -> Vec<Effect> {
         let key = |generation| (step.clone(), name.to_owned(), generation);
-        let earlier = self.0.range(key(0)..key(generation)).map(|(_, effect)| effect);
+        let earlier = self.effects.range(key(0)..key(generation)).map(|(_, effect)| effect);
         earlier.filter(|effect| effect.is_confirmed()).cloned().collect()
     }
 }

@@ -4,6 +4,7 @@ pub mod checkpoints;
 pub mod effect_history;
 pub mod journal;
 pub mod lost_workers;
+pub mod repeats;
 pub mod results;
 pub mod rewind_plan;
 pub mod sensitive;

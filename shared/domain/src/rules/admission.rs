@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::approvals::{self, StepReads, ask};
 use super::attempts::end_attempt;
-use super::effects::{repeats, undo};
+use super::effects::{repeats, retries, undo};
 use super::functions::build_rule::{BuildRule, BuildVerdict};
 use super::functions::connected::ConnectedBuilds;
 use super::functions::offers;
@@ -249,14 +249,21 @@ fn undone_receipt(it: &mut Candidate<'_>) -> Verdict {
 /// An effect must not repeat one of a superseded run.
 fn repeated_effect(it: &mut Candidate<'_>) -> Verdict {
     let Candidate { view, definition, state, given, .. } = *it;
-    let Stage::Intent(Sending { at, name, request_sha256, .. }) = it.stage else { return Ok(None) };
-    let hold = repeats::hold_repeat(view, definition, state, name, request_sha256, given.now)?;
-    let Some(hold) = hold else { return Ok(None) };
+    let Stage::Intent(Sending { at, name, class, request_sha256, .. }) = it.stage else {
+        return Ok(None);
+    };
+    let new = repeats::NewEffect { step: definition, name, class, request_sha256 };
+    let hold = repeats::hold_repeat(view, state, new, given.now)?;
+    let why = "its effect may repeat an earlier one";
+    let Some(hold) = hold else {
+        let held = retries::hold(view, state, new, given.now)?;
+        return held.map(|held| running::end_at_intent(view, at, why, held)).transpose();
+    };
     if let Some(reused) = repeats::reuse(view, &at.step, &hold)? {
         return Ok(Some(reused));
     }
     let held = Change::StepHeld { step: at.step.clone(), hold };
-    running::end_at_intent(view, at, "its effect may repeat an earlier one", vec![held]).map(Some)
+    running::end_at_intent(view, at, why, vec![held]).map(Some)
 }
 
 /// A step that no approval covers must ask for one.
@@ -282,10 +289,11 @@ fn new_approval(it: &mut Candidate<'_>) -> Verdict {
 fn changed_effect(it: &mut Candidate<'_>) -> Verdict {
     let Candidate { view, definition, state, given, .. } = *it;
     if let Stage::Claim { .. } = it.stage {
-        let hold = holds::changed_at_claim(view, definition, state, given.now)?;
-        return Ok(
-            hold.map(|hold| Change::StepHeld { step: definition.plan.id.clone(), hold }.into())
-        );
+        let step = definition.plan.id.clone();
+        return Ok(match holds::changed_at_claim(view, definition, state, given.now)? {
+            Some(hold) => Some(Change::StepHeld { step, hold }.into()),
+            None => retries::hold_at_claim(view, definition, state, given.now)?.map(Decision::from),
+        });
     }
     let Stage::Release { resolution: Resolution::Run { with, check, description }, .. } = it.stage
     else {

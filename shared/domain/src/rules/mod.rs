@@ -48,7 +48,9 @@ use crate::state::ceiling::Ceiling;
 use crate::state::event::Change;
 use crate::state::hold::Answer;
 use crate::state::outcome::Outcome;
-use crate::state::record::{ClaimRequestId, Key, NotAppliedReason, Payload, ResultQueue, StopMode};
+use crate::state::record::{
+    ClaimRequestId, Header, Key, NotAppliedReason, Payload, ResultQueue, StopMode,
+};
 use crate::state::view::{Attempt, View};
 use crate::time::Span;
 
@@ -295,6 +297,14 @@ pub enum Command {
 }
 
 impl Command {
+    /// Stops a task that a rewind has replaced. As always, a turn lets its running effects finish.
+    pub fn stop_replaced(replaced: &Header, reason: String) -> Self {
+        match replaced.turn() {
+            Some(_) => Self::StopTurn { reason, may_defer: false },
+            None => Self::Stop { reason: Some(reason), mode: StopMode::Halt },
+        }
+    }
+
     /// Returns true for a command that concerns the whole job, and so its latest generation.
     pub fn follows_continuations(&self) -> bool {
         match self {
@@ -473,6 +483,7 @@ pub fn decide(
     fork::legacy::mark_copied_effects(view, &mut decision)?;
     steps::binding::add_rounds(view, &mut decision)?;
     functions::cancel::after_return(view, &mut decision, given)?;
+    effects::failed_calls::list(view, &mut decision)?;
     if let Command::Restricted { ceiling, .. } = command {
         leases::restricted::check(view, ceiling, &decision)?;
     }

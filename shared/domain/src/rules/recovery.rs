@@ -84,11 +84,11 @@ fn intend(
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let mut decision = effects::intend(view, at, intent, given)?;
-    let Some(Change::EffectIntended { generation, intent: record, .. }) =
-        decision.changes.first_mut()
-    else {
-        return Ok(decision);
-    };
+    let intended = decision.changes.iter_mut().find_map(|change| match change {
+        Change::EffectIntended { generation, intent, .. } => Some((generation, intent)),
+        _ => None,
+    });
+    let Some((generation, record)) = intended else { return Ok(decision) };
     let (step, name, generation) = (at.step.clone(), intent.name.clone(), *generation);
     let earlier = view.effects(&step)?.remove(&name);
     let key = match earlier {

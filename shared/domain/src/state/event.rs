@@ -18,7 +18,7 @@ pub use agent::{SourceChange, StandingChange, WorkspaceSaved};
 pub use change::Change;
 pub use flow::Throttling;
 pub use function::{JournalChange, PolicyChange, Suspension};
-pub use lineage::{Collected, LineageChange};
+pub use lineage::{Collected, KeyReused, LineageChange};
 pub use parts::AddedApprover;
 pub use parts::AmendedInput;
 pub use parts::Amendment;

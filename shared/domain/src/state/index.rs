@@ -12,7 +12,7 @@ use crate::rules::TimerKind;
 use crate::state::evolve::header_follow_up;
 use crate::state::hold::{Hold, HoldReason, SignalName};
 use crate::state::record::{
-    ChildrenState, ClaimRequestId, Header, Key, Meta, Ownership, Phase, Record, StepState,
+    ChildrenState, Claim, ClaimRequestId, Header, Key, Meta, Ownership, Phase, Record, StepState,
     StepStatus,
 };
 use crate::time::{Span, Time};
@@ -331,15 +331,8 @@ pub fn entries(task: &TaskId, key: &Key, record: &Record) -> Vec<IndexEntry> {
             step_entries(task, step, state, &mut entries);
         }
         Record::Claim(claim) if let Key::Claim(step) = key => {
-            if let Some(ClaimRequestId { id, indexed: true }) = &claim.request {
-                let member = claim_request_member(id, task, step);
-                entries.push((CLAIM_REQUESTS.to_owned(), member));
-            }
-            let (task, step, expires_at) = (task.clone(), step.clone(), claim.expires_at);
-            let entry = ClaimEntry { task, step, expires_at };
-            entries.push((CLAIMS.to_owned(), entry.member()));
+            claim_entries(task, step, claim, &mut entries);
         }
-
         Record::Value(value) if *key == Key::Prewrite => {
             let at = Time(value["at"].as_i64().unwrap_or(0));
             timer(task, None, TimerKind::Creation, at.after(CREATION_GRACE), &mut entries);
@@ -389,10 +382,19 @@ pub fn entries(task: &TaskId, key: &Key, record: &Record) -> Vec<IndexEntry> {
         | Record::ArtifactUpload(_)
         | Record::Superseded(_)
         | Record::Matched(_)
+        | Record::RetryKeys(_)
         | Record::Revision(_)
         | Record::UploadTotals(_) => {}
     }
     entries
+}
+
+fn claim_entries(task: &TaskId, step: &StepId, claim: &Claim, entries: &mut Vec<IndexEntry>) {
+    if let Some(ClaimRequestId { id, indexed: true }) = &claim.request {
+        entries.push((CLAIM_REQUESTS.to_owned(), claim_request_member(id, task, step)));
+    }
+    let entry = ClaimEntry { task: task.clone(), step: step.clone(), expires_at: claim.expires_at };
+    entries.push((CLAIMS.to_owned(), entry.member()));
 }
 
 /// Like [`entries`], but omits the entries that a step has only while it is unclaimed.

@@ -235,6 +235,8 @@ pub enum NotAppliedReason {
     Answered,
     /// It had happened, and a rewind undid it.
     Undone,
+    /// Another call has taken over the earlier generation, and this one has not been sent.
+    Moved,
 }
 
 impl NotAppliedReason {
@@ -246,6 +248,7 @@ impl NotAppliedReason {
             Self::Checked => "checked",
             Self::Answered => "answered",
             Self::Undone => "undone",
+            Self::Moved => "moved",
         }
     }
 }

@@ -21,6 +21,7 @@ mod lineage_format;
 mod outgoing;
 mod policy;
 mod published;
+mod retry_key;
 mod revision;
 mod signal;
 mod source;
@@ -96,6 +97,8 @@ pub use outgoing::ResultQueue;
 pub use outgoing::ResultRecipient;
 pub use policy::{Binds, StepPolicy};
 pub use published::{Publication, Published};
+pub(crate) use retry_key::{CARRIED_KEY_AGE_MAX, CARRIED_KEYS_MAX};
+pub use retry_key::{FailedCall, RequestId, RetryKey};
 pub use revision::{AddedStepsReset, Revision, StepVersion};
 pub use signal::SIGNAL_IDS_MAX;
 pub use signal::SIGNALS_KEPT_MAX;
@@ -118,7 +121,7 @@ pub use crate::state::outcome::NotAppliedReason;
 pub use crate::state::outcome::Payload;
 
 /// The highest format version that this program reads. A higher one fails with an error naming it.
-pub const FORMAT: u32 = 19;
+pub const FORMAT: u32 = 20;
 /// The format that the first release can read and write back without loss.
 pub const FIRST_FORMAT: u32 = 1;
 /// The format of timers that a pause has suspended: an older program would never resume them.
@@ -164,6 +167,9 @@ pub const MAILBOX_FORMAT: u32 = 16;
 pub const TENANT_FORMAT: u32 = 17;
 /// The format of recovery mode, and of steps that wait for the store.
 pub const RECOVERY_FORMAT: u32 = 18;
+/// The format of retry keys. An older program would resend the effect of a failed call under a new
+/// key. Format 19 introduced compressed tasks.
+pub const RETRY_KEYS_FORMAT: u32 = 20;
 /// The maximum number of guards that a step stores. The nearest ones are kept.
 pub const GUARDS_MAX: usize = 16;
 /// The number of dependents stored in a step's definition. The rest are stored in chunks of this

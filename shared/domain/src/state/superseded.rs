@@ -7,7 +7,8 @@
 //! an operator decides about it.
 //!
 //! A turn that is cancelled or fails also lists the effects of its calls that have not succeeded.
-//! The later turns of its conversation read that ledger.
+//! The later turns of its conversation read that ledger. Any task lists the confirmed effects of a
+//! call that then fails.
 //!
 //! The ledger also lists the replaced tasks that a person had cancelled. Such an entry is
 //! outstanding until a call would start the same task again.
@@ -202,6 +203,9 @@ pub struct SupersededEffect {
     /// so only the key identifies it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_copied: bool,
+    /// Whether the call that sent it had taken it over from a failed one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_retry: bool,
     /// In a hold or an event: the task that lists it, if that is another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ledger: Option<TaskId>,
@@ -217,6 +221,19 @@ pub(crate) struct EffectRef<'a> {
 }
 
 impl SupersededEffect {
+    /// Returns true if a step of the task that has read the entry sent the effect.
+    pub(crate) fn is_local(&self) -> bool {
+        self.sender.is_none() && self.ledger.is_none()
+    }
+
+    /// Returns the task and step that sent the effect. `reader` has read the entry.
+    pub(crate) fn sent_by<'a>(&'a self, reader: &'a TaskId) -> (&'a TaskId, &'a StepId) {
+        match &self.sender {
+            Some(sender) => (&sender.task, &sender.step),
+            None => (self.ledger.as_ref().unwrap_or(reader), &self.step),
+        }
+    }
+
     /// Returns true if this is the entry of an effect.
     pub(crate) fn is(&self, effect: &EffectRef<'_>) -> bool {
         self.sender.is_none()

@@ -10,6 +10,7 @@ mod functions;
 mod inherited;
 mod lost_effects;
 mod published;
+mod retry_keys;
 mod slots;
 mod sources;
 mod steps;

@@ -37,11 +37,6 @@ impl Engine {
         self.request_end(task, Command::Stop { reason: Some(reason), mode: StopMode::Halt }).await
     }
 
-    /// Like [`Self::cancel_as_system`], but lets a turn's running side effects finish.
-    async fn stop_turn_as_system(&self, turn: &TaskId, reason: String) -> Result<(), EngineError> {
-        self.request_end(turn, Command::StopTurn { reason, may_defer: false }).await
-    }
-
     async fn request_end(&self, task: &TaskId, stop: Command) -> Result<(), EngineError> {
         match self.execute(task, stop, Principal::system(), Vec::new()).await {
             Ok(_) | Err(EngineError::Refused(_)) => Ok(()),

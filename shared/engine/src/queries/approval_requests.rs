@@ -3,12 +3,12 @@
 use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::ids::StepId;
-use standfast_domain::plan::EffectClass;
+use standfast_domain::queries::repeats::{EarlierEffects, earlier_effects};
 use standfast_domain::rules::approval_request_content;
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::state::hold::{Hold, HoldReason};
 use standfast_domain::state::record::{
-    ApprovalRequestState, Definition, Effects, Key, Record, StepState, StepStatus, WORKSPACE_DIFF,
+    ApprovalRequestState, Definition, Key, Record, StepState, StepStatus, WORKSPACE_DIFF,
 };
 use standfast_domain::state::view::View;
 
@@ -222,44 +222,18 @@ pub(crate) async fn own_approval_request(
     }
     let step = &definition.plan.id;
     let (description, input) = (Key::Description(step.clone(), state.round), state.input_key(step));
-    let effects = (state.effects > 0).then(|| Key::Effects(step.clone()));
-    let keys =
-        [description.clone()].into_iter().chain(input.clone()).chain(effects.clone()).collect();
+    let keys = [description.clone()].into_iter().chain(input.clone()).collect();
     let mut found = read_task_records(engine, &base.task, keys).await?;
-    let mut confirmed = match effects.and_then(|key| found.remove(&key)) {
-        Some(Record::Effects(effects)) => effects,
-        _ => Effects::new(),
-    };
-    confirmed.retain(|_, effect| effect.is_confirmed());
-    let mut confirmed_effects =
-        Vec::from_iter(confirmed.iter().map(|(name, it)| it.key(&base.task, step, name)));
     let mut value = |key: &Key| match found.remove(key) {
         Some(Record::Value(value)) => Some(value),
         _ => None,
     };
     let input = input.and_then(|key| value(&key));
     let input = input.as_ref().unwrap_or(&definition.plan.with);
-    let request_sha256 = standfast_domain::canonical::digest_of(&*definition.request(input));
-    // Only the declared effect of a call has a request that is known before the step runs.
-    let is_known = definition.call.is_some() && definition.plan.effect_class() != EffectClass::None;
-    let mut is_repeated =
-        confirmed.values().any(|it| !is_known || it.sent_sha256() == request_sha256);
-    if !is_repeated
-        && definition.call.is_some()
-        && (base.header.has_superseded || !base.header.lineage().ledgers.is_empty())
-    {
-        // Another step or task of the job may have sent the same request.
-        let handler = definition.plan.uses.as_str();
-        let sent = engine.query(&base.task, |view| {
-            view.outstanding_effects(|it| {
-                it.receipt.is_some() && it.handler == handler && it.request_sha256 == request_sha256
-            })
-        });
-        if let Some(sent) = sent.await?.into_iter().next() {
-            confirmed_effects.push(sent.key);
-            is_repeated = true;
-        }
-    }
+    let earlier = match state.effects > 0 || base.header.has_ledger() {
+        true => engine.query(&base.task, |view| earlier_effects(view, definition, input)).await?,
+        false => EarlierEffects::default(),
+    };
     let own =
         definition.plan.approval_request().map(|request| request.card.clone()).unwrap_or_default();
     let description = value(&description).unwrap_or(own);
@@ -277,7 +251,7 @@ pub(crate) async fn own_approval_request(
         hold: Hold::clone(hold),
         state: ApprovalRequestState::clone(request),
         content,
-        confirmed_effects,
-        is_repeated,
+        confirmed_effects: earlier.keys,
+        is_repeated: earlier.is_repeated,
     }))
 }

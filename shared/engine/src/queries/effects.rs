@@ -311,17 +311,7 @@ async fn read_payloads(
     name: &str,
     effect: &Effect,
 ) -> Result<EffectPayloads, RequestError> {
-    let receipt = match &effect.status {
-        EffectStatus::Confirmed { output_round: Some(round), .. } => {
-            Some(Key::Output(step.clone(), *round))
-        }
-        EffectStatus::Confirmed { output_round: None, .. } => {
-            Some(Key::Receipt(step.clone(), name.to_owned(), effect.generation))
-        }
-        EffectStatus::InFlight
-        | EffectStatus::Uncertain { .. }
-        | EffectStatus::NotApplied { .. } => None,
-    };
+    let receipt = effect.receipt_key(step, name);
     let stored =
         effect.request_attempt.map(|attempt| Key::Request(step.clone(), name.to_owned(), attempt));
     let wants = receipt.iter().chain(&stored).cloned().collect();

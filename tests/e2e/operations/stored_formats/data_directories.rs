@@ -1,8 +1,10 @@
 //! The formats from 13 on, whose samples are data directories.
 
 use serde_json::{Value, json};
+use standfast_tests::binary::{self, ChildProcess};
+use standfast_tests::processes::{output_text, python_with_pika};
 
-use super::{runner, sample};
+use super::{copy_folder, runner, sample};
 
 #[test]
 fn tasks_continue_from_a_data_directory_in_format_13() {
@@ -117,4 +119,26 @@ fn a_compressed_function_is_read_and_rewound_from_a_data_directory_in_format_19(
     run(&["rewind", &format!("{task}/main"), "--yes"]);
     assert!(!run(&["list", "--state", "completed"]).contains(task));
     assert!(run(&["verify", task]).contains("the hash chain is intact"));
+}
+
+#[tokio::test]
+async fn a_failed_calls_key_is_reused_from_a_data_directory_in_format_20() {
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path();
+    copy_folder(&sample("format-20/embedded"), &directory.join(".standfast"));
+    let _server = binary::start_dev(directory, &[]).await;
+    let mut worker = python_with_pika();
+    let sdk = concat!(env!("CARGO_MANIFEST_DIR"), "/../shared/sdks/python/src");
+    worker.arg(sample("format-20/plans/refunds.py")).current_dir(directory).env("PYTHONPATH", sdk);
+    let _worker = ChildProcess::start(worker, &directory.join("worker.log"));
+    let run = |arguments: &[&str]| output_text(&binary::run(directory, arguments));
+    let [waiting, completed] = ["waiting", "completed"].map(|state| {
+        let page = binary::run_json(directory, &["list", "--state", state], &[0]);
+        page["tasks"][0]["id"].as_str().unwrap().to_owned()
+    });
+    run(&["signal", "again", "--task", &waiting]);
+    for task in [waiting, completed] {
+        assert!(run(&["result", &task]).contains(&format!("{task}/refund-1/main/1")));
+        assert!(run(&["verify", &task]).contains("the hash chain is intact"));
+    }
 }

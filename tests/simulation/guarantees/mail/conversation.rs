@@ -58,7 +58,8 @@ fn check_abandoned_payments(client: &Client, messages: &[&Value], payments: &Pay
     let is_abandoned = |task: &&str| {
         let mail = client.mail();
         let task = &mail.tasks[mail.find(task).expect("it has paid")];
-        task.records.get("step/credit-1").is_some_and(|it| it["status"] != "succeeded")
+        let calls = ["step/credit-1", "step/credit-2"].map(|it| task.records.get(it));
+        calls[0].is_some() && calls.into_iter().flatten().all(|it| it["status"] != "succeeded")
     };
     if let Some(first) = paying.iter().position(is_abandoned) {
         client.require("AbandonedPaymentIsNotRepeated", first + 1 == paying.len(), &paying);

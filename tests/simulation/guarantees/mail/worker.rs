@@ -15,6 +15,8 @@ use crate::guarantees::journal::{items, text};
 use crate::trace::pause;
 
 const CRASH_PERMILLE: u64 = 20;
+/// How often the first payment of a turn fails after the provider has received it.
+const FAILURE_PERMILLE: u64 = 300;
 const SCAN_INTERVAL: Duration = Duration::from_millis(150);
 const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -70,6 +72,12 @@ async fn claim_and_run(client: &Client, step: Value, payments: &Payments) -> Opt
                 .insert(key.to_owned());
         }
         pause(client.world.random_duration(0, 600)).await;
+        let may_fail = work.claim["step"] == "credit-1" && work.claim["input"]["in_turn"] == true;
+        if may_fail && client.world.chance(FAILURE_PERMILLE) {
+            let outcome =
+                json!({ "status": "failed", "class": "permanent", "message": "no reply" });
+            return work.post("complete", json!({ "outcome": outcome })).await;
+        }
     }
     work.post("complete", json!({ "outcome": { "status": "succeeded", "output": null } })).await
 }
@@ -88,10 +96,7 @@ impl Work<'_> {
         if !is_cleanup {
             self.call("state", json!({ "id": "state-1" })).await?;
             if message["pays"] == true {
-                let mut step =
-                    json!({ "id": "credit-1", "uses": "credit", "effect": "idempotent" });
-                step["args"] = json!({ "id": message["id"] });
-                self.call("step", step).await?;
+                self.pay(&message["id"]).await?;
             }
             self.call("messages", json!({ "id": "messages-1" })).await?;
             self.call(
@@ -110,6 +115,18 @@ impl Work<'_> {
             self.output("state-1")?["state"].as_array().map(|it| json!({ "count": it.len() })),
         );
         self.call("save", json!({ "id": save, "args": { "value": ids, "copies": copies } })).await
+    }
+
+    /// Pays for a message, and makes a second call if the first one fails.
+    async fn pay(&mut self, message: &Value) -> Option<()> {
+        let args = json!({ "id": message, "in_turn": true });
+        let step = |id| json!({ "id": id, "uses": "credit", "effect": "idempotent", "args": args });
+        self.call("step", step("credit-1")).await?;
+        if self.entries.iter().any(|it| it["step"] == "credit-1" && it["status"] == "failed") {
+            self.call("step", step("credit-2")).await?;
+            self.client.world.trace.count("mail payment retried");
+        }
+        Some(())
     }
 
     async fn order(&mut self) -> Option<()> {

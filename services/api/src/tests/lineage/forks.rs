@@ -6,7 +6,7 @@ use super::Function;
 
 impl Function {
     /// Returns the request for a fork from the latest checkpoint.
-    async fn checkpoint(&self) -> Value {
+    pub(super) async fn checkpoint(&self) -> Value {
         let listed = self.task.get("checkpoints").await;
         let all = listed["checkpoints"].as_array().unwrap().iter();
         json!({ "from": all.filter_map(|it| it["sequence"].as_u64()).max().unwrap().to_string() })

@@ -6,18 +6,23 @@ use super::{Function, Scenario, call, with};
 use crate::tests::scenario::step;
 
 impl Function {
-    async fn first_turn() -> Self {
+    pub(super) async fn first_turn() -> Self {
         let scenario = Scenario::start(json!([step("a", &[])])).await;
         scenario.run("a", json!({})).await;
         Self::turn(&scenario).await
     }
 
     /// Sends a message, and runs its turn until that has read the state.
-    async fn turn(any: &Scenario) -> Self {
+    pub(super) async fn turn(any: &Scenario) -> Self {
         let options =
             json!({ "conversation": {}, "wait_for_handlers": true, "on_failure": "fail" });
         let message = json!({ "message": 1, "options": options });
         any.ok("own", "/v1/conversations/other/messages?key=k", message).await;
+        Self::next_turn(any).await
+    }
+
+    /// Runs the turn of a stored message until it has read the state.
+    pub(super) async fn next_turn(any: &Scenario) -> Self {
         let mut turn = Self::claim(any).await;
         let state = with(call("state", 0, Value::Null), json!({ "kind": "state" }));
         let request = json!({ "cleanup": [], "calls": [state] });
@@ -48,23 +53,23 @@ impl Function {
         self.task.ok("own", "/v1/conversations/other/stop?key=k", stop).await;
     }
 
-    async fn clean_up(&self, state: &str) {
+    pub(super) async fn clean_up(&self, state: &str) {
         self.task.idle().await;
         self.task.run("main~cleanup-1", json!({})).await;
         self.task.assert_state(state).await;
     }
 
-    async fn assert_payment_is_held(&mut self, usd: u32) {
+    pub(super) async fn assert_payment_is_held(&mut self, usd: u32) {
         assert_eq!(self.pay("pay", usd).await["do"], "ended");
         assert_eq!(self.task.status("pay").await, "effect_changed");
     }
 }
 
-fn timeout() -> Value {
+pub(super) fn timeout() -> Value {
     json!({ "status": "failed", "class": "timeout", "message": "no response" })
 }
 
-fn failure() -> Value {
+pub(super) fn failure() -> Value {
     json!({ "status": "failed", "class": "permanent", "message": "uncaught" })
 }
 
@@ -156,19 +161,6 @@ async fn a_receipt_that_a_cancellation_withholds_from_the_code_holds_its_repeat(
     second.assert_payment_is_held(5).await;
     second.task.answer("own", "pay", "keep").await;
     assert_eq!(second.task.pay("pay", 5).await["receipt"], 5);
-}
-
-#[tokio::test]
-async fn an_idempotent_call_of_a_failed_turn_is_not_resent_under_a_new_key() {
-    let credit = json!({ "effect": "idempotent", "retry": 1 });
-    let mut first = Function::first_turn().await;
-    first.call("credit", json!(5), credit.clone(), json!({})).await;
-    first.task.run("credit", timeout()).await;
-    first.task.complete(&first.claim, failure()).await;
-    first.clean_up("failed").await;
-    let mut second = Function::turn(&first.task).await;
-    second.call("credit", json!(5), credit, json!({})).await;
-    assert_eq!(second.task.status("credit").await, "effect_changed");
 }
 
 #[tokio::test]

@@ -65,6 +65,7 @@ fn effect(step: &str, edit: impl FnOnce(&mut Effect)) -> EffectDetails {
         uncertain_at_stop: None,
         origin: None,
         reused_key: None,
+        is_retry: false,
         inherited: 0,
     };
     edit(&mut effect);

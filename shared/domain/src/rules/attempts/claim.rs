@@ -1,4 +1,4 @@
-//! Claims attempts and renews claims. Neither writes an event, so many steps of a task can start
+//! Claims attempts and renews claims. Neither needs an event, so many steps of a task can start
 //! concurrently. Both guard the records that they read.
 
 use crate::error::DecideError;
@@ -8,6 +8,7 @@ use crate::plan::definition::HandlerSet;
 use crate::rules::admission;
 use crate::rules::admission::Stage;
 use crate::rules::decision::{Decision, DecisionContext, step_keys};
+use crate::rules::effects::retries;
 use crate::rules::flow;
 use crate::rules::functions::connected::ConnectedBuilds;
 use crate::state::event::Change;
@@ -97,12 +98,12 @@ pub(crate) fn claim(
         limited: permit.limited,
         build: request.handlers.map(|it| it.build().clone()).unwrap_or_default(),
     };
-    let claimed = Change::StepClaimed { step: step.clone(), claim };
-    if header.started {
-        return Ok(claimed.into());
+    let mut changes = retries::reuse_key_at_claim(view, definition, &state, &claim)?;
+    if !header.started {
+        changes.push(Change::TaskStarted { step: step.clone(), worker: request.worker.clone() });
     }
-    let started = Change::TaskStarted { step: step.clone(), worker: request.worker.clone() };
-    Ok(vec![started, claimed].into())
+    changes.push(Change::StepClaimed { step: step.clone(), claim });
+    Ok(changes.into())
 }
 
 /// Returns the attempt timeout and the heartbeat timeout. A function's timeout counts from its last

@@ -153,7 +153,7 @@ impl EndedAttempt<'_> {
 }
 
 /// Builds the intent that a claim implies for a step whose declared effect is idempotent.
-fn claimed(
+pub(super) fn claimed(
     view: &View,
     definition: &Definition,
     state: &StepState,

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::repeats;
+use super::repeats::{self, NewEffect};
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::rules::decision::digest;
@@ -41,15 +41,14 @@ pub(crate) fn changed_at_release(
     now: Time,
 ) -> Result<Option<Hold>, DecideError> {
     let step = &definition.plan.id;
-    let header = view.header()?;
-    let has_history =
-        state.effects > 0 || header.has_superseded || !header.lineage().ledgers.is_empty();
-    if !has_history || definition.plan.effect_class() == EffectClass::None {
+    let (class, has_ledger) = (definition.plan.effect_class(), view.header()?.has_ledger());
+    if (state.effects == 0 && !has_ledger) || class == EffectClass::None {
         return Ok(None);
     }
     let effects = view.effects(step)?;
     let sha256 = digest(&*definition.request(sent));
-    let repeat = repeats::hold_repeat(view, definition, state, MAIN_EFFECT, &sha256, now)?;
+    let new = NewEffect { step: definition, name: MAIN_EFFECT, class, request_sha256: &sha256 };
+    let repeat = repeats::hold_repeat(view, state, new, now)?;
     if repeat.is_some() {
         return Ok(repeat);
     }
@@ -76,8 +75,7 @@ pub(crate) fn changed_at_claim(
     state: &StepState,
     now: Time,
 ) -> Result<Option<Hold>, DecideError> {
-    let (header, plan) = (view.header()?, &definition.plan);
-    let has_ledger = header.has_superseded || !header.lineage().ledgers.is_empty();
+    let (has_ledger, plan) = (view.header()?.has_ledger(), &definition.plan);
     if !has_ledger || plan.effect_class() != EffectClass::Idempotent || plan.function {
         return Ok(None);
     }

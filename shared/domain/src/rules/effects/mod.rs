@@ -12,10 +12,12 @@
 //! Receipts are accepted in every phase, because fencing an attempt cannot reverse its effects.
 
 pub(crate) mod assessment;
+pub(crate) mod failed_calls;
 pub(crate) mod holds;
 pub(crate) mod manual;
 pub(crate) mod repeats;
 pub(crate) mod requests;
+pub(crate) mod retries;
 pub(crate) mod superseded;
 pub(crate) mod undo;
 
@@ -84,14 +86,19 @@ pub(super) fn intend(
         None => input_digest(view, definition, &state)?,
     };
     let recorded = record_intent(view, at, intent, sha256.clone(), given);
-    let first = recorded.as_ref().ok().and_then(|decision| decision.changes.first());
-    let is_new = matches!(first, Some(Change::EffectIntended { .. }));
-    let (name, class) = (intent.name.as_str(), intent.class);
+    let new = match recorded.as_ref().ok().and_then(|decision| decision.changes.first()) {
+        Some(Change::EffectIntended { intent, .. }) => Some(intent),
+        _ => None,
+    };
+    let (name, class, is_new) = (intent.name.as_str(), intent.class, new.is_some());
     let stage = Stage::Intent(Sending { at, name, class, request_sha256: &sha256, is_new });
-    match admission::admit(view, definition, &state, stage, given)? {
-        Ok(_) => recorded,
-        Err(instead) => Ok(instead),
+    if let Err(instead) = admission::admit(view, definition, &state, stage, given)? {
+        return Ok(instead);
     }
+    let reused = new.map(|new| retries::reuse_key(view, definition, &state, name, new));
+    let (reused, mut decision) = (reused.transpose()?.unwrap_or_default(), recorded?);
+    decision.changes.splice(..0, reused);
+    Ok(decision)
 }
 
 /// Decides a permitted intent by the step's effect ledger.
@@ -278,7 +285,8 @@ pub(super) fn retract(
         NotAppliedReason::NotSent
         | NotAppliedReason::Refused
         | NotAppliedReason::Answered
-        | NotAppliedReason::Undone => {
+        | NotAppliedReason::Undone
+        | NotAppliedReason::Moved => {
             effect.worker == by.worker && effect.attempt == by.attempt && !effect.repeated
         }
     };

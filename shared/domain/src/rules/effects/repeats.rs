@@ -3,6 +3,7 @@
 //! | The new effect has | Result |
 //! | --- | --- |
 //! | the handler and request of an outstanding one | a call takes its receipt and key |
+//! | the same, but that is idempotent and uncertain | a call resends it under its key |
 //! | the same handler or the same request, or replaces a removed call or handler | held |
 //! | nothing in common | sent |
 
@@ -19,8 +20,8 @@ use crate::rules::steps::transitions;
 use crate::state::event::{Change, Remainder, RepeatDecided};
 use crate::state::hold::{Answer, ComparedRequests, HeldEffect, Hold, HoldReason};
 use crate::state::record::{
-    Call, Definition, Effect, EffectStatus, Key, MAIN_EFFECT, Payload, Record, SentRequest,
-    StepGroup, StepState, sender_of,
+    Call, Definition, Effect, Key, MAIN_EFFECT, Payload, Record, SentRequest, StepGroup, StepState,
+    sender_of,
 };
 use crate::state::superseded::{Match, SupersededEffect};
 use crate::state::view::{ReportedOutcome, View};
@@ -28,10 +29,11 @@ use crate::time::Time;
 
 /// An effect that a step is about to send.
 #[derive(Clone, Copy)]
-struct NewEffect<'a> {
-    step: &'a Definition,
-    name: &'a str,
-    request_sha256: &'a str,
+pub(crate) struct NewEffect<'a> {
+    pub step: &'a Definition,
+    pub name: &'a str,
+    pub class: EffectClass,
+    pub request_sha256: &'a str,
 }
 
 impl NewEffect<'_> {
@@ -72,15 +74,13 @@ pub(super) fn is_changed_request(
     own.request_sha256 != request_sha256 || (resends && own.sent_sha256() != request_sha256)
 }
 
-/// Returns a hold if a new effect may repeat an outstanding one.
-pub(crate) fn hold_repeat(
+/// Returns the outstanding effect that a new one may repeat.
+fn repeated_entry(
     view: &View,
-    definition: &Definition,
     state: &StepState,
-    name: &str,
-    request_sha256: &str,
-    now: Time,
-) -> Result<Option<Hold>, DecideError> {
+    new: NewEffect<'_>,
+) -> Result<Option<SupersededEffect>, DecideError> {
+    let NewEffect { step: definition, name, request_sha256, .. } = new;
     let (step, header) = (&definition.plan.id, view.header()?);
     let is_rerun = state.round > 1 || definition.follows_rerun || definition.call.is_some();
     let has_ledger = (is_rerun && header.has_superseded) || !header.lineage().ledgers.is_empty();
@@ -100,13 +100,82 @@ pub(crate) fn hold_repeat(
     if (is_known && !is_changed) || state.allowed_repeats.iter().any(|allowed| allowed == name) {
         return Ok(None);
     }
-    let new = NewEffect { step: definition, name, request_sha256 };
-    let Some(earlier) = closest(view, new, is_changed || is_resent)? else { return Ok(None) };
-    let sender = match (&earlier.sender, &earlier.ledger) {
-        (Some(sender), _) => format!("{}/{}", sender.task, sender.step),
-        (None, Some(task)) => format!("{task}/{}", earlier.step),
-        (None, None) => earlier.step.to_string(),
-    };
+    closest(view, new, is_changed || is_resent)
+}
+
+/// Returns the outstanding effect that a new one resends under its key.
+pub(super) fn resent_entry(
+    view: &View,
+    state: &StepState,
+    new: NewEffect<'_>,
+) -> Result<Option<SupersededEffect>, DecideError> {
+    match repeated_entry(view, state, new)? {
+        Some(earlier) if can_resend(view, new, &earlier)? => Ok(Some(earlier)),
+        _ => Ok(None),
+    }
+}
+
+/// Returns true if the provider deduplicates a repeat, and the sender can no longer use the key.
+fn can_resend(
+    view: &View,
+    new: NewEffect<'_>,
+    earlier: &SupersededEffect,
+) -> Result<bool, DecideError> {
+    let is_retry = new.step.call.is_some()
+        && [new.class, earlier.class] == [EffectClass::Idempotent; 2]
+        && new.has_handler_of(earlier)
+        && new.has_request_of(earlier)
+        && earlier.name == new.name
+        && !earlier.is_manual
+        && !earlier.is_copied;
+    if !is_retry
+        || !can_take_key(view, &new.step.plan.id, new.name)?
+        || view.latest_receipt_key(earlier)?.is_some()
+        || view.match_of(earlier)?.is_some_and(Match::is_inherited)
+    {
+        return Ok(false);
+    }
+    match (&earlier.sender, &earlier.ledger) {
+        (Some(sender), _) => Ok(sender.round > 0),
+        (None, Some(task)) => Ok(matches!(view.get(&view.key_of(task, Key::Header))?,
+            Some(Record::Header(header)) if header.state.is_final())),
+        (None, None) => {
+            view.require_steps([&earlier.step])?;
+            Ok(view.step(&earlier.step).is_ok_and(|state| state.is_withdrawn()))
+        }
+    }
+}
+
+/// Returns true unless a step's effect has, or may have, been sent under its own key.
+pub(super) fn can_take_key(view: &View, step: &StepId, name: &str) -> Result<bool, DecideError> {
+    let own = view.effects(step)?.remove(name);
+    Ok(own.is_none_or(|it| !it.is_confirmed() && !it.may_have_been_sent()))
+}
+
+/// Returns a hold if a new effect may repeat an outstanding one.
+pub(crate) fn hold_repeat(
+    view: &View,
+    state: &StepState,
+    new: NewEffect<'_>,
+    now: Time,
+) -> Result<Option<Hold>, DecideError> {
+    let Some(earlier) = repeated_entry(view, state, new)? else { return Ok(None) };
+    if can_resend(view, new, &earlier)? {
+        return Ok(None);
+    }
+    hold_for(view, new, earlier, now).map(Some)
+}
+
+/// Builds the hold of a new effect that may repeat an earlier one.
+pub(super) fn hold_for(
+    view: &View,
+    new: NewEffect<'_>,
+    earlier: SupersededEffect,
+    now: Time,
+) -> Result<Hold, DecideError> {
+    let NewEffect { name, request_sha256, .. } = new;
+    let (task, step) = earlier.sent_by(view.task());
+    let sender = if earlier.is_local() { step.to_string() } else { format!("{task}/{step}") };
     let receipt = view.latest_receipt_key(&earlier)?;
     let mut message = format!(
         "effect `{name}` may repeat an earlier run: step `{sender}` {} `{}` with {} request",
@@ -127,11 +196,11 @@ pub(crate) fn hold_repeat(
     }
     let (name, key) = (name.to_owned(), earlier.key.clone());
     let request_sha256 = Some(request_sha256.to_owned());
-    Ok(Some(Hold {
+    Ok(Hold {
         effect: Some(HeldEffect { name, key, request_sha256, requests: None }),
         repeats: Some(Box::new(earlier)),
         ..Hold::new(HoldReason::EffectChanged, message, now)
-    }))
+    })
 }
 
 /// Returns the outstanding effect that a new one most likely repeats.
@@ -150,10 +219,10 @@ fn closest(
         new.is_comparable(it)
             && (new.has_handler_of(it) || (is_call && new.has_request_of(it)) || is_removed(it))
     })?;
-    let own = similar.iter().filter(|it| is_local(it) || it.is_recovered());
+    let own = similar.iter().filter(|it| it.is_local() || it.is_recovered());
     view.require_steps(own.map(|it| &it.step))?;
     similar.retain(|it| new.has_request_of(it) || (!only_identical && may_replace(view, new, it)));
-    similar.retain(|it| !is_local(it) || it.step == new.step.plan.id || !will_reuse(view, it));
+    similar.retain(|it| !it.is_local() || it.step == new.step.plan.id || !will_reuse(view, it));
     let rank = |it: &SupersededEffect| (!new.has_request_of(it), !new.has_handler_of(it), it.at);
     if !similar.iter().any(|it| new.has_request_of(it)) {
         // The code may have moved an effect out of the child task that has inherited it.
@@ -192,11 +261,6 @@ fn first_standing(
     Ok(entries.into_iter().find(|it| !undone.contains(&it.key)))
 }
 
-/// Returns true for an entry that a step of this task has sent.
-fn is_local(entry: &SupersededEffect) -> bool {
-    entry.sender.is_none() && entry.ledger.is_none()
-}
-
 /// Returns true for the names of a step's declared effect: `main`, or `main.…` in the SDKs.
 fn is_declared(name: &str) -> bool {
     name.split('.').next() == Some(MAIN_EFFECT)
@@ -205,7 +269,7 @@ fn is_declared(name: &str) -> bool {
 /// Returns true if an effect may be a changed version of an earlier one.
 fn may_replace(view: &View, new: NewEffect<'_>, earlier: &SupersededEffect) -> bool {
     let is_same_name = earlier.name == new.name;
-    if is_local(earlier) && earlier.step == new.step.plan.id {
+    if earlier.is_local() && earlier.step == new.step.plan.id {
         return is_same_name || !earlier.exact_only;
     }
     let is_collected = earlier.sender.is_some() && !earlier.is_recovered();
@@ -275,8 +339,8 @@ pub(crate) fn refreshed(view: &View, step: &StepId, hold: &Hold) -> Result<Hold,
     if same.iter().any(|it| it.key == earlier.key) {
         return Ok(hold.clone());
     }
-    view.require_steps(same.iter().filter(|it| is_local(it)).map(|it| &it.step))?;
-    same.retain(|it| !is_local(it) || (it.step != *step && !will_reuse(view, it)));
+    view.require_steps(same.iter().filter(|it| it.is_local()).map(|it| &it.step))?;
+    same.retain(|it| !it.is_local() || (it.step != *step && !will_reuse(view, it)));
     let repeats = first_standing(view, same)?.map(Box::new).or_else(|| hold.repeats.clone());
     Ok(Hold { repeats, ..hold.clone() })
 }
@@ -301,7 +365,7 @@ pub(crate) fn decide(
     };
     let remains = match held.request_sha256.as_ref() == Some(&earlier.request_sha256) {
         true => is_in_other_branch(view, step, earlier)?.then_some(Remainder::Similar),
-        false if is_local(earlier) && earlier.step == *step => {
+        false if earlier.is_local() && earlier.step == *step => {
             let is_kept_call = receipt.is_some() && view.definition(step)?.call.is_some();
             is_kept_call.then_some(Remainder::Identical)
         }
@@ -368,7 +432,7 @@ fn is_in_other_branch(
     if earlier.ledger.is_some() && !(is_call && earlier.sender.is_some()) {
         return is_below_other_step(view, earlier);
     }
-    if is_call || !is_local(earlier) {
+    if is_call || !earlier.is_local() {
         return Ok(false);
     }
     Ok(match planned_steps(view.definitions()?, [&earlier.step, step]) {
@@ -461,12 +525,7 @@ pub(crate) fn complete_from_receipt(
     let name = hold.effect.as_ref().map_or(MAIN_EFFECT, |held| &held.name);
     let key = match (&hold.repeats, view.effects(step)?.get(name)) {
         (Some(earlier), _) => view.latest_receipt_key(earlier)?,
-        (None, Some(own)) => Some(match own.status {
-            EffectStatus::Confirmed { output_round: Some(round), .. } => {
-                Key::Output(step.clone(), round)
-            }
-            _ => Key::Receipt(step.clone(), name.to_owned(), own.generation),
-        }),
+        (None, Some(own)) => own.receipt_key(step, name),
         (None, None) => None,
     };
     let done = transitions::succeeded(definition, &*view.step(step)?, stored_receipt(view, key)?);

@@ -16,17 +16,8 @@ use crate::state::view::{View, receipt_key};
 
 /// Returns the keys of the records that hold an effect's request and outcome.
 fn records_of(step: &StepId, name: &str, effect: &Effect) -> Vec<Key> {
-    let mut keys = Vec::new();
-    if let Some(attempt) = effect.request_attempt {
-        keys.push(Key::Request(step.clone(), name.to_owned(), attempt));
-    }
-    if let EffectStatus::Confirmed { output_round, .. } = effect.status {
-        keys.push(match output_round {
-            Some(round) => Key::Output(step.clone(), round),
-            None => Key::Receipt(step.clone(), name.to_owned(), effect.generation),
-        });
-    }
-    keys
+    let request = effect.request_attempt.map(|it| Key::Request(step.clone(), name.to_owned(), it));
+    request.into_iter().chain(effect.receipt_key(step, name)).collect()
 }
 
 /// Returns the ledgers of all steps with effects or child tasks, including inherited ledgers of

@@ -25,8 +25,8 @@ use crate::state::lease::Lease;
 use crate::state::outcome::{Artifact, ArtifactSummary, Payload};
 use crate::state::record::{
     CHILDREN_CHUNK, CarriedState, Definition, Dependent, Effects, ForkOrigin, GivenInput,
-    InheritedDefinition, InheritedResult, InheritedStep, Key, Lineage, Meta, Record, SkipReason,
-    StepState, StepStatus, WorkspaceHead,
+    InheritedDefinition, InheritedResult, InheritedStep, Key, Lineage, Meta, Record, RetryKey,
+    SkipReason, StepState, StepStatus, WorkspaceHead,
 };
 use crate::state::superseded::Superseded;
 use crate::state::view::View;
@@ -77,9 +77,14 @@ impl Inheritance {
         Self { lineage, records, ..Self::default() }
     }
 
-    pub(crate) fn carry_published(&mut self, values: BTreeMap<String, serde_json::Value>) {
-        if !values.is_empty() {
-            self.carried.get_or_insert_default().published = values;
+    pub(crate) fn carry(
+        &mut self,
+        published: BTreeMap<String, serde_json::Value>,
+        retry_keys: Vec<RetryKey>,
+    ) {
+        if !published.is_empty() || !retry_keys.is_empty() {
+            let carried = self.carried.get_or_insert_default();
+            (carried.published, carried.retry_keys) = (published, retry_keys);
         }
     }
 
@@ -302,7 +307,8 @@ impl Inheritance {
             return Err(CommandRejection::ForkRefused(why).into());
         }
         self.workspace.clone_from(&task.header()?.workspace);
-        self.carry_published(task.published()?.carried);
+        // The fork lists the keys of the task's own calls when it restores them.
+        self.carry(task.published()?.carried, task.retry_keys_to_carry(|it| it.call.is_none())?);
         let planned: BTreeSet<&StepId> = plan.steps.iter().map(|step| &step.id).collect();
         let definitions = definitions(task)?;
         task.require(definitions.iter().map(|it| Key::Step(it.plan.id.clone())))?;

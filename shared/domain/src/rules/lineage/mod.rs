@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::rules::decision::Decision;
-use crate::rules::effects::manual;
+use crate::rules::effects::{manual, retries};
 use crate::state::event::{Change, Collected, LineageChange};
 use crate::state::record::{CarriedState, Chain, ContinuationStage, Key, Phase, Record};
 use crate::state::superseded::{CancelledTask, ParentStep, SupersededEffect};
@@ -49,6 +49,8 @@ pub enum LineageCommand {
     GenerationUndone(TaskId, Vec<TaskId>),
     /// An operator is completing a step above this failed task, and may have done its work.
     CompletedManually,
+    /// A later turn or generation has resent this step's uncertain effect under this key.
+    EffectResent { step: StepId, name: String, key: String },
     /// Keep an ended task until this time.
     Retain(Time),
     /// The child tasks of a step have read these versions of data sources.
@@ -103,6 +105,9 @@ pub(crate) fn decide(view: &View, command: &LineageCommand) -> Result<Decision, 
                 .then_some(LineageChange::GenerationUndone { pending })
         }
         LineageCommand::CompletedManually => return manual::record_task(view),
+        LineageCommand::EffectResent { step, name, key } => {
+            retries::give_up(view, step, name, key)?
+        }
         LineageCommand::Retain(until) => header
             .remove_at
             .filter(|at| at < until)
@@ -133,9 +138,10 @@ fn collect(view: &View, collection: &Collection) -> Result<Decision, DecideError
     if round != view.header()?.round || listed.is_empty() || !steps.all(is_listed) {
         return Ok(Decision::unchanged());
     }
-    let collected = Collected { effects, finished, cancelled };
-    let mut decision = Decision::from(Change::from(LineageChange::EffectsCollected(collected)));
-    decision.payloads = records;
+    let mut changes = retries::moved_to_collected(view, &effects)?;
+    changes
+        .push(LineageChange::EffectsCollected(Collected { effects, finished, cancelled }).into());
+    let mut decision = Decision { changes, payloads: records };
     if let Some(mut carried) = carried {
         successor::renumber_signals(view, &mut carried, &mut decision.payloads)?;
         decision.changes.push(LineageChange::StateCarried(Box::new(carried)).into());

@@ -84,8 +84,9 @@ pub fn successor(
         || is_needed(&lineage.ledgers);
     let (signals, payloads) = unread_signals(view, call, &options)?;
     let mut inherited = Inheritance::of_lineage(lineage, payloads);
-    let published = view.published()?.values();
-    inherited.carried = Some(Box::new(CarriedState { signals, published, ..carried(view)? }));
+    let (published, retry_keys) = (view.published()?.values(), view.retry_keys_to_carry(|_| true)?);
+    let carried = CarriedState { signals, published, retry_keys, ..carried(view)? };
+    inherited.carried = Some(Box::new(carried));
     inherited.workspace = carried_workspace(header);
     let submission = Submission {
         plan: plan(view, call, children, &options)?,
@@ -114,13 +115,13 @@ fn carried_workspace(header: &Header) -> Option<Box<WorkspaceHead>> {
     })
 }
 
-/// Returns what a turn inherits from the previous one: its workspace, published values and
-/// outstanding effects.
+/// Returns what a turn inherits from the previous one: its workspace, published values, retry keys
+/// and outstanding effects.
 pub fn after_turn(previous: &View, lineage: Lineage) -> Result<Inheritance, DecideError> {
     let lineage = Lineage { ledgers: open_ledgers(previous)?, ..lineage };
     let mut inherited = Inheritance::of_lineage(lineage, Vec::new());
     inherited.workspace = carried_workspace(previous.header()?);
-    inherited.carry_published(previous.published()?.values());
+    inherited.carry(previous.published()?.values(), previous.retry_keys_to_carry(|_| true)?);
     Ok(inherited)
 }
 

@@ -241,7 +241,7 @@ fn confirmed_effects(
                 _ if effect.is_confirmed() => undo::progress(view, step, &effect)?,
                 // Earlier generations remain, although the latest one was not sent.
                 Some(Some(progress)) => *progress,
-                None if effect.generation > 1 => UndoProgress::Impossible,
+                None if effect.generation > effect.inherited + 1 => UndoProgress::Impossible,
                 Some(None) | None => continue,
             };
             let can_undo = undo != UndoProgress::Impossible;

@@ -20,7 +20,7 @@ use crate::rules::permissions::Groups;
 use crate::state::hold::SignalName;
 use crate::state::outcome::FailureClass;
 use crate::state::record::{
-    CallKind, Definition, KeptSignal, Key, Payload, Phase, Record, StepState, StepStatus,
+    CallKind, Definition, Effect, KeptSignal, Key, Payload, Phase, Record, StepState, StepStatus,
 };
 use crate::state::view::View;
 use crate::time::{Span, Time};
@@ -228,8 +228,7 @@ struct Sends {
 impl Sends {
     fn of(view: &View, call: &StepId) -> Result<Self, DecideError> {
         let (mut sends, header) = (Self::default(), view.header()?);
-        let is_first =
-            header.round <= 1 && !header.has_superseded && header.lineage().ledgers.is_empty();
+        let is_first = header.round <= 1 && !header.has_ledger();
         if (is_first && view.meta()?.forked_from.is_none())
             || view.get(&Key::Definition(call.clone()))?.is_none()
         {
@@ -381,10 +380,11 @@ impl Sends {
 /// Returns false for a step that had settled by then, or has only reused older receipts.
 fn has_run_since(view: &View, step: &StepId, time: Time) -> Result<bool, DecideError> {
     let Some(settled_at) = view.step(step)?.status.settled_at() else { return Ok(true) };
+    let has_reused_receipt = |it: &Effect| it.reused_key.is_some() && it.origin.is_some();
     Ok(match view.get(&Key::Effects(step.clone()))? {
         Some(Record::Effects(effects)) if !effects.is_empty() => effects
             .values()
-            .any(|it| !it.is_confirmed() || (it.intended_at >= time && it.reused_key.is_none())),
+            .any(|it| !it.is_confirmed() || (it.intended_at >= time && !has_reused_receipt(it))),
         _ => settled_at >= time,
     })
 }

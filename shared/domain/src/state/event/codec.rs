@@ -15,7 +15,7 @@ use crate::state::record::{
     AGENTS_FORMAT, APPROVALS_FORMAT, BUILDS_FORMAT, CHILDREN_FORMAT, CLEANUP_FORMAT, DecodeError,
     FIRST_FORMAT, FIRST_HASH, FLOW_FORMAT, FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT, GUARDS_FORMAT,
     LEASE_FORMAT, LINEAGE_FORMAT, MAILBOX_FORMAT, RECOVERY_FORMAT, RESULTS_FORMAT,
-    SUSPENDED_TIMERS_FORMAT, SkipReason, TENANT_FORMAT,
+    RETRY_KEYS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason, TENANT_FORMAT,
 };
 
 impl Event {
@@ -27,8 +27,19 @@ impl Event {
             {
                 return RECOVERY_FORMAT;
             }
+            Change::StepHeld { hold, .. } if hold.repeats_retry() => return RETRY_KEYS_FORMAT,
+            Change::RepeatDecided(it) if it.earlier.is_retry => return RETRY_KEYS_FORMAT,
             Change::TaskSubmitted { owner, .. } => owner.is_delegated(),
             Change::TreeChanged(TreeChange::Lineage(change)) => match change {
+                LineageChange::FailedCallListed { .. }
+                | LineageChange::KeyReused(_)
+                | LineageChange::EffectMoved { .. } => return RETRY_KEYS_FORMAT,
+                LineageChange::EffectsCollected(it) if it.effects.iter().any(|it| it.is_retry) => {
+                    return RETRY_KEYS_FORMAT;
+                }
+                LineageChange::StateCarried(state) if !state.retry_keys.is_empty() => {
+                    return RETRY_KEYS_FORMAT;
+                }
                 LineageChange::StateCarried(state) => !state.published.is_empty(),
                 LineageChange::MarkedSensitive => true,
                 _ => false,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::IntentRecord;
 use crate::ids::{StepId, TaskId};
 use crate::state::record::{CarriedState, Lineage, Restart};
 use crate::state::superseded::{CancelledTask, ParentStep, ReplacedTasks, SupersededEffect};
@@ -45,6 +46,17 @@ pub enum LineageChange {
     AdoptionWithdrawn { call: StepId },
     /// A rewind has withdrawn a call that the code no longer makes.
     CallRemoved { call: StepId },
+    /// A call has failed, or has the receipt of a retry. A later one must not repeat its effects.
+    FailedCallListed {
+        call: StepId,
+        /// The digest of its arguments, if its request also has captured values.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        args_sha256: Option<String>,
+    },
+    /// A call takes over an uncertain effect, to resend it under the same key.
+    KeyReused(Box<KeyReused>),
+    /// Another call has taken over this step's uncertain effect.
+    EffectMoved { step: StepId, name: String },
     /// An earlier generation is undone.
     GenerationUndone { pending: Vec<TaskId> },
     /// The turn stops once its code has received the message.
@@ -61,6 +73,21 @@ pub enum LineageChange {
     RetentionExtended { until: Time },
     /// The child tasks of a step have read these versions of data sources, since these times.
     ChildSourcesRead { step: StepId, sources: BTreeMap<String, (String, Time)> },
+}
+
+/// An effect that continues under the idempotency key of an earlier call.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyReused {
+    pub step: StepId,
+    pub name: String,
+    pub intent: IntentRecord,
+    pub key: String,
+    /// The ledger entry that it settles, if another task had sent the effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub entry: Option<Box<SupersededEffect>>,
+    /// The earlier turn or generation, and its step, that must give up the effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<(TaskId, StepId)>,
 }
 
 /// Some effects of replaced tasks.

@@ -1,9 +1,9 @@
 //! Updates a step's side effects and their counts.
 
-use super::superseded;
+use super::{retry_keys, superseded};
 use crate::error::DecideError;
 use crate::ids::StepId;
-use crate::state::event::{Change, Event, IntentRecord, RepeatDecided};
+use crate::state::event::{Change, Event, IntentRecord, KeyReused, RepeatDecided};
 use crate::state::record::{
     Confirmation, Effect, EffectCounts, EffectStatus, Effects, Key, MAIN_EFFECT, NotAppliedReason,
     Record, UndoOf,
@@ -58,6 +58,7 @@ pub(super) fn effect_confirmed(view: &mut View, event: &Event) -> Result<(), Dec
         return Ok(());
     };
     let at = event.at;
+    retry_keys::resolved(view, step, name)?;
     if let Some(intent) = intent {
         let effect = intended(at, *generation, intent, [at, at]);
         put(view, step, name, effect)?;
@@ -85,12 +86,13 @@ pub(super) fn effect_confirmed(view: &mut View, event: &Event) -> Result<(), Dec
     })
 }
 
-/// Makes an orphaned effect this task's own. Returns the key that it keeps.
+/// Makes an orphaned effect this task's own. Returns its key, or that of a retried call.
 fn take_over(view: &mut View, step: &StepId, name: &str) -> Result<Option<String>, DecideError> {
     let is_orphaned = |it: &Effect| it.is_orphaned && it.origin.is_some() && !it.is_manual;
-    let Some(effect) = view.effects(step)?.remove(name).filter(is_orphaned) else {
-        return Ok(None);
-    };
+    let Some(effect) = view.effects(step)?.remove(name) else { return Ok(None) };
+    if !is_orphaned(&effect) {
+        return Ok(if effect.is_confirmed() { None } else { effect.reused_key });
+    }
     let key = Some(effect.key(view.task(), step, name));
     edit(view, step, name, |effect| {
         (effect.origin, effect.is_orphaned, effect.reused_key) = (None, false, key.clone());
@@ -102,6 +104,7 @@ pub(super) fn effect_not_applied(view: &mut View, event: &Event) -> Result<(), D
     let Change::EffectNotApplied { step, name, how, generation } = &event.change else {
         return Ok(());
     };
+    retry_keys::resolved(view, step, name)?;
     superseded::remove(view, &current(view, step, name, *generation)?)?;
     let (at, how) = (event.at, *how);
     edit(view, step, name, |effect| match effect.is_confirmed() {
@@ -124,7 +127,7 @@ fn current<'a>(
 /// Makes a confirmed effect one that has yet to be sent, under a new key.
 fn next_generation(effect: &mut Effect, at: Time, how: NotAppliedReason) {
     effect.generation += 1;
-    (effect.origin, effect.reused_key) = (None, None);
+    effect.use_own_key();
     effect.status = EffectStatus::NotApplied { at, how };
 }
 
@@ -148,13 +151,13 @@ pub(super) fn effect_reopened(view: &mut View, event: &Event) -> Result<(), Deci
         return Ok(());
     };
     if *is_ruled_out {
-        return edit(view, step, name, |effect| effect.origin = None);
+        return edit(view, step, name, Effect::use_own_key);
     }
     let (at, generation) = (event.at, *generation);
     superseded::sent_also(view, step, name, &current(view, step, name, generation - 1)?)?;
     edit(view, step, name, |effect| {
         effect.generation = generation;
-        (effect.origin, effect.reused_key) = (None, None);
+        effect.use_own_key();
         effect.status = EffectStatus::NotApplied { at, how: NotAppliedReason::NotSent };
     })
 }
@@ -203,6 +206,44 @@ pub(super) fn give_up_receipt(
     })
 }
 
+/// Starts a new generation of an uncertain effect that another call has taken over.
+pub(super) fn give_up_key(
+    view: &mut View,
+    step: &StepId,
+    name: &str,
+    at: Time,
+) -> Result<(), DecideError> {
+    let Some(effect) = view.effects(step)?.remove(name).filter(Effect::is_open) else {
+        return Ok(());
+    };
+    let own = view.effect_ref(step, name, &effect);
+    retry_keys::resolved(view, step, name)?;
+    superseded::remove(view, &own)?;
+    edit(view, step, name, |effect| {
+        next_generation(effect, at, NotAppliedReason::Moved);
+        effect.inherited += 1;
+        // A late report of its attempt does not apply to the new generation.
+        effect.attempt = 0;
+        (effect.repeated, effect.is_running, effect.is_orphaned) = (false, false, false);
+    })
+}
+
+/// Records an uncertain effect that an earlier call has sent under its key.
+pub(super) fn take_key(view: &mut View, event: &KeyReused, at: Time) -> Result<(), DecideError> {
+    update(view, &event.step, |effects| {
+        let was = effects.get(&event.name);
+        let (generation, inherited) = was.map_or((1, 0), |it| (it.generation, it.inherited));
+        let effect = Effect {
+            status: EffectStatus::Uncertain { since: at },
+            reused_key: Some(event.key.clone()),
+            is_retry: true,
+            inherited,
+            ..intended(at, generation, &event.intent, [at; 2])
+        };
+        effects.insert(event.name.clone(), effect);
+    })
+}
+
 /// Confirms an effect with the receipt of a superseded one. It is counted and undone only there.
 pub(super) fn adopt(
     view: &mut View,
@@ -230,7 +271,9 @@ pub(super) fn adopt(
         let inherited = effects.get(name).map_or(0, |was| was.inherited) + 1;
         let effect = intended(earlier.at, *generation, &intent, [earlier.at; 2]);
         let sent_request = event.sent_request.clone();
-        let effect = Effect { status, sent_request, origin, reused_key, inherited, ..effect };
+        let is_retry = earlier.is_retry;
+        let effect =
+            Effect { status, sent_request, origin, reused_key, is_retry, inherited, ..effect };
         effects.insert(name.clone(), effect);
     })
 }
@@ -289,18 +332,23 @@ pub(crate) fn intended(
         origin: None,
         is_orphaned: false,
         reused_key: None,
+        is_retry: false,
         inherited: 0,
     }
 }
 
-/// Inserts or overwrites an effect. One that another task may have sent keeps that task's key.
+/// Inserts or overwrites an effect. One that another task or call may have sent keeps its key.
 fn put(view: &mut View, step: &StepId, name: &str, effect: Effect) -> Result<(), DecideError> {
     update(view, step, |effects| {
         let same = effects.get(name).filter(|was| was.generation == effect.generation);
         let origin = same.and_then(|was| was.origin.clone());
         let is_orphaned = same.is_some_and(|was| was.is_orphaned);
         let inherited = effects.get(name).map_or(0, |was| was.inherited);
-        effects.insert(name.to_owned(), Effect { origin, is_orphaned, inherited, ..effect });
+        let retried = same.filter(|was| was.is_retry && !was.is_confirmed());
+        let (reused_key, is_retry) =
+            (retried.and_then(|it| it.reused_key.clone()), retried.is_some());
+        let effect = Effect { origin, is_orphaned, reused_key, is_retry, inherited, ..effect };
+        effects.insert(name.to_owned(), effect);
     })
 }
 

@@ -1,6 +1,6 @@
 //! Applies the changes that link a task to the other tasks of its job.
 
-use super::{children, lease, published, sources, superseded};
+use super::{children, effects, failed_calls, lease, published, retry_keys, sources, superseded};
 use crate::error::DecideError;
 use crate::state::event::LineageChange;
 use crate::state::record::{
@@ -8,8 +8,13 @@ use crate::state::record::{
     SIGNAL_IDS_MAX, TaskOutcome, Undone,
 };
 use crate::state::view::View;
+use crate::time::Time;
 
-pub(super) fn changed(view: &mut View, change: &LineageChange) -> Result<(), DecideError> {
+pub(super) fn changed(
+    view: &mut View,
+    change: &LineageChange,
+    at: Time,
+) -> Result<(), DecideError> {
     match change {
         LineageChange::Joined(joined) => view.edit_lineage(|it| it.clone_from(joined)),
         LineageChange::StateCarried(state) => carried(view, state),
@@ -47,6 +52,11 @@ pub(super) fn changed(view: &mut View, change: &LineageChange) -> Result<(), Dec
         LineageChange::CallRemoved { call } => {
             view.edit_lineage(|it| it.removed_call = Some(call.clone()))
         }
+        LineageChange::FailedCallListed { call, args_sha256 } => {
+            failed_calls::listed(view, call, args_sha256.as_deref(), at)
+        }
+        LineageChange::KeyReused(reused) => failed_calls::key_reused(view, reused, at),
+        LineageChange::EffectMoved { step, name } => effects::give_up_key(view, step, name, at),
         LineageChange::GenerationUndone { pending } => {
             edit_chain(view, |chain| chain.undone = Some(Undone { pending: pending.clone() }))
         }
@@ -128,6 +138,7 @@ fn carried(view: &mut View, state: &CarriedState) -> Result<(), DecideError> {
         chain.replaced.extend(state.replaced.clone());
     })?;
     published::carried(view, &state.published)?;
+    retry_keys::add(view, &state.retry_keys)?;
     if let Some(carried) = &state.signals {
         let mut signals = view.signals()?;
         // A signal that returns from a successor may be older than those that stayed here.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::effects;
+use super::{effects, retry_keys};
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::state::event::{Collected, EffectsSuperseded, Remainder, RepeatDecided};
@@ -42,7 +42,8 @@ pub(super) fn collected(view: &mut View, event: &Collected) -> Result<(), Decide
     Ok(())
 }
 
-fn add(view: &mut View, work: Superseded) -> Result<(), DecideError> {
+pub(super) fn add(view: &mut View, work: Superseded) -> Result<(), DecideError> {
+    retry_keys::remove(view, work.effects.iter().map(|it| (it.request_id(), it.key.as_str())))?;
     if !work.replaced.is_empty() {
         view.edit_lineage(|it| (it.is_collecting, it.has_collected) = (true, true))?;
     }

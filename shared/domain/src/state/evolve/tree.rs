@@ -24,7 +24,7 @@ pub(super) fn changed(
             view.edit_header(|header| header.paused = true)
         }
         TreeChange::AncestorResumed => lifecycle::end_ancestor_pause(view, event.at),
-        TreeChange::Lineage(change) => lineage::changed(view, change),
+        TreeChange::Lineage(change) => lineage::changed(view, change, event.at),
         TreeChange::LeftTree => view.edit_gate(|gate| gate.left_tree = true),
         TreeChange::ReopenedForUndo { reason } => reopen_for_undo(view, event, reason),
         TreeChange::ChildrenUndone { after } => {

@@ -57,6 +57,7 @@ pub enum Record {
     Inherited(Box<InheritedStep>),
     Superseded(Superseded),
     Matched(Matched),
+    RetryKeys(Vec<super::RetryKey>),
     Revision(Revision),
     Forks(Vec<Fork>),
     ResultQueues(Vec<ResultQueue>),
@@ -92,6 +93,9 @@ impl Record {
     /// Returns the lowest format version that can represent the record, so that older programs can
     /// read as much as possible.
     fn format(&self) -> u32 {
+        if self.needs_retry_keys_format() {
+            return super::RETRY_KEYS_FORMAT;
+        }
         if let Self::Step(state) = self
             && let StepStatus::Held { hold } = &state.status
             && hold.reason == HoldReason::Store
@@ -327,6 +331,7 @@ impl Record {
             Self::ResultQueues(record) => serde_json::to_writer(out, record),
             Self::Superseded(record) => serde_json::to_writer(out, record),
             Self::Matched(record) => serde_json::to_writer(out, record),
+            Self::RetryKeys(record) => serde_json::to_writer(out, record),
             Self::Revision(record) => serde_json::to_writer(out, record),
             Self::Forks(record) => serde_json::to_writer(out, record),
             Self::Published(record) => serde_json::to_writer(out, record),
@@ -402,6 +407,7 @@ impl Record {
                 serde_json::from_slice(json).map(Self::Superseded)
             }
             Key::Matched(_) => serde_json::from_slice(json).map(Self::Matched),
+            Key::RetryKeys(_) => serde_json::from_slice(json).map(Self::RetryKeys),
             Key::Foreign(_, key) => Self::from_json(key, json),
             Key::Revision(_) => serde_json::from_slice(json).map(Self::Revision),
             Key::Published => serde_json::from_slice(json).map(Self::Published),

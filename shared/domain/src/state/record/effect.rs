@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::is_zero;
+use super::{Key, is_zero};
 use crate::ids::{Principal, StepId, TaskId, WorkerId};
 use crate::plan::EffectClass;
 use crate::state::outcome::NotAppliedReason;
@@ -116,10 +116,13 @@ pub struct Effect {
     /// this task confirms the effect, it has the only receipt and also undoes it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_orphaned: bool,
-    /// The idempotency key of the earlier effect whose receipt it has taken, or that it confirmed.
+    /// The idempotency key of the earlier effect whose receipt it has taken, or that it resends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reused_key: Option<String>,
-    /// The number of generations that happened in other tasks, or by hand. They are not counted.
+    /// True if its call has taken it over from a failed one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_retry: bool,
+    /// The number of generations that other steps or an operator account for. They are not counted.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub inherited: u32,
 }
@@ -145,6 +148,20 @@ impl Effect {
         self.reused_key.clone().unwrap_or_else(own)
     }
 
+    /// Drops the key of another task or call.
+    pub(crate) fn use_own_key(&mut self) {
+        (self.origin, self.reused_key, self.is_retry) = (None, None, false);
+    }
+
+    /// Returns the record that holds its receipt, if it is confirmed.
+    pub fn receipt_key(&self, step: &StepId, name: &str) -> Option<Key> {
+        let EffectStatus::Confirmed { output_round, .. } = self.status else { return None };
+        Some(match output_round {
+            Some(round) => Key::Output(step.clone(), round),
+            None => Key::Receipt(step.clone(), name.to_owned(), self.generation),
+        })
+    }
+
     /// True if its outcome is unknown and its class requires one, so the task cannot complete.
     pub fn is_unresolved(&self) -> bool {
         self.is_open() && self.class.needs_durable_store()
@@ -160,7 +177,8 @@ impl Effect {
                 NotAppliedReason::Checked | NotAppliedReason::Answered => true,
                 NotAppliedReason::NotSent
                 | NotAppliedReason::Refused
-                | NotAppliedReason::Undone => self.repeated,
+                | NotAppliedReason::Undone
+                | NotAppliedReason::Moved => self.repeated,
             },
         }
     }
@@ -181,6 +199,11 @@ impl Effect {
     /// True if it had happened, and was undone so that its step can send it again.
     pub fn is_undone(&self) -> bool {
         matches!(self.status, EffectStatus::NotApplied { how: NotAppliedReason::Undone, .. })
+    }
+
+    /// True if another call has taken over its uncertain request, and now accounts for it.
+    pub fn is_moved(&self) -> bool {
+        matches!(self.status, EffectStatus::NotApplied { how: NotAppliedReason::Moved, .. })
     }
 
     /// True once it is known to have happened.

@@ -323,6 +323,9 @@ pub struct Header {
     /// Whether the task has ever listed [superseded](crate::state::superseded) work.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_superseded: bool,
+    /// The number of [keys](super::RetryKey) that failed calls have left to their retries.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub retry_keys: u32,
     /// Whether any step has had `added_guards`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_added_guards: bool,
@@ -416,6 +419,7 @@ impl Header {
             revised: 0,
             policy_changes: 0,
             has_superseded: false,
+            retry_keys: 0,
             has_added_guards: false,
             rank: Rank::default(),
             start_at: None,

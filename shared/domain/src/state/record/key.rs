@@ -85,6 +85,8 @@ pub enum Key {
     /// The outstanding effects of one shard that have been matched. Any task of the job may
     /// write it, so it is not in the log.
     Matched(u32),
+    /// One shard of the keys that failed calls have left to their retries.
+    RetryKeys(u32),
     /// A record of another task of the same job. It is read again for each command.
     Foreign(TaskId, Box<Self>),
     /// A patch of a conversation's state. It is a record of the mailbox, which turns only read.
@@ -175,6 +177,7 @@ impl Key {
             | Self::Journal(..)
             | Self::Forks
             | Self::Superseded(_)
+            | Self::RetryKeys(_)
             | Self::Matched(_)
             | Self::Foreign(..)
             | Self::ResultQueues
@@ -277,6 +280,7 @@ impl Key {
             Self::InheritedEffects => "inherited-effects".to_owned(),
             Self::Superseded(shard) => format!("superseded/{shard}"),
             Self::Matched(shard) => format!("matched/{shard}"),
+            Self::RetryKeys(shard) => format!("retry-keys/{shard}"),
             Self::Foreign(_, key) => key.field(),
             Self::Revision(round) => format!("revision/{round}"),
             Self::State(number) => format!("state/{number}"),

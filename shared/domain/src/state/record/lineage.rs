@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Header, Signals, Sources, StandingApproval, is_zero_u64};
+use super::{Header, RetryKey, Signals, Sources, StandingApproval, is_zero_u64};
 use crate::amounts::Amounts;
 use crate::ids::{Principal, StepId, TaskId};
 use crate::time::Time;
@@ -216,6 +216,9 @@ pub struct CarriedState {
     /// The values that earlier generations or turns have published.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub published: BTreeMap<String, serde_json::Value>,
+    /// The keys that the failed calls of earlier generations or turns have left.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub retry_keys: Vec<RetryKey>,
     /// An addition to [`Chain::replaced`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaced: Option<TaskId>,
@@ -245,6 +248,11 @@ impl Header {
     /// Returns the task's links to the other tasks of its job.
     pub fn lineage(&self) -> &Lineage {
         self.lineage.as_deref().unwrap_or(&ALONE)
+    }
+
+    /// Returns true if it has a ledger of outstanding effects, or shares another task's.
+    pub fn has_ledger(&self) -> bool {
+        self.has_superseded || !self.lineage().ledgers.is_empty()
     }
 
     /// Returns the continuation that has taken over from this task, if any.

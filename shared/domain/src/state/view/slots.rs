@@ -106,6 +106,7 @@ fn slot_position(key: &Key) -> SlotPosition<'_> {
         | Key::InheritedEffects
         | Key::Superseded(_)
         | Key::Matched(_)
+        | Key::RetryKeys(_)
         | Key::Foreign(..)
         | Key::Revision(_)
         | Key::Forks

@@ -77,26 +77,17 @@ impl View {
         &self,
         entry: &SupersededEffect,
     ) -> Result<Option<ReportedOutcome>, DecideError> {
-        let (task, step) = match (&entry.sender, &entry.ledger) {
-            _ if entry.receipt.is_some() => return Ok(None),
-            (Some(sender), _) => (&sender.task, &sender.step),
-            (None, Some(task)) => (task, &entry.step),
-            (None, None) => return Ok(None),
-        };
+        if entry.receipt.is_some() || entry.is_local() {
+            return Ok(None);
+        }
+        let (task, step) = entry.sent_by(self.task());
         let effects = self.get(&self.key_of(task, Key::Effects(step.clone())))?;
         let Some(Record::Effects(effects)) = effects else { return Ok(None) };
         let effect = effects.get(&entry.name);
         let effect = effect.filter(|it| it.key(task, step, &entry.name) == entry.key);
-        Ok(effect.and_then(|effect| match effect.status {
-            EffectStatus::Confirmed { output_round, .. } => {
-                let receipt = match output_round {
-                    Some(round) => Key::Output(step.clone(), round),
-                    None => Key::Receipt(step.clone(), entry.name.clone(), effect.generation),
-                };
-                Some(ReportedOutcome::Confirmed { receipt: self.key_of(task, receipt) })
-            }
-            EffectStatus::NotApplied { .. } => Some(ReportedOutcome::NotApplied),
-            EffectStatus::InFlight | EffectStatus::Uncertain { .. } => None,
+        Ok(effect.filter(|it| !it.is_open()).map(|it| match it.receipt_key(step, &entry.name) {
+            Some(receipt) => ReportedOutcome::Confirmed { receipt: self.key_of(task, receipt) },
+            None => ReportedOutcome::NotApplied,
         }))
     }
 
@@ -327,6 +318,7 @@ impl View {
                     is_named: false,
                     is_copied: false,
                     is_manual: effect.is_manual,
+                    is_retry: effect.is_retry,
                     ledger: None,
                 });
             }

@@ -276,10 +276,7 @@ impl Engine {
             // A parent stops its own child tasks.
             if is_open && !header.is_child {
                 let reason = format!("task {task} was rewound");
-                match header.turn() {
-                    Some(_) => self.stop_turn_as_system(member, reason).await?,
-                    None => self.cancel_as_system(member, reason).await?,
-                }
+                self.request_end(member, Command::stop_replaced(header, reason)).await?;
             }
         }
         Ok(have_ended)

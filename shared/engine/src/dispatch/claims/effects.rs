@@ -232,11 +232,7 @@ impl ClaimService {
         name: &str,
         effect: &Effect,
     ) -> Result<Option<Value>, EngineError> {
-        let EffectStatus::Confirmed { output_round, .. } = &effect.status else { return Ok(None) };
-        let key = match output_round {
-            Some(round) => Key::Output(step.clone(), *round),
-            None => Key::Receipt(step.clone(), name.to_owned(), effect.generation),
-        };
+        let Some(key) = effect.receipt_key(step, name) else { return Ok(None) };
         let record =
             self.engine().read(task, std::slice::from_ref(&key)).await?.remove(&key).flatten();
         match record {

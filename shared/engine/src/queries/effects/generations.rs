@@ -44,7 +44,8 @@ impl Generations {
         {
             all.insert(0, effect);
         }
-        all.push(latest.clone());
+        // The call that has taken it over lists it.
+        all.extend((!latest.is_moved()).then(|| latest.clone()));
         Ok(all)
     }
 }

@@ -17,6 +17,7 @@ pub(super) fn is_folded(key: &Key) -> bool {
             | Key::Definition(_)
             | Key::Needs(..)
             | Key::Superseded(_)
+            | Key::RetryKeys(_)
             | Key::Step(_)
             | Key::Effects(_)
             | Key::Confirmation(_)

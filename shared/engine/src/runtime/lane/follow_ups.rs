@@ -3,7 +3,8 @@
 use standfast_domain::ids::StepId;
 use standfast_domain::mailbox::mail_check;
 use standfast_domain::rules::TreeCommand;
-use standfast_domain::state::event::{Change, Event, LineageChange, TreeChange};
+use standfast_domain::rules::lineage::LineageCommand;
+use standfast_domain::state::event::{Change, Event, KeyReused, LineageChange, TreeChange};
 use standfast_domain::state::record::Phase;
 use standfast_domain::state::view::View;
 
@@ -30,6 +31,9 @@ pub(super) fn defer(core: &EngineCore, view: &View, events: &[Event]) {
             Change::TreeChanged(TreeChange::CascadeRequested(_)) => continues = true,
             Change::TreeChanged(TreeChange::Lineage(LineageChange::CollectionFinished)) => {
                 core.defer(DeferredWork::WakeReadySteps(task()));
+            }
+            Change::TreeChanged(TreeChange::Lineage(LineageChange::KeyReused(reused))) => {
+                notify_failed_call(core, reused);
             }
             Change::StepSucceeded { step, .. } => withdraw_shortfalls(core, view, step),
             Change::TaskEnded { .. } | Change::StartReached => {
@@ -81,5 +85,14 @@ fn withdraw_shortfalls(core: &EngineCore, view: &View, step: &StepId) {
             let command = TreeCommand::WithdrawShortfall(view.task().clone(), step.clone());
             core.defer(DeferredWork::SendTreeCommand(ancestor.clone(), command));
         }
+    }
+}
+
+/// If a crash loses this, the earlier task goes on showing the effect as uncertain.
+fn notify_failed_call(core: &EngineCore, reused: &KeyReused) {
+    if let Some((task, step)) = reused.from.clone() {
+        let (name, key) = (reused.name.clone(), reused.key.clone());
+        let command = TreeCommand::Lineage(LineageCommand::EffectResent { step, name, key });
+        core.defer(DeferredWork::SendTreeCommand(task, command));
     }
 }

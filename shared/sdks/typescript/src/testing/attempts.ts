@@ -13,6 +13,7 @@ import type { Cost, Headroom } from "../worker/costs.js";
 import { MemoryBackend, type TestOptions } from "../worker/memory-backend.js";
 import { type Failure, failed, type Outcome, returned, thrown } from "../worker/outcome.js";
 import { blocked, NotSimulated, notDefined } from "./errors.js";
+import { DECLARED, type DeclaredRequest, type SentEffect } from "./failed-effects.js";
 import type { Lease, Meter } from "./lease.js";
 import type { StepFields } from "./options.js";
 import type { Simulation } from "./simulation.js";
@@ -22,6 +23,7 @@ import { Attempted, type Group, type Settlement } from "./steps.js";
 class StepBackend extends MemoryBackend {
   excess: Meter | undefined;
   forbiddenSource: string | undefined;
+  repeatedEffect: string | undefined;
   /** The highest reservation of each meter. */
   readonly reserved: Cost = {};
   private readonly lease: Lease | undefined;
@@ -71,15 +73,23 @@ class StepBackend extends MemoryBackend {
     if (this.lease?.allowsEffect(kind) === false) {
       throw rejected(`its lease does not allow ${kind} effects`);
     }
-    const send = async (key: string) => {
+    const request = copy(effect.request, "request");
+    if (this.step.takeOver(name, request)) {
+      this.repeatedEffect = name;
+      throw rejected("it was already sent by a call that failed");
+    }
+    const send = async (ownKey: string) => {
+      const key = this.step.keyOf(name) ?? ownKey;
       const found = uncertain.get(name) === "checkable" ? await effect.check?.(key) : undefined;
       uncertain.set(name, kind);
       try {
         const receipt = found === undefined ? await effect.send(key) : found;
         uncertain.delete(name);
+        this.step.recordSent(name, request, key, true);
         return receipt;
       } catch (error) {
         if (error instanceof NotSent) uncertain.delete(name);
+        else this.step.recordSent(name, request, key, false);
         throw error;
       }
     };
@@ -94,6 +104,8 @@ export class HandlerStep extends Attempted {
   private readonly effect: string;
   private readonly receipts: Record<string, unknown> = {};
   private readonly requests: Record<string, unknown> = {};
+  /** Its effects that have happened or may have, by name. */
+  private readonly sent = new Map<string, SentEffect>();
   private backend: StepBackend | undefined;
   private started = { at: 0, realAt: 0 };
   /** The outcome of an attempt that is being stopped. */
@@ -148,6 +160,23 @@ export class HandlerStep extends Attempted {
     });
   }
 
+  /** Takes over an identical effect of a failed call. Returns whether that was confirmed. */
+  takeOver(name: string, request: unknown): boolean {
+    if (this.sent.has(name)) return false;
+    const earlier = this.task.failedEffects.take([this.fields.uses, name, request]);
+    if (earlier) this.sent.set(name, earlier);
+    return earlier?.isConfirmed ?? false;
+  }
+
+  /** Returns the key under which an effect may already have been sent. */
+  keyOf(name: string): string | undefined {
+    return this.sent.get(name)?.key;
+  }
+
+  recordSent(name: string, request: unknown, key: string, isConfirmed: boolean): void {
+    this.sent.set(name, { identity: [this.fields.uses, name, request], key, isConfirmed });
+  }
+
   override cancel(): void {
     if (!this.isRunning || (this.fields.interruptible && this.effect === "none")) super.cancel();
   }
@@ -165,6 +194,22 @@ export class HandlerStep extends Attempted {
   protected override fail(failure: Failure, cause?: unknown): void {
     if ([...this.uncertain.values()].includes("checkable")) throw this.uncertainty(failure, cause);
     super.fail(failure, cause);
+  }
+
+  protected override settle(settlement: Settlement): void {
+    if (settlement.status !== "succeeded") {
+      for (const effect of this.sent.values()) this.task.failedEffects.add(effect);
+    }
+    super.settle(settlement);
+  }
+
+  /** The request of its declared effect. */
+  private get request(): DeclaredRequest {
+    return { args: this.fields.args, captured: this.fields.binds?.captured };
+  }
+
+  private get effectKey(): string {
+    return this.keyOf(DECLARED) ?? `${this.task.id}/${this.id}/main/1`;
   }
 
   private start(): void {
@@ -195,7 +240,14 @@ export class HandlerStep extends Attempted {
     }
     this.after(this.attemptMs, () => this.interrupt(failed("timeout", "the attempt timed out")));
     this.watchProgress(backend, -1);
-    const key = this.effect === "none" ? undefined : `${task.id}/${id}/main/1`;
+    if (this.effect === "idempotent" && !this.sent.has(DECLARED)) {
+      const { request } = this;
+      if (request.args !== undefined && task.failedEffects.hasOtherCaptures(name, request)) {
+        throw blocked(`${id} repeats a failed call with other captured values`);
+      }
+      this.takeOver(DECLARED, request);
+    }
+    const key = this.effect === "none" ? undefined : this.effectKey;
     const work = async (signal: AbortSignal) => {
       signal.addEventListener("abort", () => controller.abort(signal.reason));
       try {
@@ -239,6 +291,12 @@ export class HandlerStep extends Attempted {
     this.release(backend ? this.record(backend, outcome) : {}, outcome);
     this.onAttemptEnd?.();
     const isUnknown = outcome.status === "failed" && !outcome.notSent;
+    if (backend?.repeatedEffect) {
+      throw blocked(
+        `${this.id} would repeat the effect ${backend.repeatedEffect} of a failed call`,
+      );
+    }
+    if (isEffect && isUnknown) this.recordSent(DECLARED, this.request, this.effectKey, false);
     const isUncertain = isEffect && isUnknown && this.effect !== "idempotent";
     if (isUncertain || [...this.uncertain.values()].includes("irreversible")) {
       if (!this.isOver) throw this.uncertainty(outcome, cause);

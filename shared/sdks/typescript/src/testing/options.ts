@@ -71,6 +71,7 @@ export interface StepFields extends Options {
   seen?: number;
   unread?: string[];
   interruptible?: boolean;
+  binds?: { captured?: unknown };
 }
 
 /** The fields that affect a run, by option. */

@@ -8,6 +8,7 @@ import type { Timer } from "./clock.js";
 import { unmetCondition } from "./completion.js";
 import { durationMs } from "./duration.js";
 import { blocked, NotSimulated, notDefined } from "./errors.js";
+import { FailedEffects } from "./failed-effects.js";
 import { FunctionStep } from "./function.js";
 import { Lease } from "./lease.js";
 import { checkFields, type StepFields, type TaskPlan, type When } from "./options.js";
@@ -26,6 +27,7 @@ export class Simulation {
   readonly lease: Lease;
   readonly function: FunctionStep;
   readonly workspace: LocalWorkspace;
+  readonly failedEffects: FailedEffects;
   /** The names that its signal waits wait for, by call. */
   readonly signalNames = new Map<string, string>();
   /** The call that has named its successor. */
@@ -66,6 +68,7 @@ export class Simulation {
     checkFields(plan.function, plan);
     this.queue = plan.queue ?? parent?.queue ?? "default";
     this.lease = previous?.lease ?? new Lease(plan.lease ?? {}, parent?.lease, () => {});
+    this.failedEffects = previous?.failedEffects ?? new FailedEffects();
     this.lease.onLimit = (...limit) => this.act(...limit);
     if (previous && plan.lease) this.lease.narrow(plan.lease);
     if (plan.conversation?.budget) this.lease.narrow({ limits: plan.conversation.budget });

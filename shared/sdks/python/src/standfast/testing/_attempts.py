@@ -17,6 +17,7 @@ from .._worker.outcomes import completion_of, failed, means_not_sent
 from .._worker.state import Perform, Returned
 from ..errors import LimitReached, NotSent, Permanent, RateLimited
 from ..types import Json
+from ._failed_effects import DECLARED, SentEffect
 from ._handlers import LocalAttempt, invoke
 from ._lease import Exceeded
 from ._script import NotSimulated, StepRun, TaskStuck
@@ -48,7 +49,9 @@ class StepAttempt(LocalAttempt):
             "approved": needs_approval(step.fields),
         }
         self.claim["limited"] = self._lease.limited() if self._lease else []
-        self.effect_key = None if step.effect == "none" else self.key_of("main")
+        retried = step.sent.get(DECLARED)
+        declared_key = retried.key if retried else self.key_of("main")
+        self.effect_key = None if step.effect == "none" else declared_key
         #: The classes of the effects that may have been sent, by name.
         self.uncertain: dict[str, str] = {}
         self.has_own_effects = False
@@ -56,10 +59,15 @@ class StepAttempt(LocalAttempt):
         self.reserved: dict[str, float] = {}
         self.excess: Exceeded | None = None
         self.forbidden_source: str | None = None
+        self.repeated_effect: str | None = None
         if previous:
             self.claim["last_details"] = next(reversed(previous.run.progress), None)
             self.run.receipts, self._requests = previous.run.receipts, previous._requests
             self.uncertain = previous.uncertain
+
+    def key_of(self, effect: str) -> str:
+        sent = self._step.sent.get(effect)
+        return sent.key if sent else super().key_of(effect)
 
     async def reserve(self, more: dict[str, Fraction]) -> None:
         await super().reserve(more)
@@ -86,6 +94,9 @@ class StepAttempt(LocalAttempt):
             )
         if lease and not lease.allows_effect(kind):
             raise Permanent(f"effect {name} was rejected: its lease does not allow {kind} effects")
+        if self._step.take_over(name, intent["request"]):
+            self.repeated_effect = name
+            raise Permanent(f"effect {name} was already sent by a call that failed")
         if self.uncertain.get(name) == "checkable":
             checked = await perform("check", self.key_of(name))
             if checked.error:
@@ -96,6 +107,9 @@ class StepAttempt(LocalAttempt):
         returned = await super().effect(name, intent, perform)
         if returned.error is None or isinstance(returned.error, NotSent):
             del self.uncertain[name]
+        if not isinstance(returned.error, NotSent):
+            self._step.record_sent(name, intent["request"], self.key_of(name))
+            self._step.sent[name].is_confirmed = returned.error is None
         return returned
 
 
@@ -123,6 +137,30 @@ class HandlerStep(Attempted):
         self._interruption: Json | None = None
         #: Called when an attempt that its function started has ended.
         self._on_attempt_end: Callable[[], None] | None = None
+        #: Its effects that have happened or may have, by name.
+        self.sent: dict[str, SentEffect] = {}
+
+    @property
+    def request(self) -> tuple[Any, Any]:
+        """The request of its declared effect."""
+        return self.fields.get("args"), (self.fields.get("binds") or {}).get("captured")
+
+    def take_over(self, name: str, request: Any) -> bool:
+        """Takes over an identical effect of a failed call. Returns whether that was confirmed."""
+        if name in self.sent:
+            return False
+        if earlier := self.task.failed_effects.take((self.fields["uses"], name, request)):
+            self.sent[name] = earlier
+        return bool(earlier and earlier.is_confirmed)
+
+    def record_sent(self, name: str, request: Any, key: str) -> None:
+        self.sent.setdefault(name, SentEffect((self.fields["uses"], name, request), key))
+
+    def settle(self, status: str, **fields: Any) -> None:
+        if status != "succeeded":
+            for effect in self.sent.values():
+                self.task.failed_effects.add(effect)
+        super().settle(status, **fields)
 
     @property
     def is_inline(self) -> bool:
@@ -195,6 +233,11 @@ class HandlerStep(Attempted):
         fake, delay = self.world.fake(self.id, name, real)
         if not (handler := fake or real):
             raise TaskStuck(f"the app has no step {name}; add it to `fakes`")
+        if self.effect == "idempotent" and DECLARED not in self.sent:
+            failed_effects = self.task.failed_effects
+            if "args" in self.fields and failed_effects.has_other_captures(name, self.request):
+                raise TaskStuck(f"step {self.id} repeats a failed call with other captured values")
+            self.take_over(DECLARED, self.request)
         attempt = self._attempt = StepAttempt(self, self._attempt)
         self._started_at, self._real_start = self.world.clock.now, time.monotonic()
         self._interruption = None
@@ -244,6 +287,11 @@ class HandlerStep(Attempted):
         if on_end := self._on_attempt_end:
             self._on_attempt_end = None
             on_end()
+        if attempt.repeated_effect:
+            name = attempt.repeated_effect
+            raise TaskStuck(f"step {self.id} would repeat the effect {name} of a failed call")
+        if was_sent and attempt.effect_key:
+            self.record_sent(DECLARED, self.request, attempt.effect_key)
         is_uncertain = was_sent and not has_succeeded and self.effect != "idempotent"
         if is_uncertain or "irreversible" in attempt.uncertain.values():
             if self.is_over:

@@ -14,6 +14,7 @@ from ._attempts import HandlerStep
 from ._clock import Action, Timer
 from ._completion import unmet_condition
 from ._durations import parse_duration, parse_time
+from ._failed_effects import FailedEffects
 from ._function import FunctionStep
 from ._lease import Exceeded, Lease
 from ._options import check_fields
@@ -54,6 +55,7 @@ class Simulation:
             plan.get("lease", {}), parent.lease if parent else None, self._at_limit
         )
         self.workspace = LocalWorkspace()
+        self.failed_effects = FailedEffects()
         self.published = Published(dict(plan.get("labels", {})))
         #: The files of its successful steps, by `STEP/NAME`.
         self.artifacts: dict[str, bytes] = {}
@@ -112,6 +114,7 @@ class Simulation:
         task.generation, task._since = self.generation + 1, self._since
         task.lease, task.workspace, task.undos = self.lease, self.workspace, self.undos
         task.lease.on_limit, task.published = task._at_limit, self.published
+        task.failed_effects = self.failed_effects
         by_id = {entry["step"]: entry for entry in entries}
         unread = (*(by_id[it] for it in call.get("unread", ())), *entries[call["seen"] :])
         signals = (it for it in unread if it["step"] in self.signal_names)

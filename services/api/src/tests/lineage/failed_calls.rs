@@ -1,0 +1,394 @@
+//! A new call does not repeat the effect of an identical call that has failed.
+
+use serde_json::{Value, json};
+
+use super::turns::{failure, timeout};
+use super::{Function, call, with};
+
+fn idempotent() -> Value {
+    json!({ "effect": "idempotent", "retry": 1, "on_failure": "continue" })
+}
+
+impl Function {
+    /// Runs an idempotent call, and returns its key.
+    async fn credit(&mut self, id: &str, usd: u32, outcome: Value) -> Value {
+        self.call(id, json!({ "usd": usd }), idempotent(), json!({})).await;
+        self.task.run(id, outcome).await["effect"]["key"].clone()
+    }
+
+    async fn credit_fails(&mut self, id: &str, usd: u32) -> Value {
+        self.credit(id, usd, timeout()).await
+    }
+
+    async fn credit_succeeds(&mut self, id: &str, usd: u32) -> Value {
+        self.credit(id, usd, json!({ "output": "credited" })).await
+    }
+
+    /// Runs the call `b`, in this task or in its continuation.
+    async fn retry_credit(&mut self, is_continued: bool, outcome: Value) {
+        if is_continued {
+            let mut next = self.continue_as_new(json!({})).await;
+            next.credit("b", 5, outcome).await;
+            next.suspend().await;
+        } else {
+            self.credit("b", 5, outcome).await;
+        }
+    }
+
+    /// Expects an idempotent call to complete from a receipt, without running.
+    async fn assert_credit_is_reused(&mut self, id: &str, usd: u32) {
+        self.call(id, json!({ "usd": usd }), idempotent(), json!({})).await;
+        assert!(self.task.claims_nothing().await);
+        assert_eq!(self.task.get(&format!("steps/{id}")).await["output"], "credited");
+    }
+
+    async fn assert_credit_is_held(&mut self, id: &str, call: Value) {
+        self.call(id, json!({ "usd": 5 }), idempotent(), call).await;
+        assert!(self.task.claims_nothing().await);
+        assert_eq!(self.task.status(id).await, "effect_changed");
+    }
+
+    /// Makes a call that records an intent. Returns its claim and the server's instruction.
+    async fn intend(&mut self, id: &str, class: &str, usd: u32) -> (Value, Value) {
+        self.call(
+            id,
+            json!({ "usd": usd }),
+            json!({ "retry": 1, "on_failure": "continue" }),
+            json!({}),
+        )
+        .await;
+        let claim = self.task.claim(id).await;
+        let intent = json!({ "class": class, "request": { "usd": usd } });
+        let instruction = self.task.report(&claim, "effects/pay", intent).await;
+        (claim, instruction)
+    }
+
+    async fn fail_after_paying(&mut self, id: &str, usd: u32) {
+        let (claim, _) = self.intend(id, "irreversible", usd).await;
+        self.task.report(&claim, "effects/pay/receipt", json!({ "receipt": usd })).await;
+        self.task.complete(&claim, failure()).await;
+    }
+}
+
+#[tokio::test]
+async fn an_identical_call_reuses_the_key_until_one_succeeds() {
+    let mut function = Function::begin().await;
+    let key = function.credit_fails("a", 5).await;
+    assert_ne!(function.credit_succeeds("other", 6).await, key);
+    assert_eq!(function.credit_fails("b", 5).await, key);
+    assert_eq!(function.credit_succeeds("c", 5).await, key);
+    assert_ne!(function.credit_succeeds("d", 5).await, key);
+    function.finish().await;
+    let listed = function.task.get("effects").await;
+    let effects = listed["effects"].as_array().unwrap().iter();
+    let effects = Value::from_iter(effects.map(|it| json!([it["step"], it["key"] == key])));
+    assert_eq!(effects, json!([["other", false], ["c", true], ["d", false]]));
+}
+
+#[tokio::test]
+async fn each_failed_call_leaves_its_own_key() {
+    let mut function = Function::begin().await;
+    let calls = ["a", "b"].map(|id| {
+        let mut made = call(id, 1, json!({ "usd": 5 }));
+        made["step"] = with(made["step"].take(), idempotent());
+        made
+    });
+    let mut keys = Vec::new();
+    for (id, made) in ["a", "b"].into_iter().zip(calls) {
+        // The code made both calls before it saw a failure.
+        function.task.make(&function.claim, made).await;
+        keys.push(function.task.run(id, timeout()).await["effect"]["key"].clone());
+    }
+    assert_ne!(keys[0], keys[1]);
+    function.seen = 3;
+    let retried = [function.credit_succeeds("c", 5).await, function.credit_succeeds("d", 5).await];
+    assert_eq!(keys, retried);
+    function.finish().await;
+}
+
+#[tokio::test]
+async fn a_request_that_was_not_sent_leaves_no_key() {
+    let mut function = Function::begin().await;
+    let not_sent = with(failure(), json!({ "effect": { "not_landed": "not_sent" } }));
+    let key = function.credit("a", 5, not_sent).await;
+    assert_ne!(function.credit_succeeds("b", 5).await, key);
+    function.finish().await;
+}
+
+#[tokio::test]
+async fn a_retry_that_sends_nothing_passes_the_key_on() {
+    let mut function = Function::begin().await;
+    let key = function.credit_fails("a", 5).await;
+    let not_sent = with(failure(), json!({ "effect": { "not_landed": "not_sent" } }));
+    function.credit("b", 5, not_sent).await;
+    assert_eq!(function.credit_succeeds("c", 5).await, key);
+    function.finish().await;
+}
+
+#[tokio::test]
+async fn an_effect_inside_a_step_reuses_the_key_too() {
+    let mut function = Function::begin().await;
+    let (claim, first) = function.intend("a", "idempotent", 5).await;
+    function.task.complete(&claim, failure()).await;
+    let (claim, second) = function.intend("b", "idempotent", 5).await;
+    assert_eq!((&second["do"], &second["key"]), (&json!("send"), &first["key"]));
+    function.task.report(&claim, "effects/pay/receipt", json!({ "receipt": 5 })).await;
+    function.task.complete(&claim, json!({})).await;
+    let (claim, third) = function.intend("c", "idempotent", 5).await;
+    assert_ne!(third["key"], first["key"]);
+    function.task.complete(&claim, failure()).await;
+    function.finish().await;
+}
+
+#[tokio::test]
+async fn the_key_passes_through_later_turns_once() {
+    let mut first = Function::first_turn().await;
+    let key = first.credit_fails("credit", 5).await;
+    first.finish().await;
+    Function::turn(&first.task).await.finish().await;
+    let mut third = Function::turn(&first.task).await;
+    assert_eq!(third.credit_succeeds("credit", 5).await, key);
+    third.finish().await;
+    assert_ne!(Function::turn(&first.task).await.credit_succeeds("credit", 5).await, key);
+}
+
+#[tokio::test]
+async fn a_failed_turn_leaves_its_key_to_an_identical_call_and_holds_a_changed_one() {
+    for usd in [5, 6] {
+        let mut first = Function::first_turn().await;
+        let key = first.credit_fails("credit", 5).await;
+        first.task.complete(&first.claim, failure()).await;
+        first.clean_up("failed").await;
+        let mut second = Function::turn(&first.task).await;
+        if usd == 6 {
+            second.call("credit", json!({ "usd": 6 }), idempotent(), json!({})).await;
+            assert_eq!(second.task.status("credit").await, "effect_changed");
+            continue;
+        }
+        assert_eq!(second.credit_succeeds("credit", 5).await, key);
+        second.finish().await;
+        assert_ne!(Function::turn(&first.task).await.credit_succeeds("credit", 5).await, key);
+    }
+}
+
+#[tokio::test]
+async fn the_key_passes_to_a_continuation() {
+    let mut first = Function::begin().await;
+    let key = first.credit_fails("credit", 5).await;
+    let mut third = first.continue_as_new(json!({})).await.continue_as_new(json!({})).await;
+    assert_eq!(third.credit_succeeds("credit", 5).await, key);
+    assert_ne!(third.credit_succeeds("again", 5).await, key);
+    third.finish().await;
+}
+
+#[tokio::test]
+async fn a_rewind_counts_a_retried_effect_once() {
+    for is_continued in [false, true] {
+        let mut first = Function::begin().await;
+        let key = first.credit_fails("a", 5).await;
+        first.retry_credit(is_continued, json!({ "output": "credited" })).await;
+        let mut again = first.restart().await;
+        again.assert_credit_is_reused("a", 5).await;
+        // This may be the earlier retry, or a second credit.
+        again.assert_credit_is_held("b", json!({})).await;
+        again.task.answer("own", "b", "send_also").await;
+        assert_ne!(again.task.run("b", json!({})).await["effect"]["key"], key);
+        assert_ne!(again.credit_succeeds("c", 5).await, key);
+        again.finish().await;
+    }
+}
+
+#[tokio::test]
+async fn an_edit_holds_the_turn_that_had_retried() {
+    let mut first = Function::first_turn().await;
+    first.mark("start").await;
+    first.finish().await;
+    for outcome in [timeout(), json!({ "output": "credited" })] {
+        let mut turn = Function::turn(&first.task).await;
+        turn.credit("credit", 5, outcome).await;
+        turn.finish().await;
+    }
+    first.restart().await.finish().await;
+    let mut second = Function::next_turn(&first.task).await;
+    second.assert_credit_is_reused("credit", 5).await;
+    second.finish().await;
+    let mut third = Function::next_turn(&first.task).await;
+    third.assert_credit_is_held("credit", json!({})).await;
+    third.task.answer("own", "credit", "keep").await;
+    assert_eq!(third.task.get("steps/credit").await["output"], "credited");
+    third.finish().await;
+}
+
+#[tokio::test]
+async fn the_same_arguments_with_other_captured_values_are_held() {
+    let binds = |calls: u32| json!({ "binds": { "captured": { "calls": calls } } });
+    for (is_next_turn, answer) in
+        [(false, "keep"), (false, "send_also"), (true, "keep"), (true, "send_also")]
+    {
+        let mut turn = Function::first_turn().await;
+        turn.call("a", json!({ "usd": 5 }), idempotent(), binds(0)).await;
+        let key = turn.task.run("a", timeout()).await["effect"]["key"].clone();
+        if is_next_turn {
+            turn.finish().await;
+            turn = Function::turn(&turn.task).await;
+        }
+        turn.call("other", json!({ "usd": 6 }), idempotent(), binds(1)).await;
+        turn.task.run("other", json!({})).await;
+        turn.assert_credit_is_held("b", binds(2)).await;
+        let hold = turn.task.get("steps/b").await["hold"]["message"].to_string();
+        assert!(hold.contains(key.as_str().unwrap()) && hold.contains(r#"calls\":0"#), "{hold}");
+        turn.task.answer("own", "b", answer).await;
+        if answer == "send_also" {
+            assert_ne!(turn.task.run("b", json!({})).await["effect"]["key"], key);
+        }
+        turn.call("c", json!({ "usd": 5 }), idempotent(), binds(3)).await;
+        assert_ne!(turn.task.run("c", json!({})).await["effect"]["key"], key);
+        turn.finish().await;
+    }
+}
+
+#[tokio::test]
+async fn a_closure_is_identified_by_its_captured_values_alone() {
+    let mut function = Function::begin().await;
+    let mut keys = Vec::new();
+    for (id, order, outcome) in [("a", 1, timeout()), ("b", 2, json!({})), ("c", 1, json!({}))] {
+        let step = with(json!({ "id": id, "uses": "echo" }), idempotent());
+        let binds = json!({ "captured": { "order": order } });
+        let made =
+            json!({ "step": step, "seen": function.seen, "fingerprint": id, "binds": binds });
+        function.task.make(&function.claim, made).await;
+        function.seen += 1;
+        keys.push(function.task.run(id, outcome).await["effect"]["key"].clone());
+    }
+    assert!(keys[0] != keys[1] && keys[0] == keys[2], "{keys:?}");
+    function.finish().await;
+}
+
+#[tokio::test]
+async fn only_the_turn_that_resends_an_effect_lists_it() {
+    let mut first = Function::first_turn().await;
+    first.credit_fails("credit", 5).await;
+    first.finish().await;
+    assert_eq!(first.task.get("effects").await["effects"][0]["step"], "credit");
+    Function::turn(&first.task).await.credit_succeeds("credit", 5).await;
+    first.task.assert_state("completed").await;
+    assert_eq!(first.task.get("effects").await["effects"], json!([]));
+    let happened = json!({ "answer": "happened", "receipt": 1 });
+    assert_eq!(first.task.try_answer("own", "credit", happened).await.status, 409);
+}
+
+#[tokio::test]
+async fn a_retry_is_held_once_an_operator_has_confirmed_the_failed_call() {
+    for is_passed_on in [false, true] {
+        let mut first = Function::first_turn().await;
+        first.credit_fails("credit", 5).await;
+        first.finish().await;
+        if is_passed_on {
+            Function::turn(&first.task).await.finish().await;
+        }
+        let happened = json!({ "answer": "happened", "receipt": "credited" });
+        first.task.ok("own", "steps/credit/answers", happened).await;
+        let mut next = Function::turn(&first.task).await;
+        next.assert_credit_is_held("credit", json!({})).await;
+        next.task.answer("own", "credit", "keep").await;
+        assert_eq!(next.task.get("steps/credit").await["output"], "credited");
+        next.finish().await;
+    }
+}
+
+#[tokio::test]
+async fn a_rewind_resends_an_uncertain_effect_under_its_key() {
+    for is_continued in [false, true] {
+        let mut first = Function::begin().await;
+        let key = first.credit_fails("a", 5).await;
+        first.retry_credit(is_continued, timeout()).await;
+        let mut again = first.restart().await;
+        assert_eq!(again.credit_succeeds("a", 5).await, key);
+        assert_ne!(again.credit_succeeds("b", 5).await, key);
+        again.finish().await;
+    }
+}
+
+#[tokio::test]
+async fn an_operators_retry_uses_up_the_key() {
+    let mut function = Function::begin().await;
+    let key = function.credit_fails("a", 5).await;
+    let mut function = function.fail_and_retry().await;
+    assert_eq!(function.credit_succeeds("a", 5).await, key);
+    assert_ne!(function.credit_succeeds("b", 5).await, key);
+    function.finish().await;
+}
+
+#[tokio::test]
+async fn a_fork_reuses_the_key_or_the_receipt() {
+    for is_retried in [false, true] {
+        let mut source = Function::begin().await;
+        let key = source.credit_fails("a", 5).await;
+        source.credit_succeeds("other", 6).await;
+        let checkpoint = source.checkpoint().await;
+        if is_retried {
+            source.credit_succeeds("b", 5).await;
+        }
+        let mut fork = Function::claim(&source.task.fork(checkpoint).await).await;
+        match is_retried {
+            true => fork.assert_credit_is_reused("moved", 5).await,
+            false => assert_eq!(fork.credit_succeeds("b", 5).await, key),
+        }
+        match is_retried {
+            true => fork.assert_credit_is_held("c", json!({})).await,
+            false => assert_ne!(fork.credit_succeeds("c", 5).await, key),
+        }
+        fork.finish().await;
+    }
+}
+
+#[tokio::test]
+async fn a_retried_effect_is_undone_once_under_its_key() {
+    let undo = json!({ "undo": { "uses": "echo", "with": { "key": "${{ effect.key }}" } } });
+    let mut function = Function::begin().await;
+    let mut key = Value::Null;
+    for (id, outcome) in [("a", timeout()), ("b", json!({}))] {
+        function.call(id, json!(5), with(idempotent(), undo.clone()), json!({})).await;
+        key = function.task.run(id, outcome).await["effect"]["key"].clone();
+    }
+    function.finish().await;
+    function.task.ok("own", "stop", json!({ "mode": "undo" })).await;
+    assert_eq!(function.task.run("b~undo-1", json!({})).await["input"]["key"], key);
+    assert!(key.as_str().unwrap().contains("/a/"), "{key}");
+    assert!(function.task.claims_nothing().await);
+}
+
+#[tokio::test]
+async fn a_payment_of_a_call_that_then_fails_holds_only_an_identical_one() {
+    for (answer, instruction) in [("keep", "kept"), ("send_also", "send")] {
+        let mut function = Function::begin().await;
+        function.fail_after_paying("a", 5).await;
+        assert_eq!(function.pay("other", 6).await["do"], "send");
+        assert_eq!(function.pay("b", 5).await["do"], "ended");
+        assert_eq!(function.task.status("b").await, "effect_changed");
+        function.task.answer("own", "b", answer).await;
+        assert_eq!(function.task.pay("b", 5).await["do"], instruction);
+        assert_eq!(function.pay("c", 5).await["do"], "send");
+        function.finish().await;
+    }
+}
+
+#[tokio::test]
+async fn a_payment_of_a_failed_call_holds_its_repeat_in_a_later_turn() {
+    let mut first = Function::first_turn().await;
+    first.fail_after_paying("pay", 5).await;
+    first.finish().await;
+    Function::turn(&first.task).await.assert_payment_is_held(5).await;
+}
+
+#[tokio::test]
+async fn a_late_receipt_of_a_failed_call_holds_its_repeat() {
+    let mut function = Function::begin().await;
+    let (claim, _) = function.intend("a", "idempotent", 5).await;
+    function.task.complete(&claim, timeout()).await;
+    function.task.report(&claim, "effects/pay/receipt", json!({ "receipt": 5 })).await;
+    assert_eq!(function.intend("b", "idempotent", 5).await.1["do"], "ended");
+    function.task.answer("own", "b", "keep").await;
+    assert_eq!(function.task.pay("b", 5).await["receipt"], 5);
+    function.finish().await;
+}

@@ -1,0 +1,97 @@
+"""A new call does not repeat the effect of a failed one, on a server and in the test kit."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Any
+
+import standfast as sf
+from function_harness import FunctionTest
+from standfast.testing import TaskStuck, run_task
+
+
+class Provider:
+    """Deduplicates by key, and loses its first two responses."""
+
+    def __init__(self) -> None:
+        self.keys: list[str] = []
+
+    def refund(self, key: str) -> int:
+        self.keys.append(key)
+        if len(self.keys) <= 2:
+            raise sf.Permanent("no response")
+        return len(set(self.keys))
+
+
+class FailedCalls(FunctionTest):
+    def assert_retries_share_a_key(self, refund: Any, provider: Provider) -> None:
+        @self.app.task
+        async def job(generation: int = 1) -> list[int]:
+            with contextlib.suppress(sf.Permanent):
+                await refund(5)
+            if generation == 1:
+                await sf.continue_as_new(2)
+            return [await refund(5), await refund(5)]
+
+        self.assertEqual(run_task(job).output, [1, 2])
+        provider.keys.clear()
+        self.serve()
+        self.assertEqual(self.finish(job.start()), [1, 2])
+
+    def test_a_declared_effect_keeps_its_key_until_a_call_succeeds(self) -> None:
+        provider = Provider()
+
+        @self.app.step(effect="idempotent")
+        async def refund(cents: int) -> int:
+            return provider.refund(str(sf.current_attempt().effect_key))
+
+        self.assert_retries_share_a_key(refund, provider)
+
+    def test_an_effect_inside_a_step_keeps_its_key_until_a_call_succeeds(self) -> None:
+        provider = Provider()
+
+        @self.app.step
+        def refund(cents: int) -> Any:
+            return sf.current_attempt().effect("refund", "idempotent", cents, provider.refund)
+
+        self.assert_retries_share_a_key(refund, provider)
+
+    def test_a_step_that_fails_after_paying_holds_an_identical_call(self) -> None:
+        paid: list[str] = []
+
+        @self.app.step
+        def pay(cents: int) -> None:
+            sf.current_attempt().effect("pay", "irreversible", cents, paid.append)
+            raise sf.Permanent("failed after paying")
+
+        @self.app.task
+        async def job() -> None:
+            for cents in (5, 6, 5):
+                with contextlib.suppress(sf.Permanent):
+                    await pay(cents)
+
+        with self.assertRaisesRegex(TaskStuck, "pay-3 would repeat the effect pay"):
+            run_task(job)
+        self.serve()
+        self.assertEqual(self.blocked(job.start()).reason, "effect_changed")
+        self.assertEqual(len(paid), 4)
+
+    def test_a_closure_keeps_its_key_only_for_the_same_captured_values(self) -> None:
+        @self.app.task
+        async def job() -> list[str]:
+            keys = []
+            for order in (1, 2, 1):
+
+                def refund(order: int = order) -> None:
+                    raise sf.Permanent(f"{order} {sf.current_attempt().effect_key}")
+
+                try:
+                    await sf.run_step("refund", refund, effect="idempotent")
+                except sf.Permanent as error:
+                    keys.append(str(error).split("/")[1])
+            return keys
+
+        expected = ["refund-1", "refund-2", "refund-1"]
+        self.assertEqual(run_task(job).output, expected)
+        self.serve()
+        self.assertEqual(self.finish(job.start()), expected)
