@@ -167,7 +167,12 @@ pub(crate) fn answers(
     let about = AnswerTarget { step, effect: effect.filter(|name| *name != MAIN_EFFECT), digest };
     let name = step.map_or("the task", StepId::as_str);
     let view = |answer: &Answer| AnswerView {
-        effect: hold.effect_of(*answer).replace("{}", name),
+        effect: match answer {
+            Answer::Keep if hold.may_be_retry() => {
+                format!("`{name}` retries the earlier request with its key, or gets its receipt")
+            }
+            _ => hold.effect_of(*answer).replace("{}", name),
+        },
         ..answer_view(base, about, hold.reason, *answer)
     };
     hold.answers().iter().filter(|it| is_possible(base, hold, **it)).map(view).collect()

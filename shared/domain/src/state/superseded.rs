@@ -206,6 +206,10 @@ pub struct SupersededEffect {
     /// Whether the call that sent it had taken it over from a failed one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_retry: bool,
+    /// The digest of a failed call's arguments, if its request also has captured values. A changed
+    /// request is then a repeat only if it has the same arguments.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub args_sha256: Option<String>,
     /// In a hold or an event: the task that lists it, if that is another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ledger: Option<TaskId>,

@@ -9,6 +9,11 @@ fn idempotent() -> Value {
     json!({ "effect": "idempotent", "retry": 1, "on_failure": "continue" })
 }
 
+/// The captured values of a tool that counts its calls.
+fn binds(calls: u32) -> Value {
+    json!({ "binds": { "captured": { "calls": calls } } })
+}
+
 impl Function {
     /// Runs an idempotent call, and returns its key.
     async fn credit(&mut self, id: &str, usd: u32, outcome: Value) -> Value {
@@ -221,7 +226,6 @@ async fn an_edit_holds_the_turn_that_had_retried() {
 
 #[tokio::test]
 async fn the_same_arguments_with_other_captured_values_are_held() {
-    let binds = |calls: u32| json!({ "binds": { "captured": { "calls": calls } } });
     for (is_next_turn, answer) in
         [(false, "keep"), (false, "send_also"), (true, "keep"), (true, "send_also")]
     {
@@ -235,14 +239,45 @@ async fn the_same_arguments_with_other_captured_values_are_held() {
         turn.call("other", json!({ "usd": 6 }), idempotent(), binds(1)).await;
         turn.task.run("other", json!({})).await;
         turn.assert_credit_is_held("b", binds(2)).await;
-        let hold = turn.task.get("steps/b").await["hold"]["message"].to_string();
-        assert!(hold.contains(key.as_str().unwrap()) && hold.contains(r#"calls\":0"#), "{hold}");
+        let held = &turn.task.get("steps/b").await["hold"]["effect"];
+        assert_eq!(held["key"], key);
+        assert_eq!(held["earlier_request"], r#"{"args":{"usd":5},"captured":{"calls":0}}"#);
         turn.task.answer("own", "b", answer).await;
-        if answer == "send_also" {
-            assert_ne!(turn.task.run("b", json!({})).await["effect"]["key"], key);
-        }
+        let sent = turn.task.run("b", json!({})).await["effect"]["key"].clone();
+        assert_eq!(sent == key, answer == "keep");
         turn.call("c", json!({ "usd": 5 }), idempotent(), binds(3)).await;
         assert_ne!(turn.task.run("c", json!({})).await["effect"]["key"], key);
+        turn.finish().await;
+    }
+}
+
+#[tokio::test]
+async fn other_captured_values_are_also_held_after_an_operator_has_confirmed_the_call() {
+    for (is_next_turn, is_held_first) in
+        [(false, false), (false, true), (true, false), (true, true)]
+    {
+        let mut turn = Function::first_turn().await;
+        let first = turn.task.clone();
+        let happened = json!({ "answer": "happened", "receipt": "credited" });
+        turn.call("a", json!({ "usd": 5 }), idempotent(), binds(0)).await;
+        first.run("a", timeout()).await;
+        if !is_held_first {
+            first.ok("own", "steps/a/answers", happened.clone()).await;
+        }
+        if is_next_turn {
+            turn.finish().await;
+            turn = Function::turn(&first).await;
+        }
+        turn.call("other", json!({ "usd": 6 }), idempotent(), binds(1)).await;
+        turn.task.run("other", json!({})).await;
+        turn.assert_credit_is_held("b", binds(2)).await;
+        if is_held_first {
+            first.ok("own", "steps/a/answers", happened).await;
+        }
+        turn.task.answer("own", "b", "keep").await;
+        assert_eq!(turn.task.get("steps/b").await["output"], "credited");
+        turn.call("c", json!({ "usd": 5 }), idempotent(), binds(3)).await;
+        turn.task.run("c", json!({})).await;
         turn.finish().await;
     }
 }

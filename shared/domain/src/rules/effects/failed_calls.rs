@@ -4,7 +4,7 @@
 //! goes into the ledger, which [holds](super::repeats) an identical request. Other classes need no
 //! rule, because their calls do not fail while the outcome is unknown.
 
-use super::retries::args_digest;
+use super::requests::args_digest;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::rules::decision::Decision;

@@ -11,14 +11,14 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::requests;
+use super::requests::{self, args_digest};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::plan::EffectClass;
 use crate::rules::decision::{Decision, digest};
 use crate::rules::steps::transitions;
 use crate::state::event::{Change, Remainder, RepeatDecided};
-use crate::state::hold::{Answer, ComparedRequests, HeldEffect, Hold, HoldReason};
+use crate::state::hold::{Answer, HeldEffect, Hold, HoldReason};
 use crate::state::record::{
     Call, Definition, Effect, Key, MAIN_EFFECT, Payload, Record, SentRequest, StepGroup, StepState,
     sender_of,
@@ -187,7 +187,7 @@ pub(super) fn hold_for(
         earlier.name,
         if new.has_request_of(&earlier) { "the same" } else { "a different" },
     );
-    if receipt.is_none() {
+    if receipt.is_none() && earlier.args_sha256.is_none() {
         message += &format!(
             ". No response was stored: check the target system for key {}, and answer `keep` only \
              if it happened. Without a receipt, the step's result is then null",
@@ -219,6 +219,12 @@ fn closest(
         new.is_comparable(it)
             && (new.has_handler_of(it) || (is_call && new.has_request_of(it)) || is_removed(it))
     })?;
+    if similar.iter().any(|it| it.args_sha256.is_some()) {
+        let args = args_digest(view, new.step, &*view.step(&new.step.plan.id)?)?;
+        similar.retain(|it| {
+            it.args_sha256.is_none() || it.args_sha256 == args || new.has_request_of(it)
+        });
+    }
     let own = similar.iter().filter(|it| it.is_local() || it.is_recovered());
     view.require_steps(own.map(|it| &it.step))?;
     similar.retain(|it| new.has_request_of(it) || (!only_identical && may_replace(view, new, it)));
@@ -553,38 +559,11 @@ pub(crate) fn finish_holds(
             decision.payloads.extend(reused.payloads);
             continue;
         }
-        let compared = compare(view, &step, &hold, &decision.payloads, sent)?;
+        let compared = requests::compare(view, &step, &hold, &decision.payloads, sent)?;
         hold.message = format!("{}. {}", hold.message, compared.describe());
         hold.effect.iter_mut().for_each(|held| held.requests = Some(Box::new(compared.clone())));
         hold.refuses_keep = loses_steps(view, &step, &hold)?;
         decision.changes.insert(index, Change::StepHeld { step, hold });
     }
     Ok(())
-}
-
-fn compare(
-    view: &View,
-    step: &StepId,
-    hold: &Hold,
-    written: &[(Key, Record)],
-    sent: Option<&Payload>,
-) -> Result<ComparedRequests, DecideError> {
-    let held = hold.effect.as_ref().expect("the caller has checked it");
-    let sha256 = held.request_sha256.as_deref().unwrap_or_default();
-    let written = || written.iter().find_map(|(_, record)| requests::with_digest(record, sha256));
-    let new = match sent.map(requests::show).or_else(written) {
-        Some(new) => new,
-        None => requests::find(view, None, step, &held.name, sha256)?.unwrap_or_default(),
-    };
-    let mut earlier = match (&hold.repeats, view.effects(step)?.get(&held.name)) {
-        (Some(earlier), _) => requests::of_entry(view, earlier)?,
-        (None, Some(own)) => requests::of_effect(view, step, &held.name, own)?,
-        (None, None) => None,
-    };
-    if earlier.is_none() {
-        // An inherited effect was sent with the records of another task.
-        let mut listed = view.superseded()?.into_iter().flat_map(|list| &list.effects);
-        earlier = listed.find(|it| it.key == held.key).and_then(|it| it.request.clone());
-    }
-    Ok(ComparedRequests { earlier, new })
 }

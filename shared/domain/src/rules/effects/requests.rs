@@ -5,9 +5,12 @@ use serde_json::Value;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::rules::decision::digest;
-use crate::state::hold::ComparedRequests;
+use crate::rules::steps::transitions::current_input;
+use crate::state::hold::{ComparedRequests, Hold};
 use crate::state::outcome::truncate;
-use crate::state::record::{Effect, Key, Payload, Record, sender_of};
+use crate::state::record::{
+    Definition, Effect, EffectClass, Key, Payload, Record, StepState, sender_of,
+};
 use crate::state::superseded::SupersededEffect;
 use crate::state::view::{View, key_in};
 
@@ -138,6 +141,50 @@ pub(crate) fn show(request: &Payload) -> String {
         Payload::Inline(value) => truncate(&value.to_string(), REQUEST_BYTES_MAX),
         Payload::Blob { bytes, sha256, .. } => format!("({bytes} bytes with digest {sha256})"),
     }
+}
+
+/// Returns a digest of a call's arguments, if its request also has captured values. Those can
+/// change without changing the effect, as a log or a counter does.
+pub(super) fn args_digest(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+) -> Result<Option<String>, DecideError> {
+    let (plan, call) = (&definition.plan, definition.call.as_ref());
+    let may_capture = call.is_some_and(|call| call.binds.is_some());
+    // A closure has no arguments, so only its captured values tell its requests apart.
+    if !may_capture || plan.literal.is_none() || plan.effect_class() != EffectClass::Idempotent {
+        return Ok(None);
+    }
+    Ok(Some(digest(&current_input(view, definition, state)?)))
+}
+
+/// Returns both requests of a hold. `written` has the records of the same decision.
+pub(super) fn compare(
+    view: &View,
+    step: &StepId,
+    hold: &Hold,
+    written: &[(Key, Record)],
+    sent: Option<&Payload>,
+) -> Result<ComparedRequests, DecideError> {
+    let held = hold.effect.as_ref().expect("the caller has checked it");
+    let sha256 = held.request_sha256.as_deref().unwrap_or_default();
+    let written = || written.iter().find_map(|(_, record)| with_digest(record, sha256));
+    let new = match sent.map(show).or_else(written) {
+        Some(new) => new,
+        None => find(view, None, step, &held.name, sha256)?.unwrap_or_default(),
+    };
+    let mut earlier = match (&hold.repeats, view.effects(step)?.get(&held.name)) {
+        (Some(earlier), _) => of_entry(view, earlier)?,
+        (None, Some(own)) => of_effect(view, step, &held.name, own)?,
+        (None, None) => None,
+    };
+    if earlier.is_none() {
+        // An inherited effect was sent with the records of another task.
+        let mut listed = view.superseded()?.into_iter().flat_map(|list| &list.effects);
+        earlier = listed.find(|it| it.key == held.key).and_then(|it| it.request.clone());
+    }
+    Ok(ComparedRequests { earlier, new })
 }
 
 impl ComparedRequests {

@@ -10,36 +10,17 @@ use std::collections::BTreeSet;
 
 use super::assessment::{claimed, input_digest};
 use super::repeats::{self, NewEffect};
-use super::requests;
+use super::requests::{self, args_digest};
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId, WorkerId};
-use crate::rules::decision::digest;
-use crate::rules::steps::transitions::current_input;
-use crate::state::event::{
-    Change, Collected, EffectsSuperseded, IntentRecord, KeyReused, LineageChange,
-};
+use crate::state::event::{Change, Collected, IntentRecord, KeyReused, LineageChange};
+use crate::state::hold::Hold;
 use crate::state::record::{
     Claim, Definition, EffectClass, Key, MAIN_EFFECT, Phase, Record, RequestId, RetryKey, StepState,
 };
-use crate::state::superseded::{Sender, SupersededEffect};
+use crate::state::superseded::{Match, Sender, SupersededEffect};
 use crate::state::view::View;
 use crate::time::Time;
-
-/// Returns a digest of a call's arguments, if its request also has captured values. Those can
-/// change without changing the effect, as a log or a counter does.
-pub(super) fn args_digest(
-    view: &View,
-    definition: &Definition,
-    state: &StepState,
-) -> Result<Option<String>, DecideError> {
-    let (plan, call) = (&definition.plan, definition.call.as_ref());
-    let may_capture = call.is_some_and(|call| call.binds.is_some());
-    // A closure has no arguments, so only its captured values tell its requests apart.
-    if !may_capture || plan.literal.is_none() || plan.effect_class() != EffectClass::Idempotent {
-        return Ok(None);
-    }
-    Ok(Some(digest(&current_input(view, definition, state)?)))
-}
 
 fn has_failed_calls(
     view: &View,
@@ -104,24 +85,23 @@ pub(crate) fn hold(
     if !may_retry(view, state, new)? || repeats::resent_entry(view, state, new)?.is_some() {
         return Ok(None);
     }
-    let failed = match retried_key(view, new, new.request_sha256)? {
-        Some(same) => is_confirmed_elsewhere(view, same, new.name)?.then_some(same),
-        None => match args_digest(view, new.step, state)?.filter(|_| new.name == MAIN_EFFECT) {
-            Some(args) => retried_key(view, new, &args)?,
-            None => None,
-        },
+    let args_sha256 = args_digest(view, new.step, state)?.filter(|_| new.name == MAIN_EFFECT);
+    let failed = match (retried_key(view, new, new.request_sha256)?, &args_sha256) {
+        (Some(same), _) => is_confirmed_elsewhere(view, same, new.name)?.then_some(same),
+        (None, Some(args)) => retried_key(view, new, args)?,
+        (None, None) => None,
     };
     let Some(failed) = failed else { return Ok(None) };
-    let (earlier, listed) = if failed.call.is_some() {
-        let steps = vec![failed.step.clone()];
-        let entry = view.work_of(&steps)?.effects.into_iter().find(|it| it.key == failed.key);
-        let Some(entry) = entry else { return Ok(None) };
-        (entry, Change::EffectsSuperseded(EffectsSuperseded { steps, inherited_sha256: None }))
+    let entry = if failed.call.is_some() {
+        let mut own = view.work_of(std::slice::from_ref(&failed.step))?.effects.into_iter();
+        let Some(entry) = own.find(|it| it.key == failed.key) else { return Ok(None) };
+        entry
     } else {
-        let entry = carried_entry(view, failed, new)?;
-        let collected = Collected { effects: vec![entry.clone()], ..Collected::default() };
-        (entry, LineageChange::EffectsCollected(collected).into())
+        carried_entry(view, failed, new)?
     };
+    let earlier = SupersededEffect { args_sha256, ..entry };
+    let collected = Collected { effects: vec![earlier.clone()], ..Collected::default() };
+    let listed = LineageChange::EffectsCollected(collected).into();
     let (step, hold) = (new.step.plan.id.clone(), repeats::hold_for(view, new, earlier, now)?);
     Ok(Some(vec![listed, Change::StepHeld { step, hold }]))
 }
@@ -164,6 +144,7 @@ fn carried_entry(
         is_manual: false,
         is_copied: false,
         is_retry: false,
+        args_sha256: None,
         ledger: None,
     })
 }
@@ -194,28 +175,85 @@ pub(super) fn reuse_key(
     if !may_retry(view, state, new)? {
         return Ok(Vec::new());
     }
-    let (key, task, step, entry) = match repeats::resent_entry(view, state, new)? {
-        Some(entry) => {
-            let (task, step) = entry.sent_by(view.task());
-            (entry.key.clone(), task.clone(), step.clone(), Some(entry).filter(|it| !it.is_local()))
-        }
-        None => match retried_key(view, new, request_sha256)? {
-            Some(it) => (it.key.clone(), it.task.clone(), it.step.clone(), None),
+    let source = match repeats::resent_entry(view, state, new)? {
+        Some(entry) => KeySource::of_entry(view, &entry),
+        None => match retried_key(view, new, request_sha256)?.cloned() {
+            Some(RetryKey { key, task, step, .. }) => KeySource { key, task, step, entry: None },
             None => return Ok(Vec::new()),
         },
     };
+    take_key(view, &definition.plan.id, name, intent.clone(), source)
+}
+
+/// Applies `keep` to a call that [`hold`] held, unless the failed call has a receipt by now. The
+/// operator has decided that both make the same request, so the call resends it.
+pub(crate) fn keep(
+    view: &View,
+    step: &StepId,
+    hold: &Hold,
+) -> Result<Option<Vec<Change>>, DecideError> {
+    let (Some(held), Some(earlier)) = (&hold.effect, hold.repeats.as_deref()) else {
+        return Ok(None);
+    };
+    if !hold.may_be_retry()
+        || view.latest_receipt_key(earlier)?.is_some()
+        || !repeats::can_take_key(view, step, &held.name)?
+        || view.match_of(earlier)? == Some(Match::Taken)
+        || (earlier.is_local() && !is_open(view, &earlier.step, &held.name, &earlier.key)?)
+    {
+        return Ok(None);
+    }
+    let intent = IntentRecord {
+        class: earlier.class,
+        request_sha256: held.request_sha256.clone().unwrap_or_default(),
+        stored: false,
+        attempt: 0,
+        worker: earlier.worker.clone(),
+        principal: None,
+        target: None,
+        says: None,
+        is_manual: false,
+    };
+    take_key(view, step, &held.name, intent, KeySource::of_entry(view, earlier)).map(Some)
+}
+
+/// The call whose key another one takes.
+struct KeySource {
+    key: String,
+    task: TaskId,
+    step: StepId,
+    /// Its ledger entry, if it belongs to another task.
+    entry: Option<Box<SupersededEffect>>,
+}
+
+impl KeySource {
+    fn of_entry(view: &View, entry: &SupersededEffect) -> Self {
+        let (task, step) = entry.sent_by(view.task());
+        let foreign = (!entry.is_local()).then(|| Box::new(entry.clone()));
+        Self { key: entry.key.clone(), task: task.clone(), step: step.clone(), entry: foreign }
+    }
+}
+
+fn take_key(
+    view: &View,
+    taker: &StepId,
+    name: &str,
+    intent: IntentRecord,
+    source: KeySource,
+) -> Result<Vec<Change>, DecideError> {
+    let KeySource { key, task, step, entry } = source;
     let mut changes = Vec::new();
     if task == *view.task() {
         let moved = LineageChange::EffectMoved { step: step.clone(), name: name.to_owned() };
         changes.push(moved.into());
     }
     let reused = KeyReused {
-        step: definition.plan.id.clone(),
+        step: taker.clone(),
         name: name.to_owned(),
         // No attempt of this step has sent it yet.
-        intent: IntentRecord { attempt: 0, stored: false, ..intent.clone() },
+        intent: IntentRecord { attempt: 0, stored: false, ..intent },
         key,
-        entry: entry.map(Box::new),
+        entry,
         from: is_earlier_in_series(view, &task)?.then_some((task, step)),
     };
     changes.push(LineageChange::KeyReused(Box::new(reused)).into());
@@ -239,14 +277,17 @@ pub(crate) fn give_up(
     name: &str,
     key: &str,
 ) -> Result<Option<LineageChange>, DecideError> {
-    let is_held = view
-        .effects(step)?
-        .get(name)
-        .is_some_and(|effect| effect.is_open() && effect.key(view.task(), step, name) == key);
+    let is_held = is_open(view, step, name, key)?;
     // After a rewind, the step may be sending it again itself.
     let is_idle = view.header()?.phase != Phase::Main;
     let moved = || LineageChange::EffectMoved { step: step.clone(), name: name.to_owned() };
     Ok((is_held && is_idle).then(moved))
+}
+
+/// Returns true if a step of this task has an uncertain effect with a key.
+fn is_open(view: &View, step: &StepId, name: &str, key: &str) -> Result<bool, DecideError> {
+    let effect = view.effects(step)?.remove(name);
+    Ok(effect.is_some_and(|it| it.is_open() && it.key(view.task(), step, name) == key))
 }
 
 /// Takes from a rewound task's steps the effects that the tasks which it replaces have resent.

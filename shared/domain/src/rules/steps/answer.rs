@@ -8,7 +8,7 @@ use crate::ids::StepId;
 use crate::rules::approvals::ask;
 use crate::rules::attempts::end_attempt;
 use crate::rules::decision::{Decision, DecisionContext, digest};
-use crate::rules::effects::{repeats, superseded, undo};
+use crate::rules::effects::{repeats, retries, superseded, undo};
 use crate::rules::steps::transitions;
 use crate::rules::tasks::verify;
 use crate::rules::{approvals, children, effects, leases, rewind, sources, stop};
@@ -309,6 +309,11 @@ fn resolve_changed_request(
     if let (Answer::Keep, Some(failed)) = (answer, fail_if_undone(view, step, hold, given)?) {
         changes.extend(failed.changes);
         return Ok(Decision { changes, ..failed });
+    }
+    if let (Answer::Keep, Some(resent)) = (answer, retries::keep(view, step, hold)?) {
+        let ready = transitions::ready(view, definition, &state, given.now, ReadyReason::Restarted);
+        changes.extend(resent.into_iter().chain([ready?]));
+        return Ok(changes.into());
     }
     let own_ref = own.as_ref().map(|own| view.effect_ref(step, &held.name, own));
     let is_confirmed = own.as_ref().is_some_and(Effect::is_confirmed);

@@ -27,14 +27,20 @@ impl Event {
             {
                 return RECOVERY_FORMAT;
             }
-            Change::StepHeld { hold, .. } if hold.repeats_retry() => return RETRY_KEYS_FORMAT,
-            Change::RepeatDecided(it) if it.earlier.is_retry => return RETRY_KEYS_FORMAT,
+            Change::StepHeld { hold, .. } if hold.needs_retry_keys_format() => {
+                return RETRY_KEYS_FORMAT;
+            }
+            Change::RepeatDecided(it) if it.earlier.needs_retry_keys_format() => {
+                return RETRY_KEYS_FORMAT;
+            }
             Change::TaskSubmitted { owner, .. } => owner.is_delegated(),
             Change::TreeChanged(TreeChange::Lineage(change)) => match change {
                 LineageChange::FailedCallListed { .. }
                 | LineageChange::KeyReused(_)
                 | LineageChange::EffectMoved { .. } => return RETRY_KEYS_FORMAT,
-                LineageChange::EffectsCollected(it) if it.effects.iter().any(|it| it.is_retry) => {
+                LineageChange::EffectsCollected(it)
+                    if it.effects.iter().any(|it| it.needs_retry_keys_format()) =>
+                {
                     return RETRY_KEYS_FORMAT;
                 }
                 LineageChange::StateCarried(state) if !state.retry_keys.is_empty() => {

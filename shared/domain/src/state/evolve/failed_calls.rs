@@ -45,7 +45,10 @@ pub(super) fn listed(
     if effects.is_empty() || is_cleanup {
         return Ok(());
     }
-    effects.iter_mut().for_each(|it| it.exact_only = true);
+    for effect in &mut effects {
+        effect.args_sha256 = args_sha256.filter(|_| effect.name == MAIN_EFFECT).map(str::to_owned);
+        effect.exact_only = effect.args_sha256.is_none();
+    }
     superseded::add(view, Superseded { effects, ..Superseded::default() })
 }
 

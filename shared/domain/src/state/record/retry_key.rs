@@ -70,14 +70,24 @@ impl RequestId {
 }
 
 impl SupersededEffect {
+    pub(crate) fn needs_retry_keys_format(&self) -> bool {
+        self.is_retry || self.args_sha256.is_some()
+    }
+
     pub(crate) fn request_id(&self) -> RequestId {
         RequestId::new(&self.handler, &self.name, &self.request_sha256)
     }
 }
 
 impl Hold {
-    pub(crate) fn repeats_retry(&self) -> bool {
-        self.repeats.as_ref().is_some_and(|it| it.is_retry)
+    pub(crate) fn needs_retry_keys_format(&self) -> bool {
+        self.repeats.as_deref().is_some_and(SupersededEffect::needs_retry_keys_format)
+    }
+
+    /// Returns true if the held call has the arguments of a failed one whose outcome was unknown.
+    /// `keep` then gets the result from the provider, under the earlier key.
+    pub fn may_be_retry(&self) -> bool {
+        self.repeats.as_ref().is_some_and(|it| it.args_sha256.is_some() && it.receipt.is_none())
     }
 }
 
@@ -90,9 +100,11 @@ impl Record {
             Self::Header(header) => header.retry_keys > 0,
             Self::Effects(effects) => has_retry(effects),
             Self::Inherited(step) => has_retry(&step.effects),
-            Self::Superseded(list) => list.effects.iter().any(|it| it.is_retry),
+            Self::Superseded(list) => {
+                list.effects.iter().any(SupersededEffect::needs_retry_keys_format)
+            }
             Self::Step(state) => {
-                matches!(&state.status, StepStatus::Held { hold } if hold.repeats_retry())
+                matches!(&state.status, StepStatus::Held { hold } if hold.needs_retry_keys_format())
             }
             _ => false,
         }

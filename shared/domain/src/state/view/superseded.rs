@@ -71,13 +71,13 @@ impl View {
         Ok(own.is_some_and(|own| entry.is(&self.effect_ref(&entry.step, &entry.name, &own))))
     }
 
-    /// Returns the outcome of another task's uncertain effect, if an operator or a late worker has
-    /// reported it there since the entry was listed.
+    /// Returns the outcome of an uncertain effect, if an operator or a late worker has reported it
+    /// since the entry was listed.
     pub(crate) fn reported_outcome(
         &self,
         entry: &SupersededEffect,
     ) -> Result<Option<ReportedOutcome>, DecideError> {
-        if entry.receipt.is_some() || entry.is_local() {
+        if entry.receipt.is_some() {
             return Ok(None);
         }
         let (task, step) = entry.sent_by(self.task());
@@ -319,6 +319,7 @@ impl View {
                     is_copied: false,
                     is_manual: effect.is_manual,
                     is_retry: effect.is_retry,
+                    args_sha256: None,
                     ledger: None,
                 });
             }
