@@ -169,7 +169,7 @@ pub(crate) fn answers(
     let view = |answer: &Answer| AnswerView {
         effect: match answer {
             Answer::Keep if hold.may_be_retry() => {
-                format!("`{name}` retries the earlier request with its key, or gets its receipt")
+                format!("`{name}` gets the earlier receipt, or else is sent with the earlier key")
             }
             _ => hold.effect_of(*answer).replace("{}", name),
         },
