@@ -16,7 +16,7 @@ class Provider:
     def __init__(self) -> None:
         self.keys: list[str] = []
 
-    def refund(self, key: str) -> int:
+    async def refund(self, key: str) -> int:
         self.keys.append(key)
         if len(self.keys) <= 2:
             raise sf.Permanent("no response")
@@ -43,7 +43,7 @@ class FailedCalls(FunctionTest):
 
         @self.app.step(effect="idempotent")
         async def refund(cents: int) -> int:
-            return provider.refund(str(sf.current_attempt().effect_key))
+            return await provider.refund(str(sf.current_attempt().effect_key))
 
         self.assert_retries_share_a_key(refund, provider)
 
@@ -51,17 +51,20 @@ class FailedCalls(FunctionTest):
         provider = Provider()
 
         @self.app.step
-        def refund(cents: int) -> Any:
-            return sf.current_attempt().effect("refund", "idempotent", cents, provider.refund)
+        async def refund(cents: int) -> Any:
+            return await sf.current_attempt().effect("refund", "idempotent", cents, provider.refund)
 
         self.assert_retries_share_a_key(refund, provider)
 
     def test_a_step_that_fails_after_paying_holds_an_identical_call(self) -> None:
         paid: list[str] = []
 
+        async def send(key: str) -> None:
+            paid.append(key)
+
         @self.app.step
-        def pay(cents: int) -> None:
-            sf.current_attempt().effect("pay", "irreversible", cents, paid.append)
+        async def pay(cents: int) -> None:
+            await sf.current_attempt().effect("pay", "irreversible", cents, send)
             raise sf.Permanent("failed after paying")
 
         @self.app.task

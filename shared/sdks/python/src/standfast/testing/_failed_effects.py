@@ -28,7 +28,8 @@ class FailedEffects:
 
     def has_other_captures(self, handler: str, request: tuple[Any, Any]) -> bool:
         """Returns whether a declared effect has these arguments, but none these captured values."""
-        declared = [it.identity[2] for it in self._effects if it.identity[:2] == (handler, DECLARED)]
+        identities = (it.identity for it in self._effects)
+        declared = [it[2] for it in identities if it[:2] == (handler, DECLARED)]
         return request not in declared and any(args == request[0] for args, _ in declared)
 
     def take(self, identity: tuple[str, str, Any]) -> SentEffect | None:
