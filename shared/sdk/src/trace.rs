@@ -13,6 +13,15 @@ use standfast_protocol::results::ErrorDetails;
 /// get the report rejected.
 const TEXT_BYTES_MAX: usize = 64 << 10;
 
+/// Parts of the names of the frames between [`catch_panic`] and a handler.
+const WRAPPERS: [&str; 5] = [
+    "AssertUnwindSafe",
+    "catch_unwind",
+    "task_local",
+    "std::thread::local",
+    "standfast_sdk::trace",
+];
+
 tokio::task_local! {
     /// The origin of the running handler's latest panic.
     static PANIC: Cell<Option<Trace>>;
@@ -72,7 +81,16 @@ pub(crate) fn shorten(text: &str) -> String {
 fn handler_frames(backtrace: &str) -> impl Iterator<Item = &str> {
     let start = backtrace.lines().position(|line| line.contains("core::panicking::"));
     let frames = backtrace.lines().skip(start.unwrap_or(0));
-    frames.take_while(|line| !line.contains("standfast_sdk::handler::erase"))
+    let mut lines =
+        Vec::from_iter(frames.take_while(|it| !it.contains("standfast_sdk::handler::erase")));
+    // Depending on inlining, the wrappers of `catch_panic` have frames of their own.
+    let is_wrapper = |line: &str| WRAPPERS.iter().any(|it| line.contains(it));
+    while let Some(last) = lines.iter().rposition(|line| !line.trim_start().starts_with("at "))
+        && is_wrapper(lines[last])
+    {
+        lines.truncate(last);
+    }
+    lines.into_iter()
 }
 
 /// Runs a future, and returns the message and origin of its panic as an error.
@@ -105,4 +123,24 @@ fn install_hook() {
 fn panic_text(payload: &(dyn Any + Send)) -> String {
     let literal = || payload.downcast_ref::<&str>().map_or("no message", |text| text).to_owned();
     payload.downcast_ref::<String>().cloned().unwrap_or_else(literal)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::handler_frames;
+
+    #[test]
+    fn a_backtrace_ends_at_the_handler() {
+        let lines = [
+            "0: std::panicking::panic_with_hook",
+            "1: core::panicking::panic_fmt",
+            "2: app::pay",
+            "   at src/main.rs:4",
+            "3: <core::panic::unwind_safe::AssertUnwindSafe<F> as Future>::poll",
+            "   at unwind_safe.rs:300",
+            "4: <tokio::task::task_local::TaskLocalFuture<T,F> as Future>::poll",
+            "5: standfast_sdk::handler::erase::{{closure}}",
+        ];
+        assert_eq!(Vec::from_iter(handler_frames(&lines.join("\n"))), lines[1..4]);
+    }
 }
