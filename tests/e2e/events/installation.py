@@ -55,6 +55,7 @@ class Process:
 
     def http(self, method: str, path: str, body: Any = None, headers: Any = None) -> str:
         with closing(HTTPConnection("127.0.0.1", self.port, timeout=PATIENCE_SECONDS)) as client:
+            client.connect()
             # A server can respond to an oversized request without reading all of it.
             with suppress(BrokenPipeError, ConnectionResetError):
                 client.request(method, path, body, headers or {})

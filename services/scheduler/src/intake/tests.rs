@@ -477,7 +477,7 @@ fn who(text: &str) -> Principal {
 
 #[tokio::test]
 async fn groups_and_ceilings_bound_what_comes_over_amqp() {
-    let IntakeFixture { intake, dir: _dir, .. } = world();
+    let IntakeFixture { intake, clock, dir: _dir, .. } = world();
     let ceiling = Ceiling {
         handlers: Some(["other".to_owned().try_into().unwrap()].into()),
         ..Ceiling::default()
@@ -499,10 +499,7 @@ async fn groups_and_ceilings_bound_what_comes_over_amqp() {
     let refused = intake.accept(&delivery("service:shop", Some(&secret))).await.unwrap();
     assert_eq!(problem_of(refused).known(), Some(ProblemKind::Forbidden));
     let brief = intake.tokens.issue(TokenGrant { expires: Some(Span(1)), ..base }).await.unwrap();
-    while intake.tokens.authenticate(&brief.secret).await.unwrap().is_some() {
-        intake.engine.store().now().await.unwrap();
-        tokio::task::yield_now().await;
-    }
+    clock.0.fetch_add(1, Ordering::SeqCst);
     let expired = intake.accept(&delivery("service:shop", Some(&brief.secret))).await.unwrap();
     let expired = problem_of(expired);
     assert_eq!(expired.known(), Some(ProblemKind::Unauthorized));
