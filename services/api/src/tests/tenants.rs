@@ -8,6 +8,8 @@ mod scoped;
 mod sensitive;
 mod users;
 
+use std::sync::Arc;
+
 use axum::body::BodyDataStream;
 use futures::StreamExt;
 use serde_json::{Value, json};
@@ -182,10 +184,13 @@ async fn a_backlog_of_one_tenant_does_not_delay_another() {
     for tenant in ["acme"; 100].into_iter().chain(["globex"]) {
         shop.tenant(tenant).submit(json!([step("a", &[])]), json!({})).await;
     }
+    // The first process has cached the empty ranking that its last claim found.
+    let mut staff = shop.staff;
+    staff.world = Arc::new(staff.world.second_api().await);
     // A tenant's turn is at most eight steps, which alternate with the queue's oldest ones.
     let mut first = Vec::new();
     for _ in 0..2 * (8 + 1) {
-        first.push(shop.staff.run("a", json!({})).await["tenant"].take());
+        first.push(staff.run("a", json!({})).await["tenant"].take());
     }
     assert!(first.contains(&json!("globex")), "{first:?}");
 }
