@@ -70,9 +70,9 @@ impl Question {
         };
         (!self.confirmed_effects.is_empty()).then(|| {
             format!(
-                "{}. Approving does not resend it: the same request reuses the receipt, and a \
-                 different one waits for an operator{files}. Rejecting does not undo it, and the \
-                 code continues without the receipt",
+                "{}. Approving does not repeat it: the same request reuses the receipt or the \
+                 idempotency key, and a different one waits for an operator{files}. Rejecting does \
+                 not undo it, and the code continues without the receipt",
                 self.confirmed_effects.join(", ")
             )
         })

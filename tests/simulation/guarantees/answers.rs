@@ -32,8 +32,10 @@ fn holds(task: &Task) -> impl Iterator<Item = (usize, &str, &Value)> {
     let of_task = task.records("gate").flat_map(|(_, gate)| items(&gate["holds"]).take(1));
     let of_steps = task.records("step/").map(|(step, record)| (step, &record["hold"]));
     let all = of_task.map(|hold| ("", hold)).chain(of_steps);
-    all.filter(|(_, hold)| !["", "timer", "task"].contains(&text(&hold["reason"])))
-        .map(|(step, hold)| (task.index, step, hold))
+    all.filter(|(_, hold)| {
+        !["", "timer", "task", "cancelled_call"].contains(&text(&hold["reason"]))
+    })
+    .map(|(step, hold)| (task.index, step, hold))
 }
 
 async fn resolve(client: &Client, task: usize, step: &str, reason: &str) -> Option<()> {

@@ -164,6 +164,8 @@ const COMBINATIONS: &[&str] = &[
     "mail BudgetIsShared",
     "mail MessageIsPaidOnce",
     "mail payment retried",
+    "mail payment timed out",
+    "mail payment retried in another task",
     "mail AbandonedPaymentIsNotRepeated",
 ];
 

@@ -185,13 +185,17 @@ async fn serving_ends_with_its_streams() {
 /// Changes a stored record behind the engine's back.
 pub(super) async fn tamper(world: &TestApi, task: &str, field: &str, from: &str, to: &str) {
     let scope = Scope::Task(TaskId::parse(task).unwrap());
-    let load = LoadRequest { scope: scope.clone(), fields: vec![field.to_owned()] };
-    let (_, records) = world.api.engine().store().load(&[load]).await.unwrap();
-    let stored = records.into_iter().flatten().next().flatten().expect(field);
-    let text = String::from_utf8(stored.bytes).unwrap();
+    let text = stored_text(world, task, field).await;
     assert!(text.contains(from), "{text}");
     let commit = world.api.engine().new_commit(scope).put(field, text.replace(from, to));
     assert!(world.api.engine().commit_raw(commit).await.unwrap());
+}
+
+pub(super) async fn stored_text(world: &TestApi, task: &str, field: &str) -> String {
+    let scope = Scope::Task(TaskId::parse(task).unwrap());
+    let load = LoadRequest { scope, fields: vec![field.to_owned()] };
+    let (_, records) = world.api.engine().store().load(&[load]).await.unwrap();
+    String::from_utf8(records.into_iter().flatten().next().flatten().expect(field).bytes).unwrap()
 }
 
 #[tokio::test]

@@ -11,8 +11,11 @@ mod ledger;
 mod legacy_forks;
 mod manual;
 mod retention;
+mod reversals;
+mod shared_keys;
 mod status;
 mod stopping;
+mod timeouts;
 mod turns;
 mod uncertain;
 

@@ -115,6 +115,40 @@ async fn child_tasks_under_a_new_step_id_inherit_the_effects() {
 }
 
 #[tokio::test]
+async fn an_unrelated_step_does_not_take_the_child_tasks_of_a_later_replacement() {
+    let tasks = |id, step, input| {
+        let plan = json!({ "kind": "sub", "steps": only(step) });
+        json!({ "id": id, "uses": "task", "with": { "plan": plan, "input": { "run": input } } })
+    };
+    let task = Scenario::start(only("think")).await;
+    task.add("think", json!([tasks("sub1", "pay", 1)])).await;
+    task.pay("pay", 10).await;
+    task.assert_state("completed").await;
+    task.rewind(json!({ "to": "think" })).await;
+    task.add("think", json!([tasks("research", "read", 2), step("more", &["research"])])).await;
+    task.run("read", json!({})).await;
+    task.add("more", json!([tasks("sub2", "pay", 3), step("last", &["sub2"])])).await;
+    assert_eq!(task.pay("pay", 10).await["do"], "kept");
+    task.add("last", json!([tasks("sub3", "pay", 4)])).await;
+    assert_eq!(task.pay("pay", 10).await["do"], "send");
+    task.assert_state("completed").await;
+}
+
+#[tokio::test]
+async fn a_decision_about_a_planned_step_of_a_fork_does_not_settle_an_added_one() {
+    let task = Scenario::start(json!([step("fee", &[]), step("think", &["fee"])])).await;
+    task.run("fee", json!({})).await;
+    task.add("think", only("pay1")).await;
+    task.pay("pay1", 10).await;
+    let fork = task.fork(json!({ "from": "0" })).await;
+    assert_eq!(fork.pay("fee", 1).await["do"], "ended");
+    fork.answer("own", "fee", "send_also").await;
+    fork.pay("fee", 1).await;
+    fork.add("think", only("pay2")).await;
+    assert_eq!(fork.pay("pay2", 11).await["do"], "ended");
+}
+
+#[tokio::test]
 async fn a_child_task_finds_its_predecessor_after_many_rounds() {
     let plan = json!({ "kind": "sub", "steps": [with(step("pay", &[]), json!({ "if": "each.value == 'x'" }))] });
     let each =

@@ -52,13 +52,15 @@ fn block(effect: &EffectView, place: &str, look: &OutputStyle) -> Vec<String> {
         plain(&effect.class),
         when_both(&effect.since, look)
     );
-    let intended = format!(
-        "{} by worker {} (attempt {}), to be sent before {}",
+    let mut intended = format!(
+        "{} by worker {} (attempt {})",
         when_both(&effect.intended_at, look),
         plain(&effect.worker),
         effect.attempt,
-        when_both(&effect.send_before, look)
     );
+    if effect.send_before != effect.intended_at {
+        intended += &format!(", to be sent before {}", when_both(&effect.send_before, look));
+    }
     let open = matches!(effect.standing, EffectState::InFlight | EffectState::Uncertain);
     let settled = open
         .then(|| format!("not checked or resent before {}", when_both(&effect.settled_by, look)));

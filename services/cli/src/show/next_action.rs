@@ -47,6 +47,10 @@ fn for_hold(task: &str, hold: &HoldView) -> Option<NextAction> {
     let target = |name| answer(name)?.split(' ').nth(2);
     let everyday = |verb: &str, target: &str| Some(format!("standfast {verb} {target}"));
     let (advice, command) = match HoldReason::parse(&hold.reason) {
+        // An SDK names the correction that it needs, and a retry would fail in the same way.
+        Some(HoldReason::Failures) if hold.message.contains("`standfast correct ") => {
+            ("Correct the result as the error below describes", None)
+        }
         Some(HoldReason::Failures | HoldReason::WorkerDied) => {
             ("Fix the cause, and retry", everyday("retry", task))
         }
@@ -84,6 +88,14 @@ mod tests {
         approval.answers[0].command = "standfast answer child/pay approve --digest 1".to_owned();
         explain.why.holds.push(approval);
         assert_eq!(of(&explain).unwrap().command.unwrap(), "standfast approve child/pay");
+    }
+
+    #[test]
+    fn no_retry_is_suggested_for_an_error_that_asks_for_a_correction() {
+        let mut hold = samples::hold("main", "failures");
+        assert_eq!(for_hold("t", &hold).unwrap().command.unwrap(), "standfast retry t");
+        hold.message = "state them with `standfast correct t --output …`".to_owned();
+        assert_eq!(for_hold("t", &hold).unwrap().command, None);
     }
 
     #[test]

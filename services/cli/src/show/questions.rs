@@ -172,7 +172,7 @@ mod tests {
     fn a_card_mentions_a_confirmed_effect() {
         let question = Question { confirmed_effects: vec!["t/pay/main/1".into()], ..question() };
         let card = lines(&question, &terminal(100)).join("\n");
-        assert!(card.contains("Already sent  t/pay/main/1. Approving does not resend"), "{card}");
+        assert!(card.contains("Already sent  t/pay/main/1. Approving does not repeat"), "{card}");
     }
 
     #[test]

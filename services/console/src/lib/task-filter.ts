@@ -21,6 +21,7 @@ export const ANSWERABLE_REASONS = [
   "failures",
   "worker_died",
   "store",
+  "cancelled_call",
   "uncertain_effect",
   "effect_changed",
   "replay_mismatch",

@@ -55,7 +55,11 @@ impl EffectHistory {
             Change::TreeChanged(TreeChange::Lineage(LineageChange::KeyReused(it))) => {
                 self.reused_keys.insert((it.step.clone(), it.name.clone()), it.key.clone());
             }
-            Change::TreeChanged(TreeChange::Lineage(LineageChange::EffectMoved { step, name })) => {
+            Change::TreeChanged(TreeChange::Lineage(LineageChange::EffectMoved {
+                step,
+                name,
+                ..
+            })) => {
                 self.reused_keys.remove(&(step.clone(), name.clone()));
             }
             _ => {}

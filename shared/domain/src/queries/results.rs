@@ -97,6 +97,7 @@ fn is_failure(hold: &Hold) -> bool {
         | HoldReason::LeaseData
         | HoldReason::StaleData
         | HoldReason::Store
+        | HoldReason::CancelledCall
         | HoldReason::Task
         | HoldReason::Approval
         | HoldReason::Input

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::approvals::{self, StepReads, ask};
 use super::attempts::end_attempt;
-use super::effects::{repeats, retries, undo};
+use super::effects::{cancelled_calls, repeats, retries, retry_lookup, undo};
 use super::functions::build_rule::{BuildRule, BuildVerdict};
 use super::functions::connected::ConnectedBuilds;
 use super::functions::offers;
@@ -38,13 +38,14 @@ type Verdict = Result<Option<Decision>, DecideError>;
 
 /// Approvers are asked only about work that the lease allows. Budgets and limits come last, so
 /// that a step reserves nothing unless it starts.
-const CHECKS: [Check; 14] = [
+const CHECKS: [Check; 15] = [
     stop,
     eligibility,
     build,
     worker_policy,
     approval,
     lease,
+    cancelled_call,
     undone_receipt,
     repeated_effect,
     new_approval,
@@ -234,6 +235,26 @@ fn lease(it: &mut Candidate<'_>) -> Verdict {
             violation.map_or(Ok(None), |what| effect.reject(format!("it is {what}")))
         }
     }
+}
+
+/// An effect must not overtake a cancelled call that may be sending the same one.
+fn cancelled_call(it: &mut Candidate<'_>) -> Verdict {
+    let Candidate { view, definition, given, .. } = *it;
+    retry_lookup::preload_declared(view, definition)?;
+    let is_sending = match it.stage {
+        Stage::Release { .. } => false,
+        Stage::Claim { .. } => definition.plan.effect_class() != EffectClass::None,
+        Stage::Intent(Sending { name, request_sha256, is_new, .. }) => {
+            retry_lookup::preload(view, &definition.plan, name, || request_sha256.to_owned())?;
+            is_new
+        }
+    };
+    let hold = if is_sending {
+        cancelled_calls::hold(view, definition, given.now, given.now)?
+    } else {
+        None
+    };
+    hold.map(|hold| end_attempt::hold(view, &definition.plan.id, hold, given)).transpose()
 }
 
 /// A step must not run with the receipt of an effect that has been undone.

@@ -68,6 +68,7 @@ pub use effect::effect_key;
 pub(crate) use effect::sender_of;
 pub use effect::{HANDLER_EFFECT, MAIN_EFFECT};
 pub use flow::StepFlow;
+pub use function::CancellingCall;
 pub use function::{
     Call, CallKind, Delta, FunctionState, Incompatibility, JOURNAL_CHUNK, Rejection, RepeatedCalls,
     Runtime,
@@ -97,8 +98,8 @@ pub use outgoing::ResultQueue;
 pub use outgoing::ResultRecipient;
 pub use policy::{Binds, StepPolicy};
 pub use published::{Publication, Published};
-pub(crate) use retry_key::{CARRIED_KEY_AGE_MAX, CARRIED_KEYS_MAX};
-pub use retry_key::{FailedCall, RequestId, RetryKey};
+pub(crate) use retry_key::{CARRIED_KEY_AGE_MAX, CARRIED_KEYS_MAX, CallEnd};
+pub use retry_key::{CallSummary, FailedCall, KeyHolder, KeySource, RequestId, RetryKey};
 pub use revision::{AddedStepsReset, Revision, StepVersion};
 pub use signal::SIGNAL_IDS_MAX;
 pub use signal::SIGNALS_KEPT_MAX;
@@ -121,7 +122,7 @@ pub use crate::state::outcome::NotAppliedReason;
 pub use crate::state::outcome::Payload;
 
 /// The highest format version that this program reads. A higher one fails with an error naming it.
-pub const FORMAT: u32 = 20;
+pub const FORMAT: u32 = 21;
 /// The format that the first release can read and write back without loss.
 pub const FIRST_FORMAT: u32 = 1;
 /// The format of timers that a pause has suspended: an older program would never resume them.
@@ -170,6 +171,9 @@ pub const RECOVERY_FORMAT: u32 = 18;
 /// The format of retry keys. An older program would resend the effect of a failed call under a new
 /// key. Format 19 introduced compressed tasks.
 pub const RETRY_KEYS_FORMAT: u32 = 20;
+/// The format of retry keys that child tasks share, or that need a decision. An older program would
+/// miss the former, and reuse the latter. It also introduced guessed replacements of added steps.
+pub const SHARED_KEYS_FORMAT: u32 = 21;
 /// The maximum number of guards that a step stores. The nearest ones are kept.
 pub const GUARDS_MAX: usize = 16;
 /// The number of dependents stored in a step's definition. The rest are stored in chunks of this

@@ -74,7 +74,8 @@ pub struct CancelledTask {
     pub revivable_from: Time,
 }
 
-/// The entries of one shard that have been matched, by [`SupersededEffect::id`] or task ID.
+/// The entries of one shard that have been matched, by [`SupersededEffect::id`], task ID or
+/// [`KeyHolder`](crate::state::record::KeyHolder).
 pub type Matched = BTreeMap<String, Match>;
 
 /// How an outstanding effect was matched.
@@ -210,9 +211,37 @@ pub struct SupersededEffect {
     /// request is then a repeat only if it has the same arguments.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub args_sha256: Option<String>,
+    /// Why an identical call cannot resend it without a decision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_hold: Option<RetryHold>,
     /// In a hold or an event: the task that lists it, if that is another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ledger: Option<TaskId>,
+}
+
+/// Why an identical call may be a new request instead of a retry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RetryHold {
+    /// This later call has a related effect, which may have reversed the failed call's.
+    FollowedBy(TaskId, StepId),
+    /// The calls in between are unknown, or the effect cannot be resent.
+    Unchecked,
+}
+
+impl RetryHold {
+    /// Says how to choose an answer.
+    pub fn advice(&self) -> String {
+        match self {
+            Self::FollowedBy(task, step) => format!(
+                "Step `{task}/{step}` has since had a side effect that may concern the same \
+                 values. Answer `send_also` if that reversed the earlier one, and `keep` otherwise"
+            ),
+            Self::Unchecked => "Answer `keep` if this call retries it, and `send_also` if it is \
+                a new request or the earlier one was reversed"
+                .to_owned(),
+        }
+    }
 }
 
 /// Identifies one generation of a step's effect.
@@ -299,6 +328,9 @@ pub struct SupersededChildren {
     pub call_sha256: String,
     /// When the step settled or was superseded.
     pub at: Time,
+    /// Whether a dissimilar step has inherited from it. Only a similar one can do so again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_guessed: bool,
 }
 
 /// A step that starts child tasks.

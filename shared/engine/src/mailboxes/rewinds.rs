@@ -19,15 +19,12 @@ impl Engine {
     pub(crate) async fn later_turns(&self, turn: &Turn) -> Result<Vec<TaskId>, EngineError> {
         let (mailbox, mut tasks) = (self.read_mailbox(&turn.mailbox).await?, Vec::new());
         let conversation = mailbox.as_ref().and_then(Mailbox::conversation);
-        // A turn of a closed conversation must not replace those of the next one.
-        let Some(conversation) = conversation.filter(|it| {
-            turn.number > it.closed_through()
-                || it.turn.as_ref().is_some_and(|it| it.number == turn.number)
-        }) else {
-            return Ok(tasks);
-        };
+        let Some(conversation) = conversation else { return Ok(tasks) };
+        let is_closed = turn.number <= conversation.closed_through()
+            && conversation.turn.as_ref().is_none_or(|it| it.number != turn.number);
         let is_starting = conversation.turn.as_ref().is_some_and(|it| it.stage == Stage::Starting);
         let end = conversation.reached + u64::from(!is_starting);
+        let end = if is_closed { conversation.closed_through() + 1 } else { end };
         for from in (turn.number + 1..end).step_by(MESSAGES_PER_CALL as usize) {
             let messages = self.read_messages(&turn.mailbox, from..end).await?.into_iter();
             tasks.extend(
@@ -35,6 +32,13 @@ impl Engine {
                     .filter(|(_, it)| it.status == MessageStatus::Delivered)
                     .filter_map(|(_, it)| it.task),
             );
+        }
+        if is_closed {
+            // The turn replaces no more of them, but still waits for those that it is stopping.
+            for task in std::mem::take(&mut tasks) {
+                let header = self.read_header(&task).await?;
+                tasks.extend(header.filter(|it| it.lineage().superseded.is_some()).map(|_| task));
+            }
         }
         Ok(tasks)
     }
@@ -99,10 +103,7 @@ impl Engine {
         };
         let source = latest.previous.as_ref().unwrap_or(&latest.task);
         Ok([source, &latest.task].contains(&task)
-            || self
-                .read_header(source)
-                .await?
-                .is_some_and(|it| it.lineage().ledgers.contains(task)))
+            || self.read_header(source).await?.is_some_and(|it| it.lineage().needs(task)))
     }
 }
 

@@ -54,7 +54,7 @@ const CONTENTION_WAIT: Duration = Duration::from_millis(2);
 const CONTENTION_LEVEL_MAX: u32 = 5;
 /// Commits without a conflict after which the delay is halved.
 const CALM_COMMITS_MIN: u32 = 6;
-/// Maximum loads per batch, which bounds the longest chain of records that refer to each other.
+/// Maximum rounds of loads per batch, which bounds the longest chain of dependent records.
 const LOADS_MAX: u32 = 2_000;
 /// How long a lane retries while the store is unavailable.
 const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -331,10 +331,13 @@ impl Lane {
             return Vec::new();
         }
         let (mut batches, mut wanted) = (Vec::with_capacity(missing.len()), Vec::new());
-        for (batch, keys) in missing {
+        for (mut batch, keys) in missing {
+            batch.loads += 1;
             let (others, own): (Vec<Key>, Vec<Key>) =
                 keys.into_iter().partition(|key| key.foreign_scope().is_some());
-            wanted.extend(others.into_iter().map(|key| (batches.len(), vec![key])));
+            let by_scope = others.chunk_by(|a, b| a.foreign_scope() == b.foreign_scope());
+            let parts = by_scope.flat_map(|keys| keys.chunks(BATCH_MAX));
+            wanted.extend(parts.map(|keys| (batches.len(), keys.to_vec())));
             for keys in own.chunks(BATCH_MAX - 1) {
                 // Every load starts with the header, to detect whether the task has changed.
                 let others = keys.iter().filter(|key| **key != Key::Header).cloned();
@@ -380,7 +383,6 @@ impl Lane {
                     }
                 }
             }
-            batch.loads += 1;
             if batch.loads > LOADS_MAX {
                 let error = StoreError::Corrupt("the task has too many records to read".to_owned());
                 broken.push((place, error.into()));

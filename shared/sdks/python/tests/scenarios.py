@@ -36,6 +36,8 @@ class Interpreter:
         self.tasks: set[str] = set()
         #: The steps that are waiting to be cancelled.
         self.hanging: set[str] = set()
+        #: The task and step that first sent each idempotency key.
+        self.senders: dict[str, tuple[str, str]] = {}
         self.version = 0
         self.steps: dict[str, sf.Step[..., Any]] = {}
         for name, options in FILE["steps"].items():
@@ -64,7 +66,10 @@ class Interpreter:
         self.ran.append(f"{name} {value}")
 
         async def finish(key: str = "") -> Any:
-            self.ran += [f"sent {value}"] if key else []
+            call = (attempt.task, attempt.step)
+            if key:
+                verb = "sent" if self.senders.setdefault(key, call) == call else "resent"
+                self.ran.append(f"{verb} {value}")
             if fails == "permanently":
                 raise Declined("declined")
             if attempt.number <= fails:

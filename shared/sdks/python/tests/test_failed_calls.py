@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from typing import Any
 
 import standfast as sf
 from function_harness import FunctionTest
-from standfast.testing import TaskStuck, run_task
+from harness import until
+from standfast.testing import After, TaskStuck, run_task
 
 
 class Provider:
@@ -98,3 +100,48 @@ class FailedCalls(FunctionTest):
         self.assertEqual(run_task(job).output, expected)
         self.serve()
         self.assertEqual(self.finish(job.start()), expected)
+
+    def test_a_retry_after_a_timeout_is_held_if_the_first_call_succeeds_late(self) -> None:
+        paid: list[int] = []
+
+        @self.app.step(effect="idempotent", queue="bank")
+        def pay(cents: int) -> None:
+            paid.append(cents)
+
+        self.assert_late_success_holds_retry(pay, "pay-2 may repeat")
+        self.assertEqual(paid, [5])
+
+    def test_an_undeclared_effect_that_succeeds_late_holds_its_retry(self) -> None:
+        keys: list[str] = []
+
+        @self.app.step(queue="bank")
+        async def pay(cents: int) -> None:
+            await sf.current_attempt().effect("pay", "irreversible", cents, keys.append)
+
+        self.assert_late_success_holds_retry(pay, None)
+        self.assertEqual(len(keys), 1)
+
+    def assert_late_success_holds_retry(
+        self, pay: sf.Step[[int], None], kit_error: str | None
+    ) -> None:
+        @self.app.task
+        async def job() -> None:
+            first = asyncio.ensure_future(pay(5))
+            await sf.wait_for_signal("timeout")
+            first.cancel()
+            await pay(5)
+
+        if kit_error:  # A fake would replace the code that sends an undeclared effect.
+            with self.assertRaisesRegex(TaskStuck, kit_error):
+                run_task(job, fakes={pay: After("5s")}, signals={"timeout": After("1s")})
+        # Both calls settle while the function has no worker.
+        worker, handle = self.serve(queues="front"), job.options(queue="front").start()
+        self.suspended(handle, "signal.timeout-1")
+        self.retire(worker)
+        handle.signal("timeout")
+        self.serve(queues="bank")
+        until("the payment", lambda: self.statuses(handle).get("pay-1") == "succeeded")
+        self.serve(queues="front")
+        self.assertEqual(self.blocked(handle).reason, "effect_changed")
+        self.answer(handle, "pay-2", "keep")
+        self.finish(handle)

@@ -32,6 +32,8 @@ export class Interpreter {
   version = 0;
   private readonly steps: Json = {};
   private readonly child = this.define("child", {});
+  /** The call that first sent each idempotency key. */
+  private readonly senders = new Map<string, string>();
 
   constructor() {
     for (const [name, { undo, ...options }] of Object.entries(FILE.steps)) {
@@ -52,7 +54,9 @@ export class Interpreter {
   private async behave(name: string, does: Json, attempt: sf.Attempt): Promise<unknown> {
     const { result, value = result, fails = 0, costs, reserves, reads, pauses, sends } = does;
     const finish = (key?: string) => {
-      if (key) this.ran.push(`sent ${value}`);
+      const call = `${attempt.task}/${attempt.step}`;
+      if (key && !this.senders.has(key)) this.senders.set(key, call);
+      if (key) this.ran.push(`${this.senders.get(key) === call ? "sent" : "resent"} ${value}`);
       if (fails === "permanently") throw new Declined("declined");
       if (attempt.number <= fails) throw new Down("down");
       return value;

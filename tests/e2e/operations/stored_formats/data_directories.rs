@@ -123,13 +123,25 @@ fn a_compressed_function_is_read_and_rewound_from_a_data_directory_in_format_19(
 
 #[tokio::test]
 async fn a_failed_calls_key_is_reused_from_a_data_directory_in_format_20() {
+    assert_key_is_reused("format-20").await;
+}
+
+#[tokio::test]
+async fn a_key_that_a_child_task_has_returned_is_reused_from_a_data_directory_in_format_21() {
+    assert_key_is_reused("format-21").await;
+}
+
+async fn assert_key_is_reused(format: &str) {
     let place = tempfile::tempdir().unwrap();
     let directory = place.path();
-    copy_folder(&sample("format-20/embedded"), &directory.join(".standfast"));
+    copy_folder(&sample(&format!("{format}/embedded")), &directory.join(".standfast"));
     let _server = binary::start_dev(directory, &[]).await;
     let mut worker = python_with_pika();
     let sdk = concat!(env!("CARGO_MANIFEST_DIR"), "/../shared/sdks/python/src");
-    worker.arg(sample("format-20/plans/refunds.py")).current_dir(directory).env("PYTHONPATH", sdk);
+    worker
+        .arg(sample(&format!("{format}/plans/refunds.py")))
+        .current_dir(directory)
+        .env("PYTHONPATH", sdk);
     let _worker = ChildProcess::start(worker, &directory.join("worker.log"));
     let run = |arguments: &[&str]| output_text(&binary::run(directory, arguments));
     let [waiting, completed] = ["waiting", "completed"].map(|state| {

@@ -15,7 +15,7 @@ fn url(route: &str) -> String {
 }
 
 fn is_turn(task: &&Task) -> bool {
-    task.input["message"].is_object()
+    task.input["message"]["pays"].is_boolean()
 }
 
 pub async fn run(client: &Client) {
@@ -26,7 +26,10 @@ pub async fn run(client: &Client) {
     let options =
         json!({ "queue": "chat", "wait_for_handlers": true, "conversation": conversation });
     let message = |id: &str| {
-        let message = json!({ "id": id, "pays": world.chance(500) });
+        let delegates =
+            world.chance(500).then(|| client.pick(&["credit-1", "credit-2", "credit-1 credit-2"]));
+        let message = json!({ "id": id, "pays": world.chance(500), "delegates": delegates,
+            "times_out": world.chance(500) });
         json!({ "id": id, "message": message, "options": options })
     };
     let users = async {
@@ -107,7 +110,9 @@ async fn unblock(client: &Client) {
     loop {
         pause(4 * POLL_INTERVAL).await;
         let turn = &client.get(&url("")).await["turn"];
-        if turn["state"] == "blocked" {
+        let has_blocked_child =
+            client.mail().tasks.iter().any(|it| it.parent.is_some() && it.state() == "blocked");
+        if turn["state"] == "blocked" || has_blocked_child {
             client.insist(OWNER, &url("/stop"), &json!({ "turn": turn["number"] })).await;
         }
     }

@@ -36,7 +36,12 @@ pub fn check_overlap(mail: &mut Journal) {
     let runs = |task: &&Task| {
         task.records("claim/").next().is_some() && task.records["header"]["tenant_budget"].is_null()
     };
-    if let [one, other, ..] = Vec::from_iter(mail.tasks.iter().filter(runs))[..] {
+    // A child task counts as its turn.
+    let mut turns =
+        mail.tasks.iter().filter(runs).map(|it| it.parent.map_or(it, |at| &mail.tasks[at]));
+    if let Some(one) = turns.next()
+        && let Some(other) = turns.find(|it| it.id != one.id)
+    {
         mail.violations.push(format!("TurnsDoNotOverlap: {} and {}", one.id, other.id));
     }
 }

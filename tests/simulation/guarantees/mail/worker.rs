@@ -55,12 +55,14 @@ pub async fn serve(client: &Client, payments: &Payments) {
 }
 
 async fn claim_and_run(client: &Client, step: Value, payments: &Payments) -> Option<Value> {
-    let handlers = ["chat", "order", "credit", "reply"];
+    let handlers = ["chat", "order", "payer", "credit", "reply"];
     let body = json!({ "worker": "chat", "queue": "chat", "handlers": handlers, "step": step });
     let (200, claim) = client.request(WORKER, "/v1/claims", "", &body).await else { return None };
     let mut work = Work { client, claim, entries: Vec::new() };
     if work.claim["handler"] == "chat" {
         work.turn().await?;
+    } else if work.claim["handler"] == "payer" {
+        work.payer().await?;
     } else if work.claim["handler"] == "order" {
         work.order().await?;
     } else {
@@ -70,16 +72,22 @@ async fn claim_and_run(client: &Client, step: Value, payments: &Payments) -> Opt
                 .entry(text(&work.claim["input"]["id"]).to_owned())
                 .or_default()
                 .insert(key.to_owned());
+            if work.claim["step"] == "credit-2" && !key.starts_with(text(&work.claim["task"])) {
+                client.world.trace.count("mail payment retried in another task");
+            }
         }
         pause(client.world.random_duration(0, 600)).await;
         let may_fail = work.claim["step"] == "credit-1" && work.claim["input"]["in_turn"] == true;
         if may_fail && client.world.chance(FAILURE_PERMILLE) {
-            let outcome =
-                json!({ "status": "failed", "class": "permanent", "message": "no reply" });
-            return work.post("complete", json!({ "outcome": outcome })).await;
+            return work.fail().await;
         }
     }
     work.post("complete", json!({ "outcome": { "status": "succeeded", "output": null } })).await
+}
+
+fn credit_step(id: &str, message: &Value) -> Value {
+    let args = json!({ "id": message, "in_turn": true });
+    json!({ "id": id, "uses": "credit", "effect": "idempotent", "args": args })
 }
 
 /// An attempt. Its methods return `None` once it has ended.
@@ -97,6 +105,10 @@ impl Work<'_> {
             self.call("state", json!({ "id": "state-1" })).await?;
             if message["pays"] == true {
                 self.pay(&message["id"]).await?;
+            } else if let Some(delegated) = message["delegates"].as_str() {
+                self.delegate(&message["id"], delegated).await?;
+            } else if message["times_out"] == true {
+                self.pay_with_timeout(&message["id"]).await?;
             }
             self.call("messages", json!({ "id": "messages-1" })).await?;
             self.call(
@@ -119,14 +131,73 @@ impl Work<'_> {
 
     /// Pays for a message, and makes a second call if the first one fails.
     async fn pay(&mut self, message: &Value) -> Option<()> {
-        let args = json!({ "id": message, "in_turn": true });
-        let step = |id| json!({ "id": id, "uses": "credit", "effect": "idempotent", "args": args });
-        self.call("step", step("credit-1")).await?;
-        if self.entries.iter().any(|it| it["step"] == "credit-1" && it["status"] == "failed") {
-            self.call("step", step("credit-2")).await?;
+        if !self.credit("credit-1", message).await? {
+            self.credit("credit-2", message).await?;
             self.client.world.trace.count("mail payment retried");
         }
         Some(())
+    }
+
+    /// Like [`Self::pay`], but child tasks make the calls that `delegated` lists.
+    async fn delegate(&mut self, message: &Value, delegated: &str) -> Option<()> {
+        for id in ["credit-1", "credit-2"] {
+            let is_paid = if delegated.contains(id) {
+                let main = json!({ "id": "main", "uses": "payer", "function": true, "queue": "chat",
+                    "on_failure": "fail", "with": { "message": "${{ input.message }}" } });
+                let plan = json!({ "kind": "payer", "steps": [main] });
+                let args = json!({ "input": { "message": { "id": message, "call": id } } });
+                let child =
+                    json!({ "id": id, "uses": "task", "with": { "plan": plan }, "args": args });
+                self.call("step", child).await?;
+                !self.has_failed(id)
+            } else {
+                self.credit(id, message).await?
+            };
+            if is_paid {
+                break;
+            }
+        }
+        Some(())
+    }
+
+    /// Cancels its first payment when a timer fires, and calls it again at once.
+    async fn pay_with_timeout(&mut self, message: &Value) -> Option<()> {
+        let first =
+            json!({ "step": credit_step("credit-1", message), "seen": 1, "fingerprint": "step" });
+        self.sync(json!({ "calls": [first] })).await?;
+        self.call("step", json!({ "id": "timer-1", "uses": "timer", "with": { "for": "200ms" } }))
+            .await?;
+        if self.entries[1]["step"] == "credit-1" && !self.has_failed("credit-1") {
+            return Some(());
+        }
+        self.sync(json!({ "cancel": ["credit-1"] })).await?;
+        self.client.world.trace.count("mail payment timed out");
+        self.credit("credit-2", message).await.map(drop)
+    }
+
+    /// Runs a child task, which fails if its payment does.
+    async fn payer(&mut self) -> Option<()> {
+        let message = self.claim["input"]["message"].clone();
+        let is_cleanup = self.sync(json!({})).await?["cleanup"].is_object();
+        if is_cleanup || self.credit(text(&message["call"]), &message["id"]).await? {
+            return Some(());
+        }
+        self.fail().await.and(None)
+    }
+
+    /// Calls a payment, and returns whether it has succeeded.
+    async fn credit(&mut self, id: &str, message: &Value) -> Option<bool> {
+        self.call("step", credit_step(id, message)).await?;
+        Some(!self.has_failed(id))
+    }
+
+    fn has_failed(&self, id: &str) -> bool {
+        self.entries.iter().any(|it| it["step"] == id && it["status"] == "failed")
+    }
+
+    async fn fail(&self) -> Option<Value> {
+        let outcome = json!({ "status": "failed", "class": "permanent", "message": "no reply" });
+        self.post("complete", json!({ "outcome": outcome })).await
     }
 
     async fn order(&mut self) -> Option<()> {

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::turns::{failure, timeout};
 use super::{Function, call, with};
 
-fn idempotent() -> Value {
+pub(super) fn idempotent() -> Value {
     json!({ "effect": "idempotent", "retry": 1, "on_failure": "continue" })
 }
 
@@ -16,16 +16,16 @@ fn binds(calls: u32) -> Value {
 
 impl Function {
     /// Runs an idempotent call, and returns its key.
-    async fn credit(&mut self, id: &str, usd: u32, outcome: Value) -> Value {
+    pub(super) async fn credit(&mut self, id: &str, usd: u32, outcome: Value) -> Value {
         self.call(id, json!({ "usd": usd }), idempotent(), json!({})).await;
         self.task.run(id, outcome).await["effect"]["key"].clone()
     }
 
-    async fn credit_fails(&mut self, id: &str, usd: u32) -> Value {
+    pub(super) async fn credit_fails(&mut self, id: &str, usd: u32) -> Value {
         self.credit(id, usd, timeout()).await
     }
 
-    async fn credit_succeeds(&mut self, id: &str, usd: u32) -> Value {
+    pub(super) async fn credit_succeeds(&mut self, id: &str, usd: u32) -> Value {
         self.credit(id, usd, json!({ "output": "credited" })).await
     }
 
@@ -41,13 +41,13 @@ impl Function {
     }
 
     /// Expects an idempotent call to complete from a receipt, without running.
-    async fn assert_credit_is_reused(&mut self, id: &str, usd: u32) {
+    pub(super) async fn assert_credit_is_reused(&mut self, id: &str, usd: u32) {
         self.call(id, json!({ "usd": usd }), idempotent(), json!({})).await;
         assert!(self.task.claims_nothing().await);
         assert_eq!(self.task.get(&format!("steps/{id}")).await["output"], "credited");
     }
 
-    async fn assert_credit_is_held(&mut self, id: &str, call: Value) {
+    pub(super) async fn assert_credit_is_held(&mut self, id: &str, call: Value) {
         self.call(id, json!({ "usd": 5 }), idempotent(), call).await;
         assert!(self.task.claims_nothing().await);
         assert_eq!(self.task.status(id).await, "effect_changed");
@@ -68,7 +68,7 @@ impl Function {
         (claim, instruction)
     }
 
-    async fn fail_after_paying(&mut self, id: &str, usd: u32) {
+    pub(super) async fn fail_after_paying(&mut self, id: &str, usd: u32) {
         let (claim, _) = self.intend(id, "irreversible", usd).await;
         self.task.report(&claim, "effects/pay/receipt", json!({ "receipt": usd })).await;
         self.task.complete(&claim, failure()).await;

@@ -28,7 +28,7 @@ async fn remove_effects(task: &Scenario, record: Key) {
 }
 
 /// Switches to a new process, which has not cached the records as they were before an edit.
-async fn restart_server(task: &mut Scenario) {
+pub(super) async fn restart_server(task: &mut Scenario) {
     task.idle().await;
     task.world = Arc::new(task.world.second_api().await);
 }

@@ -42,7 +42,7 @@ impl Function {
         claim
     }
 
-    async fn leave_payment_uncertain(&mut self, usd: u32) {
+    pub(super) async fn leave_payment_uncertain(&mut self, usd: u32) {
         let claim = self.begin_payment(usd).await;
         self.task.complete(&claim, timeout()).await;
         assert_eq!(self.task.status("pay").await, "uncertain_effect");
@@ -212,4 +212,27 @@ async fn a_rewind_lets_the_payment_of_a_later_turn_finish() {
     second.task.report(&claim, "effects/pay/receipt", json!({ "receipt": 5 })).await;
     second.task.complete(&claim, json!({})).await;
     assert_eq!(second.task.status("pay").await, "succeeded");
+}
+
+#[tokio::test]
+async fn a_tool_that_has_kept_an_empty_receipt_is_held_if_the_model_repeats_it() {
+    let mut second = Function::turn(&stopped_turn().await.task).await;
+    second
+        .call("tool", json!({ "usd": 5 }), json!({ "uses": "other" }), json!({ "kind": "inline" }))
+        .await;
+    let intent = json!({ "class": "irreversible", "request": { "usd": 5 } });
+    for instruction in ["ended", "kept"] {
+        let synced = second.task.report(&second.claim, "sync", json!({ "start": ["tool"] })).await;
+        let claim = &synced["claims"][0];
+        assert_eq!(
+            second.task.report(claim, "effects/pay", intent.clone()).await["do"],
+            instruction
+        );
+        if instruction == "ended" {
+            second.task.answer("own", "tool", "keep").await;
+        } else {
+            second.task.complete(claim, json!({})).await;
+        }
+    }
+    second.assert_payment_is_held(5).await;
 }

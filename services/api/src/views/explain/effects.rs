@@ -148,7 +148,8 @@ fn repeat_lines(facts: &ExplainContext<'_>, view: &HoldView) -> Option<Vec<Strin
         format!("To see the earlier request: standfast effects {sender}"),
         format!("{} can resolve this with one of:", view.ends_by.join(" or ")),
     ];
-    lines.splice(1..1, requests(view));
+    let advice = earlier.retry_hold.as_ref().map(|it| format!("{}.", it.advice()));
+    lines.splice(1..1, requests(view).into_iter().chain(advice));
     lines.extend(command_lines(&view.answers));
     Some(lines)
 }

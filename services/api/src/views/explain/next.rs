@@ -25,7 +25,13 @@ pub(super) fn next(facts: &ExplainContext<'_>, view: &TaskView) -> UpcomingSteps
             _ => None,
         };
         match held.filter(|hold| {
-            !matches!(hold.reason, HoldReason::Timer | HoldReason::Task | HoldReason::Store)
+            !matches!(
+                hold.reason,
+                HoldReason::Timer
+                    | HoldReason::Task
+                    | HoldReason::Store
+                    | HoldReason::CancelledCall
+            )
         }) {
             None => {
                 moving.extend(
@@ -125,8 +131,11 @@ fn next_timer(facts: &ExplainContext<'_>) -> Option<(Time, &'static str)> {
         facts.current().into_iter().filter_map(|(live, _, _)| match &live.state.status {
             StepStatus::Retrying { at } => Some((*at, "next retry")),
             StepStatus::Held { hold } => {
-                let event =
-                    if hold.reason == HoldReason::Timer { "timer fires" } else { "hold expires" };
+                let event = match hold.reason {
+                    HoldReason::Timer => "timer fires",
+                    HoldReason::CancelledCall => "next check",
+                    _ => "hold expires",
+                };
                 let at = gate.hold_ends_at(hold, now).filter(|_| !gate.is_hold_clock_paused(hold));
                 at.map(|at| (at, event))
             }

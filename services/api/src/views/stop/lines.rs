@@ -234,11 +234,12 @@ fn is_whole_handler(item: &PlanItem) -> bool {
 }
 
 fn stays_uncertain(item: &PlanItem) -> String {
-    match item.own_undo() {
-        Some(_) => "remains uncertain; to undo it, answer `happened` and cancel with `--mode undo`",
-        None => "remains uncertain; no action needed",
+    if item.own_undo().is_none() {
+        return "remains uncertain; no action needed".to_owned();
     }
-    .to_owned()
+    // A task that has been undone does not visit the other tasks again.
+    let task = item.task.as_ref().map_or_else(String::new, |task| format!(" task {task}"));
+    format!("remains uncertain; to undo it, answer `happened` and cancel{task} with `--mode undo`")
 }
 
 /// Describes an item.

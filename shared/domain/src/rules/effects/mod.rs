@@ -12,12 +12,16 @@
 //! Receipts are accepted in every phase, because fencing an attempt cannot reverse its effects.
 
 pub(crate) mod assessment;
+pub(crate) mod cancelled_calls;
 pub(crate) mod failed_calls;
 pub(crate) mod holds;
 pub(crate) mod manual;
 pub(crate) mod repeats;
 pub(crate) mod requests;
 pub(crate) mod retries;
+pub(crate) mod retry_lookup;
+mod reversals;
+pub(crate) mod shared_keys;
 pub(crate) mod superseded;
 pub(crate) mod undo;
 
@@ -252,6 +256,9 @@ pub(super) fn confirm(
         | EffectStatus::Uncertain { .. }
         | EffectStatus::NotApplied { .. } => {}
     }
+    if view.is_resent_elsewhere(&by.step, &by.name, &effect)? {
+        return Ok(Decision::unchanged());
+    }
     let (step, name) = (by.step.clone(), by.name.clone());
     let confirmed = Change::EffectConfirmed {
         step: step.clone(),
@@ -262,6 +269,7 @@ pub(super) fn confirm(
         intent: None,
     };
     let mut changes = vec![confirmed];
+    changes.extend(retries::withdraw_key(view, &step, &name, &effect)?);
     changes.extend(released(view, &step, &name, true, given)?);
     let key = Key::Receipt(step, name, effect.generation);
     Ok(Decision { changes, payloads: vec![(key, Record::Payload(receipt.clone()))] })

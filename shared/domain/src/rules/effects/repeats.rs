@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::requests::{self, args_digest};
+use super::reversals;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::plan::EffectClass;
@@ -100,7 +101,14 @@ fn repeated_entry(
     if (is_known && !is_changed) || state.allowed_repeats.iter().any(|allowed| allowed == name) {
         return Ok(None);
     }
-    closest(view, new, is_changed || is_resent)
+    let Some(mut earlier) = closest(view, new, is_changed || is_resent)? else { return Ok(None) };
+    if can_resend(view, new, &earlier)? {
+        earlier.retry_hold = match (&earlier.ledger, &earlier.sender) {
+            (Some(task), None) => reversals::since_turn(view, task, &earlier.step, definition)?,
+            _ => reversals::in_ledger(view, &earlier, definition)?,
+        };
+    }
+    Ok(Some(earlier))
 }
 
 /// Returns the outstanding effect that a new one resends under its key.
@@ -126,6 +134,7 @@ fn can_resend(
         && new.has_handler_of(earlier)
         && new.has_request_of(earlier)
         && earlier.name == new.name
+        && earlier.retry_hold.is_none()
         && !earlier.is_manual
         && !earlier.is_copied;
     if !is_retry
@@ -187,20 +196,24 @@ pub(super) fn hold_for(
         earlier.name,
         if new.has_request_of(&earlier) { "the same" } else { "a different" },
     );
-    if receipt.is_none() && earlier.args_sha256.is_none() {
-        message += &format!(
-            ". No response was stored: check the target system for key {}, and answer `keep` only \
-             if it happened. Without a receipt, the step's result is then null",
-            earlier.key
-        );
-    }
+    message.extend(earlier.retry_hold.as_ref().map(|it| format!(". {}", it.advice())));
+    let advice = format!(
+        ". No response was stored: check the target system for key {}, and answer `keep` only if \
+         it happened. The step's result is then null, unless you first run `standfast answer \
+         {task}/{step} happened --receipt JSON`",
+        earlier.key
+    );
     let (name, key) = (name.to_owned(), earlier.key.clone());
     let request_sha256 = Some(request_sha256.to_owned());
-    Ok(Hold {
+    let mut hold = Hold {
         effect: Some(HeldEffect { name, key, request_sha256, requests: None }),
         repeats: Some(Box::new(earlier)),
         ..Hold::new(HoldReason::EffectChanged, message, now)
-    })
+    };
+    if receipt.is_none() && !hold.may_be_retry() {
+        hold.message += &advice;
+    }
+    Ok(hold)
 }
 
 /// Returns the outstanding effect that a new one most likely repeats.
@@ -229,7 +242,10 @@ fn closest(
     view.require_steps(own.map(|it| &it.step))?;
     similar.retain(|it| new.has_request_of(it) || (!only_identical && may_replace(view, new, it)));
     similar.retain(|it| !it.is_local() || it.step == new.step.plan.id || !will_reuse(view, it));
-    let rank = |it: &SupersededEffect| (!new.has_request_of(it), !new.has_handler_of(it), it.at);
+    let rank = |it: &SupersededEffect| {
+        let is_failed = it.class == EffectClass::Idempotent && it.receipt.is_none();
+        (!new.has_request_of(it), !new.has_handler_of(it), is_failed, it.at)
+    };
     if !similar.iter().any(|it| new.has_request_of(it)) {
         // The code may have moved an effect out of the child task that has inherited it.
         let may_be_changed = is_call
@@ -268,7 +284,7 @@ fn first_standing(
 }
 
 /// Returns true for the names of a step's declared effect: `main`, or `main.…` in the SDKs.
-fn is_declared(name: &str) -> bool {
+pub(super) fn is_declared(name: &str) -> bool {
     name.split('.').next() == Some(MAIN_EFFECT)
 }
 
@@ -423,8 +439,14 @@ fn takes_place_of(
     Ok(match planned_steps(view.definitions()?, [&earlier.step, step]) {
         [Some(planned), own] => own == Some(planned),
         // The earlier step belongs to the source of a fork.
-        [None, _] => view.definition(step)?.added_by.is_none(),
+        [None, _] => view.definition(step)?.added_by.is_none() && was_planned(view, earlier)?,
     })
+}
+
+/// Returns false if another step may have added the sender of an effect, and may do so again.
+fn was_planned(view: &View, earlier: &SupersededEffect) -> Result<bool, DecideError> {
+    let Some((task, _)) = sender_of(&earlier.key) else { return Ok(false) };
+    Ok(view.definition_of(&task, &earlier.step)?.is_some_and(|it| it.added_by.is_none()))
 }
 
 /// Returns true if another part of a plan has sent the same request as `step`, and may run again.

@@ -4,6 +4,8 @@
 //! | --- | --- |
 //! | the same request | it takes over the effect, and resends it under its key |
 //! | the same request, which has since been confirmed | held |
+//! | the same request, after an effect that may have [reversed](super::reversals) it | held |
+//! | the same request, but another class | held |
 //! | the same arguments, but other captured values | held |
 
 use std::collections::BTreeSet;
@@ -11,52 +13,31 @@ use std::collections::BTreeSet;
 use super::assessment::{claimed, input_digest};
 use super::repeats::{self, NewEffect};
 use super::requests::{self, args_digest};
+use super::retry_lookup::{self, Retried};
+use super::reversals;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId, WorkerId};
+use crate::plan::TREE_DEPTH_MAX;
 use crate::state::event::{Change, Collected, IntentRecord, KeyReused, LineageChange};
 use crate::state::hold::Hold;
 use crate::state::record::{
-    Claim, Definition, EffectClass, Key, MAIN_EFFECT, Phase, Record, RequestId, RetryKey, StepState,
+    Claim, Definition, Effect, EffectClass, EffectStatus, Key, KeyHolder, MAIN_EFFECT, Record,
+    RetryKey, StepState,
 };
-use crate::state::superseded::{Match, Sender, SupersededEffect};
-use crate::state::view::View;
+use crate::state::superseded::{Match, RetryHold, Sender, SupersededEffect};
+use crate::state::view::{ReportedOutcome, View};
 use crate::time::Time;
 
-fn has_failed_calls(
-    view: &View,
-    call: &Definition,
-    class: EffectClass,
-) -> Result<bool, DecideError> {
+fn has_failed_calls(view: &View, call: &Definition) -> Result<bool, DecideError> {
     let header = view.header()?;
-    let is_listed = header.retry_keys > 0 || header.has_ledger();
-    Ok(is_listed && class == EffectClass::Idempotent && call.call.is_some())
+    Ok((header.has_retry_keys() || header.has_ledger()) && call.call.is_some())
 }
 
 /// Returns true if an effect may be the retry of a failed call's.
 fn may_retry(view: &View, state: &StepState, new: NewEffect<'_>) -> Result<bool, DecideError> {
-    Ok(has_failed_calls(view, new.step, new.class)?
+    Ok(has_failed_calls(view, new.step)?
         && !state.allowed_repeats.iter().any(|allowed| allowed == new.name)
         && repeats::can_take_key(view, &new.step.plan.id, new.name)?)
-}
-
-/// Returns the oldest key with a request or arguments, of those whose failure the code had received
-/// when it made the call. An identical call that it made before is a second intended effect.
-fn retried_key<'v>(
-    view: &'v View,
-    new: NewEffect<'_>,
-    sha256: &str,
-) -> Result<Option<&'v RetryKey>, DecideError> {
-    let (Some(function), Some(call)) = (new.step.called_by(), &new.step.call) else {
-        return Ok(None);
-    };
-    let journals = [Some(function.clone()), function.cleanup_target()];
-    let id = RequestId::new(new.step.plan.uses.as_str(), new.name, sha256);
-    Ok(view.retry_keys(&id)?.into_iter().find(|it| {
-        it.call.as_ref().is_none_or(|failed| {
-            failed.position < call.seen
-                && journals.iter().flatten().any(|it| *it == failed.function)
-        })
-    }))
 }
 
 /// Like [`hold`], for a declared idempotent effect, whose claim is its intent.
@@ -67,7 +48,7 @@ pub(crate) fn hold_at_claim(
     now: Time,
 ) -> Result<Option<Vec<Change>>, DecideError> {
     let class = definition.plan.effect_class();
-    if !has_failed_calls(view, definition, class)? {
+    if class != EffectClass::Idempotent || !has_failed_calls(view, definition)? {
         return Ok(None);
     }
     let request_sha256 = &input_digest(view, definition, state)?;
@@ -82,42 +63,132 @@ pub(crate) fn hold(
     new: NewEffect<'_>,
     now: Time,
 ) -> Result<Option<Vec<Change>>, DecideError> {
-    if !may_retry(view, state, new)? || repeats::resent_entry(view, state, new)?.is_some() {
+    if let Some(held) = hold_rerun(view, new, now)? {
+        return Ok(Some(held));
+    }
+    if !view.header()?.has_retry_keys()
+        || !may_retry(view, state, new)?
+        || repeats::resent_entry(view, state, new)?.is_some()
+    {
         return Ok(None);
     }
     let args_sha256 = args_digest(view, new.step, state)?.filter(|_| new.name == MAIN_EFFECT);
-    let failed = match (retried_key(view, new, new.request_sha256)?, &args_sha256) {
-        (Some(same), _) => is_confirmed_elsewhere(view, same, new.name)?.then_some(same),
-        (None, Some(args)) => retried_key(view, new, args)?,
-        (None, None) => None,
+    // A deployment may have changed the class of the step, and with it the name that it records.
+    let declared = NewEffect { name: MAIN_EFFECT, ..new };
+    let is_reclassified = new.class != EffectClass::Idempotent && repeats::is_declared(new.name);
+    let (found, sent, retry_hold) = match retry_lookup::find(view, new, new.request_sha256)? {
+        Some(same) => match same.hold(view, new)? {
+            None => return Ok(None),
+            reason => (Some(same), new, reason),
+        },
+        None if let Some(args) = &args_sha256 => (retry_lookup::find(view, new, args)?, new, None),
+        None if is_reclassified => {
+            let found = retry_lookup::find(view, declared, &input_digest(view, new.step, state)?)?;
+            (found, declared, None)
+        }
+        None => return Ok(None),
     };
-    let Some(failed) = failed else { return Ok(None) };
-    let entry = if failed.call.is_some() {
+    let Some(Retried { key: failed, owner, .. }) = found else { return Ok(None) };
+    let entry = if failed.call.is_some() && owner == view.task() {
         let mut own = view.work_of(std::slice::from_ref(&failed.step))?.effects.into_iter();
         let Some(entry) = own.find(|it| it.key == failed.key) else { return Ok(None) };
         entry
     } else {
-        carried_entry(view, failed, new)?
+        carried_entry(view, failed, sent)?
     };
-    let earlier = SupersededEffect { args_sha256, ..entry };
+    let earlier = SupersededEffect {
+        exact_only: args_sha256.is_none(),
+        args_sha256,
+        retry_hold: retry_hold.or(failed.hold.clone()).or(Some(RetryHold::Unchecked)),
+        ..entry
+    };
+    let taken = key_taken(view, failed.holder(), [owner], false)?;
+    Ok(Some(taken.into_iter().chain(list_and_hold(view, new, earlier, now)?).collect()))
+}
+
+fn list_and_hold(
+    view: &View,
+    new: NewEffect<'_>,
+    earlier: SupersededEffect,
+    now: Time,
+) -> Result<[Change; 2], DecideError> {
     let collected = Collected { effects: vec![earlier.clone()], ..Collected::default() };
-    let listed = LineageChange::EffectsCollected(collected).into();
     let (step, hold) = (new.step.plan.id.clone(), repeats::hold_for(view, new, earlier, now)?);
-    Ok(Some(vec![listed, Change::StepHeld { step, hold }]))
+    Ok([LineageChange::EffectsCollected(collected).into(), Change::StepHeld { step, hold }])
 }
 
-/// Returns true if an earlier turn or generation has received a receipt since it passed a key on.
-fn is_confirmed_elsewhere(view: &View, failed: &RetryKey, name: &str) -> Result<bool, DecideError> {
-    let RetryKey { task, step, key, call: None, .. } = failed else { return Ok(false) };
-    let Some(Record::Effects(effects)) =
-        view.get(&view.key_of(task, Key::Effects(step.clone())))?
-    else {
-        return Ok(false);
+/// Holds a call that would resend its own uncertain effect after a rewind or in a fork, although
+/// the earlier run may have reversed that. The call gives up the key until an operator decides.
+fn hold_rerun(
+    view: &View,
+    new: NewEffect<'_>,
+    now: Time,
+) -> Result<Option<Vec<Change>>, DecideError> {
+    if new.class != EffectClass::Idempotent
+        || new.step.call.is_none()
+        || !view.header()?.has_superseded
+    {
+        return Ok(None);
+    }
+    let (task, step, name) = (view.task().clone(), new.step.plan.id.clone(), new.name.to_owned());
+    let own = view.effects(&step)?.remove(&name);
+    let Some(own) = own.filter(|it| {
+        matches!(it.status, EffectStatus::Uncertain { .. })
+            && it.request_sha256 == new.request_sha256
+    }) else {
+        return Ok(None);
     };
-    Ok(effects.get(name).is_some_and(|it| it.is_confirmed() && it.key(task, step, name) == *key))
+    let key = own.key(&task, &step, &name);
+    let listed = view.outstanding_effects(|it| it.key == key && it.receipt.is_none())?;
+    let Some(entry) = listed.into_iter().find(SupersededEffect::is_local) else { return Ok(None) };
+    let Some(reason) = reversals::in_ledger(view, &entry, new.step)? else { return Ok(None) };
+    let moved = LineageChange::EffectMoved { step: step.clone(), name, to: None }.into();
+    let is_repeat =
+        |it: &SupersededEffect| it.receipt.is_some() && it.request_id() == entry.request_id();
+    if !view.outstanding_effects(is_repeat)?.is_empty() {
+        // The earlier run has then sent it again, so the next attempt is matched with that receipt.
+        return Ok(Some(vec![moved, Change::RetryScheduled { step, due: now }]));
+    }
+    let round = view.header()?.round;
+    let earlier = SupersededEffect {
+        request: requests::of_entry(view, &entry)?,
+        sender: Some(Box::new(Sender { task, step: step.clone(), child: None, kind: None, round })),
+        is_copied: false,
+        retry_hold: Some(reason),
+        ..entry
+    };
+    Ok(Some([moved].into_iter().chain(list_and_hold(view, new, earlier, now)?).collect()))
 }
 
-/// Describes the effect of an earlier turn or generation, which may have been deleted.
+/// Marks a key in the tasks where other tasks could still find it.
+fn key_taken<'t>(
+    view: &View,
+    holder: KeyHolder,
+    tasks: impl IntoIterator<Item = &'t TaskId>,
+    is_resent: bool,
+) -> Result<Option<Change>, DecideError> {
+    let is_shared = view.header()?.children > 0;
+    let tasks = BTreeSet::from_iter(
+        tasks.into_iter().filter(|it| is_shared || *it != view.task()).cloned(),
+    );
+    Ok((!tasks.is_empty()).then(|| LineageChange::KeyTaken { holder, tasks, is_resent }.into()))
+}
+
+/// Marks the key of a failed call that gets a receipt, so that a concurrent retry in another task
+/// conflicts with this commit. Otherwise both tasks would undo the effect.
+pub(crate) fn withdraw_key(
+    view: &View,
+    step: &StepId,
+    name: &str,
+    effect: &Effect,
+) -> Result<Option<Change>, DecideError> {
+    Ok(view.idle_holder(step, name, effect)?.map(|holder| {
+        LineageChange::KeyTaken { holder, tasks: [view.task().clone()].into(), is_resent: false }
+            .into()
+    }))
+}
+
+/// Describes the effect of another task, which may have been deleted.
 fn carried_entry(
     view: &View,
     failed: &RetryKey,
@@ -131,7 +202,7 @@ fn carried_entry(
         handler: new.step.plan.uses.as_str().to_owned(),
         name: new.name.to_owned(),
         generation: 1,
-        class: EffectClass::Idempotent,
+        class: failed.class.unwrap_or(EffectClass::Idempotent),
         key,
         request_sha256,
         worker: WorkerId::new("unknown").expect("a valid name"),
@@ -145,6 +216,7 @@ fn carried_entry(
         is_copied: false,
         is_retry: false,
         args_sha256: None,
+        retry_hold: None,
         ledger: None,
     })
 }
@@ -156,7 +228,9 @@ pub(crate) fn reuse_key_at_claim(
     state: &StepState,
     claim: &Claim,
 ) -> Result<Vec<Change>, DecideError> {
-    if !has_failed_calls(view, definition, definition.plan.effect_class())? {
+    if definition.plan.effect_class() != EffectClass::Idempotent
+        || !has_failed_calls(view, definition)?
+    {
         return Ok(Vec::new());
     }
     reuse_key(view, definition, state, MAIN_EFFECT, &claimed(view, definition, state, claim)?)
@@ -172,17 +246,29 @@ pub(super) fn reuse_key(
 ) -> Result<Vec<Change>, DecideError> {
     let (class, request_sha256) = (intent.class, intent.request_sha256.as_str());
     let new = NewEffect { step: definition, name, class, request_sha256 };
-    if !may_retry(view, state, new)? {
+    if class != EffectClass::Idempotent || !may_retry(view, state, new)? {
         return Ok(Vec::new());
     }
     let source = match repeats::resent_entry(view, state, new)? {
-        Some(entry) => KeySource::of_entry(view, &entry),
-        None => match retried_key(view, new, request_sha256)?.cloned() {
-            Some(RetryKey { key, task, step, .. }) => KeySource { key, task, step, entry: None },
+        Some(entry) => EarlierCall::of_entry(view, &entry),
+        None => match retry_lookup::find(view, new, request_sha256)? {
+            Some(Retried { key, owner, .. }) => {
+                let RetryKey { key, task, step, .. } = key.clone();
+                EarlierCall { key, task, step, owner: Some(owner.clone()), entry: None }
+            }
             None => return Ok(Vec::new()),
         },
     };
     take_key(view, &definition.plan.id, name, intent.clone(), source)
+}
+
+/// Returns true if the failed call of a held retry has turned out to have sent nothing. Either
+/// answer then sends the request.
+pub(crate) fn is_ruled_out(view: &View, hold: &Hold) -> Result<bool, DecideError> {
+    let Some(earlier) = hold.repeats.as_deref().filter(|_| hold.may_be_retry()) else {
+        return Ok(false);
+    };
+    Ok(view.reported_outcome(earlier)? == Some(ReportedOutcome::NotApplied))
 }
 
 /// Applies `keep` to a call that [`hold`] held, unless the failed call has a receipt by now. The
@@ -214,23 +300,31 @@ pub(crate) fn keep(
         says: None,
         is_manual: false,
     };
-    take_key(view, step, &held.name, intent, KeySource::of_entry(view, earlier)).map(Some)
+    take_key(view, step, &held.name, intent, EarlierCall::of_entry(view, earlier)).map(Some)
 }
 
 /// The call whose key another one takes.
-struct KeySource {
+struct EarlierCall {
     key: String,
     task: TaskId,
     step: StepId,
+    /// The task that lists its retry key, unless it is in a ledger.
+    owner: Option<TaskId>,
     /// Its ledger entry, if it belongs to another task.
     entry: Option<Box<SupersededEffect>>,
 }
 
-impl KeySource {
+impl EarlierCall {
     fn of_entry(view: &View, entry: &SupersededEffect) -> Self {
         let (task, step) = entry.sent_by(view.task());
         let foreign = (!entry.is_local()).then(|| Box::new(entry.clone()));
-        Self { key: entry.key.clone(), task: task.clone(), step: step.clone(), entry: foreign }
+        Self {
+            key: entry.key.clone(),
+            task: task.clone(),
+            step: step.clone(),
+            owner: None,
+            entry: foreign,
+        }
     }
 }
 
@@ -239,12 +333,16 @@ fn take_key(
     taker: &StepId,
     name: &str,
     intent: IntentRecord,
-    source: KeySource,
+    source: EarlierCall,
 ) -> Result<Vec<Change>, DecideError> {
-    let KeySource { key, task, step, entry } = source;
-    let mut changes = Vec::new();
+    let EarlierCall { key, task, step, owner, entry } = source;
+    let is_transferred = task != *view.task() && is_in_same_job(view, &task)?;
+    let marked = owner.iter().chain(is_transferred.then_some(&task));
+    let mut changes =
+        Vec::from_iter(key_taken(view, KeyHolder::new(&task, &step, &key), marked, true)?);
     if task == *view.task() {
-        let moved = LineageChange::EffectMoved { step: step.clone(), name: name.to_owned() };
+        let moved =
+            LineageChange::EffectMoved { step: step.clone(), name: name.to_owned(), to: None };
         changes.push(moved.into());
     }
     let reused = KeyReused {
@@ -254,34 +352,47 @@ fn take_key(
         intent: IntentRecord { attempt: 0, stored: false, ..intent },
         key,
         entry,
-        from: is_earlier_in_series(view, &task)?.then_some((task, step)),
+        from: is_transferred.then_some((task, step)),
     };
     changes.push(LineageChange::KeyReused(Box::new(reused)).into());
     Ok(changes)
 }
 
-/// Returns true for another turn or generation of the same series. A fork's source is neither.
-fn is_earlier_in_series(view: &View, task: &TaskId) -> Result<bool, DecideError> {
-    let Some(series) = view.header()?.series().filter(|_| task != view.task()) else {
-        return Ok(false);
-    };
-    Ok(matches!(view.get(&view.key_of(task, Key::Header))?, Some(Record::Header(header))
-        if header.series() == Some(series) && header.lineage().superseded.is_none()))
+/// Returns false for a fork's source, and for a task that has been deleted or replaced.
+fn is_in_same_job(view: &View, task: &TaskId) -> Result<bool, DecideError> {
+    Ok(task.partition() == view.task().partition()
+        && view.header_of(task)?.is_some_and(|it| it.lineage().superseded.is_none())
+        && job_of(view, task)? == job_of(view, view.task())?)
 }
 
-/// Gives up an uncertain effect that a later turn or generation has resent, so that only that task
-/// reports and undoes it.
-pub(crate) fn give_up(
+/// Returns the first task of a job, or the mailbox of its conversation.
+fn job_of<'v>(view: &'v View, mut task: &'v TaskId) -> Result<&'v TaskId, DecideError> {
+    for _ in 0..TREE_DEPTH_MAX {
+        let Some(header) = view.header_of(task)? else { break };
+        task = header.series().unwrap_or(task);
+        let Some(Record::Meta(meta)) = view.get(&view.key_of(task, Key::Meta))? else { break };
+        let Some(link) = &meta.parent else { break };
+        task = &link.ancestors[0];
+    }
+    Ok(task)
+}
+
+/// Transfers an uncertain effect to the task that has resent it, which reports and undoes it.
+pub(crate) fn transfer(
     view: &View,
     step: &StepId,
     name: &str,
     key: &str,
+    to: &TaskId,
 ) -> Result<Option<LineageChange>, DecideError> {
-    let is_held = is_open(view, step, name, key)?;
-    // After a rewind, the step may be sending it again itself.
-    let is_idle = view.header()?.phase != Phase::Main;
-    let moved = || LineageChange::EffectMoved { step: step.clone(), name: name.to_owned() };
-    Ok((is_held && is_idle).then(moved))
+    let Some(effect) = view.effects(step)?.remove(name) else { return Ok(None) };
+    let is_resent = effect.key(view.task(), step, name) == key
+        && view.is_resent_elsewhere(step, name, &effect)?;
+    Ok(is_resent.then(|| LineageChange::EffectMoved {
+        step: step.clone(),
+        name: name.to_owned(),
+        to: Some(to.clone()),
+    }))
 }
 
 /// Returns true if a step of this task has an uncertain effect with a key.
@@ -307,6 +418,7 @@ pub(crate) fn moved_to_collected(
         let steps = failed.map(|it| &it.step).chain(rewound.map(|it| &it.step));
         holders.extend(steps.map(|step| (step.clone(), effect.name.clone())));
     }
-    let moved = holders.into_iter().map(|(step, name)| LineageChange::EffectMoved { step, name });
+    let moved =
+        holders.into_iter().map(|(step, name)| LineageChange::EffectMoved { step, name, to: None });
     Ok(moved.map(Change::from).collect())
 }

@@ -131,26 +131,55 @@ pub(crate) fn link_children(
     }
     let mut free: Vec<_> = view.superseded()?.into_iter().flat_map(|list| &list.children).collect();
     free.sort_by_key(|earlier| earlier.at);
-    // Match identical calls first, then equal IDs, then the same kind, then the oldest step.
-    for pass in 0..4 {
+    for pass in [Likeness::Call, Likeness::Id, Likeness::Plan, Likeness::Kind, Likeness::Any] {
         for definition in parents.iter_mut().filter(|it| it.replaces.is_none()) {
             let (plan, call) = (&definition.plan, call_digest(&definition.plan));
+            // The ledger has the effects of a collected task, and matches them by content.
+            let is_uncollected = |it: &SupersededChildren| it.parent.child.is_none();
+            let compares_plans = pass == Likeness::Plan && definition.call.is_none();
+            if compares_plans {
+                let steps = free.iter().filter(|it| is_uncollected(it)).map(|it| &it.parent);
+                view.require(
+                    steps.map(|it| view.key_of(&it.task, Key::Definition(it.step.clone()))),
+                )?;
+            }
             let found = free.iter().position(|earlier| match pass {
-                0 => earlier.call_sha256 == call,
-                // The ledger has the effects of a collected task, and matches them by content.
-                _ if earlier.parent.child.is_some() => false,
-                1 => earlier.parent.step == plan.id,
-                2 => plan.uses.children().is_some_and(|it| it.plan.kind == earlier.kind),
-                _ => true,
+                Likeness::Call => earlier.call_sha256 == call,
+                _ if !is_uncollected(earlier) => false,
+                Likeness::Id => earlier.parent.step == plan.id,
+                Likeness::Plan => compares_plans && has_plan_of(view, definition, &earlier.parent),
+                _ if earlier.is_guessed => false,
+                Likeness::Kind => {
+                    plan.uses.children().is_some_and(|it| it.plan.kind == earlier.kind)
+                }
+                Likeness::Any => true,
             });
             if let Some(earlier) = found.map(|index| free.remove(index))
                 && is_intact(view, earlier)?
             {
                 definition.replaces = Some(earlier.parent.clone());
+                definition.is_guessed_replacement =
+                    pass > Likeness::Plan && definition.call.is_none();
             }
         }
     }
     Ok(())
+}
+
+/// What a step has in common with the one that it replaces, the best match first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Likeness {
+    /// The child plan and its input.
+    Call,
+    Id,
+    Plan,
+    Kind,
+    Any,
+}
+
+fn has_plan_of(view: &View, step: &Definition, earlier: &ParentStep) -> bool {
+    let found = view.definition_of(&earlier.task, &earlier.step);
+    matches!(found, Ok(Some(it)) if it.plan.uses == step.plan.uses)
 }
 
 /// Returns false if another task has taken a receipt of a collected task.

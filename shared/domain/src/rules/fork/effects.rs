@@ -1,13 +1,13 @@
 //! Passes a task's side effects on to the task that replaces it or is forked from it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::unrestored::{unrestored, unrestored_effects};
 use super::{Inheritance, definitions};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, TaskId};
 use crate::plan::Plan;
-use crate::rules::effects::requests;
+use crate::rules::effects::{requests, shared_keys};
 use crate::state::record::{Continuation, Definition, Effect, EffectStatus, Effects, Key};
 use crate::state::superseded::{
     ParentStep, ReceiptLocation, ReplacedTasks, Sender, SupersededChildren, SupersededEffect,
@@ -43,6 +43,24 @@ fn ledgers<'v>(
     Ok(ledgers)
 }
 
+/// Returns the keys of the effects that other tasks have resent, although a crash has kept the
+/// task from recording that.
+fn resent_keys(
+    task: &View,
+    ledgers: &[(&StepId, Effects)],
+) -> Result<BTreeSet<String>, DecideError> {
+    let (mut resent, mut owned) = (BTreeSet::new(), BTreeSet::new());
+    for (step, effects) in ledgers {
+        for (name, effect) in effects {
+            let is_resent = task.is_resent_elsewhere(step, name, effect)?;
+            let keys = if is_resent { &mut resent } else { &mut owned };
+            keys.insert(effect.key(task.task(), step, name));
+        }
+    }
+    // A key can return to another call of the task.
+    Ok(&resent - &owned)
+}
+
 /// Returns true while a rewind is stopping tasks whose effects belong in the ledger.
 fn is_stopping_calls(task: &View) -> Result<bool, DecideError> {
     let mut replaced = task.superseded()?.into_iter().flat_map(|list| &list.replaced);
@@ -69,6 +87,9 @@ impl Inheritance {
             && let Some(first) = task.header()?.earlier_generations()
         {
             self.lineage.get_or_insert_default().forked_chain = Some(first.clone());
+        }
+        if self.forked_from.is_some() {
+            self.carry(BTreeMap::new(), shared_keys::for_fork(task)?);
         }
         // A fork is in another partition, so it cannot share the ledgers of its source.
         self.add_effects_of(task, self.forked_from.is_some())
@@ -105,18 +126,20 @@ impl Inheritance {
         let keys = Vec::from_iter(ledgers.iter().flat_map(|(step, effects)| {
             effects.iter().map(|(name, it)| (it.key(task.task(), step, name), it.origin.as_ref()))
         }));
-        let undone = task.undone_keys(keys.iter().map(|(key, origin)| (key, *origin)))?;
+        let mut gone = task.undone_keys(keys.iter().map(|(key, origin)| (key, *origin)))?;
+        let resent = resent_keys(task, &ledgers)?;
+        gone.extend(resent.iter().cloned());
         self.remove_undone(task)?;
         for (step, effects) in ledgers {
             self.step(step, task.task()).task.clone_from(task.task());
             for (name, effect) in effects {
-                let is_undone = undone.contains(&effect.key(task.task(), step, &name));
-                if !is_undone && (effect.is_open() || effect.is_confirmed()) {
+                let is_gone = gone.contains(&effect.key(task.task(), step, &name));
+                if !is_gone && (effect.is_open() || effect.is_confirmed()) {
                     self.add_effect(task, step, name, effect)?;
                 }
             }
         }
-        self.add_superseded(task, &steps, with_shared)
+        self.add_superseded(task, &steps, with_shared, &resent)
     }
 
     /// Removes the orphaned effects of earlier tasks that `task` has confirmed and undone.
@@ -139,6 +162,7 @@ impl Inheritance {
         task: &View,
         steps: &[&Definition],
         with_shared: bool,
+        resent: &BTreeSet<String>,
     ) -> Result<(), DecideError> {
         let mut sources = Vec::new();
         for definition in steps {
@@ -149,6 +173,7 @@ impl Inheritance {
             }
         }
         let mut work = task.work_of(&sources)?;
+        work.effects.retain(|it| it.receipt.is_some() || !resent.contains(&it.key));
         for SupersededChildren { parent, .. } in &work.children {
             if task.definition(&parent.step)?.call.is_some() {
                 work.replaced.push(ReplacedTasks::in_use(parent.clone(), None));

@@ -20,6 +20,7 @@ use crate::canonical::digest_of;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, TaskId};
 use crate::plan::{EffectClass, OnFailure, Plan, StepPlan};
+use crate::rules::effects::shared_keys;
 use crate::state::event::{Change, LineageChange};
 use crate::state::lease::Lease;
 use crate::state::outcome::{Artifact, ArtifactSummary, Payload};
@@ -84,7 +85,8 @@ impl Inheritance {
     ) {
         if !published.is_empty() || !retry_keys.is_empty() {
             let carried = self.carried.get_or_insert_default();
-            (carried.published, carried.retry_keys) = (published, retry_keys);
+            carried.published.extend(published);
+            carried.retry_keys.extend(retry_keys);
         }
     }
 
@@ -307,8 +309,7 @@ impl Inheritance {
             return Err(CommandRejection::ForkRefused(why).into());
         }
         self.workspace.clone_from(&task.header()?.workspace);
-        // The fork lists the keys of the task's own calls when it restores them.
-        self.carry(task.published()?.carried, task.retry_keys_to_carry(|it| it.call.is_none())?);
+        self.carry(task.published()?.carried, shared_keys::for_restored(task)?);
         let planned: BTreeSet<&StepId> = plan.steps.iter().map(|step| &step.id).collect();
         let definitions = definitions(task)?;
         task.require(definitions.iter().map(|it| Key::Step(it.plan.id.clone())))?;
@@ -410,6 +411,7 @@ impl Inheritance {
             revised: 0,
             original_policy: None,
             replaces: None,
+            is_guessed_replacement: false,
             ..definition.clone()
         }
     }

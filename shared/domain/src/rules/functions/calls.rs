@@ -13,6 +13,7 @@ use crate::plan::definition::{HandlerDefinition, HandlerSet};
 use crate::plan::read::STEPS_MAX;
 use crate::plan::{EffectClass, Join, OnFailure, StepPlan, Uses};
 use crate::rules::decision::{Decision, DecisionContext};
+use crate::rules::effects::retry_lookup;
 use crate::rules::policy;
 use crate::rules::steps::step_tree::AddedStep;
 use crate::rules::steps::{added_steps, transitions};
@@ -141,6 +142,7 @@ pub(super) fn add(
         Err(mismatch) => return Ok(mismatch),
     };
     check_limits(view, function, &new)?;
+    preload_retries(view, &new)?;
     let (mut steps, mut refused) = (Vec::with_capacity(new.len()), Vec::new());
     let (mut values, mut has_read) = (Vec::new(), false);
     for (index, call) in new.iter().enumerate() {
@@ -172,6 +174,16 @@ pub(super) fn add(
         }
     }
     record_values(view, values, decision)
+}
+
+fn preload_retries(view: &View, new: &[&NewCall]) -> Result<(), DecideError> {
+    if view.header()?.lineage().key_sources.is_empty() {
+        return Ok(());
+    }
+    new.iter().try_for_each(|NewCall { plan, call, .. }| {
+        let definition = Definition { call: Some(call.clone()), ..Definition::new(plan.clone()) };
+        retry_lookup::preload_declared(view, &definition)
+    })
 }
 
 fn record_values(
@@ -293,6 +305,7 @@ fn define(
     let mut call = new.call.clone();
     call.runtime = sdk.runtime_of(view, &function.plan.id)?;
     call.pins = sdk.pins && is_first && view.function(&function.plan.id)?.is_empty();
+    call.cancellations = view.function(&function.plan.id)?.cancellations;
     call.may_replace = caller.removed_handlers(view, function, &plan)?;
     call.is_cleanup = call.kind != CallKind::Value
         && sdk.cleanup.iter().flatten().any(|name| name.as_str() == plan.uses.as_str());

@@ -1,5 +1,7 @@
 //! Cancels calls that their function no longer needs.
 
+use std::collections::BTreeSet;
+
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::{EffectClass, Join};
@@ -7,10 +9,10 @@ use crate::rules::attempts::end_attempt;
 use crate::rules::attempts::running;
 use crate::rules::children::{self, LeaveReason};
 use crate::rules::decision::{Decision, DecisionContext, step_keys};
-use crate::state::event::Change;
+use crate::state::event::{Change, JournalChange};
 use crate::state::hold::HoldReason;
 use crate::state::outcome::{Failure, FailureClass};
-use crate::state::record::{CallKind, Phase, SkipReason, StepStatus};
+use crate::state::record::{CallEnd, CallKind, Phase, SkipReason, StepStatus};
 use crate::state::view::View;
 
 /// The maximum number of waiting calls that one commit cancels.
@@ -24,7 +26,35 @@ pub(super) fn named(
     given: &DecisionContext,
 ) -> Result<Vec<Change>, DecideError> {
     let open = view.function(function)?.open.iter();
-    cancel(view, open.filter(|call| calls.contains(call)).collect(), given)
+    let mut changes = cancel(view, open.filter(|call| calls.contains(call)).collect(), given)?;
+    view.require(calls.iter().flat_map(step_keys))?;
+    for call in BTreeSet::from_iter(calls) {
+        if leaves_effects(view, function, call)? {
+            let (step, call) = (function.clone(), call.clone());
+            changes.push(Change::JournalChanged(JournalChange::Cancelled { step, call }));
+        }
+    }
+    Ok(changes)
+}
+
+/// Returns true for the first cancellation of a call whose effects a later one could repeat. The
+/// call may have settled before the code received its result.
+fn leaves_effects(view: &View, function: &StepId, call: &StepId) -> Result<bool, DecideError> {
+    let (Ok(definition), Ok(state)) = (view.definition(call), view.step(call)) else {
+        return Ok(false);
+    };
+    let plan = &definition.plan;
+    let may_have_sent = match plan.uses.children() {
+        Some(children) => children.join != Join::None && state.children.is_some(),
+        None => {
+            state.effects > 0
+                || (plan.effect_class() != EffectClass::None && view.claim(call)?.is_some())
+        }
+    };
+    Ok(may_have_sent
+        && definition.called_by() == Some(function)
+        && !state.is_withdrawn()
+        && CallEnd::of(&state).cancellation.is_none())
 }
 
 /// Cancels the waiting and interruptible calls of a function that has returned. Other queued calls

@@ -12,9 +12,11 @@ use std::collections::BTreeMap;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::rules::decision::Decision;
-use crate::rules::effects::{manual, retries};
+use crate::rules::effects::{manual, retries, shared_keys};
 use crate::state::event::{Change, Collected, LineageChange};
-use crate::state::record::{CarriedState, Chain, ContinuationStage, Key, Phase, Record};
+use crate::state::record::{
+    CarriedState, Chain, ChildPosition, ContinuationStage, Key, Phase, Record, RetryKey,
+};
 use crate::state::superseded::{CancelledTask, ParentStep, SupersededEffect};
 use crate::state::view::View;
 use crate::time::Time;
@@ -28,6 +30,7 @@ pub use self::replacement::{
 };
 pub use self::successor::{Successor, after_turn, child_lineage, job_lease, successor};
 pub(crate) use crate::rules::effects::manual::covered_parent_steps;
+pub use crate::rules::effects::shared_keys::{keys_for_parent, may_leave_keys};
 
 /// A command that links a task to the other tasks of its job.
 #[derive(Clone, Debug, PartialEq)]
@@ -49,8 +52,10 @@ pub enum LineageCommand {
     GenerationUndone(TaskId, Vec<TaskId>),
     /// An operator is completing a step above this failed task, and may have done its work.
     CompletedManually,
-    /// A later turn or generation has resent this step's uncertain effect under this key.
-    EffectResent { step: StepId, name: String, key: String },
+    /// Another task of the job has resent this step's uncertain effect under this key.
+    EffectResent { step: StepId, name: String, key: String, by: TaskId },
+    /// An ended child task has left these keys.
+    ListChildKeys(ChildPosition, Vec<RetryKey>),
     /// Keep an ended task until this time.
     Retain(Time),
     /// The child tasks of a step have read these versions of data sources.
@@ -105,9 +110,10 @@ pub(crate) fn decide(view: &View, command: &LineageCommand) -> Result<Decision, 
                 .then_some(LineageChange::GenerationUndone { pending })
         }
         LineageCommand::CompletedManually => return manual::record_task(view),
-        LineageCommand::EffectResent { step, name, key } => {
-            retries::give_up(view, step, name, key)?
+        LineageCommand::EffectResent { step, name, key, by } => {
+            retries::transfer(view, step, name, key, by)?
         }
+        LineageCommand::ListChildKeys(child, keys) => shared_keys::from_child(view, child, keys)?,
         LineageCommand::Retain(until) => header
             .remove_at
             .filter(|at| at < until)

@@ -8,6 +8,7 @@ use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, TaskId};
 use crate::plan::flow::TaskFlow;
 use crate::plan::{ChildrenPlan, Deadline, Join, Plan, TREE_DEPTH_MAX, TimeSpec, Uses};
+use crate::rules::effects::shared_keys;
 use crate::rules::fork::Inheritance;
 use crate::rules::steps::signal::awaited;
 use crate::rules::tasks::submit::Submission;
@@ -54,7 +55,9 @@ pub fn successor(
     // The preview of an undo names the forks of the generations that it visits.
     let has_forks = chain.undo_next.is_some() && !view.forks()?.is_empty();
     let has_undo = header.undo_top > 0 || has_undo_below || has_forks || !chain.replaced.is_empty();
+    let (retry_keys, key_sources) = shared_keys::for_successor(view)?;
     let mut lineage = Lineage {
+        key_sources,
         chain: Some(Chain {
             generation: chain.generation + 1,
             previous: Some(view.task().clone()),
@@ -77,14 +80,10 @@ pub fn successor(
     if is_shared && !draws_on_own_chain(view, chain)? {
         lineage.budgets.push(view.task().clone());
     }
-    let is_needed = |tasks: &[TaskId]| tasks.contains(view.task());
-    let is_pinned = chain.generation == 1
-        || has_undo
-        || is_needed(&lineage.budgets)
-        || is_needed(&lineage.ledgers);
+    let is_pinned = chain.generation == 1 || has_undo || lineage.needs(view.task());
     let (signals, payloads) = unread_signals(view, call, &options)?;
     let mut inherited = Inheritance::of_lineage(lineage, payloads);
-    let (published, retry_keys) = (view.published()?.values(), view.retry_keys_to_carry(|_| true)?);
+    let published = view.published()?.values();
     let carried = CarriedState { signals, published, retry_keys, ..carried(view)? };
     inherited.carried = Some(Box::new(carried));
     inherited.workspace = carried_workspace(header);
@@ -118,10 +117,11 @@ fn carried_workspace(header: &Header) -> Option<Box<WorkspaceHead>> {
 /// Returns what a turn inherits from the previous one: its workspace, published values, retry keys
 /// and outstanding effects.
 pub fn after_turn(previous: &View, lineage: Lineage) -> Result<Inheritance, DecideError> {
-    let lineage = Lineage { ledgers: open_ledgers(previous)?, ..lineage };
+    let (retry_keys, key_sources) = shared_keys::for_successor(previous)?;
+    let lineage = Lineage { ledgers: open_ledgers(previous)?, key_sources, ..lineage };
     let mut inherited = Inheritance::of_lineage(lineage, Vec::new());
     inherited.workspace = carried_workspace(previous.header()?);
-    inherited.carry(previous.published()?.values(), previous.retry_keys_to_carry(|_| true)?);
+    inherited.carry(previous.published()?.values(), retry_keys);
     Ok(inherited)
 }
 
@@ -322,6 +322,7 @@ pub fn child_lineage(parent: &View, step: &StepId) -> Result<Option<Lineage>, De
         conversation_budget: own.conversation_budget.clone(),
         starters: own.starters.clone(),
         ledgers: own.ledgers.clone(),
+        key_sources: shared_keys::for_child(parent, definition)?,
         restart: own.restart.as_ref().map(|it| Restart { step: None, at: it.at }),
         kept_at: own.kept_at,
         ..Lineage::default()
@@ -335,6 +336,12 @@ pub fn child_lineage(parent: &View, step: &StepId) -> Result<Option<Lineage>, De
         Some(earlier) => !lineage.ledgers.is_empty() && !has_completed(parent, earlier)?,
         None => own.finishes_work,
     };
+    // A key moves to its task's ledger if the failed call gets a receipt.
+    for source in lineage.key_sources.iter().filter(|it| it.keys_until.is_some()) {
+        if source.call.is_some() && !lineage.ledgers.contains(&source.task) {
+            lineage.ledgers.push(source.task.clone());
+        }
+    }
     if definition.plan.uses.children().is_some_and(|plan| plan.join == Join::None) {
         let has_budget = |(_, lease): &(&TaskId, &LeaseState)| lease.has_budget();
         let budgets = parent.leases()?.into_iter().filter(has_budget).rev();

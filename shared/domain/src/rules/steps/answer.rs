@@ -183,6 +183,9 @@ fn settle_effect(
     let Some(effect) = effects.get(&name) else {
         return refuse(format!("effect `{name}` of step `{step}` is not uncertain"));
     };
+    if view.is_resent_elsewhere(step, &name, effect)? {
+        return refuse(format!("a later call has resent effect `{name}`, and records its outcome"));
+    }
     if said.answer == Answer::NotHappened
         && given.now < effect.settled_by
         && !has_handler_ended(view, step, effect)?
@@ -207,6 +210,7 @@ fn settle_effect(
         changes.extend(restart_undo_allowance(view, given)?);
     }
     changes.push(truth);
+    changes.extend(retries::withdraw_key(view, step, &name, effect)?.filter(|_| happened));
     changes.extend(effects::made_own(step, &name, effect).filter(|_| !happened));
     changes.extend(effects::released(view, step, &name, happened, given)?);
     let key = Key::Receipt(step.clone(), name, generation);
@@ -304,6 +308,7 @@ fn resolve_changed_request(
     view.require([Key::Effects(step.clone())])?;
     let hold = &repeats::refreshed(view, step, hold)?;
     let Some(held) = &hold.effect else { return Ok(changes.into()) };
+    let answer = if retries::is_ruled_out(view, hold)? { Answer::SendAlso } else { answer };
     let own = view.effects(step)?.remove(&held.name);
     let (definition, state) = (view.definition(step)?, view.step(step)?);
     if let (Answer::Keep, Some(failed)) = (answer, fail_if_undone(view, step, hold, given)?) {

@@ -8,6 +8,7 @@ use crate::rules::approvals::ask;
 use crate::rules::attempts::end_attempt;
 use crate::rules::children::tree;
 use crate::rules::decision::{Decision, DecisionContext};
+use crate::rules::effects::cancelled_calls;
 use crate::rules::steps::transitions;
 use crate::rules::{flow, leases, stop};
 use crate::state::event::Change;
@@ -134,6 +135,7 @@ fn fire_step(
             let due = gate.hold_ends_at(hold, given.now);
             match (postponed(step, due, &gate, given.now), hold.reason) {
                 (Some(later), _) => Ok(later.into()),
+                (_, HoldReason::CancelledCall) => recheck_cancelled_call(view, step, hold, given),
                 (None, HoldReason::Timer) => Ok(Change::TimerFired { step: step.clone() }.into()),
                 (None, _) => ask::expired(view, definition, &state, hold, given),
             }
@@ -175,6 +177,20 @@ fn fire_step(
             _,
         ) => Ok(Decision::unchanged()),
     }
+}
+
+fn recheck_cancelled_call(
+    view: &View,
+    step: &StepId,
+    hold: &Hold,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let (definition, state) = (view.definition(step)?, view.step(step)?);
+    Ok(match cancelled_calls::hold(view, definition, hold.since, given.now)? {
+        Some(hold) => Change::StepHeld { step: step.clone(), hold },
+        None => transitions::ready(view, definition, &state, given.now, ReadyReason::NextAttempt)?,
+    }
+    .into())
 }
 
 /// Returns true for a timer that is suspended until a pause ends.

@@ -15,12 +15,13 @@ use crate::state::record::{
     AGENTS_FORMAT, APPROVALS_FORMAT, BUILDS_FORMAT, CHILDREN_FORMAT, CLEANUP_FORMAT, DecodeError,
     FIRST_FORMAT, FIRST_HASH, FLOW_FORMAT, FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT, GUARDS_FORMAT,
     LEASE_FORMAT, LINEAGE_FORMAT, MAILBOX_FORMAT, RECOVERY_FORMAT, RESULTS_FORMAT,
-    RETRY_KEYS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason, TENANT_FORMAT,
+    RETRY_KEYS_FORMAT, SHARED_KEYS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason, TENANT_FORMAT,
 };
 
 impl Event {
     fn format(&self) -> u32 {
         let is_new = match &self.change {
+            change if change.needs_shared_keys_format() => return SHARED_KEYS_FORMAT,
             Change::StepHeld { hold: crate::state::hold::Hold { reason, .. }, .. }
             | Change::HoldAnswered { reason, .. }
                 if *reason == HoldReason::Store =>
@@ -57,6 +58,26 @@ impl Event {
 }
 
 impl Change {
+    fn needs_shared_keys_format(&self) -> bool {
+        match self {
+            Self::StepHeld { hold, .. } => hold.needs_shared_keys_format(),
+            Self::JournalChanged(JournalChange::Cancelled { .. }) => true,
+            Self::RepeatDecided(it) => it.earlier.retry_hold.is_some(),
+            Self::TreeChanged(TreeChange::Lineage(change)) => match change {
+                LineageChange::KeyTaken { .. } | LineageChange::ChildKeysListed { .. } => true,
+                LineageChange::Joined(lineage) => !lineage.key_sources.is_empty(),
+                LineageChange::EffectsCollected(it) => {
+                    it.effects.iter().any(|it| it.retry_hold.is_some())
+                }
+                LineageChange::StateCarried(state) => {
+                    state.retry_keys.iter().any(|it| it.needs_shared_keys_format())
+                }
+                _ => false,
+            },
+            _ => false,
+        }
+    }
+
     fn needs_agents_format(&self) -> bool {
         match self {
             Self::WorkspaceSaved(_) | Self::SourcesChanged(_) | Self::StandingApproval(_) => true,

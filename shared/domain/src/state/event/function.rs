@@ -66,4 +66,6 @@ pub enum JournalChange {
     Kept { step: StepId },
     /// The code continued after it was suspended, so it needs a worker again.
     Woken { step: StepId },
+    /// The code no longer waits for a call that has side effects or a child task.
+    Cancelled { step: StepId, call: StepId },
 }

@@ -1,12 +1,12 @@
 //! Events that link a task to the other tasks of its job.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::IntentRecord;
 use crate::ids::{StepId, TaskId};
-use crate::state::record::{CarriedState, Lineage, Restart};
+use crate::state::record::{CarriedState, KeyHolder, Lineage, Restart, RetryKey};
 use crate::state::superseded::{CancelledTask, ParentStep, ReplacedTasks, SupersededEffect};
 use crate::time::Time;
 
@@ -46,7 +46,7 @@ pub enum LineageChange {
     AdoptionWithdrawn { call: StepId },
     /// A rewind has withdrawn a call that the code no longer makes.
     CallRemoved { call: StepId },
-    /// A call has failed, or has the receipt of a retry. A later one must not repeat its effects.
+    /// The code may repeat this call: it has failed, or has kept a retry's receipt or an empty one.
     FailedCallListed {
         call: StepId,
         /// The digest of its arguments, if its request also has captured values.
@@ -55,8 +55,18 @@ pub enum LineageChange {
     },
     /// A call takes over an uncertain effect, to resend it under the same key.
     KeyReused(Box<KeyReused>),
+    /// No other call can take a key from these tasks: it is being resent, or is in a ledger now.
+    KeyTaken { holder: KeyHolder, tasks: BTreeSet<TaskId>, is_resent: bool },
+    /// An ended child task has left these keys.
+    ChildKeysListed { keys: Vec<RetryKey> },
     /// Another call has taken over this step's uncertain effect.
-    EffectMoved { step: StepId, name: String },
+    EffectMoved {
+        step: StepId,
+        name: String,
+        /// The task of that call, if it has notified this one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        to: Option<TaskId>,
+    },
     /// An earlier generation is undone.
     GenerationUndone { pending: Vec<TaskId> },
     /// The turn stops once its code has received the message.
@@ -85,7 +95,7 @@ pub struct KeyReused {
     /// The ledger entry that it settles, if another task had sent the effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entry: Option<Box<SupersededEffect>>,
-    /// The earlier turn or generation, and its step, that must give up the effect.
+    /// The other task of the job, and its step, that no longer owns the effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<(TaskId, StepId)>,
 }

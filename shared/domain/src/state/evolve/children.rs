@@ -227,7 +227,8 @@ pub(super) fn ended(view: &mut View, event: &Event) -> Result<(), DecideError> {
         if *reached {
             children.join = JoinStatus::Reached;
         }
-    })
+    })?;
+    super::functions::cancellation_ended(view, step)
 }
 
 /// Records the outcomes of a run of child tasks, chunk by chunk.

@@ -207,7 +207,7 @@ pub(super) fn give_up_receipt(
 }
 
 /// Starts a new generation of an uncertain effect that another call has taken over.
-pub(super) fn give_up_key(
+pub(super) fn transfer_key(
     view: &mut View,
     step: &StepId,
     name: &str,

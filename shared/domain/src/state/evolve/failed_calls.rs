@@ -4,7 +4,7 @@ use super::{effects, retry_keys, superseded};
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::state::event::KeyReused;
-use crate::state::record::{EffectClass, FailedCall, MAIN_EFFECT, RequestId, RetryKey};
+use crate::state::record::{EffectClass, FailedCall, KeyHolder, MAIN_EFFECT, RequestId, RetryKey};
 use crate::state::superseded::{Match, Superseded, shard_of};
 use crate::state::view::View;
 use crate::time::Time;
@@ -25,29 +25,20 @@ pub(super) fn listed(
     effects.retain(|new| {
         !new.is_manual && !ledger.iter().any(|old| old.sender.is_none() && old.key == new.key)
     });
-    let uncertain = effects.extract_if(.., |it| it.receipt.is_none());
-    let uncertain = uncertain.filter(|it| it.class == EffectClass::Idempotent && call.is_some());
-    let keys = Vec::from_iter(uncertain.map(|it| {
-        RetryKey {
-            request: it.request_id(),
-            args: args_sha256
-                .filter(|_| it.name == MAIN_EFFECT)
-                .map(|args| RequestId::new(&it.handler, &it.name, args)),
-            request_sha256: it.request_sha256,
-            key: it.key,
-            task: view.task().clone(),
-            step: it.step,
-            at,
-            call: call.clone(),
-        }
-    }));
-    retry_keys::add(view, &keys)?;
-    if effects.is_empty() || is_cleanup {
-        return Ok(());
-    }
     for effect in &mut effects {
         effect.args_sha256 = args_sha256.filter(|_| effect.name == MAIN_EFFECT).map(str::to_owned);
         effect.exact_only = effect.args_sha256.is_none();
+    }
+    let uncertain = effects.extract_if(.., |it| it.receipt.is_none());
+    let uncertain = uncertain.filter(|it| it.class == EffectClass::Idempotent && call.is_some());
+    let keys = Vec::from_iter(
+        uncertain
+            .map(|it| RetryKey { call: call.clone(), ..RetryKey::of_entry(&it, view.task(), at) }),
+    );
+    keys.iter().try_for_each(|it| view.unmark_key(&it.holder()))?;
+    retry_keys::add(view, &keys)?;
+    if effects.is_empty() || is_cleanup {
+        return Ok(());
     }
     superseded::add(view, Superseded { effects, ..Superseded::default() })
 }
@@ -59,5 +50,14 @@ pub(super) fn key_reused(view: &mut View, event: &KeyReused, at: Time) -> Result
     if let Some(entry) = &event.entry {
         view.record_match(entry, Match::Taken)?;
     }
+    view.unmark_key(&KeyHolder::new(view.task(), &event.step, &event.key))?;
     effects::take_key(view, event, at)
+}
+
+/// A child task returns the key that it had taken into a hold, if no operator has decided.
+pub(super) fn child_keys_listed(view: &mut View, keys: &[RetryKey]) -> Result<(), DecideError> {
+    let held = Vec::from_iter(keys.iter().filter(|it| it.hold.is_some()).map(RetryKey::holder));
+    view.require(held.iter().map(KeyHolder::record))?;
+    held.iter().try_for_each(|it| view.unmark_key(it))?;
+    retry_keys::add(view, keys)
 }

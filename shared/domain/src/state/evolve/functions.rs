@@ -9,8 +9,10 @@ use crate::ids::StepId;
 use crate::plan::Uses;
 use crate::state::event::JournalChange;
 use crate::state::record::TurnCall;
-use crate::state::record::{CallKind, FunctionState, JOURNAL_CHUNK, Key, Record, StepStatus};
-use crate::state::view::{FollowUp, View};
+use crate::state::record::{
+    CallKind, CancellingCall, FunctionState, JOURNAL_CHUNK, Key, Record, StepStatus,
+};
+use crate::state::view::{FollowUp, View, call_digest};
 use crate::time::Time;
 
 fn edit(
@@ -98,6 +100,7 @@ pub(super) fn call_settled(view: &mut View, step: &StepId, at: Time) -> Result<(
     let Some(function) = view.definition(step)?.called_by().cloned() else { return Ok(()) };
     let position = view.function(&function)?.length;
     view.edit_step(step, |state| state.position = Some(position))?;
+    cancellation_ended(view, step)?;
     append(view, &function, step)?;
     published::call_settled(view, &function, step)?;
     if view.definition(step)?.awaited_callback().is_some() {
@@ -226,7 +229,33 @@ pub(super) fn journal_changed(
             })
         }
         JournalChange::Woken { step } => wake(view, step, at),
+        JournalChange::Cancelled { step, call } => cancelled(view, step, call),
     }
+}
+
+fn cancelled(view: &mut View, step: &StepId, call: &StepId) -> Result<(), DecideError> {
+    let (plan, number) = (&view.definition(call)?.plan, view.function(step)?.cancellations + 1);
+    let call_sha256 = plan.uses.children().is_none().then(|| call_digest(plan));
+    let is_active = view.step(call)?.is_active();
+    view.edit_step(call, |state| state.cancellation = Some((state.round, number)))?;
+    edit(view, step, |function| {
+        function.cancellations = number;
+        function.cancelling.extend(is_active.then(|| CancellingCall {
+            call: call.clone(),
+            number,
+            call_sha256,
+        }));
+    })
+}
+
+/// Forgets a cancelled call once its attempts and its child task have ended.
+pub(super) fn cancellation_ended(view: &mut View, call: &StepId) -> Result<(), DecideError> {
+    let state = view.step(call)?;
+    if state.cancellation.is_none() || state.is_active() {
+        return Ok(());
+    }
+    let Some(function) = view.definition(call)?.called_by().cloned() else { return Ok(()) };
+    edit(view, &function, |function| function.cancelling.retain(|it| it.call != *call))
 }
 
 /// Records the task's last named checkpoint, and its next action if a function gave it one.

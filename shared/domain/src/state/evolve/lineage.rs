@@ -2,7 +2,9 @@
 
 use super::{children, effects, failed_calls, lease, published, retry_keys, sources, superseded};
 use crate::error::DecideError;
+use crate::ids::Meter;
 use crate::state::event::LineageChange;
+use crate::state::lease::Limit;
 use crate::state::record::{
     CarriedState, Chain, Continuation, ContinuationStage, Key, Lineage, Phase, Record,
     SIGNAL_IDS_MAX, TaskOutcome, Undone,
@@ -56,7 +58,13 @@ pub(super) fn changed(
             failed_calls::listed(view, call, args_sha256.as_deref(), at)
         }
         LineageChange::KeyReused(reused) => failed_calls::key_reused(view, reused, at),
-        LineageChange::EffectMoved { step, name } => effects::give_up_key(view, step, name, at),
+        LineageChange::KeyTaken { holder, tasks, is_resent } => {
+            view.mark_key_taken(holder, tasks, *is_resent)
+        }
+        LineageChange::ChildKeysListed { keys } => failed_calls::child_keys_listed(view, keys),
+        LineageChange::EffectMoved { step, name, .. } => {
+            effects::transfer_key(view, step, name, at)
+        }
         LineageChange::GenerationUndone { pending } => {
             edit_chain(view, |chain| chain.undone = Some(Undone { pending: pending.clone() }))
         }
@@ -69,12 +77,7 @@ pub(super) fn changed(
         }),
         LineageChange::TurnAbandoned => view.edit_header(|header| header.needs_cleanup.clear()),
         LineageChange::ConversationBudgetRaised { meter, limit } => {
-            let Some(mailbox) = view.header()?.lineage().conversation_budget.clone() else {
-                return Ok(());
-            };
-            view.edit_ancestor_lease(&mailbox, |it| {
-                it.terms.limits.extend([(meter.clone(), *limit)])
-            })
+            budget_raised(view, meter, *limit)
         }
         LineageChange::RetentionExtended { until } => {
             view.edit_header(|header| header.remove_at = Some(*until))
@@ -83,6 +86,13 @@ pub(super) fn changed(
             .iter()
             .try_for_each(|(name, (version, at))| sources::read(view, step, name, version, *at)),
     }
+}
+
+fn budget_raised(view: &mut View, meter: &Meter, limit: Limit) -> Result<(), DecideError> {
+    let Some(mailbox) = view.header()?.lineage().conversation_budget.clone() else {
+        return Ok(());
+    };
+    view.edit_ancestor_lease(&mailbox, |it| it.terms.limits.extend([(meter.clone(), limit)]))
 }
 
 pub(super) fn mark_sensitive(view: &mut View) -> Result<(), DecideError> {

@@ -194,6 +194,11 @@ pub(super) fn children_replaced(view: &mut View, step: &StepId) -> Result<(), De
     }
     let collected = definition.replaces.clone().filter(|it| it.child.is_some());
     let step = definition.replaces.as_ref().map_or(step, |parent| &parent.step).clone();
+    if definition.is_guessed_replacement {
+        return edit(view, shard_of(&step), |list| {
+            list.children.iter_mut().for_each(|it| it.is_guessed |= it.parent.step == step);
+        });
+    }
     if let Some(parent) = &collected {
         // The new child task inherits these effects, but the code may have moved them elsewhere.
         let listed = view.superseded_shard(shard_of(&step))?.into_iter().flat_map(|it| &it.effects);

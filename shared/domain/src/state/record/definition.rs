@@ -236,6 +236,9 @@ pub struct Definition {
     /// The superseded step from whose child tasks its own inherit effects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<ParentStep>,
+    /// Whether that step had another ID and child plan. Its true replacement may still follow.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_guessed_replacement: bool,
     /// Set if `added_by` is a function, which called this step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub call: Option<Call>,
@@ -296,6 +299,7 @@ impl Definition {
             revised: 0,
             follows_rerun: false,
             replaces: None,
+            is_guessed_replacement: false,
             call: None,
             original_policy: None,
         }

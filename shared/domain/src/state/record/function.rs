@@ -87,6 +87,23 @@ pub struct FunctionState {
     /// The progress of another build whose open calls do not fit into one request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repeated: Option<RepeatedCalls>,
+    /// The number of calls with side effects or child tasks that its code has cancelled.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub cancellations: u32,
+    /// Those that have yet to end.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cancelling: Vec<CancellingCall>,
+}
+
+/// A cancelled call whose attempt or child task may still send an effect.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CancellingCall {
+    pub call: StepId,
+    /// The value of [`FunctionState::cancellations`] that includes it.
+    pub number: u32,
+    /// The digest of its handler and arguments; `None` for a child task, which may send anything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub call_sha256: Option<String>,
 }
 
 /// Why a build cannot replay a function.
@@ -150,6 +167,9 @@ pub enum CallKind {
 pub struct Call {
     /// The number of journal entries that the code had received when it made the call.
     pub seen: u32,
+    /// The value of [`FunctionState::cancellations`] at that time.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub cancellations: u32,
     /// The SDK's digest of the target and arguments.
     pub fingerprint: String,
     /// How it is executed.

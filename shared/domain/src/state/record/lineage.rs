@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Header, RetryKey, Signals, Sources, StandingApproval, is_zero_u64};
+use super::{Header, KeySource, RetryKey, Signals, Sources, StandingApproval, is_zero_u64};
 use crate::amounts::Amounts;
 use crate::ids::{Principal, StepId, TaskId};
 use crate::time::Time;
@@ -38,6 +38,9 @@ pub struct Lineage {
     /// The other tasks whose [outstanding effects](crate::state::superseded) it must not repeat.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ledgers: Vec<TaskId>,
+    /// The other tasks whose failed calls it may retry, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub key_sources: Vec<KeySource>,
     /// Whether it, or a task above it, replaces one that had not completed. Its new effects are the
     /// rest of that work, and not changed versions of those that other tasks of its kind inherit.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -67,6 +70,15 @@ pub struct Lineage {
     /// The mailbox of the conversation whose budget it draws on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conversation_budget: Option<TaskId>,
+}
+
+impl Lineage {
+    /// Returns true if it shares a task's budget, ledger or retry keys.
+    pub fn needs(&self, task: &TaskId) -> bool {
+        self.budgets.contains(task)
+            || self.ledgers.contains(task)
+            || self.key_sources.iter().any(|it| it.task == *task)
+    }
 }
 
 impl Header {
@@ -233,6 +245,7 @@ static ALONE: Lineage = Lineage {
     starters: Vec::new(),
     shares_budget: false,
     ledgers: Vec::new(),
+    key_sources: Vec::new(),
     finishes_work: false,
     is_collecting: false,
     has_collected: false,
@@ -253,6 +266,11 @@ impl Header {
     /// Returns true if it has a ledger of outstanding effects, or shares another task's.
     pub fn has_ledger(&self) -> bool {
         self.has_superseded || !self.lineage().ledgers.is_empty()
+    }
+
+    /// Returns true if it lists retry keys, or reads those of another task.
+    pub fn has_retry_keys(&self) -> bool {
+        self.retry_keys > 0 || !self.lineage().key_sources.is_empty()
     }
 
     /// Returns the continuation that has taken over from this task, if any.

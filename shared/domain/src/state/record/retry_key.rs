@@ -3,22 +3,25 @@
 //! A call can fail although its `idempotent` effect has happened. If the code then makes the same
 //! request in a new call, the provider must see the same key.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{Effects, Key, Record, StepStatus};
+use super::{Call, EffectClass, Effects, Key, Record, StepState, StepStatus};
 use crate::canonical::digest_hex;
 use crate::ids::{StepId, TaskId};
-use crate::state::hold::Hold;
-use crate::state::superseded::{SupersededEffect, shard_of_text};
+use crate::state::hold::{Hold, HoldReason};
+use crate::state::superseded::{RetryHold, SupersededEffect, shard_of_text};
 use crate::time::{Span, Time};
 
-/// The number of keys that pass to the next turn or generation. One event lists them.
+/// The number of keys that are copied to the next turn or generation. One event lists them, so a
+/// task with more becomes a [`KeySource`].
 pub(crate) const CARRIED_KEYS_MAX: usize = 1_000;
 /// The age up to which they pass, so that a long conversation does not accumulate them.
 pub(crate) const CARRIED_KEY_AGE_MAX: Span = Span::from_secs(30 * 24 * 3600);
 
-/// The key of an effect whose outcome was unknown when its call failed.
+/// The key of an effect that a failed call has sent, or may have.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetryKey {
     pub request: RequestId,
@@ -33,15 +36,97 @@ pub struct RetryKey {
     pub step: StepId,
     /// When the call failed.
     pub at: Time,
-    /// Where the call failed; `None` in a later turn or generation.
+    /// Where the call failed, if that was in the task that lists the key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub call: Option<FailedCall>,
+    /// The call whose child task has passed the key up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub child_call: Option<StepId>,
+    /// The effect's class, unless that is `idempotent`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<EffectClass>,
+    /// Describes the call in other tasks, which may outlive its definition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<Box<CallSummary>>,
+    /// Why a retry cannot take the key without a decision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hold: Option<RetryHold>,
+}
+
+/// What relates the effects of two calls.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CallSummary {
+    /// The call's handler, or the kind of its child task.
+    pub target: String,
+    /// Short digests of the strings and numbers in its request. Empty if any value may be there.
+    pub values: BTreeSet<String>,
+}
+
+/// Another task whose retry keys a task reads.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeySource {
+    pub task: TaskId,
+    /// Its call that leads to the reader. Without one, a retry is always held.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub call: Option<StepId>,
+    /// When its keys expire. `None` for an ancestor without keys, below one that has some.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys_until: Option<Time>,
 }
 
 impl RetryKey {
+    /// Creates the key of a ledger entry that `reader` has read.
+    pub(crate) fn of_entry(entry: &SupersededEffect, reader: &TaskId, at: Time) -> Self {
+        let (task, step) = entry.sent_by(reader);
+        let args = entry.args_sha256.as_ref();
+        Self {
+            request: entry.request_id(),
+            args: args.map(|args| RequestId::new(&entry.handler, &entry.name, args)),
+            request_sha256: entry.request_sha256.clone(),
+            key: entry.key.clone(),
+            task: task.clone(),
+            step: step.clone(),
+            at,
+            call: None,
+            child_call: None,
+            class: Some(entry.class).filter(|it| *it != EffectClass::Idempotent),
+            summary: None,
+            hold: entry.retry_hold.clone(),
+        }
+    }
+
+    /// Returns the call of the listing task whose result told the code of the failure.
+    pub(crate) fn reported_by(&self) -> Option<&StepId> {
+        self.call.as_ref().map(|_| &self.step).or(self.child_call.as_ref())
+    }
+
+    pub(crate) fn holder(&self) -> KeyHolder {
+        KeyHolder::new(&self.task, &self.step, &self.key)
+    }
+
+    pub(crate) fn needs_shared_keys_format(&self) -> bool {
+        self.child_call.is_some() || self.summary.is_some() || self.hold.is_some()
+    }
+
     /// Returns the records that list it.
     pub(crate) fn records(&self) -> impl Iterator<Item = Key> {
         self.args.iter().chain([&self.request]).map(RequestId::record)
+    }
+}
+
+/// A digest of a key, and of the call that last sent it. It names an entry of a task's
+/// [matches](crate::state::superseded::Matched), which other tasks of the job can write.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyHolder(pub(crate) String);
+
+impl KeyHolder {
+    pub(crate) fn new(task: &TaskId, step: &StepId, key: &str) -> Self {
+        const CHARS: usize = 20;
+        Self(digest_hex(&json!([task, step, key]))[..CHARS].to_owned())
+    }
+
+    pub(crate) fn record(&self) -> Key {
+        Key::Matched(shard_of_text(&self.0))
     }
 }
 
@@ -51,6 +136,31 @@ pub struct FailedCall {
     pub function: StepId,
     /// Its position in the function's journal.
     pub position: u32,
+}
+
+/// When a function's code stopped waiting for a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CallEnd {
+    /// The position of its result in the journal.
+    pub position: Option<u32>,
+    /// The number of its cancellation. The code continues without waiting for that result.
+    pub cancellation: Option<u32>,
+}
+
+impl CallEnd {
+    pub(crate) fn of(state: &StepState) -> Self {
+        let cancellation = state.cancellation.filter(|(round, _)| *round == state.round);
+        Self {
+            position: state.position.filter(|_| state.is_settled()),
+            cancellation: cancellation.map(|it| it.1),
+        }
+    }
+
+    /// Returns true if the code made a call afterwards.
+    pub(crate) fn precedes(self, call: &Call) -> bool {
+        self.position.is_some_and(|it| it < call.seen)
+            || self.cancellation.is_some_and(|it| it <= call.cancellations)
+    }
 }
 
 /// A digest of a handler, the name of one of its effects, and that effect's request.
@@ -87,11 +197,48 @@ impl Hold {
     /// Returns true if the held call has the arguments of a failed one whose outcome was unknown.
     /// `keep` then gets the result from the provider, under the earlier key.
     pub fn may_be_retry(&self) -> bool {
-        self.repeats.as_ref().is_some_and(|it| it.args_sha256.is_some() && it.receipt.is_none())
+        let (Some(held), Some(earlier)) = (&self.effect, &self.repeats) else { return false };
+        (earlier.args_sha256.is_some() || earlier.retry_hold.is_some())
+            && earlier.receipt.is_none()
+            && earlier.class == EffectClass::Idempotent
+            && earlier.name == held.name
+    }
+
+    pub(crate) fn needs_shared_keys_format(&self) -> bool {
+        self.has_retry_hold() || self.reason == HoldReason::CancelledCall
+    }
+
+    /// Returns true if only an operator can tell a retry from a new request.
+    pub(crate) fn has_retry_hold(&self) -> bool {
+        self.repeats.as_ref().is_some_and(|it| it.retry_hold.is_some())
     }
 }
 
 impl Record {
+    /// Returns true if it contains something that [`super::SHARED_KEYS_FORMAT`] introduced.
+    pub(super) fn needs_shared_keys_format(&self) -> bool {
+        match self {
+            Self::RetryKeys(keys) => keys.iter().any(RetryKey::needs_shared_keys_format),
+            Self::Header(header) => !header.lineage().key_sources.is_empty(),
+            Self::Definition(step) => {
+                step.is_guessed_replacement
+                    || step.call.as_ref().is_some_and(|it| it.cancellations > 0)
+            }
+            Self::Superseded(list) => {
+                list.effects.iter().any(|it| it.retry_hold.is_some())
+                    || list.children.iter().any(|it| it.is_guessed)
+            }
+            Self::Step(state) => {
+                let is_held = matches!(&state.status, StepStatus::Held { hold }
+                    if hold.needs_shared_keys_format());
+                is_held
+                    || state.cancellation.is_some()
+                    || state.function.as_ref().is_some_and(|it| it.cancellations > 0)
+            }
+            _ => false,
+        }
+    }
+
     /// Returns true if it contains something that [`super::RETRY_KEYS_FORMAT`] introduced.
     pub(super) fn needs_retry_keys_format(&self) -> bool {
         let has_retry = |effects: &Effects| effects.values().any(|it| it.is_retry || it.is_moved());

@@ -300,6 +300,9 @@ pub struct StepState {
     /// For a settled call, its journal position when it settled. A rewind can move it forward.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<u32>,
+    /// The round in which its function cancelled this call, and the number of that cancellation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cancellation: Option<(u32, u32)>,
     /// For a call that received a signal, when the signal arrived. Not recorded for version 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal_at: Option<Time>,
@@ -324,6 +327,11 @@ pub struct StepState {
 }
 
 impl StepState {
+    /// Returns true until it has settled and its child tasks have ended.
+    pub(crate) fn is_active(&self) -> bool {
+        !self.is_settled() || self.children.as_ref().is_some_and(|it| it.open() > 0)
+    }
+
     /// Creates the initial state of a step.
     pub fn pending(remaining: u32) -> Self {
         Self {
@@ -369,6 +377,7 @@ impl StepState {
             inputs_given: 0,
             function: None,
             position: None,
+            cancellation: None,
             signal_at: None,
             message: None,
             is_kept: false,

@@ -2,9 +2,9 @@
 
 use super::View;
 use crate::error::DecideError;
-use crate::ids::TaskId;
+use crate::ids::{StepId, TaskId};
 use crate::state::lease::LeaseState;
-use crate::state::record::{Definition, Gate, Key, Record};
+use crate::state::record::{Definition, Gate, Header, Key, Record, StepState};
 
 impl View {
     /// Returns the ancestors whose leases would apply to this task, the root first.
@@ -80,6 +80,38 @@ impl View {
             _ => None,
         });
         Ok(found.collect())
+    }
+
+    /// Returns the header of this task or another, unless that has been deleted.
+    pub(crate) fn header_of(&self, task: &TaskId) -> Result<Option<&Header>, DecideError> {
+        Ok(match self.get(&self.key_of(task, Key::Header))? {
+            Some(Record::Header(header)) => Some(header),
+            _ => None,
+        })
+    }
+
+    /// Returns the definition of a step of this task or another.
+    pub(crate) fn definition_of(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+    ) -> Result<Option<&Definition>, DecideError> {
+        Ok(match self.get(&self.key_of(task, Key::Definition(step.clone())))? {
+            Some(Record::Definition(definition)) => Some(definition),
+            _ => None,
+        })
+    }
+
+    /// Returns the stored state of a step of this task or another.
+    pub(crate) fn state_of(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+    ) -> Result<Option<&StepState>, DecideError> {
+        Ok(match self.get(&self.key_of(task, Key::Step(step.clone())))? {
+            Some(Record::Step(state)) => Some(state),
+            _ => None,
+        })
     }
 
     /// Changes an ancestor's lease in place, unless that task has been removed.

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::View;
 use crate::error::{CommandRejection, DecideError};
-use crate::ids::StepId;
+use crate::ids::{StepId, TaskId};
 use crate::patch::Patch;
 use crate::plan::EffectClass;
 use crate::state::record::TurnCall;
@@ -18,8 +18,17 @@ use crate::state::record::{Definition, Delta, FunctionState, JOURNAL_CHUNK, Key,
 impl View {
     /// Returns the progress of a function.
     pub fn function(&self, step: &StepId) -> Result<&FunctionState, DecideError> {
+        self.function_of(self.task(), step)
+    }
+
+    /// Like [`Self::function`], in this task or another.
+    pub(crate) fn function_of(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+    ) -> Result<&FunctionState, DecideError> {
         static NEW: LazyLock<FunctionState> = LazyLock::new(FunctionState::default);
-        Ok(match self.get(&Key::Step(step.clone()))? {
+        Ok(match self.get(&self.key_of(task, Key::Step(step.clone())))? {
             Some(Record::Step(state)) => state.function.as_deref().unwrap_or(&NEW),
             _ => &NEW,
         })
@@ -27,13 +36,23 @@ impl View {
 
     /// Returns the calls at some positions of a function's journal.
     pub fn journal(&self, step: &StepId, range: Range<u32>) -> Result<Vec<&StepId>, DecideError> {
-        let function = self.function(step)?;
+        self.journal_of(self.task(), step, range)
+    }
+
+    /// Like [`Self::journal`], in this task or another.
+    pub(crate) fn journal_of(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        range: Range<u32>,
+    ) -> Result<Vec<&StepId>, DecideError> {
+        let function = self.function_of(task, step)?;
         let range = range.start.min(function.length)..range.end.min(function.length);
         let end = range.end.div_ceil(JOURNAL_CHUNK).min(function.length / JOURNAL_CHUNK);
         let chunks = (range.start / JOURNAL_CHUNK..end).map(|n| {
             // A cleanup step shares the full chunks of its function.
             let owner = step.cleanup_target().filter(|_| n < function.replayed / JOURNAL_CHUNK);
-            Key::Journal(owner.unwrap_or_else(|| step.clone()), n)
+            self.key_of(task, Key::Journal(owner.unwrap_or_else(|| step.clone()), n))
         });
         self.require(chunks.clone())?;
         let mut calls = Vec::new();

@@ -4,50 +4,120 @@ use std::collections::BTreeSet;
 
 use super::View;
 use crate::error::DecideError;
+use crate::ids::{StepId, TaskId};
 use crate::state::record::{
-    CARRIED_KEY_AGE_MAX, CARRIED_KEYS_MAX, Key, Record, RequestId, RetryKey,
+    Effect, EffectClass, Key, KeyHolder, Phase, Record, RequestId, RetryKey,
 };
-use crate::state::superseded::SHARDS;
+use crate::state::superseded::{Match, SHARDS};
 
 impl View {
     /// Returns the contents of one record of retry keys.
     pub(crate) fn retry_key_shard(&self, record: &Key) -> Result<&[RetryKey], DecideError> {
-        if self.header()?.retry_keys == 0 {
+        self.retry_key_shard_of(self.task(), record)
+    }
+
+    fn retry_key_shard_of(&self, task: &TaskId, record: &Key) -> Result<&[RetryKey], DecideError> {
+        if task == self.task() && self.header()?.retry_keys == 0 {
             return Ok(&[]);
         }
-        Ok(match self.get(record)? {
+        Ok(match self.get(&self.key_of(task, record.clone()))? {
             Some(Record::RetryKeys(keys)) => keys,
             _ => &[],
         })
     }
 
-    /// Returns the keys of the failed calls with a request or with arguments, oldest first.
-    pub(crate) fn retry_keys(&self, id: &RequestId) -> Result<Vec<&RetryKey>, DecideError> {
-        let listed = self.retry_key_shard(&id.record())?.iter();
+    /// Returns the available keys that a task lists for a request or for arguments, oldest first.
+    pub(crate) fn retry_keys(
+        &self,
+        task: &TaskId,
+        id: &RequestId,
+    ) -> Result<Vec<&RetryKey>, DecideError> {
+        let listed = self.retry_key_shard_of(task, &id.record())?.iter();
         let found = listed.filter(|it| it.request == *id || it.args.as_ref() == Some(id));
-        self.without_receipt(found.collect())
+        self.available(task, found.collect())
     }
 
-    /// Returns the keys that pass to the next turn or generation, oldest first.
-    pub(crate) fn retry_keys_to_carry(
-        &self,
-        is_wanted: impl Fn(&RetryKey) -> bool,
-    ) -> Result<Vec<RetryKey>, DecideError> {
-        let header = self.header()?;
-        let shards = if header.retry_keys > 0 { SHARDS } else { 0 };
-        self.require((0..shards).map(Key::RetryKeys))?;
+    /// Returns all available keys that a task lists, oldest first.
+    pub(crate) fn all_retry_keys(&self, task: &TaskId) -> Result<Vec<&RetryKey>, DecideError> {
         let mut keys = Vec::new();
-        for record in (0..shards).map(Key::RetryKeys) {
-            let listed = self.retry_key_shard(&record)?.iter();
+        if task == self.task() && self.header()?.retry_keys == 0 {
+            return Ok(keys);
+        }
+        self.require((0..SHARDS).map(|shard| self.key_of(task, Key::RetryKeys(shard))))?;
+        for record in (0..SHARDS).map(Key::RetryKeys) {
+            let listed = self.retry_key_shard_of(task, &record)?.iter();
             keys.extend(listed.filter(|it| it.request.record() == record));
         }
-        // The next cleanup releases what has been acquired since, so it is not a retry.
-        keys.retain(|it| it.call.as_ref().is_none_or(|call| !call.function.is_cleanup()));
-        keys.retain(|it| is_wanted(it) && header.changed_at <= it.at.after(CARRIED_KEY_AGE_MAX));
-        let mut keys = self.without_receipt(keys)?;
         keys.sort_by_key(|it| it.at);
-        let newest = keys.into_iter().rev().take(CARRIED_KEYS_MAX).rev();
-        Ok(newest.map(|it| RetryKey { call: None, ..it.clone() }).collect())
+        self.available(task, keys)
+    }
+
+    fn available<'k>(
+        &self,
+        task: &TaskId,
+        mut keys: Vec<&'k RetryKey>,
+    ) -> Result<Vec<&'k RetryKey>, DecideError> {
+        self.require(keys.iter().map(|it| self.key_of(task, it.holder().record())))?;
+        keys.retain(|it| matches!(self.key_mark(task, &it.holder()), Ok(None)));
+        self.without_receipt(keys)
+    }
+
+    fn key_mark(&self, task: &TaskId, holder: &KeyHolder) -> Result<Option<Match>, DecideError> {
+        Ok(match self.get(&self.key_of(task, holder.record()))? {
+            Some(Record::Matched(matched)) => matched.get(&holder.0).copied(),
+            _ => None,
+        })
+    }
+
+    /// Marks a key in some tasks. The commit guards those records, so only one call can take it.
+    pub(crate) fn mark_key_taken(
+        &mut self,
+        holder: &KeyHolder,
+        tasks: &BTreeSet<TaskId>,
+        is_resent: bool,
+    ) -> Result<(), DecideError> {
+        let how = if is_resent { Match::Taken } else { Match::Different };
+        tasks.iter().try_for_each(|task| {
+            self.edit_matches(self.key_of(task, holder.record()), |matched| {
+                let known = matched.entry(holder.0.clone()).or_insert(how);
+                *known = how.and(*known);
+            })
+        })
+    }
+
+    /// Forgets the mark of a key that has returned to one of this task's calls.
+    pub(crate) fn unmark_key(&mut self, holder: &KeyHolder) -> Result<(), DecideError> {
+        self.edit_matches(holder.record(), |matched| {
+            matched.remove(&holder.0);
+        })
+    }
+
+    /// Returns the holder of an uncertain idempotent effect whose call will not send it again.
+    pub(crate) fn idle_holder(
+        &self,
+        step: &StepId,
+        name: &str,
+        effect: &Effect,
+    ) -> Result<Option<KeyHolder>, DecideError> {
+        if !effect.is_open() || effect.class != EffectClass::Idempotent {
+            return Ok(None);
+        }
+        self.require_steps([step])?;
+        let is_call = self.definition(step).is_ok_and(|it| it.call.is_some());
+        let has_ended = self.step(step).is_ok_and(|it| it.is_settled() && !it.is_withdrawn());
+        let is_idle = is_call && (has_ended || self.header()?.phase != Phase::Main);
+        Ok(is_idle.then(|| KeyHolder::new(self.task(), step, &effect.key(self.task(), step, name))))
+    }
+
+    /// Returns true if another task has resent an effect, whether or not this one was notified.
+    pub(crate) fn is_resent_elsewhere(
+        &self,
+        step: &StepId,
+        name: &str,
+        effect: &Effect,
+    ) -> Result<bool, DecideError> {
+        let Some(holder) = self.idle_holder(step, name, effect)? else { return Ok(false) };
+        Ok(self.key_mark(self.task(), &holder)? == Some(Match::Taken))
     }
 
     /// A fork can restore a failed call whose key a later generation of its source has confirmed.
@@ -62,42 +132,5 @@ impl View {
             keys.retain(|it| !confirmed.contains(&it.key));
         }
         Ok(keys)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ids::{StepId, TaskId};
-    use crate::state::record::Header;
-    use crate::time::Time;
-
-    /// Returns the times of the keys that pass on at `now`, of those that calls left at `times`.
-    fn carried(times: impl Iterator<Item = i64>, now: i64) -> Vec<i64> {
-        let task = TaskId::parse("t00-0000000000000").unwrap();
-        let request = RequestId::new("pay", "main", "digest");
-        let keys = Vec::from_iter(times.map(|at| RetryKey {
-            request: request.clone(),
-            args: None,
-            request_sha256: "digest".to_owned(),
-            key: at.to_string(),
-            task: task.clone(),
-            step: StepId::new("pay").unwrap(),
-            at: Time(at),
-            call: None,
-        }));
-        let mut view = View::new(task);
-        let header = Header { retry_keys: 1, ..Header::new(Time(now), 1, 0, None) };
-        view.load(Key::Header, Some(Record::Header(header)), None);
-        let others = (0..SHARDS).map(Key::RetryKeys).filter(|it| *it != request.record());
-        others.for_each(|record| view.load_absent(record));
-        view.load(request.record(), Some(Record::RetryKeys(keys)), None);
-        view.retry_keys_to_carry(|_| true).unwrap().into_iter().map(|it| it.at.0).collect()
-    }
-
-    #[test]
-    fn the_newest_thousand_keys_are_carried_for_thirty_days() {
-        assert_eq!(carried((0..1_500).rev(), 1_500), Vec::from_iter(500..1_500));
-        assert_eq!(carried(0..3, 30 * 24 * 3_600_000 + 1), [1, 2]);
     }
 }

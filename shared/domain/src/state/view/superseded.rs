@@ -287,6 +287,7 @@ impl View {
                 work.children.push(SupersededChildren {
                     parent: ParentStep::new(self.task(), step),
                     kind: children.plan.kind.clone(),
+                    is_guessed: false,
                     call_sha256: call_digest(&definition.plan),
                     at: self.step(step)?.status.settled_at().unwrap_or(self.header()?.changed_at),
                 });
@@ -320,6 +321,7 @@ impl View {
                     is_manual: effect.is_manual,
                     is_retry: effect.is_retry,
                     args_sha256: None,
+                    retry_hold: None,
                     ledger: None,
                 });
             }

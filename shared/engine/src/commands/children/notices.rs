@@ -7,17 +7,32 @@ use standfast_domain::commit::{IndexChange, IndexScope, Scope};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::results::{self, ResultStatus};
-use standfast_domain::rules::lineage::{LineageCommand, describe_cancellation};
+use standfast_domain::rules::lineage::{
+    LineageCommand, describe_cancellation, keys_for_parent, may_leave_keys,
+};
 use standfast_domain::rules::{
     ChildrenCommand, EndedChild, TreeCommand, has_replaced_approved_output, is_guard,
 };
 use standfast_domain::state::index::{INBOX, notice_member, parse_notice_member, task_range};
-use standfast_domain::state::record::{Key, Record, TaskOutcome};
+use standfast_domain::state::record::{ChildPosition, Key, Record, TaskOutcome};
 use standfast_domain::time::Time;
 
 use super::buffered;
 use crate::ports::{BATCH_MAX, IndexRange};
 use crate::{Engine, EngineError};
+
+/// The number of retry keys in one commit.
+const LISTED_KEYS_MAX: usize = 100;
+
+/// The notices of one step's child tasks.
+#[derive(Default)]
+struct Notices {
+    ended: Vec<EndedChild>,
+    /// The data sources of those that have completed.
+    sources: Vec<Record>,
+    /// Those that may have left retry keys.
+    with_keys: Vec<ChildPosition>,
+}
 
 impl Engine {
     /// Applies all notices in a parent's inbox.
@@ -133,6 +148,54 @@ impl Engine {
         Ok(())
     }
 
+    /// Lists the retry keys of a child task in its parent.
+    #[boxed]
+    async fn pass_on_keys(
+        &self,
+        parent: &TaskId,
+        child: &ChildPosition,
+    ) -> Result<(), EngineError> {
+        let keys = match self.query(&child.task(parent), keys_for_parent).await {
+            Err(EngineError::Refused(_)) => Vec::new(), // its records are gone
+            keys => keys?,
+        };
+        for keys in keys.chunks(LISTED_KEYS_MAX) {
+            let list = LineageCommand::ListChildKeys(child.clone(), keys.to_vec());
+            self.command_lineage(parent, list).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the notices of a page of the inbox, by step.
+    async fn read_notices(
+        &self,
+        page: &[String],
+    ) -> Result<BTreeMap<StepId, Notices>, EngineError> {
+        let children = page.iter().filter_map(|member| parse_notice_member(member));
+        let keys = [Key::Notice, Key::Sources, Key::Header];
+        let wants = children.flat_map(|(_, child)| keys.clone().map(|key| (child.clone(), key)));
+        let mut records = self.read_each(&Vec::from_iter(wants)).await?.into_iter();
+        let mut by_step: BTreeMap<StepId, Notices> = BTreeMap::new();
+        while let [Some(notice), Some(sources), Some(header)] = [(); 3].map(|()| records.next()) {
+            let Some(Record::Notice(notice)) = notice else { continue };
+            let all = by_step.entry(notice.position.step.clone()).or_default();
+            all.sources.extend(sources.filter(|_| notice.outcome == TaskOutcome::Completed));
+            if matches!(header, Some(Record::Header(header)) if may_leave_keys(&header)) {
+                all.with_keys.push(notice.position.clone());
+            }
+            all.ended.push(EndedChild {
+                position: notice.position,
+                outcome: notice.outcome,
+                message: notice.message,
+                error: None,
+                cost_usd_micros: notice.cost_usd_micros,
+                meters: notice.meters,
+                is_steered: false,
+            });
+        }
+        Ok(by_step)
+    }
+
     /// Applies one page of notices. Returns true if there may be more.
     async fn take_some_notices(&self, parent: &TaskId) -> Result<bool, EngineError> {
         let (after, before) = task_range(parent);
@@ -148,28 +211,11 @@ impl Engine {
         if page.is_empty() {
             return Ok(false);
         }
-        let children = page.iter().filter_map(|member| parse_notice_member(member));
-        let keys = |(_, child): (_, TaskId)| [(child.clone(), Key::Notice), (child, Key::Sources)];
-        let mut records =
-            self.read_each(&Vec::from_iter(children.flat_map(keys))).await?.into_iter();
-        let mut by_step: BTreeMap<StepId, (Vec<EndedChild>, Vec<Record>)> = BTreeMap::new();
-        while let (Some(notice), Some(own_sources)) = (records.next(), records.next()) {
-            let Some(Record::Notice(notice)) = notice else { continue };
-            let (ended, sources) = by_step.entry(notice.position.step.clone()).or_default();
-            sources.extend(own_sources.filter(|_| notice.outcome == TaskOutcome::Completed));
-            ended.push(EndedChild {
-                position: notice.position,
-                outcome: notice.outcome,
-                message: notice.message,
-                error: None,
-                cost_usd_micros: notice.cost_usd_micros,
-                meters: notice.meters,
-                is_steered: false,
-            });
-        }
+        let by_step = self.read_notices(&page).await?;
         let keys = Vec::from_iter(by_step.keys().cloned().map(Key::Definition));
         let view = &self.view(parent, &keys).await?;
-        let steps = by_step.into_iter().map(|(step, (mut ended, sources))| async move {
+        let steps = by_step.into_iter().map(|(step, notices)| async move {
+            let Notices { mut ended, sources, with_keys } = notices;
             // The command rejects a step that has no definition.
             if view.definition(&step).is_ok_and(|it| is_guard(&it.plan)) {
                 self.mark_steered(parent, &mut ended).await?;
@@ -177,6 +223,11 @@ impl Engine {
             self.add_error(parent, &step, &mut ended).await?;
             self.add_advice(parent, &mut ended).await?;
             self.pass_on_sources(parent, &step, sources).await?;
+            if view.definition(&step).is_ok_and(|it| it.call.is_some()) {
+                for child in &with_keys {
+                    self.pass_on_keys(parent, child).await?;
+                }
+            }
             self.command_children(parent, &step, ChildrenCommand::End(ended)).await
         });
         for taken in buffered(steps, BATCH_MAX).await {

@@ -1,6 +1,6 @@
 //! Defers the work that follows a commit and needs indexes or the lanes of other tasks.
 
-use standfast_domain::ids::StepId;
+use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::mailbox::mail_check;
 use standfast_domain::rules::TreeCommand;
 use standfast_domain::rules::lineage::LineageCommand;
@@ -33,7 +33,7 @@ pub(super) fn defer(core: &EngineCore, view: &View, events: &[Event]) {
                 core.defer(DeferredWork::WakeReadySteps(task()));
             }
             Change::TreeChanged(TreeChange::Lineage(LineageChange::KeyReused(reused))) => {
-                notify_failed_call(core, reused);
+                notify_failed_call(core, task(), reused);
             }
             Change::StepSucceeded { step, .. } => withdraw_shortfalls(core, view, step),
             Change::TaskEnded { .. } | Change::StartReached => {
@@ -88,11 +88,12 @@ fn withdraw_shortfalls(core: &EngineCore, view: &View, step: &StepId) {
     }
 }
 
-/// If a crash loses this, the earlier task goes on showing the effect as uncertain.
-fn notify_failed_call(core: &EngineCore, reused: &KeyReused) {
+/// If a crash loses this, the earlier task goes on showing the effect as uncertain. Its rules
+/// read the mark that the commit has left there, so it can neither confirm nor pass on the effect.
+fn notify_failed_call(core: &EngineCore, by: TaskId, reused: &KeyReused) {
     if let Some((task, step)) = reused.from.clone() {
         let (name, key) = (reused.name.clone(), reused.key.clone());
-        let command = TreeCommand::Lineage(LineageCommand::EffectResent { step, name, key });
+        let command = TreeCommand::Lineage(LineageCommand::EffectResent { step, name, key, by });
         core.defer(DeferredWork::SendTreeCommand(task, command));
     }
 }

@@ -260,8 +260,8 @@ export interface StepFunction<Input, Output> extends HandlerDefinition<Input, Ou
  * await refund(request, { signal: AbortSignal.timeout(3_600_000) }); // or throws CallCancelled
  * ```
  *
- * Aborting a call withdraws its approval request. A waiting call with an `approval` or `effect` is
- * also withdrawn if it loses a race against a native timer, and is made again if you await it
+ * Aborting a call withdraws its approval request. An unstarted call with an `approval` or `effect`
+ * is withdrawn if it loses a race against a native timer, and is made again if you await it
  * later. An `idempotent` call throws instead, because it would get a new key. For a handler that is
  * defined elsewhere, pass its `effect` to `call`. Other losers keep running, as in plain
  * JavaScript, including those of a race against `sleep`.

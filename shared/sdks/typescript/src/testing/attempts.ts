@@ -13,7 +13,7 @@ import type { Cost, Headroom } from "../worker/costs.js";
 import { MemoryBackend, type TestOptions } from "../worker/memory-backend.js";
 import { type Failure, failed, type Outcome, returned, thrown } from "../worker/outcome.js";
 import { blocked, NotSimulated, notDefined } from "./errors.js";
-import { DECLARED, type DeclaredRequest, type SentEffect } from "./failed-effects.js";
+import { DECLARED, type DeclaredRequest, RECHECK_MS, type SentEffect } from "./failed-effects.js";
 import type { Lease, Meter } from "./lease.js";
 import type { StepFields } from "./options.js";
 import type { Simulation } from "./simulation.js";
@@ -106,6 +106,7 @@ export class HandlerStep extends Attempted {
   private readonly requests: Record<string, unknown> = {};
   /** Its effects that have happened or may have, by name. */
   private readonly sent = new Map<string, SentEffect>();
+  private readonly call = this.task.failedEffects.begin(this.fields.uses, this.request);
   private backend: StepBackend | undefined;
   private started = { at: 0, realAt: 0 };
   /** The outcome of an attempt that is being stopped. */
@@ -146,6 +147,7 @@ export class HandlerStep extends Attempted {
     const { uses, approval, queue = this.task.queue } = this.fields;
     const isRemote = approval || this.number > 0 || queue !== this.task.queue;
     if (isRemote && !this.wake) return false;
+    if (this.isReady && this.awaitsCancelledCall()) return false;
     // The function can suspend while a slow fake runs, so that time is skipped.
     if (this.world.fake(uses).ms === 0) return this.isReady && this.admit("reserve");
     this.start();
@@ -160,12 +162,12 @@ export class HandlerStep extends Attempted {
     });
   }
 
-  /** Takes over an identical effect of a failed call. Returns whether that was confirmed. */
+  /** Takes over an identical effect of a failed call. Returns whether that is held. */
   takeOver(name: string, request: unknown): boolean {
     if (this.sent.has(name)) return false;
-    const earlier = this.task.failedEffects.take([this.fields.uses, name, request]);
+    const earlier = this.task.failedEffects.take(this.call, [this.fields.uses, name, request]);
     if (earlier) this.sent.set(name, earlier);
-    return earlier?.isConfirmed ?? false;
+    return earlier?.needsDecision ?? false;
   }
 
   /** Returns the key under which an effect may already have been sent. */
@@ -174,14 +176,21 @@ export class HandlerStep extends Attempted {
   }
 
   recordSent(name: string, request: unknown, key: string, isConfirmed: boolean): void {
-    this.sent.set(name, { identity: [this.fields.uses, name, request], key, isConfirmed });
+    this.sent.set(name, {
+      identity: [this.fields.uses, name, request],
+      key,
+      call: this.call,
+      needsDecision: isConfirmed,
+    });
   }
 
   override cancel(): void {
+    this.task.failedEffects.cancel(this.call);
     if (!this.isRunning || (this.fields.interruptible && this.effect === "none")) super.cancel();
   }
 
   override abort(): void {
+    if (!this.isOver) this.reportEffects(false);
     super.abort();
     if (this.isRunning) this.interrupt(failed("cancelled", "the attempt was cancelled"));
   }
@@ -197,10 +206,17 @@ export class HandlerStep extends Attempted {
   }
 
   protected override settle(settlement: Settlement): void {
-    if (settlement.status !== "succeeded") {
-      for (const effect of this.sent.values()) this.task.failedEffects.add(effect);
-    }
+    this.reportEffects(settlement.status === "succeeded");
     super.settle(settlement);
+  }
+
+  private reportEffects(hasSucceeded: boolean): void {
+    const isReceived = hasSucceeded && this.call.cancelledAt === undefined;
+    this.task.failedEffects.end(
+      this.call,
+      this.sent.size > 0,
+      isReceived ? [] : this.sent.values(),
+    );
   }
 
   /** The request of its declared effect. */
@@ -212,8 +228,20 @@ export class HandlerStep extends Attempted {
     return this.keyOf(DECLARED) ?? `${this.task.id}/${this.id}/main/1`;
   }
 
+  /** Postpones an effect that may repeat a cancelled call. Returns whether it has. */
+  private awaitsCancelledCall(): boolean {
+    const isSending = this.effect !== "none" && this.group === "main";
+    if (!isSending || !this.task.failedEffects.mustWait(this.call)) return false;
+    this.isReady = false;
+    this.after(RECHECK_MS, () => {
+      this.isReady = true;
+      this.dispatch();
+    });
+    return true;
+  }
+
   private start(): void {
-    if (this.isReady && this.admit("reserve")) this.run(undefined);
+    if (this.isReady && !this.awaitsCancelledCall() && this.admit("reserve")) this.run(undefined);
   }
 
   private run(local: Handler | undefined): void {
@@ -240,12 +268,15 @@ export class HandlerStep extends Attempted {
     }
     this.after(this.attemptMs, () => this.interrupt(failed("timeout", "the attempt timed out")));
     this.watchProgress(backend, -1);
-    if (this.effect === "idempotent" && !this.sent.has(DECLARED)) {
+    if (this.effect !== "none" && !this.sent.has(DECLARED)) {
       const { request } = this;
-      if (request.args !== undefined && task.failedEffects.hasOtherCaptures(name, request)) {
+      this.call.request = request;
+      if (request.args !== undefined && task.failedEffects.hasOtherCaptures(this.call)) {
         throw blocked(`${id} repeats a failed call with other captured values`);
       }
-      this.takeOver(DECLARED, request);
+      if (this.takeOver(DECLARED, request)) {
+        throw blocked(`${id} may repeat a failed or cancelled call`);
+      }
     }
     const key = this.effect === "none" ? undefined : this.effectKey;
     const work = async (signal: AbortSignal) => {
@@ -296,13 +327,16 @@ export class HandlerStep extends Attempted {
         `${this.id} would repeat the effect ${backend.repeatedEffect} of a failed call`,
       );
     }
-    if (isEffect && isUnknown) this.recordSent(DECLARED, this.request, this.effectKey, false);
+    if (isEffect && (isUnknown || outcome.status !== "failed")) {
+      this.recordSent(DECLARED, this.request, this.effectKey, !isUnknown);
+    }
     const isUncertain = isEffect && isUnknown && this.effect !== "idempotent";
     if (isUncertain || [...this.uncertain.values()].includes("irreversible")) {
       if (!this.isOver) throw this.uncertainty(outcome, cause);
       throw new NotSimulated(`stopping a task while ${this.id} sends its effect`);
     }
     if (backend && !this.isOver) this.applyLease(backend, outcome);
+    if (this.isOver) this.reportEffects(false);
     if (!backend || this.isOver) return;
     if (outcome.status === "failed") this.retry(outcome, cause);
     else this.complete(backend, copy(outcome.output, "output"), isEffect);

@@ -68,7 +68,10 @@ export class Simulation {
     checkFields(plan.function, plan);
     this.queue = plan.queue ?? parent?.queue ?? "default";
     this.lease = previous?.lease ?? new Lease(plan.lease ?? {}, parent?.lease, () => {});
-    this.failedEffects = previous?.failedEffects ?? new FailedEffects();
+    this.failedEffects =
+      previous?.failedEffects ??
+      parent?.failedEffects.ofChild(plan.function, input) ??
+      new FailedEffects();
     this.lease.onLimit = (...limit) => this.act(...limit);
     if (previous && plan.lease) this.lease.narrow(plan.lease);
     if (plan.conversation?.budget) this.lease.narrow({ limits: plan.conversation.budget });
@@ -242,6 +245,7 @@ export class Simulation {
     this.close();
     this.world.tasks.delete(this);
     this.parent?.undos.push(...this.undos);
+    this.failedEffects.passToParent();
     this.parent?.changed();
     this.onEnd(this);
   }

@@ -106,6 +106,7 @@ class ChildCall extends Step {
 
   override abort(): void {
     super.abort();
+    this.child?.failedEffects.cancelInParent();
     this.child?.stop("cancelled", "its parent cancelled it", this.task.mustUndo);
   }
 

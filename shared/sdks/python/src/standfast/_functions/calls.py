@@ -119,6 +119,11 @@ class Call:
         plan = self.step.get("with", {}).get("plan", self.step)
         return bool(plan.get("sensitive"))
 
+    @property
+    def may_have_effects(self) -> bool:
+        """Whether it runs a handler or a task. Either can send an effect without declaring it."""
+        return self.kind != "value" and self.step.get("uses") not in ("timer", "signal")
+
     def message(self) -> Json:
         """Returns the call as an item of a sync request."""
         step = {"id": self.id, **self.step}

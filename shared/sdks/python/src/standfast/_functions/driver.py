@@ -244,6 +244,9 @@ class Driver:
             if not self._running:
                 self._host.hand_back()
             await code.changed.wait()
+        elif code.discarded and code.unsent and code.open.isdisjoint(code.unsent):
+            ids, code.discarded = code.discarded[:BATCH_CALLS_MAX], code.discarded[BATCH_CALLS_MAX:]
+            await self._sync({"cancel": ids})
         elif batch := self._batch():
             await self._send(batch)
         elif code.inline and (local := self._startable_inline()):

@@ -70,6 +70,8 @@ class Execution(Scheduler):
         self.unsent: OrderedDict[str, Call] = OrderedDict()
         self.inline: dict[str, Call] = {}
         self.cancelled: set[str] = set()
+        #: Cancelled calls that settled anyway. A new call may repeat their effects.
+        self.discarded: list[str] = []
         #: The coroutines that the code has created but not started, by call ID.
         self.unawaited: dict[str, Coroutine[Any, Any, Any]] = {}
         #: The IDs of the calls of `publish` and `set_labels` since the last suspension.
@@ -350,7 +352,7 @@ class Execution(Scheduler):
         pending = self.pending_calls()
         for call in list(self.replay.unmatched):
             self.replay.remove(call)
-        for table in (self.calls, self.unsent, self.inline, self.cancelled):
+        for table in (self.calls, self.unsent, self.inline, self.cancelled, self.discarded):
             table.clear()
         return pending
 
@@ -382,6 +384,8 @@ class Execution(Scheduler):
         self.clock.note_progress()
         self._output_bytes += len(exact_bytes(entry.get("output")))
         call = self.drop(entry["step"])
+        if call and call.is_cancelled and call.may_have_effects and entry["status"] != "cancelled":
+            self.discarded.append(call.id)
         if call is None:
             self._passed_over[entry["step"]] = entry
         elif self.is_frozen and not self._outlives_return(call):

@@ -17,7 +17,7 @@ from .._worker.outcomes import completion_of, failed, means_not_sent
 from .._worker.state import Perform, Returned
 from ..errors import LimitReached, NotSent, Permanent, RateLimited
 from ..types import Json
-from ._failed_effects import DECLARED, SentEffect
+from ._failed_effects import DECLARED, RECHECK_INTERVAL, SentEffect
 from ._handlers import LocalAttempt, invoke
 from ._lease import Exceeded
 from ._script import NotSimulated, StepRun, TaskStuck
@@ -109,7 +109,7 @@ class StepAttempt(LocalAttempt):
             del self.uncertain[name]
         if not isinstance(returned.error, NotSent):
             self._step.record_sent(name, intent["request"], self.key_of(name))
-            self._step.sent[name].is_confirmed = returned.error is None
+            self._step.sent[name].needs_decision = returned.error is None
         return returned
 
 
@@ -139,6 +139,7 @@ class HandlerStep(Attempted):
         self._on_attempt_end: Callable[[], None] | None = None
         #: Its effects that have happened or may have, by name.
         self.sent: dict[str, SentEffect] = {}
+        self._call = self.task.failed_effects.begin(self.fields["uses"], self.request)
 
     @property
     def request(self) -> tuple[Any, Any]:
@@ -146,21 +147,26 @@ class HandlerStep(Attempted):
         return self.fields.get("args"), (self.fields.get("binds") or {}).get("captured")
 
     def take_over(self, name: str, request: Any) -> bool:
-        """Takes over an identical effect of a failed call. Returns whether that was confirmed."""
+        """Takes over an identical effect of a failed call. Returns whether that is held."""
         if name in self.sent:
             return False
-        if earlier := self.task.failed_effects.take((self.fields["uses"], name, request)):
+        identity = (self.fields["uses"], name, request)
+        if earlier := self.task.failed_effects.take(self._call, identity):
             self.sent[name] = earlier
-        return bool(earlier and earlier.is_confirmed)
+        return bool(earlier and earlier.needs_decision)
 
     def record_sent(self, name: str, request: Any, key: str) -> None:
-        self.sent.setdefault(name, SentEffect((self.fields["uses"], name, request), key))
+        identity = (self.fields["uses"], name, request)
+        self.sent.setdefault(name, SentEffect(identity, key, self._call))
 
     def settle(self, status: str, **fields: Any) -> None:
-        if status != "succeeded":
-            for effect in self.sent.values():
-                self.task.failed_effects.add(effect)
+        self._report_effects(has_succeeded=status == "succeeded")
         super().settle(status, **fields)
+
+    def _report_effects(self, has_succeeded: bool) -> None:
+        is_received = has_succeeded and self._call.cancelled_at is None
+        failed = [] if is_received else list(self.sent.values())
+        self.task.failed_effects.end(self._call, bool(self.sent), failed)
 
     @property
     def is_inline(self) -> bool:
@@ -218,26 +224,38 @@ class HandlerStep(Attempted):
         return self._on_attempt_end is on_end
 
     def cancel(self) -> None:
+        self.task.failed_effects.cancel(self._call)
         if not self.is_running or (self.fields.get("interruptible") and self.effect == "none"):
             super().cancel()
 
     def abort(self) -> None:
+        if not self.is_over:
+            self._report_effects(has_succeeded=False)
         super().abort()
         if self.is_running:
             self._interrupt(failed("cancelled", "the attempt was cancelled"))
 
+    def _recheck(self) -> None:
+        self.is_ready = True
+        self.dispatch()
+
     def _start(self, local: Handler | None = None) -> None:
+        is_sending = self.is_ready and self.effect != "none" and self.group == "main"
+        if is_sending and self.task.failed_effects.must_wait(self._call):
+            self.is_ready = False
+            return self.after(RECHECK_INTERVAL, self._recheck)
         if not self.is_ready or self.is_over or not self.admit():
             return
         name, args, real = self.fields["uses"], self.fields.get("args"), local or self._real
         fake, delay = self.world.fake(self.id, name, real)
         if not (handler := fake or real):
             raise TaskStuck(f"the app has no step {name}; add it to `fakes`")
-        if self.effect == "idempotent" and DECLARED not in self.sent:
-            failed_effects = self.task.failed_effects
-            if "args" in self.fields and failed_effects.has_other_captures(name, self.request):
+        if self.effect != "none" and DECLARED not in self.sent:
+            failed_effects, self._call.request = self.task.failed_effects, self.request
+            if "args" in self.fields and failed_effects.has_other_captures(self._call):
                 raise TaskStuck(f"step {self.id} repeats a failed call with other captured values")
-            self.take_over(DECLARED, self.request)
+            if self.take_over(DECLARED, self.request):
+                raise TaskStuck(f"step {self.id} may repeat a failed or cancelled call")
         attempt = self._attempt = StepAttempt(self, self._attempt)
         self._started_at, self._real_start = self.world.clock.now, time.monotonic()
         self._interruption = None
@@ -292,6 +310,7 @@ class HandlerStep(Attempted):
             raise TaskStuck(f"step {self.id} would repeat the effect {name} of a failed call")
         if was_sent and attempt.effect_key:
             self.record_sent(DECLARED, self.request, attempt.effect_key)
+            self.sent[DECLARED].needs_decision = has_succeeded
         is_uncertain = was_sent and not has_succeeded and self.effect != "idempotent"
         if is_uncertain or "irreversible" in attempt.uncertain.values():
             if self.is_over:
@@ -300,7 +319,7 @@ class HandlerStep(Attempted):
         if not self.is_over:
             self._apply_lease(attempt, has_succeeded)
         if self.is_over:
-            return
+            return self._report_effects(has_succeeded=False)
         if has_succeeded:
             self._succeed(attempt, outcome["output"])
         else:

@@ -55,7 +55,9 @@ class Simulation:
             plan.get("lease", {}), parent.lease if parent else None, self._at_limit
         )
         self.workspace = LocalWorkspace()
-        self.failed_effects = FailedEffects()
+        self.failed_effects: FailedEffects = (
+            parent.failed_effects.of_child(handler.name, input) if parent else FailedEffects()
+        )
         self.published = Published(dict(plan.get("labels", {})))
         #: The files of its successful steps, by `STEP/NAME`.
         self.artifacts: dict[str, bytes] = {}
@@ -225,6 +227,7 @@ class Simulation:
         self.world.tasks.remove(self)
         if self.parent:
             self.parent.undos += self.undos
+            self.failed_effects.pass_to_parent()
             self.parent.changed()
         self._on_end(self)
 

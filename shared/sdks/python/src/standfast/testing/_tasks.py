@@ -134,7 +134,8 @@ async def replay_async(task: Testable, recorded: Journal | str | os.PathLike[str
         except ReplayMismatch as mismatch:
             mismatches.append(host.explain(mismatch, request))
         for id in request.get("cancel", ()):
-            memory.settle(id, {"status": "cancelled"})
+            if id in memory.journal["open"]:
+                memory.settle(id, {"status": "cancelled"})
         is_over = mismatches or request.get("suspend")
         return memory.response(request, "ended" if is_over else "running", is_root=True)
 

@@ -100,6 +100,7 @@ class ChildCall(Step):
     def abort(self) -> None:
         super().abort()
         if self._child:
+            self._child.failed_effects.cancel_in_parent()
             self._child.stop("cancelled", "its parent cancelled it", undo=self.task.must_undo)
 
     def _ended(self, child: Simulation) -> None:
