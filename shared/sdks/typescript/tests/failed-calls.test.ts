@@ -5,11 +5,12 @@ import { type ModelMessage, ToolLoopAgent, tool } from "ai";
 import { expect, test } from "vitest";
 import { z } from "zod";
 import { durable } from "../src/ai.js";
-import { currentAttempt, Permanent } from "../src/index.js";
+import { currentAttempt, Permanent, waitForSignal } from "../src/index.js";
 import { runTask } from "../src/testing.js";
 import { AgentRig, ask } from "./ai/agent-rig.js";
 import { messagesOf } from "./ai/portable.js";
 import { scripted } from "./ai/scripted-model.js";
+import { until } from "./rig.js";
 
 const rig = new AgentRig();
 
@@ -67,6 +68,45 @@ test("a step that fails after paying holds an identical call", async () => {
   await rig.online(job.name);
   await expect((await job.start()).result()).rejects.toMatchObject({ reason: "effect_changed" });
   expect(paid).toHaveLength(4);
+});
+
+test.each(["declared", "inner"])("a late success holds a retry: %s effect", async (kind) => {
+  const [app, keys] = [rig.app(), [] as unknown[]];
+  const [front, queue] = [`front-${kind}`, `bank-${kind}`];
+  const send = (key: unknown) => keys.push(key);
+  const pay = app.step(
+    `late-${kind}`,
+    (request: number, attempt) =>
+      kind === "declared"
+        ? send(attempt.effectKey)
+        : attempt.effect({ name: "pay", class: "irreversible", request, send }),
+    kind === "declared" ? { queue, effect: "idempotent" } : { queue },
+  );
+  const job = app.task(
+    `impatient-${kind}`,
+    async () => {
+      const first = new AbortController();
+      await Promise.race([pay(5, { signal: first.signal }), waitForSignal("timeout")]);
+      first.abort();
+      return pay(5);
+    },
+    { queue: front },
+  );
+  const stop = rig.serve(app, { queues: [front] });
+  await rig.online(job.name);
+  const handle = await job.start();
+  await rig.suspended(handle.id, "signal.timeout-1");
+  // Both calls settle while the function has no worker.
+  await stop();
+  await handle.signal("timeout");
+  rig.serve(app, { queues: [queue] });
+  const stateOfFirst = async () => (await rig.client.step(handle.id, `late-${kind}-1`)).state;
+  await until(async () => (await stateOfFirst()) === "succeeded");
+  rig.serve(app, { queues: [front] });
+  await expect(handle.result()).rejects.toMatchObject({ reason: "effect_changed" });
+  await rig.answer(handle.id, `late-${kind}-2`, "keep");
+  expect(await rig.result(handle)).toBe(1);
+  expect(keys).toHaveLength(1);
 });
 
 const bank = { keys: [] as unknown[] };

@@ -146,6 +146,41 @@ async fn approvals_reach_a_function_that_resumes_on_another_worker() {
 }
 
 #[tokio::test]
+async fn the_payment_of_a_dropped_call_holds_its_retry() {
+    for is_dropped_first in [false, true] {
+        let rig = Rig::start().await;
+        let job = Task::new("job", |()| async {
+            let mut first = call::<Value>("act", 5, irreversible().approval());
+            assert!(futures::poll!(&mut first).is_pending());
+            go().await?;
+            drop(first);
+            Ok(call("act", 5, irreversible()).await?)
+        });
+        let (task, worker) = rig.launch(job.clone()).await;
+        rig.held(&task, Some("act-1")).await;
+        // Both calls settle while the function has no worker.
+        worker.stop().await;
+        if is_dropped_first {
+            task.signal("go", ()).await.unwrap();
+        }
+        rig.answer(&task, Some("act-1"), json!({ "answer": "approve" })).await;
+        let steps_only = rig.serve(rig.app()).await;
+        wait::until("the payment", async || {
+            let state = rig.dev.client.step(task.id(), "act-1").await.unwrap().state;
+            (state == StepState::Succeeded).then_some(())
+        })
+        .await;
+        steps_only.stop().await;
+        if !is_dropped_first {
+            task.signal("go", ()).await.unwrap();
+        }
+        let _worker = rig.serve(rig.app().task(job)).await;
+        rig.answer(&task, Some("act-2"), json!({ "answer": "keep" })).await;
+        assert_eq!((rig.result(&task).await, rig.runs("act")), (json!(5), json!([5])));
+    }
+}
+
+#[tokio::test]
 async fn races_retries_and_growing_arguments() {
     async fn flaky(context: Context) -> Result<(), HandlerError> {
         Err(HandlerError::retryable(format!("attempt {}", context.attempt())))

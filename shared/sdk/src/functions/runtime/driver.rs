@@ -226,7 +226,7 @@ impl Driver<'_> {
                 false => Action::Idle(None),
             };
         }
-        match self.send(journal) {
+        match self.report_discarded(journal).or_else(|| self.send(journal)) {
             Some(action) => action,
             None if journal.ending.is_some() => self.finish(journal),
             None => self.wait(journal),
@@ -273,6 +273,17 @@ impl Driver<'_> {
             }
             _ => Action::ReportMismatch(request(|it| it.missing = Some(id.to_owned()))),
         }
+    }
+
+    /// Reports the cancellations that came too late, before a new call can repeat their effects.
+    fn report_discarded(&self, journal: &mut Journal) -> Option<Action> {
+        // Open calls go first, because the code may have made them before it cancelled.
+        if journal.discarded.is_empty() || self.open.contains(&self.next_batch(journal).first()?.id)
+        {
+            return None;
+        }
+        let ids = std::iter::from_fn(|| journal.discarded.pop_first()).take(BATCH_MAX);
+        Some(Action::Sync(request(|it| it.cancel = ids.collect())))
     }
 
     /// Sends new calls and starts local ones, if there are any.

@@ -37,6 +37,8 @@ pub(crate) struct Journal {
     pub(super) inline: BTreeSet<String>,
     /// The pending calls whose cancellation has not been sent.
     pub(super) cancelled: BTreeSet<String>,
+    /// The cancelled calls that settled anyway. A new call may repeat their effects.
+    pub(super) discarded: BTreeSet<String>,
     /// The undelivered entries.
     pub(super) entries: VecDeque<JournalEntry>,
     /// The delivered entries that their futures have not taken yet.
@@ -155,10 +157,11 @@ impl Journal {
 
     /// Once the server has a call, it stays pending until its entry arrives.
     pub fn cancel(&mut self, id: &str) {
-        self.results.remove(id);
+        let unread = self.results.remove(id);
         if let Some(signal) = self.signal_results.remove(id) {
             return self.return_signal(signal);
         }
+        self.discarded.extend(unread.map(|entry| entry.step));
         let Some(call) = self.pending.get_mut(id) else { return };
         call.waker = None;
         if self.unsent.remove(&call.sequence).is_some() && !call.is_recorded {
@@ -202,7 +205,9 @@ impl Journal {
         let Some(call) = self.pending.remove(&entry.step) else { return };
         self.unsent.remove(&call.sequence);
         self.inline.remove(&call.id);
-        self.cancelled.remove(&call.id);
+        if self.cancelled.remove(&call.id) && entry.status != CallStatus::Cancelled {
+            self.discarded.insert(call.id.clone());
+        }
         let has_signal = entry.status == CallStatus::Succeeded && !self.is_version_1;
         if let Some(wait) = SignalWait::of(&call.spec).filter(|_| has_signal) {
             self.delivered_bytes += json_size(&entry.output);

@@ -36,6 +36,8 @@ export class Calls {
   readonly inline = new Set<Call>();
   /** The pending calls whose cancellation has not been sent. */
   readonly cancelled = new Set<Call>();
+  /** The IDs of cancelled calls that settled anyway. A new call may repeat their effects. */
+  readonly discarded: string[] = [];
   /** The unmatched calls that are cancelled, and may never have been sent. */
   readonly doubtful = new Set<Call>();
   /** The calls that may ask for an approval. */
@@ -164,6 +166,9 @@ export class Calls {
   settle(call: Call, entry: JournalEntry): void {
     const { base } = call;
     if (base && entry.fingerprint === call.fingerprint && this.sharesArguments) this.addBase(base);
+    if (call.isCancelled && !call.isWait && entry.status !== "cancelled") {
+      this.discarded.push(call.id);
+    }
     this.remove(call);
     call.receiver.settle(entry);
   }

@@ -233,7 +233,7 @@ export class Driver implements Runner {
       if (this.running.size > 0) return this.idle();
       return this.persistTimers() ?? this.leave("handed_over");
     }
-    return this.send() ?? (ending ? this.finish(ending) : this.wait());
+    return this.reportDiscarded() ?? this.send() ?? (ending ? this.finish(ending) : this.wait());
   }
 
   /** Returns a call that the code has not made, although another build has. */
@@ -421,6 +421,15 @@ export class Driver implements Runner {
     for (const call of sendable) calls.cancelled.delete(call);
     for (const id of cleared) timers.cleared.delete(id);
     return this.sync({ cancel: [...sendable.map(({ id }) => id), ...cleared] });
+  }
+
+  /** Reports the cancellations that came too late, before a new call can repeat their effects. */
+  private reportDiscarded(): Action {
+    const { discarded, unsent } = this.execution.calls;
+    if (discarded.length === 0 || unsent.size === 0) return undefined;
+    // Open calls go first, because the code may have made them before it cancelled.
+    if ([...unsent].some(({ id }) => this.open.has(id))) return undefined;
+    return this.sync({ cancel: discarded.splice(0, BATCH_MAX) });
   }
 
   /** Sends what replay needs to know about native timers. Returns `undefined` if there is nothing. */
