@@ -166,8 +166,9 @@ export interface Contract {
 
 export interface Cancellable {
   /**
-   * Cancels the call, which then throws `CallCancelled`. A step that is running still finishes,
-   * unless it is `interruptible`.
+   * Cancels the call, which then throws `CallCancelled`. If its step is already running, the call
+   * waits for it and returns its result, unless the step is `interruptible`. To limit how long a
+   * step runs, use its `timeout`.
    */
   signal?: AbortSignal | undefined;
 }
