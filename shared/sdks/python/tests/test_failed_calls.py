@@ -105,7 +105,7 @@ class FailedCalls(FunctionTest):
         paid: list[int] = []
 
         @self.app.step(effect="idempotent", queue="bank")
-        def pay(cents: int) -> None:
+        async def pay(cents: int) -> None:
             paid.append(cents)
 
         self.assert_late_success_holds_retry(pay, "pay-2 may repeat")
@@ -114,15 +114,18 @@ class FailedCalls(FunctionTest):
     def test_an_undeclared_effect_that_succeeds_late_holds_its_retry(self) -> None:
         keys: list[str] = []
 
+        async def send(key: str) -> None:
+            keys.append(key)
+
         @self.app.step(queue="bank")
         async def pay(cents: int) -> None:
-            await sf.current_attempt().effect("pay", "irreversible", cents, keys.append)
+            await sf.current_attempt().effect("pay", "irreversible", cents, send)
 
         self.assert_late_success_holds_retry(pay, None)
         self.assertEqual(len(keys), 1)
 
     def assert_late_success_holds_retry(
-        self, pay: sf.Step[[int], None], kit_error: str | None
+        self, pay: sf.Step[[int], Any], kit_error: str | None
     ) -> None:
         @self.app.task
         async def job() -> None:
@@ -133,7 +136,7 @@ class FailedCalls(FunctionTest):
 
         if kit_error:  # A fake would replace the code that sends an undeclared effect.
             with self.assertRaisesRegex(TaskStuck, kit_error):
-                run_task(job, fakes={pay: After("5s")}, signals={"timeout": After("1s")})
+                run_task(job, fakes={pay: After("5s")}, signals={"timeout": [After("1s")]})
         # Both calls settle while the function has no worker.
         worker, handle = self.serve(queues="front"), job.options(queue="front").start()
         self.suspended(handle, "signal.timeout-1")
