@@ -142,9 +142,9 @@ pub struct StopItem {
     /// The SHA-256 digest of a confirmed side effect's receipt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receipt_sha256: Option<String>,
-    /// The actual outcome, in a report: `stays`, `landed_late`, `not_landed`, `in_flight`,
-    /// `to_settle`, `stays_uncertain`, `undone`, `undoing`, `to_undo`, `undo_held`, `left`,
-    /// `running`, `cancelled`, `succeeded`, `failed`, `lapsed`, `waiting` or `skipped`.
+    /// The actual outcome, in a report: `stays`, `landed_late`, `not_landed`, `resent`,
+    /// `in_flight`, `to_settle`, `stays_uncertain`, `undone`, `undoing`, `to_undo`, `undo_held`,
+    /// `left`, `running`, `cancelled`, `succeeded`, `failed`, `lapsed`, `waiting` or `skipped`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub became: Option<String>,
     /// The evidence for the outcome, or the failure class.

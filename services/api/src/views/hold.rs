@@ -173,6 +173,9 @@ pub(crate) fn answers(
             Answer::Keep if hold.may_be_retry() => {
                 format!("`{name}` gets the earlier receipt, or else is sent with the earlier key")
             }
+            Answer::Keep if hold.repeats_unconfirmed_effect() => {
+                format!("`{name}` sends nothing, and gets an operator's receipt or else null")
+            }
             _ => hold.effect_of(*answer).replace("{}", name),
         },
         ..answer_view(base, about, hold.reason, *answer)

@@ -477,7 +477,8 @@ impl Hold {
     pub fn suggested(&self) -> Option<Answer> {
         let facts = self.reason.facts();
         let suggests = facts.suggests_first && !self.message.contains(REWIND_ADVICE);
-        facts.answers.first().copied().filter(|_| suggests && !self.has_retry_hold())
+        let needs_lookup = self.has_retry_hold() || self.repeats_unconfirmed_effect();
+        facts.answers.first().copied().filter(|_| suggests && !needs_lookup)
     }
 
     /// Returns true if the step would send exactly the request of the earlier effect.

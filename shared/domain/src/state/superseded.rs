@@ -231,7 +231,7 @@ pub enum RetryHold {
 
 impl RetryHold {
     /// Says how to choose an answer.
-    pub fn advice(&self) -> String {
+    pub(crate) fn advice(&self) -> String {
         match self {
             Self::FollowedBy(task, step) => format!(
                 "Step `{task}/{step}` has since had a side effect that may concern the same \

@@ -5197,9 +5197,9 @@ export interface components {
              */
             attempt?: number | null;
             /**
-             * @description The actual outcome, in a report: `stays`, `landed_late`, `not_landed`, `in_flight`,
-             *     `to_settle`, `stays_uncertain`, `undone`, `undoing`, `to_undo`, `undo_held`, `left`,
-             *     `running`, `cancelled`, `succeeded`, `failed`, `lapsed`, `waiting` or `skipped`.
+             * @description The actual outcome, in a report: `stays`, `landed_late`, `not_landed`, `resent`,
+             *     `in_flight`, `to_settle`, `stays_uncertain`, `undone`, `undoing`, `to_undo`, `undo_held`,
+             *     `left`, `running`, `cancelled`, `succeeded`, `failed`, `lapsed`, `waiting` or `skipped`.
              */
             became?: string | null;
             /** @description When the outcome was recorded. */

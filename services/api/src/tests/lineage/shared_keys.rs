@@ -111,6 +111,11 @@ async fn a_cancelled_child_task_leaves_the_key_of_its_open_call() {
     child.cancel_suspended().await;
     assert_eq!(parent.credit_in(true, "second", credited()).await, key);
     parent.finish().await;
+    child.task.idle().await;
+    let report = child.task.get("settlement").await;
+    let effect = report["items"].as_array().unwrap().iter().find(|it| it["kind"] == "effect");
+    assert_eq!(effect.unwrap()["became"], "resent", "{report}");
+    assert!(!report["text"].to_string().contains("generation 2"), "{report}");
 }
 
 #[tokio::test]
@@ -133,6 +138,9 @@ async fn the_payment_of_a_child_tasks_unsuccessful_call_holds_its_repeat() {
         let mut third = parent.agent("third").await;
         assert_eq!(third.pay("other", 6).await["do"], "send");
         third.assert_payment_is_held(5).await;
+        let why = third.task.get("explain").await["why"]["text"].to_string();
+        assert_eq!(why.contains("`keep` sends nothing"), !has_receipt, "{why}");
+        assert_eq!(why.contains("`keep` if this call retries it"), has_receipt, "{why}");
         third.task.answer("own", "pay", "keep").await;
         let told = third.task.pay("pay", 5).await;
         assert_eq!((&told["do"], &told["receipt"]), (&json!("kept"), &receipt));

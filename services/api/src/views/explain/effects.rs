@@ -131,10 +131,13 @@ fn repeat_lines(facts: &ExplainContext<'_>, view: &HoldView) -> Option<Vec<Strin
     let StepStatus::Held { hold } = &live.state.status else { return None };
     let earlier = hold.repeats.as_ref()?;
     let sender = earlier.key.split('/').next()?; // in a fork, this can be the source
+    // A declared idempotent effect is recorded only when its attempt ends.
+    let is_recorded_late = earlier.class == EffectClass::Idempotent && earlier.name == MAIN_EFFECT;
     let sent = format!(
-        "{} sent as `{}` at {} with key {}",
+        "{} sent as `{}` {} {} with key {}",
         if earlier.receipt.is_some() { "was already" } else { "may have been" },
         earlier.sender.as_ref().map_or(&earlier.step, |sender| &sender.step),
+        if is_recorded_late { "in an attempt that ended at" } else { "at" },
         clock(earlier.at, facts.now()),
         earlier.key
     );
@@ -148,7 +151,9 @@ fn repeat_lines(facts: &ExplainContext<'_>, view: &HoldView) -> Option<Vec<Strin
         format!("To see the earlier request: standfast effects {sender}"),
         format!("{} can resolve this with one of:", view.ends_by.join(" or ")),
     ];
-    let advice = earlier.retry_hold.as_ref().map(|it| format!("{}.", it.advice()));
+    let has_receipt = !hold.repeats_unconfirmed_effect();
+    let advice =
+        hold.repeat_advice(&facts.summary.records.task, has_receipt).map(|it| format!("{it}."));
     lines.splice(1..1, requests(view).into_iter().chain(advice));
     lines.extend(command_lines(&view.answers));
     Some(lines)

@@ -481,6 +481,7 @@ fn settled_line(settled: &SettledItem, now: Time) -> String {
         ItemOutcome::Stays => "remains".to_owned(),
         ItemOutcome::ConfirmedLate => format!("confirmed{at}, after cancellation was requested"),
         ItemOutcome::NotApplied(how) => format!("did not happen ({})", how.as_str()),
+        ItemOutcome::Resent => format!("resent{at} by a later call, which records its outcome"),
         ItemOutcome::Undone => format!("undone{at}"),
         ItemOutcome::Undoing => "undo in progress".to_owned(),
         ItemOutcome::ToUndo => "undo pending".to_owned(),

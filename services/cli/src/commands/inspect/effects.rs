@@ -20,7 +20,8 @@ Examples:
   standfast effects t2c-81hx0qm4z6w3e --json
 
 Symbols: ? outcome unknown, ▸ in flight, ✓ happened, - did not happen. Side effects with an unknown
-outcome are listed first, with the commands that resolve them.")]
+outcome are listed first, with the commands that resolve them. An effect that a later call has
+resent under the same key is listed only under that call, which may be in another task.")]
 pub struct EffectsArgs {
     /// Task ID
     task: String,

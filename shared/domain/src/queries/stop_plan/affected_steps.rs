@@ -242,7 +242,7 @@ impl AffectedSteps<'_> {
             let earlier = (1..effect.generation).map(|generation| seen.effect(name, generation));
             let reused = earlier.filter(|subject| self.confirmation(subject).is_none());
             let reused: Vec<StopSubject> = reused.take(count as usize).collect();
-            items.retain(|item| !reused.contains(&item.subject));
+            items.retain(|it| it.state != ItemState::Confirmed || !reused.contains(&it.subject));
         }
         items.retain(|item| {
             item.sent_by.as_ref() != Some(self.task)
@@ -461,7 +461,7 @@ impl StepRecords<'_> {
                 _ => (ItemState::InFlight, PlannedAction::MayBeConfirmed, Some(effect.intended_at)),
             },
         };
-        let item = PlanItem::new(self.effect(name, effect.generation), now, action);
+        let item = PlanItem::new(self.effect(name, effect.sent_generation()), now, action);
         Some(PlanItem {
             class: Some(effect.class),
             undo: self.undo(),

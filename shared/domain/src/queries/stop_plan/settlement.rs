@@ -21,6 +21,8 @@ pub enum ItemOutcome {
     ConfirmedLate,
     /// An effect that is now known not to have happened.
     NotApplied(NotAppliedReason),
+    /// An uncertain effect that a later call has resent under its key.
+    Resent,
     /// An effect that was undone.
     Undone,
     /// An effect whose undo is about to start, is running, or is being retried.
@@ -60,6 +62,7 @@ impl ItemOutcome {
             Self::Stays => PlannedAction::Stays.as_str(),
             Self::ConfirmedLate => "landed_late",
             Self::NotApplied(_) => "not_landed",
+            Self::Resent => "resent",
             Self::Undone => "undone",
             Self::Undoing => "undoing",
             Self::ToUndo => "to_undo",
@@ -300,7 +303,7 @@ impl StepRecords<'_> {
         generation: u32,
     ) -> (ItemOutcome, Option<Time>) {
         let effect = self.effects.and_then(|effects| effects.get(name));
-        let Some(effect) = effect.filter(|effect| effect.generation == generation) else {
+        let Some(effect) = effect.filter(|it| it.sent_generation() == generation) else {
             return match item.state {
                 ItemState::Confirmed => (ItemOutcome::Stays, None), // an earlier generation
                 _ => self.claim_outcome(),
@@ -311,6 +314,9 @@ impl StepRecords<'_> {
                 (ItemOutcome::ConfirmedLate, Some(*at))
             }
             EffectStatus::Confirmed { at, .. } => (ItemOutcome::Stays, Some(*at)),
+            EffectStatus::NotApplied { at, .. } if effect.is_moved() => {
+                (ItemOutcome::Resent, Some(*at))
+            }
             EffectStatus::NotApplied { .. } if !effect.after_stop => self.claim_outcome(),
             EffectStatus::NotApplied { at, how } => (ItemOutcome::NotApplied(*how), Some(*at)),
             EffectStatus::Uncertain { since } if effect.class.needs_durable_store() => {
@@ -349,7 +355,7 @@ impl StepRecords<'_> {
             }
         };
         let effect = self.effects.and_then(|effects| effects.get(name));
-        let is_latest = |effect: &&Effect| effect.generation == *generation;
+        let is_latest = |effect: &&Effect| effect.sent_generation() == *generation;
         match self.definition.step_group() {
             StepGroup::Main => {
                 effect.filter(is_latest).is_some_and(|effect| effect.intended_after_stop)

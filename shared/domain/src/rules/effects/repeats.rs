@@ -186,7 +186,7 @@ pub(super) fn hold_for(
     let (task, step) = earlier.sent_by(view.task());
     let sender = if earlier.is_local() { step.to_string() } else { format!("{task}/{step}") };
     let receipt = view.latest_receipt_key(&earlier)?;
-    let mut message = format!(
+    let message = format!(
         "effect `{name}` may repeat an earlier run: step `{sender}` {} `{}` with {} request",
         match receipt {
             _ if earlier.is_manual => "was completed by an operator, who may have sent",
@@ -196,13 +196,6 @@ pub(super) fn hold_for(
         earlier.name,
         if new.has_request_of(&earlier) { "the same" } else { "a different" },
     );
-    message.extend(earlier.retry_hold.as_ref().map(|it| format!(". {}", it.advice())));
-    let advice = format!(
-        ". No response was stored: check the target system for key {}, and answer `keep` only if \
-         it happened. The step's result is then null, unless you first run `standfast answer \
-         {task}/{step} happened --receipt JSON`",
-        earlier.key
-    );
     let (name, key) = (name.to_owned(), earlier.key.clone());
     let request_sha256 = Some(request_sha256.to_owned());
     let mut hold = Hold {
@@ -210,9 +203,8 @@ pub(super) fn hold_for(
         repeats: Some(Box::new(earlier)),
         ..Hold::new(HoldReason::EffectChanged, message, now)
     };
-    if receipt.is_none() && !hold.may_be_retry() {
-        hold.message += &advice;
-    }
+    let advice = hold.repeat_advice(view.task(), receipt.is_some());
+    hold.message.extend(advice.map(|it| format!(". {it}")));
     Ok(hold)
 }
 

@@ -206,6 +206,11 @@ impl Effect {
         matches!(self.status, EffectStatus::NotApplied { how: NotAppliedReason::Moved, .. })
     }
 
+    /// Returns its generation, or the one that a later call has taken over.
+    pub(crate) fn sent_generation(&self) -> u32 {
+        self.generation - u32::from(self.is_moved())
+    }
+
     /// True once it is known to have happened.
     pub fn is_confirmed(&self) -> bool {
         matches!(self.status, EffectStatus::Confirmed { .. })

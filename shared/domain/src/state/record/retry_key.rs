@@ -21,6 +21,9 @@ pub(crate) const CARRIED_KEYS_MAX: usize = 1_000;
 /// The age up to which they pass, so that a long conversation does not accumulate them.
 pub(crate) const CARRIED_KEY_AGE_MAX: Span = Span::from_secs(30 * 24 * 3600);
 
+/// Begins the advice of a hold whose earlier effect has no receipt. Stored holds contain it.
+const NO_RESPONSE: &str = "No response was stored";
+
 /// The key of an effect that a failed call has sent, or may have.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetryKey {
@@ -202,6 +205,28 @@ impl Hold {
             && earlier.receipt.is_none()
             && earlier.class == EffectClass::Idempotent
             && earlier.name == held.name
+    }
+
+    /// Returns true if `keep` sends nothing, although the earlier effect may not have happened.
+    /// Its entry does not show that, because the receipt may be in another task.
+    pub fn repeats_unconfirmed_effect(&self) -> bool {
+        let is_unconfirmed = |it: &SupersededEffect| it.receipt.is_none() && !it.is_manual;
+        self.repeats.as_deref().is_some_and(is_unconfirmed) && self.message.contains(NO_RESPONSE)
+    }
+
+    /// Says how to choose between `keep` and `send_also`, where the requests do not decide that.
+    pub fn repeat_advice(&self, task: &TaskId, has_receipt: bool) -> Option<String> {
+        let earlier = self.repeats.as_deref()?;
+        if has_receipt || self.may_be_retry() {
+            return earlier.retry_hold.as_ref().map(RetryHold::advice);
+        }
+        let (task, step) = earlier.sent_by(task);
+        Some(format!(
+            "{NO_RESPONSE}: check the target system for key {}, and answer `send_also` if it did \
+             not happen or was reversed. `keep` sends nothing, and the step's result is then null, \
+             unless you first run `standfast answer {task}/{step} happened --receipt JSON`",
+            earlier.key
+        ))
     }
 
     pub(crate) fn needs_shared_keys_format(&self) -> bool {
