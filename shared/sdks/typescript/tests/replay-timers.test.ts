@@ -212,6 +212,23 @@ test("short and cleared timers are not recorded", async () => {
   expect(await stepsOf(task.id)).toEqual(["slow-1", "signal.go-1"]);
 });
 
+test.each([0, 1])(
+  "a short timer that won before a suspension wins on replay (%i)",
+  async (steps) => {
+    const app = rig.app();
+    const job = app.task(`won-${steps}`, async () => {
+      if (steps > 0) await runStep("first", () => 1);
+      const signal = waitForSignal("go");
+      return [await Promise.race([signal, delay(90, "late")]), await signal];
+    });
+    const task = await job.start();
+    rig.serve(app, UNCACHED);
+    await rig.suspended(task.id, "signal.go-1");
+    await task.signal("go", 1);
+    expect(await rig.result(task)).toEqual(["late", 1]);
+  },
+);
+
 test("a long timer frees the slot, and clearing it cancels its call", async () => {
   const app = rig.app();
   const job = app.task("cleared", async () => {

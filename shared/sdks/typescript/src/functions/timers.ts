@@ -5,7 +5,8 @@
 // three ways:
 //
 // - A short timer that fires before the next entry is not recorded. Replay assumes that it did,
-//   wherever an earlier attempt has been.
+//   wherever an earlier attempt has been. If it overtook a call and the function then suspends,
+//   the journal would not show that, so it is recorded like the others.
 // - Other timers that fire in the process are listed in a value, which is sent with the next calls.
 // - A timer that is pending at a suspension becomes a `timer` call, and fires with its entry.
 //
@@ -122,6 +123,8 @@ export class Timers {
   /** The timers that have fired after the current entry, and are not recorded. */
   private fired: string[] = [];
   private needsRecord = false;
+  /** Whether one of those has fired while a call was pending. */
+  private hasOvertaken = false;
   private lists = 0;
   private firing: Pick<Timer, "ms" | "ticks"> | undefined;
   private isReleased = false;
@@ -269,6 +272,7 @@ export class Timers {
     this.scripts.delete(this.anchor.entry);
     this.anchor = new Anchor(this.step, entry);
     this.fired = [];
+    this.hasOvertaken = false;
   }
 
   /**
@@ -316,10 +320,12 @@ export class Timers {
     if (!this.isScripted) this.scripts.set(after, []);
     this.fired = [];
     this.needsRecord = false;
+    this.hasOvertaken = false;
   }
 
   /** Adds a `timer` call for each pending timer to the outbox, within `room` open calls. */
   persist(room: number): void {
+    this.needsRecord ||= this.hasOvertaken && !this.isReleased;
     this.record();
     const timers = this.native().sort((one, other) => one.dueAt - other.dueAt);
     for (const timer of timers.slice(0, room)) {
@@ -483,6 +489,7 @@ export class Timers {
 
   private fire(timer: Timer): void {
     this.needsRecord ||= this.isScripted || timer !== this.assumed();
+    this.hasOvertaken ||= this.host.hasPendingCalls;
     this.fired.push(this.keyOf(timer));
     this.remove(timer);
     this.run(timer);
