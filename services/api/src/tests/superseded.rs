@@ -484,5 +484,5 @@ async fn a_kept_receipt_does_not_hide_an_identical_payment() {
     task.run("b", json!({ "output": 20 })).await;
     rerun(pay("a", 20)).await;
     let hold = task.get("steps/a").await["hold"].to_string();
-    assert!(hold.contains("step `b` sent `main` with the same request"), "{hold}");
+    assert!(hold.contains("step `b` sent the same request"), "{hold}");
 }

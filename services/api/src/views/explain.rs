@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use standfast_domain::amounts::{USD, show_amount, show_dollars};
 use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::queries::repeats::EarlierOutcome;
 use standfast_domain::queries::stop_plan::{ItemOutcome, PlanItem, StopSubject};
 use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::record::{Definition, Fork, Phase};
@@ -76,6 +77,8 @@ pub(crate) struct ExplainContext<'a> {
     pub replaced: &'a [TaskId],
     /// What prevents the rewind of each blocked function, if anything does.
     pub rewind_obstacles: &'a [(StepId, String)],
+    /// For each step that is held as a repeat, the outcome of the earlier effect.
+    pub earlier_outcomes: &'a BTreeMap<StepId, EarlierOutcome>,
     /// The preview or outcome of a stop.
     pub stop: &'a StopStatus,
     /// The limits and paused queues that delay its steps.
@@ -112,6 +115,7 @@ pub(crate) fn view(
         forks: &facts.forks,
         replaced: &facts.replaced,
         rewind_obstacles: &facts.rewind_obstacles,
+        earlier_outcomes: &facts.earlier_outcomes,
         stop: &facts.stop,
         flow: &facts.flow,
     });

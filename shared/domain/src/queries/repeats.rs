@@ -1,4 +1,4 @@
-//! Finds the effects that a step has already sent, so that its approver can be told.
+//! Finds the effects that a step has already sent, for its approver or an operator.
 
 use serde_json::Value;
 
@@ -6,7 +6,29 @@ use crate::canonical::digest_of;
 use crate::error::DecideError;
 use crate::plan::EffectClass;
 use crate::state::record::Definition;
-use crate::state::view::View;
+use crate::state::superseded::SupersededEffect;
+use crate::state::view::{ReportedOutcome, View};
+
+/// What is known by now about the effect that a held step may repeat.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EarlierOutcome {
+    Confirmed,
+    Uncertain,
+    /// It did not happen, or was undone.
+    NotApplied,
+}
+
+/// Returns the outcome of an effect, which may have been reported after its hold was created.
+pub fn earlier_outcome(
+    view: &View,
+    earlier: &SupersededEffect,
+) -> Result<EarlierOutcome, DecideError> {
+    Ok(match view.reported_outcome(earlier)? {
+        Some(ReportedOutcome::NotApplied) => EarlierOutcome::NotApplied,
+        None if earlier.receipt.is_none() => EarlierOutcome::Uncertain,
+        Some(ReportedOutcome::Confirmed { .. }) | None => EarlierOutcome::Confirmed,
+    })
+}
 
 /// The earlier effects of a step that is waiting to run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

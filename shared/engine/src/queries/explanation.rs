@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_recursion::async_recursion as boxed;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::queries::repeats::{EarlierOutcome, earlier_outcome};
 use standfast_domain::queries::results::ResultStatus;
 use standfast_domain::queries::stop_plan::Settlement;
 use standfast_domain::recovery::LoggedEffect;
@@ -15,12 +16,13 @@ use standfast_domain::state::outcome::Artifact;
 use standfast_domain::state::record::{
     Definition, EffectClass, Fork, Key, LIST_CHUNK, Record, RoundFailure, StepStatus, StopMode,
 };
+use standfast_domain::state::view::View;
 
 use crate::commands::children::DescendantSummary;
 use crate::commands::stopping::StopPlanSnapshot;
 use crate::dispatch::registry::{WorkerInfo, WorkerRegistry};
 use crate::mailboxes::queries::{ConversationDetails, details};
-use crate::ports::StoreError;
+use crate::ports::{BATCH_MAX, StoreError};
 use crate::queries::access::may_see;
 use crate::queries::approval_requests::{
     PendingApprovalRequest, descendant_approval_request, own_approval_request,
@@ -84,6 +86,8 @@ pub struct Explanation {
     pub replaced: Vec<TaskId>,
     /// For each blocked function, what prevents the rewind that would otherwise be suggested.
     pub rewind_obstacles: Vec<(StepId, String)>,
+    /// For each step that is held as a repeat, the outcome of the earlier effect.
+    pub earlier_outcomes: BTreeMap<StepId, EarlierOutcome>,
     /// The preview or outcome of a stop.
     pub stop: StopStatus,
     /// Totals of the descendants, if any.
@@ -175,6 +179,7 @@ pub async fn explain_task(
         },
         replaced: open_replaced_tasks(engine, base).await?,
         rewind_obstacles: rewind_obstacles(engine, &summary).await?,
+        earlier_outcomes: earlier_outcomes(engine, &summary).await?,
         corrections: corrections(engine, base).await?,
         stop: stop_status(engine, &summary).await?,
         descendants: descendant_totals(engine, base).await?,
@@ -225,6 +230,22 @@ async fn rewind_obstacles(
         }
     }
     Ok(obstacles)
+}
+
+async fn earlier_outcomes(
+    engine: &Engine,
+    summary: &TaskSummary,
+) -> Result<BTreeMap<StepId, EarlierOutcome>, EngineError> {
+    let mut outcomes = BTreeMap::new();
+    let repeats = summary.active_steps.iter().filter_map(|live| match &live.state.status {
+        StepStatus::Held { hold } => Some((&live.step, hold.repeats.as_deref()?)),
+        _ => None,
+    });
+    for (step, earlier) in Vec::from_iter(repeats.take(BATCH_MAX)) {
+        let read = |view: &View| earlier_outcome(view, earlier);
+        outcomes.insert(step.clone(), engine.query(&summary.records.task, read).await?);
+    }
+    Ok(outcomes)
 }
 
 async fn visible_holders(

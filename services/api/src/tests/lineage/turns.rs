@@ -113,7 +113,7 @@ async fn keep_returns_the_receipt_that_an_operator_gave_to_the_stopped_turn() {
         if !is_held_first {
             second.assert_payment_is_held(5).await;
             let hold = second.task.get("steps/pay").await["hold"]["message"].to_string();
-            assert!(hold.contains("/pay` sent `pay`"), "{hold}");
+            assert!(hold.contains("/pay` sent the same request"), "{hold}");
         }
         second.task.answer("own", "pay", "keep").await;
         assert_eq!(second.task.pay("pay", 5).await["receipt"], "re_1");
@@ -127,6 +127,8 @@ async fn keep_is_refused_once_the_payment_is_known_not_to_have_happened() {
     let mut second = Function::turn(&stopped.task).await;
     second.assert_payment_is_held(5).await;
     super::uncertain::rule_out(&stopped.task).await;
+    let why = second.task.get("explain").await["why"]["text"].to_string();
+    assert!(why.contains("did not happen") && !why.contains("may have been sent"), "{why}");
     let refusal = second.task.try_answer("own", "pay", json!({ "answer": "keep" })).await.json();
     assert!(refusal["detail"].to_string().contains("did not happen"), "{refusal}");
     second.task.answer("own", "pay", "send_also").await;

@@ -1,6 +1,7 @@
 //! The sections on confirmed and pending side effects.
 
 use standfast_domain::plan::Uses;
+use standfast_domain::queries::repeats::EarlierOutcome;
 use standfast_domain::recovery::LoggedEffect;
 use standfast_domain::state::hold::ComparedRequests;
 use standfast_domain::state::outcome::FailureClass;
@@ -133,9 +134,14 @@ fn repeat_lines(facts: &ExplainContext<'_>, view: &HoldView) -> Option<Vec<Strin
     let sender = earlier.key.split('/').next()?; // in a fork, this can be the source
     // A declared idempotent effect is recorded only when its attempt ends.
     let is_recorded_late = earlier.class == EffectClass::Idempotent && earlier.name == MAIN_EFFECT;
+    let outcome = facts.earlier_outcomes.get(&live.step).copied();
     let sent = format!(
-        "{} sent as `{}` {} {} with key {}",
-        if earlier.receipt.is_some() { "was already" } else { "may have been" },
+        "{} as `{}` {} {} with key {}",
+        match outcome {
+            Some(EarlierOutcome::Confirmed) => "was already sent",
+            Some(EarlierOutcome::NotApplied) => "was attempted",
+            Some(EarlierOutcome::Uncertain) | None => "may have been sent",
+        },
         earlier.sender.as_ref().map_or(&earlier.step, |sender| &sender.step),
         if is_recorded_late { "in an attempt that ended at" } else { "at" },
         clock(earlier.at, facts.now()),
@@ -151,10 +157,16 @@ fn repeat_lines(facts: &ExplainContext<'_>, view: &HoldView) -> Option<Vec<Strin
         format!("To see the earlier request: standfast effects {sender}"),
         format!("{} can resolve this with one of:", view.ends_by.join(" or ")),
     ];
-    let has_receipt = !hold.repeats_unconfirmed_effect();
-    let advice =
-        hold.repeat_advice(&facts.summary.records.task, has_receipt).map(|it| format!("{it}."));
-    lines.splice(1..1, requests(view).into_iter().chain(advice));
+    let advice = match outcome {
+        Some(EarlierOutcome::NotApplied) => {
+            Some("That request did not happen, or was undone: answer `send_also`".to_owned())
+        }
+        _ => {
+            let has_receipt = earlier.is_manual || outcome == Some(EarlierOutcome::Confirmed);
+            hold.repeat_advice(&facts.summary.records.task, has_receipt)
+        }
+    };
+    lines.splice(1..1, requests(view).into_iter().chain(advice.map(|it| format!("{it}."))));
     lines.extend(command_lines(&view.answers));
     Some(lines)
 }

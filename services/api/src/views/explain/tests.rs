@@ -215,6 +215,7 @@ fn explanation(
         forks: &[],
         replaced: &[],
         rewind_obstacles: &[],
+        earlier_outcomes: &BTreeMap::new(),
         stop: &stopping,
     };
     explain(&facts)

@@ -187,13 +187,13 @@ pub(super) fn hold_for(
     let sender = if earlier.is_local() { step.to_string() } else { format!("{task}/{step}") };
     let receipt = view.latest_receipt_key(&earlier)?;
     let message = format!(
-        "effect `{name}` may repeat an earlier run: step `{sender}` {} `{}` with {} request",
+        "{} may repeat an earlier one: step `{sender}` {} {} request",
+        if is_declared(name) { "its side effect".to_owned() } else { format!("effect `{name}`") },
         match receipt {
             _ if earlier.is_manual => "was completed by an operator, who may have sent",
             Some(_) => "sent",
             None => "may have sent",
         },
-        earlier.name,
         if new.has_request_of(&earlier) { "the same" } else { "a different" },
     );
     let (name, key) = (name.to_owned(), earlier.key.clone());
