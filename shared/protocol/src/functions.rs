@@ -10,8 +10,8 @@ use crate::claims::Claim;
 use crate::is_false;
 use crate::results::ErrorDetails;
 
-/// A request from a running function. It has at most one of `calls`, `cancel`, `close`, `suspend`,
-/// `missing`, `changed` and `wake`.
+/// A request from a running function. It has at most one of `calls`, `cancel`, `abandon`, `close`,
+/// `suspend`, `missing`, `changed` and `wake`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 #[serde(deny_unknown_fields)]
@@ -47,6 +47,9 @@ pub struct SyncRequest {
     /// The IDs of calls to cancel.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cancel: Vec<String>,
+    /// The IDs of calls that have lost a race, and whose results the code has not read.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub abandon: Vec<String>,
     /// Cancels waiting calls, because the code has returned.
     #[serde(default, skip_serializing_if = "is_false")]
     pub close: bool,
@@ -103,6 +106,9 @@ pub struct FunctionCall {
     /// For `continue`: the waits whose signals the code has not received, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unread: Vec<String>,
+    /// The open calls of child tasks that have lost a race. This call may repeat one of theirs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overtakes: Vec<String>,
     /// An earlier call whose arguments this one extends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base: Option<String>,

@@ -165,6 +165,8 @@ const COMBINATIONS: &[&str] = &[
     "mail MessageIsPaidOnce",
     "mail payment retried",
     "mail payment timed out",
+    "mail payment lost a race",
+    "mail child task failed after paying",
     "mail payment retried in another task",
     "mail AbandonedPaymentIsNotRepeated",
 ];

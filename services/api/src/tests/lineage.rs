@@ -1,8 +1,10 @@
 //! One job across tasks: continuations, detached tasks, and the ledger that they share.
 
+mod abandoned_calls;
 mod callbacks;
 mod cancellations;
 mod chains;
+mod child_repeats;
 mod children;
 mod decisions;
 mod failed_calls;

@@ -122,7 +122,7 @@ pub use crate::state::outcome::NotAppliedReason;
 pub use crate::state::outcome::Payload;
 
 /// The highest format version that this program reads. A higher one fails with an error naming it.
-pub const FORMAT: u32 = 21;
+pub const FORMAT: u32 = 22;
 /// The format that the first release can read and write back without loss.
 pub const FIRST_FORMAT: u32 = 1;
 /// The format of timers that a pause has suspended: an older program would never resume them.
@@ -174,6 +174,8 @@ pub const RETRY_KEYS_FORMAT: u32 = 20;
 /// The format of retry keys that child tasks share, or that need a decision. An older program would
 /// miss the former, and reuse the latter. It also introduced guessed replacements of added steps.
 pub const SHARED_KEYS_FORMAT: u32 = 21;
+/// The format of abandoned calls, and of the keys of an unsuccessful child task's successful calls.
+pub const REPEATED_CALLS_FORMAT: u32 = 22;
 /// The maximum number of guards that a step stores. The nearest ones are kept.
 pub const GUARDS_MAX: usize = 16;
 /// The number of dependents stored in a step's definition. The rest are stored in chunks of this

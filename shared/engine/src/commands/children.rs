@@ -13,6 +13,7 @@ mod leftovers;
 mod notices;
 mod predecessors;
 mod results;
+mod retry_keys;
 mod singletons;
 mod undo;
 

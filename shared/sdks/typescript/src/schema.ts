@@ -3190,6 +3190,8 @@ export interface components {
             kind?: components["schemas"]["CallKind"];
             /** @description The next action of the checkpoint that the call creates. At most 1 KiB. */
             next_action?: string | null;
+            /** @description The open calls of child tasks that have lost a race. This call may repeat one of theirs. */
+            overtakes?: string[];
             /**
              * Format: int32
              * @description The number of journal entries that had been delivered when the code made the call.
@@ -5515,10 +5517,12 @@ export interface components {
             url: string;
         };
         /**
-         * @description A request from a running function. It has at most one of `calls`, `cancel`, `close`, `suspend`,
-         *     `missing`, `changed` and `wake`.
+         * @description A request from a running function. It has at most one of `calls`, `cancel`, `abandon`, `close`,
+         *     `suspend`, `missing`, `changed` and `wake`.
          */
         SyncRequest: {
+            /** @description The IDs of calls that have lost a race, and whose results the code has not read. */
+            abandon?: string[];
             /** @description With `changed`: by ID, the new arguments of those calls and of new calls that follow them. */
             arguments?: {
                 [key: string]: unknown;

@@ -1,8 +1,11 @@
 //! The formats from 13 on, whose samples are data directories.
 
+use std::path::Path;
+
 use serde_json::{Value, json};
 use standfast_tests::binary::{self, ChildProcess};
 use standfast_tests::processes::{output_text, python_with_pika};
+use standfast_tests::wait;
 
 use super::{copy_folder, runner, sample};
 
@@ -131,18 +134,47 @@ async fn a_key_that_a_child_task_has_returned_is_reused_from_a_data_directory_in
     assert_key_is_reused("format-21").await;
 }
 
-async fn assert_key_is_reused(format: &str) {
+#[tokio::test]
+async fn a_failed_child_tasks_payment_is_held_in_a_data_directory_in_format_22() {
     let place = tempfile::tempdir().unwrap();
     let directory = place.path();
+    let _processes = serve_refunds(directory, "format-22").await;
+    let run = |arguments: &[&str]| output_text(&binary::run(directory, arguments));
+    let find = |state: &str, kind: &str| {
+        let page = binary::run_json(directory, &["list", "--state", state, "--kind", kind], &[0]);
+        page["tasks"][0]["id"].as_str().map(str::to_owned)
+    };
+    let task = find("waiting", "job").unwrap();
+    run(&["signal", "again", "--task", &task]);
+    let child = wait::until("the repeat", async || {
+        let listed = run(&["children", &task]);
+        let line = listed.lines().find(|it| it.contains("blocked"))?;
+        line.split_whitespace().find(|it| it.len() == task.len()).map(str::to_owned)
+    })
+    .await;
+    run(&["answer", &format!("{child}/refund-1"), "keep"]);
+    wait::until("the result", async || find("completed", "job")).await;
+    assert_eq!(run(&["result", &task]).trim(), "true");
+    assert!(run(&["verify", &task]).contains("the hash chain is intact"));
+}
+
+/// Starts a server on a copy of a sample, and the sample's worker.
+async fn serve_refunds(directory: &Path, format: &str) -> impl Sized {
     copy_folder(&sample(&format!("{format}/embedded")), &directory.join(".standfast"));
-    let _server = binary::start_dev(directory, &[]).await;
+    let server = binary::start_dev(directory, &[]).await;
     let mut worker = python_with_pika();
     let sdk = concat!(env!("CARGO_MANIFEST_DIR"), "/../shared/sdks/python/src");
     worker
         .arg(sample(&format!("{format}/plans/refunds.py")))
         .current_dir(directory)
         .env("PYTHONPATH", sdk);
-    let _worker = ChildProcess::start(worker, &directory.join("worker.log"));
+    (ChildProcess::start(worker, &directory.join("worker.log")), server)
+}
+
+async fn assert_key_is_reused(format: &str) {
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path();
+    let _processes = serve_refunds(directory, format).await;
     let run = |arguments: &[&str]| output_text(&binary::run(directory, arguments));
     let [waiting, completed] = ["waiting", "completed"].map(|state| {
         let page = binary::run_json(directory, &["list", "--state", state], &[0]);

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::worker::{Payments, serve};
+use super::worker::{Payments, SAME_CHILD, serve};
 use crate::guarantees::client::Client;
 use crate::guarantees::journal::{Task, items, text};
 use crate::guarantees::plans::OWNER;
@@ -26,8 +26,9 @@ pub async fn run(client: &Client) {
     let options =
         json!({ "queue": "chat", "wait_for_handlers": true, "conversation": conversation });
     let message = |id: &str| {
-        let delegates =
-            world.chance(500).then(|| client.pick(&["credit-1", "credit-2", "credit-1 credit-2"]));
+        let delegates = world
+            .chance(500)
+            .then(|| client.pick(&["credit-1", "credit-2", "credit-1 credit-2", SAME_CHILD]));
         let message = json!({ "id": id, "pays": world.chance(500), "delegates": delegates,
             "times_out": world.chance(500) });
         json!({ "id": id, "message": message, "options": options })

@@ -24,6 +24,9 @@ const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
 pub type Payments = RefCell<BTreeMap<String, BTreeSet<String>>>;
 
 /// Runs the steps of all turns for ever. A crash is an attempt that it abandons.
+/// Delegates a payment twice to the same child task, which fails after paying.
+pub const SAME_CHILD: &str = "same";
+
 pub async fn serve(client: &Client, payments: &Payments) {
     let (mut running, mut tried) = (FuturesUnordered::new(), BTreeMap::new());
     loop {
@@ -140,12 +143,15 @@ impl Work<'_> {
 
     /// Like [`Self::pay`], but child tasks make the calls that `delegated` lists.
     async fn delegate(&mut self, message: &Value, delegated: &str) -> Option<()> {
+        let is_same = delegated == SAME_CHILD;
         for id in ["credit-1", "credit-2"] {
-            let is_paid = if delegated.contains(id) {
+            let is_paid = if is_same || delegated.contains(id) {
                 let main = json!({ "id": "main", "uses": "payer", "function": true, "queue": "chat",
                     "on_failure": "fail", "with": { "message": "${{ input.message }}" } });
                 let plan = json!({ "kind": "payer", "steps": [main] });
-                let args = json!({ "input": { "message": { "id": message, "call": id } } });
+                let call = if is_same { "credit-1" } else { id };
+                let message = json!({ "id": message, "call": call, "fails": is_same });
+                let args = json!({ "input": { "message": message } });
                 let child =
                     json!({ "id": id, "uses": "task", "with": { "plan": plan }, "args": args });
                 self.call("step", child).await?;
@@ -160,7 +166,7 @@ impl Work<'_> {
         Some(())
     }
 
-    /// Cancels its first payment when a timer fires, and calls it again at once.
+    /// Cancels or abandons its first payment when a timer fires, and calls it again at once.
     async fn pay_with_timeout(&mut self, message: &Value) -> Option<()> {
         let first =
             json!({ "step": credit_step("credit-1", message), "seen": 1, "fingerprint": "step" });
@@ -170,17 +176,28 @@ impl Work<'_> {
         if self.entries[1]["step"] == "credit-1" && !self.has_failed("credit-1") {
             return Some(());
         }
-        self.sync(json!({ "cancel": ["credit-1"] })).await?;
-        self.client.world.trace.count("mail payment timed out");
+        if self.client.world.chance(500) {
+            self.sync(json!({ "cancel": ["credit-1"] })).await?;
+            self.client.world.trace.count("mail payment timed out");
+        } else {
+            self.sync(json!({ "abandon": ["credit-1"] })).await?;
+            self.client.world.trace.count("mail payment lost a race");
+        }
         self.credit("credit-2", message).await.map(drop)
     }
 
-    /// Runs a child task, which fails if its payment does.
+    /// Runs a child task, which fails if its payment does or its message says so.
     async fn payer(&mut self) -> Option<()> {
         let message = self.claim["input"]["message"].clone();
         let is_cleanup = self.sync(json!({})).await?["cleanup"].is_object();
-        if is_cleanup || self.credit(text(&message["call"]), &message["id"]).await? {
+        if is_cleanup {
             return Some(());
+        }
+        if self.credit(text(&message["call"]), &message["id"]).await? {
+            if message["fails"] != true {
+                return Some(());
+            }
+            self.client.world.trace.count("mail child task failed after paying");
         }
         self.fail().await.and(None)
     }

@@ -170,6 +170,7 @@ pub(super) fn other_action(request: &SyncRequest) -> Result<Option<FunctionActio
         ("/calls", calls.len()),
         ("/start", start.len()),
         ("/cancel", cancel.len()),
+        ("/abandon", request.abandon.len()),
         ("/changed", changed.len()),
         ("/unread", request.unread.len()),
         ("/arguments", request.arguments.len()),
@@ -181,6 +182,7 @@ pub(super) fn other_action(request: &SyncRequest) -> Result<Option<FunctionActio
         ids.iter().map(|id| step_id(pointer, id)).collect::<Result<Vec<_>, _>>()
     };
     let (cancel, changed) = (ids("/cancel", cancel)?, ids("/changed", changed)?);
+    let abandon = ids("/abandon", &request.abandon)?;
     let arguments = request.arguments.iter();
     let arguments = arguments.map(|(id, it)| Ok((step_id("/arguments", id)?, it.clone())));
     let arguments = arguments.collect::<Result<_, ApiError>>()?;
@@ -188,6 +190,7 @@ pub(super) fn other_action(request: &SyncRequest) -> Result<Option<FunctionActio
     let instead = request.instead.as_ref().map(|id| step_id("/instead", id)).transpose()?;
     let actions = [
         (!cancel.is_empty()).then_some(FunctionAction::Cancel(cancel)),
+        (!abandon.is_empty()).then_some(FunctionAction::Abandon(abandon)),
         (!changed.is_empty())
             .then_some(FunctionAction::Changed(ChangedCalls { calls: changed, arguments })),
         wake.then_some(FunctionAction::Wake),
@@ -199,14 +202,15 @@ pub(super) fn other_action(request: &SyncRequest) -> Result<Option<FunctionActio
         }),
     ];
     if actions.iter().flatten().count() + usize::from(!calls.is_empty()) > 1 {
-        let fields = "`calls`, `cancel`, `close`, `suspend`, `missing`, `changed` and `wake`";
+        let fields =
+            "`calls`, `cancel`, `abandon`, `close`, `suspend`, `missing`, `changed` and `wake`";
         return Err(ApiError::invalid(format!("expected at most one of {fields}")));
     }
     Ok(actions.into_iter().flatten().next())
 }
 
 pub(super) fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
-    let continuation = continue_options(&sent)?;
+    let (continuation, overtakes) = (continue_options(&sent)?, overtaken_calls(&sent)?);
     let FunctionCall {
         step,
         seen,
@@ -259,12 +263,21 @@ pub(super) fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
         binds,
         next_action,
         continuation,
+        overtakes,
         turn,
         publishes: publishes.map(Box::new),
         is_callback,
         ..Call::default()
     };
     Ok(RawCall { step, call, extends })
+}
+
+fn overtaken_calls(call: &FunctionCall) -> Result<Vec<StepId>, ApiError> {
+    let (pointer, found) = ("/calls/overtakes", call.overtakes.len());
+    if found > CALLS_MAX {
+        return Err(bad_parameter(pointer, format!("expected at most {CALLS_MAX}, found {found}")));
+    }
+    call.overtakes.iter().map(|id| step_id(pointer, id)).collect()
 }
 
 fn continue_options(call: &FunctionCall) -> Result<Option<Box<ContinueOptions>>, ApiError> {

@@ -10,18 +10,18 @@ use super::{Function, call, with};
 
 impl Function {
     /// Returns the claim of a credit.
-    async fn begin_credit(&mut self, id: &str, step: Value) -> Value {
+    pub(super) async fn begin_credit(&mut self, id: &str, step: Value) -> Value {
         self.call(id, json!({ "usd": 5 }), with(idempotent(), step), json!({})).await;
         self.task.claim(id).await
     }
 
     /// Cancels the last call.
-    async fn time_out(&mut self, id: &str) {
+    pub(super) async fn time_out(&mut self, id: &str) {
         self.task.report(&self.claim, "sync", json!({ "cancel": [id] })).await;
         self.seen -= 1;
     }
 
-    async fn assert_retry_waits(&mut self) {
+    pub(super) async fn assert_retry_waits(&mut self) {
         self.call("again", json!({ "usd": 5 }), idempotent(), json!({})).await;
         assert!(self.task.claims_nothing().await);
         assert_eq!(self.task.status("again").await, "cancelled_call");

@@ -32,12 +32,16 @@ pub(crate) fn list(view: &View, decision: &mut Decision) -> Result<(), DecideErr
                 (effects.any(|(_, it)| may_be_repeated(it)) && is_call(view, &it.step)?)
                     .then_some(&it.step)
             }
-            // The code does not receive the result of a call that it has cancelled.
-            Change::StepSucceeded { step, .. } => view
-                .step(step)
-                .is_ok_and(|it| CallEnd::of(&it).cancellation.is_some() && !it.is_withdrawn())
-                .then_some(step),
-            Change::JournalChanged(JournalChange::Cancelled { call, .. }) => {
+            // The code does not receive the result of a call that it has cancelled or abandoned.
+            Change::StepSucceeded { step, .. } => {
+                let is_discarded = view
+                    .step(step)
+                    .is_ok_and(|it| CallEnd::of(&it).cancellation.is_some() && !it.is_withdrawn());
+                (is_discarded && ends_with_effect(view, step, &decision.changes)?).then_some(step)
+            }
+            Change::JournalChanged(
+                JournalChange::Cancelled { call, .. } | JournalChange::Abandoned { call, .. },
+            ) => {
                 let state = view.step(call)?;
                 (state.effects > 0 && matches!(state.status, StepStatus::Succeeded { .. }))
                     .then_some(call)

@@ -13,6 +13,7 @@
 
 pub(crate) mod assessment;
 pub(crate) mod cancelled_calls;
+pub(crate) mod child_repeats;
 pub(crate) mod failed_calls;
 pub(crate) mod holds;
 pub(crate) mod manual;

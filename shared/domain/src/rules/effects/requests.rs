@@ -159,6 +159,11 @@ pub(super) fn args_digest(
     Ok(Some(digest(&current_input(view, definition, state)?)))
 }
 
+/// Returns a call's handler, or the kind of its child task.
+pub(super) fn target(call: &Definition) -> &str {
+    call.plan.uses.children().map_or(call.plan.uses.as_str(), |it| it.plan.kind.as_str())
+}
+
 /// Returns both requests of a hold. `written` has the records of the same decision.
 pub(super) fn compare(
     view: &View,

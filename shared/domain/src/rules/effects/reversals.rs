@@ -8,14 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::{cancelled_calls, requests};
+use super::cancelled_calls;
+use super::requests::{self, target};
 use crate::canonical::digest_hex;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
-use crate::state::record::{
-    CallEnd, CallKind, CallSummary, ChildOutcomes, ChildPosition, Definition, EffectClass, Key,
-    Record,
-};
+use crate::state::record::{CallEnd, CallKind, CallSummary, Definition, EffectClass, Key};
 use crate::state::superseded::{RetryHold, SupersededEffect};
 use crate::state::view::View;
 
@@ -28,11 +26,6 @@ const BATCH_MIN: usize = 10;
 const BATCH_LOOKBACK: u32 = 100;
 /// The number of later effects whose requests a rerun reads. A compensation follows its failure.
 const FOLLOWERS_MAX: usize = 32;
-
-/// Returns a call's handler, or the kind of its child task.
-pub(super) fn target(call: &Definition) -> &str {
-    call.plan.uses.children().map_or(call.plan.uses.as_str(), |it| it.plan.kind.as_str())
-}
 
 pub(super) fn summarize(call: &Definition) -> CallSummary {
     let input = call.plan.uses.children().map(|it| it.input(&call.plan.with));
@@ -181,11 +174,7 @@ fn with_child_effects<'v>(
     view.require(steps.clone().map(outcomes))?;
     let mut children = Vec::new();
     for step in steps {
-        let start = match view.get(&outcomes(step))? {
-            Some(Record::Children(outcomes)) => outcomes.start(0),
-            _ => ChildOutcomes::default().start(0),
-        };
-        children.push((step, ChildPosition { step: step.clone(), index: 0, start }.task(task)));
+        children.push((step, view.child_of_call(task, step)?));
     }
     view.require(children.iter().map(|(_, child)| view.key_of(child, Key::Header)))?;
     let mut found = BTreeSet::new();

@@ -12,8 +12,8 @@ use crate::error::DecideError;
 use crate::plan::Join;
 use crate::state::event::LineageChange;
 use crate::state::record::{
-    CARRIED_KEY_AGE_MAX, CARRIED_KEYS_MAX, CHILDREN_CHUNK, ChildPosition, Definition, Header,
-    KeySource, MAIN_EFFECT, RetryKey, StepGroup, StepStatus, TaskState,
+    CARRIED_KEY_AGE_MAX, CARRIED_KEYS_MAX, CHILDREN_CHUNK, CallEnd, ChildPosition, Definition,
+    Header, KeySource, MAIN_EFFECT, RetryKey, StepGroup, StepStatus, TaskState,
 };
 use crate::state::superseded::RetryHold;
 use crate::state::view::View;
@@ -28,7 +28,7 @@ fn unexpired(view: &View) -> Result<Vec<RetryKey>, DecideError> {
 }
 
 /// Prepares keys for a task that does not read this one's calls.
-fn exported(view: &View, mut keys: Vec<RetryKey>) -> Result<Vec<RetryKey>, DecideError> {
+pub(super) fn exported(view: &View, mut keys: Vec<RetryKey>) -> Result<Vec<RetryKey>, DecideError> {
     if keys.is_empty() {
         return Ok(keys);
     }
@@ -49,7 +49,7 @@ fn exported(view: &View, mut keys: Vec<RetryKey>) -> Result<Vec<RetryKey>, Decid
     Ok(keys)
 }
 
-fn held(key: RetryKey) -> RetryKey {
+pub(super) fn held(key: RetryKey) -> RetryKey {
     RetryKey { hold: key.hold.clone().or(Some(RetryHold::Unchecked)), ..key }
 }
 
@@ -111,8 +111,13 @@ pub(crate) fn for_fork(view: &View) -> Result<Vec<RetryKey>, DecideError> {
     Ok(keys)
 }
 
-/// Returns false if [`keys_for_parent`] has nothing to read.
+/// Returns false if neither a child task nor its descendants can leave a key.
 pub fn may_leave_keys(child: &Header) -> bool {
+    child.retry_keys > 0 || child.has_superseded || child.effects + child.children > 0
+}
+
+/// Returns false if [`keys_for_parent`] has nothing to read.
+pub fn may_have_failed_calls(child: &Header) -> bool {
     child.retry_keys > 0 || child.has_superseded || may_have_open_effects(child)
 }
 
@@ -156,8 +161,8 @@ pub fn keys_for_parent(child: &View) -> Result<Vec<RetryKey>, DecideError> {
     exported(child, keys)
 }
 
-/// Lists the keys of a child task whose end has yet to be recorded. After a rewind, the ledger has
-/// its effects instead.
+/// Lists the keys of a child task whose end has yet to be recorded, or whose result the code has
+/// discarded. After a rewind, the ledger has its effects instead.
 pub(crate) fn from_child(
     view: &View,
     child: &ChildPosition,
@@ -167,12 +172,25 @@ pub(crate) fn from_child(
     let (state, outcomes) =
         (view.step(&child.step)?, view.child_outcomes(&child.step, child.index)?);
     let offset = child.index % CHILDREN_CHUNK;
-    let is_open = state.children.as_ref().is_some_and(|it| it.rewound.is_none() && it.open() > 0)
-        && outcomes.get(offset).is_none()
-        && outcomes.start(offset) == child.start;
-    let keys =
-        keys.iter().map(|it| RetryKey { child_call: Some(child.step.clone()), ..it.clone() });
-    Ok(is_open.then(|| LineageChange::ChildKeysListed { keys: keys.collect() }))
+    let Some(children) = state.children.as_ref().filter(|it| it.rewound.is_none()) else {
+        return Ok(None);
+    };
+    let is_open = children.open() > 0 && outcomes.get(offset).is_none();
+    let is_discarded = CallEnd::of(&state).cancellation.is_some();
+    if outcomes.start(offset) != child.start || !(is_open || is_discarded) {
+        return Ok(None);
+    }
+    let succeeded = keys.iter().filter(|it| it.has_succeeded);
+    view.require(succeeded.flat_map(|it| [it.request.record(), it.holder().record()]))?;
+    let mut listed = Vec::new();
+    for key in keys {
+        // Each replay reports a discarded result again.
+        let is_new = is_open || (key.has_succeeded && !view.has_listed(key)?);
+        listed.extend(
+            is_new.then(|| RetryKey { child_call: Some(child.step.clone()), ..key.clone() }),
+        );
+    }
+    Ok((!listed.is_empty()).then_some(LineageChange::ChildKeysListed { keys: listed }))
 }
 
 #[cfg(test)]

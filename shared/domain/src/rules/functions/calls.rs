@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::adoption::{self, Progress};
 use super::sdk::{SdkSupport, invalid};
 use super::turns;
-use super::{cleanup, mismatch, publications};
+use super::{cancel, cleanup, mismatch, publications};
 use crate::error::DecideError;
 use crate::plan::definition::{HandlerDefinition, HandlerSet};
 use crate::plan::read::STEPS_MAX;
@@ -164,8 +164,10 @@ pub(super) fn add(
         let version = StepVersion { definition, needs: Vec::new() };
         steps.push(AddedStep { index, version, waits: 0 });
     }
+    let abandoned = cancel::abandon_overtaken(view, &function.plan.id, &mut steps)?;
     let mut decision = added_steps::store(view, function, steps)?
         .map_err(|mut errors| invalid(errors.remove(0).message))?;
+    decision.changes.splice(0..0, abandoned);
     decision.changes.extend(adopted.into_iter().chain(updates).chain(refused));
     if let Some(target) = function.plan.id.cleanup_target() {
         for call in new.iter().filter(|it| it.call.kind != CallKind::Value) {

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use crate::error::DecideError;
 use crate::ids::StepId;
-use crate::plan::{EffectClass, Join};
+use crate::plan::{EffectClass, Join, Uses};
 use crate::rules::attempts::end_attempt;
 use crate::rules::attempts::running;
 use crate::rules::children::{self, LeaveReason};
 use crate::rules::decision::{Decision, DecisionContext, step_keys};
+use crate::rules::effects::cancelled_calls::is_made_below;
+use crate::rules::steps::step_tree::AddedStep;
 use crate::state::event::{Change, JournalChange};
 use crate::state::hold::HoldReason;
 use crate::state::outcome::{Failure, FailureClass};
@@ -27,34 +29,103 @@ pub(super) fn named(
 ) -> Result<Vec<Change>, DecideError> {
     let open = view.function(function)?.open.iter();
     let mut changes = cancel(view, open.filter(|call| calls.contains(call)).collect(), given)?;
-    view.require(calls.iter().flat_map(step_keys))?;
-    for call in BTreeSet::from_iter(calls) {
-        if leaves_effects(view, function, call)? {
-            let (step, call) = (function.clone(), call.clone());
-            changes.push(Change::JournalChanged(JournalChange::Cancelled { step, call }));
-        }
+    for call in with_effects(view, function, calls, Fate::Cancelled)? {
+        let (step, call) = (function.clone(), call.clone());
+        changes.push(Change::JournalChanged(JournalChange::Cancelled { step, call }));
     }
     Ok(changes)
 }
 
-/// Returns true for the first cancellation of a call whose effects a later one could repeat. The
-/// call may have settled before the code received its result.
-fn leaves_effects(view: &View, function: &StepId, call: &StepId) -> Result<bool, DecideError> {
-    let (Ok(definition), Ok(state)) = (view.definition(call), view.step(call)) else {
-        return Ok(false);
-    };
-    let plan = &definition.plan;
-    let may_have_sent = match plan.uses.children() {
-        Some(children) => children.join != Join::None && state.children.is_some(),
-        None => {
-            state.effects > 0
-                || (plan.effect_class() != EffectClass::None && view.claim(call)?.is_some())
+/// Records that the code no longer waits for some calls, without cancelling them.
+pub(super) fn abandon(
+    view: &View,
+    function: &StepId,
+    calls: &[StepId],
+) -> Result<Vec<Change>, DecideError> {
+    let calls = with_effects(view, function, calls, Fate::Abandoned)?.into_iter().cloned();
+    let abandoned = calls.map(|call| JournalChange::Abandoned { step: function.clone(), call });
+    Ok(abandoned.map(Change::JournalChanged).collect())
+}
+
+/// Abandons the child tasks that have lost a race and have made one of the new calls. The others
+/// are left alone, because code that reports their progress awaits them again.
+pub(super) fn abandon_overtaken(
+    view: &View,
+    function: &StepId,
+    new: &mut [AddedStep],
+) -> Result<Vec<Change>, DecideError> {
+    let mut repeated = Vec::new();
+    for definition in new.iter_mut().map(|it| &mut it.version.definition) {
+        let overtaken = definition.call.as_mut().map(|it| std::mem::take(&mut it.overtakes));
+        for id in overtaken.into_iter().flatten() {
+            if let Some(earlier) = view.definition_of(view.task(), &id)?
+                && is_made_below(view, view.task(), earlier, definition)?
+            {
+                repeated.push(id);
+            }
         }
-    };
-    Ok(may_have_sent
-        && definition.called_by() == Some(function)
-        && !state.is_withdrawn()
-        && CallEnd::of(&state).cancellation.is_none())
+    }
+    let changes = abandon(view, function, &repeated)?;
+    for call in new.iter_mut().filter_map(|it| it.version.definition.call.as_mut()) {
+        call.cancellations += changes.len() as u32;
+    }
+    Ok(changes)
+}
+
+/// Returns a child task's call that has settled although the code takes it for open. Its effects
+/// are listed only once the code reports that it has not read the result.
+pub(super) fn settled_overtaken<'c>(
+    view: &View,
+    mut overtaken: impl Iterator<Item = &'c StepId> + Clone,
+) -> Result<Option<&'c StepId>, DecideError> {
+    view.require_steps(overtaken.clone())?;
+    Ok(overtaken.find(|id| {
+        view.step(id).is_ok_and(|it| {
+            matches!(it.status, StepStatus::Succeeded { .. })
+                && CallEnd::of(&it).cancellation.is_none()
+        })
+    }))
+}
+
+/// What happens to a call whose result the code no longer waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    Cancelled,
+    Abandoned,
+}
+
+/// Returns the calls whose effects a later one could repeat, unless they were reported before. A
+/// call may have settled before the code received its result.
+fn with_effects<'c>(
+    view: &View,
+    function: &StepId,
+    calls: &'c [StepId],
+    fate: Fate,
+) -> Result<Vec<&'c StepId>, DecideError> {
+    view.require(calls.iter().flat_map(step_keys))?;
+    let mut found = Vec::new();
+    for call in BTreeSet::from_iter(calls) {
+        let (Ok(definition), Ok(state)) = (view.definition(call), view.step(call)) else {
+            continue;
+        };
+        let may_start = fate == Fate::Abandoned && !state.is_settled();
+        let may_send = match &definition.plan.uses {
+            // Any handler can send an effect without declaring it.
+            Uses::Handler(_) => {
+                may_start
+                    || state.effects > 0
+                    || (view.claim(call)?.is_some() && !is_interruptible(view, call)?)
+            }
+            uses => uses.children().is_some_and(|children| {
+                children.join != Join::None && (may_start || state.children.is_some())
+            }),
+        };
+        let is_new = !state.is_withdrawn() && CallEnd::of(&state).cancellation.is_none();
+        if may_send && is_new && definition.called_by() == Some(function) {
+            found.push(call);
+        }
+    }
+    Ok(found)
 }
 
 /// Cancels the waiting and interruptible calls of a function that has returned. Other queued calls

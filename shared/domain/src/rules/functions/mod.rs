@@ -45,7 +45,7 @@ use crate::rules::steps::transitions;
 use crate::state::ceiling::Ceiling;
 use crate::state::event::{Change, JournalChange, Suspension};
 use crate::state::outcome::{Failure, FailureClass};
-use crate::state::record::{Claim, ClaimRequestId, StepStatus};
+use crate::state::record::{Claim, ClaimRequestId, Definition, StepStatus};
 use crate::state::view::{Attempt, View};
 use crate::time::Span;
 
@@ -81,6 +81,9 @@ pub enum FunctionAction {
     Call(Vec<NewCall>),
     /// Cancels calls that are not running, and interruptible ones that are.
     Cancel(Vec<StepId>),
+    /// Reports calls that have lost a race, before the code or a later task may repeat them. They
+    /// continue, since it may still read their results.
+    Abandon(Vec<StepId>),
     /// Cancels some waiting calls, because the code has returned.
     Close,
     /// Waits without a worker, having received this many journal entries.
@@ -154,14 +157,35 @@ pub(super) fn decide(
     if let Some(offer) = offers::pass_on(view, function, at, connected, given)? {
         return Ok(offer);
     }
-    let received = request.received;
+    act(view, request, function, claim, given)
+}
+
+/// Decides the action of a function that may continue on its worker.
+fn act(
+    view: &View,
+    request: &FunctionRequest,
+    function: &Definition,
+    claim: &Claim,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let (at, received, handlers) = (&request.at, request.received, request.handlers.as_deref());
     let caller = calls::Caller { sdk: &request.sdk, handlers, received };
     match &request.action {
-        FunctionAction::Call(new) => calls::add(view, function, claim, new, &caller, given),
+        FunctionAction::Call(new) => {
+            match cancel::settled_overtaken(view, new.iter().flat_map(|it| &it.call.overtakes))? {
+                Some(call) => {
+                    end_attempt::hand_back(view, at, &format!("`{call}` has ended"), given)
+                }
+                None => calls::add(view, function, claim, new, &caller, given),
+            }
+        }
         FunctionAction::Cancel(calls) => {
             let progress = Progress { cancelled: calls, received, ..Progress::default() };
             let changes = adoption::decide(view, function, claim, &progress, given)?;
             Ok(changes.map_or_else(|mismatch| mismatch, Decision::from))
+        }
+        FunctionAction::Abandon(calls) => {
+            cancel::abandon(view, &at.step, calls).map(Decision::from)
         }
         FunctionAction::Close => {
             let progress = Progress { goes_on: true, received, ..Progress::default() };

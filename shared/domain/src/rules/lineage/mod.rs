@@ -29,8 +29,13 @@ pub use self::replacement::{
     outlives_replacement, replaced_tasks, sources_of_calls,
 };
 pub use self::successor::{Successor, after_turn, child_lineage, job_lease, successor};
+pub use crate::rules::effects::child_repeats::{
+    discarded_child, keys_of_successful_calls, may_repeat_child,
+};
 pub(crate) use crate::rules::effects::manual::covered_parent_steps;
-pub use crate::rules::effects::shared_keys::{keys_for_parent, may_leave_keys};
+pub use crate::rules::effects::shared_keys::{
+    keys_for_parent, may_have_failed_calls, may_leave_keys,
+};
 
 /// A command that links a task to the other tasks of its job.
 #[derive(Clone, Debug, PartialEq)]

@@ -14,13 +14,15 @@ use crate::state::outcome::FailureClass;
 use crate::state::record::{
     AGENTS_FORMAT, APPROVALS_FORMAT, BUILDS_FORMAT, CHILDREN_FORMAT, CLEANUP_FORMAT, DecodeError,
     FIRST_FORMAT, FIRST_HASH, FLOW_FORMAT, FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT, GUARDS_FORMAT,
-    LEASE_FORMAT, LINEAGE_FORMAT, MAILBOX_FORMAT, RECOVERY_FORMAT, RESULTS_FORMAT,
-    RETRY_KEYS_FORMAT, SHARED_KEYS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason, TENANT_FORMAT,
+    LEASE_FORMAT, LINEAGE_FORMAT, MAILBOX_FORMAT, RECOVERY_FORMAT, REPEATED_CALLS_FORMAT,
+    RESULTS_FORMAT, RETRY_KEYS_FORMAT, SHARED_KEYS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason,
+    TENANT_FORMAT,
 };
 
 impl Event {
     fn format(&self) -> u32 {
         let is_new = match &self.change {
+            change if change.needs_repeated_calls_format() => return REPEATED_CALLS_FORMAT,
             change if change.needs_shared_keys_format() => return SHARED_KEYS_FORMAT,
             Change::StepHeld { hold: crate::state::hold::Hold { reason, .. }, .. }
             | Change::HoldAnswered { reason, .. }
@@ -58,6 +60,19 @@ impl Event {
 }
 
 impl Change {
+    fn needs_repeated_calls_format(&self) -> bool {
+        let keys = match self {
+            Self::JournalChanged(JournalChange::Abandoned { .. }) => return true,
+            Self::TreeChanged(TreeChange::Lineage(change)) => match change {
+                LineageChange::ChildKeysListed { keys } => keys,
+                LineageChange::StateCarried(state) => &state.retry_keys,
+                _ => return false,
+            },
+            _ => return false,
+        };
+        keys.iter().any(|it| it.has_succeeded)
+    }
+
     fn needs_shared_keys_format(&self) -> bool {
         match self {
             Self::StepHeld { hold, .. } => hold.needs_shared_keys_format(),

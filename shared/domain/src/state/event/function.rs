@@ -66,6 +66,8 @@ pub enum JournalChange {
     Kept { step: StepId },
     /// The code continued after it was suspended, so it needs a worker again.
     Woken { step: StepId },
-    /// The code no longer waits for a call that has side effects or a child task.
+    /// The code no longer waits for a call that may have side effects, or for a child task.
     Cancelled { step: StepId, call: StepId },
+    /// Like `Cancelled`, but the call continues, because it has only lost a race.
+    Abandoned { step: StepId, call: StepId },
 }

@@ -56,7 +56,8 @@ pub(super) fn key_reused(view: &mut View, event: &KeyReused, at: Time) -> Result
 
 /// A child task returns the key that it had taken into a hold, if no operator has decided.
 pub(super) fn child_keys_listed(view: &mut View, keys: &[RetryKey]) -> Result<(), DecideError> {
-    let held = Vec::from_iter(keys.iter().filter(|it| it.hold.is_some()).map(RetryKey::holder));
+    let held = keys.iter().filter(|it| it.hold.is_some() && !it.has_succeeded);
+    let held = Vec::from_iter(held.map(RetryKey::holder));
     view.require(held.iter().map(KeyHolder::record))?;
     held.iter().try_for_each(|it| view.unmark_key(it))?;
     retry_keys::add(view, keys)

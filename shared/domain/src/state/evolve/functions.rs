@@ -229,13 +229,23 @@ pub(super) fn journal_changed(
             })
         }
         JournalChange::Woken { step } => wake(view, step, at),
-        JournalChange::Cancelled { step, call } => cancelled(view, step, call),
+        JournalChange::Cancelled { step, call } => {
+            let is_child = view.definition(call)?.plan.uses.children().is_some();
+            discarded(view, step, call, is_child)
+        }
+        JournalChange::Abandoned { step, call } => discarded(view, step, call, false),
     }
 }
 
-fn cancelled(view: &mut View, step: &StepId, call: &StepId) -> Result<(), DecideError> {
+/// A cancelled child task ends soon, so it `delays_all` effects. An abandoned one may run for days.
+fn discarded(
+    view: &mut View,
+    step: &StepId,
+    call: &StepId,
+    delays_all: bool,
+) -> Result<(), DecideError> {
     let (plan, number) = (&view.definition(call)?.plan, view.function(step)?.cancellations + 1);
-    let call_sha256 = plan.uses.children().is_none().then(|| call_digest(plan));
+    let call_sha256 = (!delays_all).then(|| call_digest(plan));
     let is_active = view.step(call)?.is_active();
     view.edit_step(call, |state| state.cancellation = Some((state.round, number)))?;
     edit(view, step, |function| {

@@ -93,6 +93,9 @@ impl Record {
     /// Returns the lowest format version that can represent the record, so that older programs can
     /// read as much as possible.
     fn format(&self) -> u32 {
+        if matches!(self, Self::RetryKeys(keys) if keys.iter().any(|it| it.has_succeeded)) {
+            return super::REPEATED_CALLS_FORMAT;
+        }
         if self.needs_shared_keys_format() {
             return super::SHARED_KEYS_FORMAT;
         }

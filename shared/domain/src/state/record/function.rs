@@ -87,7 +87,7 @@ pub struct FunctionState {
     /// The progress of another build whose open calls do not fit into one request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repeated: Option<RepeatedCalls>,
-    /// The number of calls with side effects or child tasks that its code has cancelled.
+    /// The number of calls with side effects or child tasks that it has cancelled or abandoned.
     #[serde(skip_serializing_if = "is_zero")]
     pub cancellations: u32,
     /// Those that have yet to end.
@@ -95,13 +95,13 @@ pub struct FunctionState {
     pub cancelling: Vec<CancellingCall>,
 }
 
-/// A cancelled call whose attempt or child task may still send an effect.
+/// A cancelled or abandoned call whose attempt or child task may still send an effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CancellingCall {
     pub call: StepId,
     /// The value of [`FunctionState::cancellations`] that includes it.
     pub number: u32,
-    /// The digest of its handler and arguments; `None` for a child task, which may send anything.
+    /// The digest of its handler and arguments; `None` for a cancelled child task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub call_sha256: Option<String>,
 }
@@ -170,6 +170,9 @@ pub struct Call {
     /// The value of [`FunctionState::cancellations`] at that time.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub cancellations: u32,
+    /// Only in a request: the open calls of child tasks that have lost a race.
+    #[serde(skip)]
+    pub overtakes: Vec<StepId>,
     /// The SDK's digest of the target and arguments.
     pub fingerprint: String,
     /// How it is executed.

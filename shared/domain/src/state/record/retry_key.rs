@@ -54,6 +54,9 @@ pub struct RetryKey {
     /// Why a retry cannot take the key without a decision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<RetryHold>,
+    /// Whether the call has succeeded, in or below a child task whose own caller got no result.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_succeeded: bool,
 }
 
 /// What relates the effects of two calls.
@@ -95,6 +98,7 @@ impl RetryKey {
             class: Some(entry.class).filter(|it| *it != EffectClass::Idempotent),
             summary: None,
             hold: entry.retry_hold.clone(),
+            has_succeeded: false,
         }
     }
 

@@ -300,7 +300,7 @@ pub struct StepState {
     /// For a settled call, its journal position when it settled. A rewind can move it forward.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<u32>,
-    /// The round in which its function cancelled this call, and the number of that cancellation.
+    /// The round in which its function cancelled or abandoned this call, and the number of that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cancellation: Option<(u32, u32)>,
     /// For a call that received a signal, when the signal arrived. Not recorded for version 1.

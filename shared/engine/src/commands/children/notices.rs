@@ -7,22 +7,17 @@ use standfast_domain::commit::{IndexChange, IndexScope, Scope};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::results::{self, ResultStatus};
-use standfast_domain::rules::lineage::{
-    LineageCommand, describe_cancellation, keys_for_parent, may_leave_keys,
-};
+use standfast_domain::rules::lineage::{LineageCommand, describe_cancellation, may_leave_keys};
 use standfast_domain::rules::{
     ChildrenCommand, EndedChild, TreeCommand, has_replaced_approved_output, is_guard,
 };
 use standfast_domain::state::index::{INBOX, notice_member, parse_notice_member, task_range};
-use standfast_domain::state::record::{ChildPosition, Key, Record, TaskOutcome};
+use standfast_domain::state::record::{ChildPosition, Header, Key, Record, TaskOutcome};
 use standfast_domain::time::Time;
 
 use super::buffered;
 use crate::ports::{BATCH_MAX, IndexRange};
 use crate::{Engine, EngineError};
-
-/// The number of retry keys in one commit.
-const LISTED_KEYS_MAX: usize = 100;
 
 /// The notices of one step's child tasks.
 #[derive(Default)]
@@ -31,7 +26,7 @@ struct Notices {
     /// The data sources of those that have completed.
     sources: Vec<Record>,
     /// Those that may have left retry keys.
-    with_keys: Vec<ChildPosition>,
+    with_keys: Vec<(ChildPosition, Header)>,
 }
 
 impl Engine {
@@ -148,24 +143,6 @@ impl Engine {
         Ok(())
     }
 
-    /// Lists the retry keys of a child task in its parent.
-    #[boxed]
-    async fn pass_on_keys(
-        &self,
-        parent: &TaskId,
-        child: &ChildPosition,
-    ) -> Result<(), EngineError> {
-        let keys = match self.query(&child.task(parent), keys_for_parent).await {
-            Err(EngineError::Refused(_)) => Vec::new(), // its records are gone
-            keys => keys?,
-        };
-        for keys in keys.chunks(LISTED_KEYS_MAX) {
-            let list = LineageCommand::ListChildKeys(child.clone(), keys.to_vec());
-            self.command_lineage(parent, list).await?;
-        }
-        Ok(())
-    }
-
     /// Reads the notices of a page of the inbox, by step.
     async fn read_notices(
         &self,
@@ -180,8 +157,10 @@ impl Engine {
             let Some(Record::Notice(notice)) = notice else { continue };
             let all = by_step.entry(notice.position.step.clone()).or_default();
             all.sources.extend(sources.filter(|_| notice.outcome == TaskOutcome::Completed));
-            if matches!(header, Some(Record::Header(header)) if may_leave_keys(&header)) {
-                all.with_keys.push(notice.position.clone());
+            if let Some(Record::Header(header)) = header
+                && may_leave_keys(&header)
+            {
+                all.with_keys.push((notice.position.clone(), header));
             }
             all.ended.push(EndedChild {
                 position: notice.position,
@@ -212,7 +191,10 @@ impl Engine {
             return Ok(false);
         }
         let by_step = self.read_notices(&page).await?;
-        let keys = Vec::from_iter(by_step.keys().cloned().map(Key::Definition));
+        let mut keys = Vec::from_iter(by_step.keys().cloned().map(Key::Definition));
+        let with_keys = by_step.iter().filter(|(_, notices)| !notices.with_keys.is_empty());
+        keys.extend(with_keys.map(|(step, _)| Key::Step(step.clone())));
+        keys.push(Key::Header);
         let view = &self.view(parent, &keys).await?;
         let steps = by_step.into_iter().map(|(step, notices)| async move {
             let Notices { mut ended, sources, with_keys } = notices;
@@ -224,8 +206,8 @@ impl Engine {
             self.add_advice(parent, &mut ended).await?;
             self.pass_on_sources(parent, &step, sources).await?;
             if view.definition(&step).is_ok_and(|it| it.call.is_some()) {
-                for child in &with_keys {
-                    self.pass_on_keys(parent, child).await?;
+                for (child, header) in &with_keys {
+                    self.pass_on_keys(view, child, header).await?;
                 }
             }
             self.command_children(parent, &step, ChildrenCommand::End(ended)).await
