@@ -144,7 +144,7 @@ class Interpreter:
                 racers = [asyncio.ensure_future(self._begin(it)) for it in operations]
                 await asyncio.wait(racers, return_when=asyncio.FIRST_COMPLETED)
                 winner = next(racer for racer in racers if racer.done())
-                for racer in racers:
+                for racer in () if op.get("keeps") else racers:
                     racer.cancel()
                 return winner.result()
             case "try", program:

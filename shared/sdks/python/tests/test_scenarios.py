@@ -148,6 +148,9 @@ class OnServer(Scenarios, ServerTest):
                 )
             case "answer", answer:
                 client.answer(self.held(reason=event["hold"])["task"], answer, event.get("step"))
+            case "signal", name if event.get("child"):
+                (child,) = self.code.tasks - {handle.id}
+                client.task(child).signal(name)
             case "signal", name:
                 handle.signal(name, value, key=event.get("key"))
             case "cancel", mode:

@@ -123,8 +123,10 @@ describe("on a server", () => {
         const { task } = await held((it) => it.reason === hold);
         return client.answer({ task, step }, subject);
       }
-      case "signal":
-        return handle.signal(subject, value, { key });
+      case "signal": {
+        const child = event.child && [...code.tasks].find((id) => id !== handle.id);
+        return (child ? client.task(child) : handle).signal(subject, value, { key });
+      }
       case "cancel":
         return handle.cancel({ mode: subject });
       case "resume":

@@ -117,7 +117,7 @@ export class Interpreter {
       case "race": {
         const losers = new AbortController();
         const racers = subject.map((operation: Json) => this.begin(operation, losers.signal));
-        return Promise.race(racers).finally(() => losers.abort());
+        return Promise.race(racers).finally(() => op.keeps || losers.abort());
       }
       case "timeout":
         return this.begin(op.do, AbortSignal.timeout(durationMs(subject)));

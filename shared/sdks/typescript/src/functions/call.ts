@@ -8,7 +8,7 @@ import { CallCancelled, Expired, Rejected, Skipped, StepFailed } from "../errors
 import type { Handler } from "../handler.js";
 import type { Step } from "../plan.js";
 import { fingerprint } from "./identity.js";
-import type { CallKind, CallMessage, JournalEntry } from "./protocol.js";
+import { BATCH_MAX, type CallKind, type CallMessage, type JournalEntry } from "./protocol.js";
 import { type Trace, WRITER_MARK } from "./recorded.js";
 import type { Result } from "./result.js";
 import { difference, SHARED_BYTES_MIN, sizeOf } from "./sharing.js";
@@ -95,6 +95,8 @@ export class Call {
   /** Whether the call was found on the server, rather than created by this execution. */
   isRecorded = false;
   isCancelled = false;
+  /** The IDs of the pending child tasks that have lost a race, and may have made this call. */
+  readonly overtakes: string[] = [];
   /** Whether this execution has run an attempt of it. */
   hasStarted = false;
   /** The caller's `AsyncLocalStorage` values, for a step that runs in this process. */
@@ -163,6 +165,7 @@ export class Call {
     if (spec.isHandler) message.step.args = spec.args;
     if (spec.binding) message.binds = spec.binding.current();
     if (spec.isInterruptible) message.interruptible = true;
+    if (this.overtakes.length > 0) message.overtakes = this.overtakes.splice(0).slice(-BATCH_MAX);
     if (runtime > 1) message.hint = this.hint;
     if (this.shareable === undefined) return message;
     let best = 0;

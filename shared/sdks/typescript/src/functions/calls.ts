@@ -1,5 +1,6 @@
 // The calls of one execution, from the code that makes them to their entries.
 
+import { AbandonedCalls } from "./abandoned.js";
 import type { Activity } from "./activity.js";
 import { type Base, Call, type CallSpec, type Receiver, type StateBase } from "./call.js";
 import { digestCaptures, shortDigest } from "./captures.js";
@@ -36,7 +37,7 @@ export class Calls {
   readonly inline = new Set<Call>();
   /** The pending calls whose cancellation has not been sent. */
   readonly cancelled = new Set<Call>();
-  /** The IDs of cancelled calls that settled anyway. A new call may repeat their effects. */
+  /** The unreported IDs of abandoned calls, and of cancelled ones that settled anyway. */
   readonly discarded: string[] = [];
   /** The unmatched calls that are cancelled, and may never have been sent. */
   readonly doubtful = new Set<Call>();
@@ -44,6 +45,7 @@ export class Calls {
   readonly approvals = new Set<Call>();
   readonly recorded = new RecordedCalls();
   readonly changes = new ChangedCalls();
+  readonly abandoned = new AbandonedCalls();
 
   /** The entries without a fingerprint whose calls the code has not made. */
   private readonly kept = new Map<string, { entry: JournalEntry; position: number }>();
@@ -93,6 +95,7 @@ export class Calls {
     const next = this.ids.peek(stem);
     if (spec.closure && this.host.runtime > 1) this.traceClosure(call, next);
     if (call.mayNeedApproval) this.approvals.add(call);
+    if (this.host.runtime > 1) this.abandoned.add(call);
     call.isCancelled = spec.signal?.aborted ?? false;
     const id = this.match(call, next);
     if (id === undefined) {
@@ -176,6 +179,7 @@ export class Calls {
   remove(call: Call): void {
     const { unmatched, undecided, unsent, inline, cancelled, early } = this;
     this.pending.delete(call.id);
+    this.abandoned.remove(call);
     for (const set of [unmatched, undecided, unsent, inline, cancelled, early]) set.delete(call);
     this.approvals.delete(call);
     this.doubtful.delete(call);

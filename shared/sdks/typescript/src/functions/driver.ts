@@ -233,7 +233,8 @@ export class Driver implements Runner {
       if (this.running.size > 0) return this.idle();
       return this.persistTimers() ?? this.leave("handed_over");
     }
-    return this.reportDiscarded() ?? this.send() ?? (ending ? this.finish(ending) : this.wait());
+    const sending = this.reportDiscarded() ?? this.send();
+    return sending ?? (ending ? (this.reportUnread() ?? this.finish(ending)) : this.wait());
   }
 
   /** Returns a call that the code has not made, although another build has. */
@@ -287,7 +288,8 @@ export class Driver implements Runner {
   /** A timeout that fails the function must still withdraw the approval that it waited for. */
   private flush(ending: Ending): Action {
     const isFailing = "error" in ending && !this.execution.cleanup;
-    return isFailing && !this.host.signal.aborted ? this.cancel(true) : undefined;
+    if (!isFailing || this.host.signal.aborted) return undefined;
+    return this.cancel(true) ?? this.reportUnread();
   }
 
   /** Asks for the older signals that other waits may have. No other event may come in between. */
@@ -423,13 +425,31 @@ export class Driver implements Runner {
     return this.sync({ cancel: [...sendable.map(({ id }) => id), ...cleared] });
   }
 
-  /** Reports the cancellations that came too late, before a new call can repeat their effects. */
+  /** Reports late cancellations and lost races, before a new call can repeat their effects. */
   private reportDiscarded(): Action {
-    const { discarded, unsent } = this.execution.calls;
-    if (discarded.length === 0 || unsent.size === 0) return undefined;
+    const { abandoned, discarded, unsent } = this.execution.calls;
+    const [next] = unsent;
+    if (!next || !(abandoned.mayRepeat(next) || discarded.length > 0)) return undefined;
     // Open calls go first, because the code may have made them before it cancelled.
     if ([...unsent].some(({ id }) => this.open.has(id))) return undefined;
-    return this.sync({ cancel: discarded.splice(0, BATCH_MAX) });
+    // A replay must know the timer that has won.
+    const recording = this.recordTimers();
+    if (recording) return recording;
+    discarded.push(...abandoned.takeBefore(next));
+    return this.sendDiscarded();
+  }
+
+  /** Reports them once the code has ended, because a later turn or its caller may repeat them. */
+  private reportUnread(): Action {
+    const { calls, cleanup, isCatchingUp } = this.execution;
+    if (cleanup || isCatchingUp) return undefined;
+    calls.discarded.push(...calls.abandoned.takeAll());
+    return this.sendDiscarded();
+  }
+
+  private sendDiscarded(): Action {
+    const abandon = this.execution.calls.discarded.splice(0, BATCH_MAX);
+    return abandon.length > 0 ? this.sync({ abandon }) : undefined;
   }
 
   /** Sends what replay needs to know about native timers. Returns `undefined` if there is nothing. */
@@ -492,12 +512,14 @@ export class Driver implements Runner {
 
   /** Open calls go first, so that a mismatch is found before anything new runs. */
   private nextBatch(reserved: number): Call[] {
-    const { unsent, pending } = this.execution.calls;
+    const { abandoned, unsent, pending } = this.execution.calls;
     if (unsent.size === 0) return [];
     const known = [...this.open].map((id) => pending.get(id)).filter((it) => it !== undefined);
     let calls = take(known, BATCH_MAX - reserved, (call) => unsent.has(call));
     if (calls.length === 0) {
       calls = take(unsent, Math.min(BATCH_MAX, OPEN_MAX - this.open.size) - reserved);
+      const repeat = calls.findIndex((call) => abandoned.mayRepeat(call));
+      if (repeat >= 0) calls.length = repeat;
     }
     let bytes = 0;
     return calls.filter((call, index) => {

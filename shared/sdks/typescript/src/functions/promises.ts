@@ -47,8 +47,8 @@ type Frame = CallSite | string;
 
 export class PromiseNode {
   isSettled = false;
-  /** Whether it has ever had a reader, even after it settled. */
-  wasRead = false;
+  /** The number of readers that it has had, including those after it settled. */
+  reads = 0;
   /** The promises that wait for this one. */
   readers: PromiseNode[] = [];
   /** For possible background work: all readers so far, also after it has settled. */
@@ -91,7 +91,24 @@ export class PromiseNode {
 
   /** Whether code would receive the value, or may still ask for it. */
   get isWanted(): boolean {
-    return this.reaches((node) => !isSilenced(node) && node.readers.every(isSilenced), true);
+    return this.reaches(isDestination, true);
+  }
+
+  /**
+   * Whether it has lost a race, and only callbacks that nothing awaits would receive the value. The
+   * cost is bounded: a longer chain counts as awaited.
+   */
+  get hasLost(): boolean {
+    let [visits, isRaced] = [0, false];
+    const isAwaited = this.reaches((node) => {
+      isRaced ||= node.readers.some((it) => it.isSettled);
+      return (isDestination(node) && !node.callback) || ++visits > VISITS_MAX;
+    }, true);
+    return isRaced && !isAwaited;
+  }
+
+  get wasRead(): boolean {
+    return this.reads > 0;
   }
 
   /** Whether the code has asked for the value. */
@@ -174,7 +191,7 @@ export class PromiseNode {
   }
 
   addReader(reader: PromiseNode): void {
-    this.wasRead = true;
+    this.reads++;
     this.allReaders?.push(reader);
     if (this.isSettled) {
       this.onLateRead?.(reader);
@@ -185,6 +202,11 @@ export class PromiseNode {
     else this.readers.push(reader);
     for (const watcher of this.watchers?.splice(0) ?? []) watcher();
   }
+}
+
+/** Whether a value that reaches this promise stays there, for the code to read. */
+function isDestination(node: PromiseNode): boolean {
+  return !isSilenced(node) && node.readers.every(isSilenced);
 }
 
 /** `catch` alone only silences a promise that the code will await later. */

@@ -68,6 +68,8 @@ export interface CallMessage {
   next_action?: string;
   /** Of a continuation: the waits whose signals the code has not received, oldest first. */
   unread?: string[];
+  /** The open calls of child tasks that have lost a race. */
+  overtakes?: string[];
   base?: string;
   shared?: Shared;
   /** Replaces `shared` if `base` is a `state` call. */
@@ -84,6 +86,7 @@ export interface SyncRequest {
   calls?: CallMessage[];
   start?: string[];
   cancel?: string[];
+  abandon?: string[];
   close?: true;
   /** The waits whose signals the code has returned without. */
   unread?: string[];

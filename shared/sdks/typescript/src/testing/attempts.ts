@@ -184,8 +184,14 @@ export class HandlerStep extends Attempted {
     });
   }
 
+  override abandon(): void {
+    // A request for approval may never be answered, so it delays nothing.
+    if (this.isReleased || this.number > 0 || this.isOver)
+      this.task.failedEffects.discard(this.call);
+  }
+
   override cancel(): void {
-    this.task.failedEffects.cancel(this.call);
+    this.task.failedEffects.discard(this.call);
     if (!this.isRunning || (this.fields.interruptible && this.effect === "none")) super.cancel();
   }
 
@@ -211,12 +217,7 @@ export class HandlerStep extends Attempted {
   }
 
   private reportEffects(hasSucceeded: boolean): void {
-    const isReceived = hasSucceeded && this.call.cancelledAt === undefined;
-    this.task.failedEffects.end(
-      this.call,
-      this.sent.size > 0,
-      isReceived ? [] : this.sent.values(),
-    );
+    this.task.failedEffects.end(this.call, [...this.sent.values()], hasSucceeded);
   }
 
   /** The request of its declared effect. */

@@ -25,6 +25,11 @@ export interface EffectCall {
   madeAt: number;
   /** When the code stopped waiting for it. */
   cancelledAt?: number;
+  hasEnded?: true;
+  /** The effects behind its result, including those of a child task's calls. */
+  confirmed: SentEffect[];
+  /** The calls of its child task, and of that task's descendants. */
+  below: EffectCall[];
 }
 
 /** An effect that has happened, or may have. */
@@ -36,6 +41,8 @@ export interface SentEffect {
   needsDecision: boolean;
 }
 
+type Request = Pick<EffectCall, "target" | "request">;
+
 /** A task, and its call that leads to a retry. */
 type Level = [FailedEffects, EffectCall];
 
@@ -45,55 +52,66 @@ export class FailedEffects {
   /** When each call with a side effect ended. */
   private readonly sent = new Map<EffectCall, number>();
   private readonly counts = new Map<string, number>();
-  /** The cancelled calls that are still running, and whether each is a child task. */
+  /** The cancelled or abandoned calls that are running, and whether each delays all effects. */
   private readonly cancelling = new Map<EffectCall, boolean>();
 
   constructor(private readonly parent?: Level) {}
 
   begin(target: string, request: DeclaredRequest): EffectCall {
     this.counts.set(target, (this.counts.get(target) ?? 0) + 1);
-    return { target, request, madeAt: ++ticks };
+    const call = { target, request, madeAt: ++ticks, confirmed: [], below: [] };
+    for (const [, above] of this.path(call).slice(1)) above.below.push(call);
+    return call;
   }
 
   ofChild(kind: string, args: unknown): FailedEffects {
     return new FailedEffects([this, this.begin(kind, { args, captured: undefined })]);
   }
 
-  cancel(call: EffectCall, isChild = false): void {
-    call.cancelledAt ??= ++ticks;
-    this.cancelling.set(call, isChild);
+  /** Notes that the code no longer waits for a call, which may have ended. */
+  discard(call: EffectCall, delaysAll = false): void {
+    if (call.cancelledAt) return;
+    call.cancelledAt = ++ticks;
+    if (call.hasEnded) this.listConfirmed(call, call.cancelledAt);
+    else this.cancelling.set(call, delaysAll);
   }
 
-  cancelInParent(): void {
-    this.parent?.[0].cancel(this.parent[1], true);
+  discardInParent(delaysAll: boolean): void {
+    this.parent?.[0].discard(this.parent[1], delaysAll);
+  }
+
+  /** Returns whether this child task or a descendant has made a call. */
+  hasMade(target: string, args: unknown): boolean {
+    const call = { target, request: { args, captured: undefined } };
+    return this.parent !== undefined && includes(this.parent[1], call);
   }
 
   /** Returns whether a cancelled call that this one may repeat is still running. */
   mustWait(call: EffectCall): boolean {
-    const isSame = (it: EffectCall) =>
-      it.target === call.target && isDeepStrictEqual(it.request.args, call.request.args);
     return this.path(call).some(([task, own]) =>
       [...task.cancelling].some(
-        ([it, isChild]) => (it.cancelledAt ?? 0) < own.madeAt && (isChild || isSame(it)),
+        ([it, delaysAll]) =>
+          (it.cancelledAt ?? 0) < own.madeAt &&
+          (delaysAll || isSame(it, own) || includes(it, call)),
       ),
     );
   }
 
-  end(call: EffectCall, hasSent: boolean, failed: Iterable<SentEffect>): void {
-    this.cancelling.delete(call);
-    const endedAt = call.cancelledAt ?? ++ticks;
-    if (hasSent) this.sent.set(call, endedAt);
-    for (const effect of failed) this.failed.set(effect, endedAt);
+  /** Records the end of a step. */
+  end(call: EffectCall, effects: SentEffect[], hasSucceeded: boolean): void {
+    call.confirmed = hasSucceeded ? effects : [];
+    this.endCall(call, effects.length > 0, hasSucceeded ? [] : effects, hasSucceeded);
   }
 
-  passToParent(): void {
+  passToParent(hasCompleted: boolean): void {
     if (!this.parent) return;
     for (const [effect, failedAt] of this.failed) {
       const now = { ...effect.call, madeAt: ++ticks };
       effect.needsDecision ||= this.mayBeReversed(effect, failedAt, now);
     }
     const [parent, call] = this.parent;
-    parent.end(call, this.sent.size > 0, this.failed.keys());
+    call.confirmed = [...this.sent.keys()].flatMap((it) => it.confirmed);
+    parent.endCall(call, this.sent.size > 0, [...this.failed.keys()], hasCompleted);
   }
 
   /** Returns whether a declared effect has a call's arguments, but none its captured values. */
@@ -126,6 +144,19 @@ export class FailedEffects {
     return [[this, call], ...(this.parent ? this.parent[0].path(this.parent[1]) : [])];
   }
 
+  private endCall(call: EffectCall, hasSent: boolean, failed: SentEffect[], hasResult: boolean) {
+    this.cancelling.delete(call);
+    call.hasEnded = true;
+    const endedAt = call.cancelledAt ?? ++ticks;
+    if (hasSent) this.sent.set(call, endedAt);
+    for (const effect of failed) this.failed.set(effect, endedAt);
+    if (call.cancelledAt || !hasResult) this.listConfirmed(call, endedAt);
+  }
+
+  private listConfirmed(call: EffectCall, at: number): void {
+    for (const effect of call.confirmed.splice(0)) this.failed.set(effect, at);
+  }
+
   private seenBy(call: EffectCall): [SentEffect, number][] {
     return [...this.failed].filter(([, failedAt]) => failedAt < call.madeAt);
   }
@@ -140,6 +171,16 @@ export class FailedEffects {
         isRelated(it, effect.call),
     );
   }
+}
+
+function includes(call: EffectCall, other: Request): boolean {
+  return [call, ...call.below].some((it) => isSame(it, other));
+}
+
+function isSame(first: Request, second: Request): boolean {
+  return (
+    first.target === second.target && isDeepStrictEqual(first.request.args, second.request.args)
+  );
 }
 
 function isRelated(first: EffectCall, second: EffectCall): boolean {

@@ -24,7 +24,7 @@ import type { StepFields } from "./options.js";
 import type { Simulation } from "./simulation.js";
 import { Attempted, type Settlement, type Step } from "./steps.js";
 import { applyPatch } from "./turns.js";
-import { VALUES, WAITS } from "./waits.js";
+import { ChildCall, VALUES, WAITS } from "./waits.js";
 
 /** The server's limit for a task. */
 const STEPS_MAX = 10_000;
@@ -33,6 +33,7 @@ const STEPS_MAX = 10_000;
 export class FunctionStep extends Attempted {
   /** The open calls. */
   readonly calls = new Map<string, Step>();
+  private readonly made = new Map<string, Step>();
   /** What the code threw, if it has failed. */
   exception: { error: unknown } | undefined;
 
@@ -235,7 +236,7 @@ export class FunctionStep extends Attempted {
     }
   }
 
-  private apply({ missing, calls = [], cancel = [], close }: SyncRequest): void {
+  private apply({ missing, calls = [], cancel = [], abandon = [], close }: SyncRequest): void {
     const isChanged = ({ step, fingerprint }: CallMessage) =>
       (this.known.get(step.id)?.fingerprint ?? fingerprint) !== fingerprint;
     const changed = calls.find(isChanged);
@@ -246,8 +247,14 @@ export class FunctionStep extends Attempted {
       this.fail(failed("permanent", mismatch.message));
       return;
     }
+    for (const { step, overtakes = [] } of calls) {
+      for (const child of overtakes.map((id) => this.made.get(id))) {
+        if (child instanceof ChildCall) child.overtake(step.uses ?? "", step.args);
+      }
+    }
     for (const call of calls) if (!this.known.has(call.step.id) && !this.isOver) this.add(call);
     for (const id of cancel) this.calls.get(id)?.cancel();
+    for (const id of [...cancel, ...abandon]) this.made.get(id)?.abandon();
     if (close) this.close();
   }
 
@@ -270,6 +277,7 @@ export class FunctionStep extends Attempted {
     const hint = isFaked ? call.hint?.replace(WRITER_MARK, "") : call.hint;
     this.described[step.id] = { fingerprint, hint };
     this.calls.set(step.id, added);
+    this.made.set(step.id, added);
     this.boundaries++;
     added.begin();
   }

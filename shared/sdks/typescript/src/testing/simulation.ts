@@ -245,7 +245,7 @@ export class Simulation {
     this.close();
     this.world.tasks.delete(this);
     this.parent?.undos.push(...this.undos);
-    this.failedEffects.passToParent();
+    this.failedEffects.passToParent(this.status === "completed");
     this.parent?.changed();
     this.onEnd(this);
   }

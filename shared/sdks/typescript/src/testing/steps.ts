@@ -44,6 +44,9 @@ export abstract class Step {
 
   abstract begin(): void;
 
+  /** Its function no longer waits for it. Only a call with side effects needs to know. */
+  abandon(): void {}
+
   /** Its function no longer needs it. */
   cancel(): void {
     this.abort();

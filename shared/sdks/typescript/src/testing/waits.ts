@@ -87,7 +87,7 @@ class InputRequest extends Step {
   }
 }
 
-class ChildCall extends Step {
+export class ChildCall extends Step {
   private child: Simulation | undefined;
 
   begin(): void {
@@ -104,9 +104,18 @@ class ChildCall extends Step {
     } else this.child = this.task.startChild(task, plan, input, (child) => this.ended(child));
   }
 
+  /** Abandons its task if that has made a call which its function now makes itself. */
+  overtake(target: string, args: unknown): void {
+    if (this.child?.failedEffects.hasMade(target, args)) this.abandon();
+  }
+
+  override abandon(): void {
+    this.child?.failedEffects.discardInParent(false);
+  }
+
   override abort(): void {
     super.abort();
-    this.child?.failedEffects.cancelInParent();
+    this.child?.failedEffects.discardInParent(true);
     this.child?.stop("cancelled", "its parent cancelled it", this.task.mustUndo);
   }
 

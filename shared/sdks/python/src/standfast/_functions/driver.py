@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import itertools
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, Protocol
 
 from .._handlers import Handler
@@ -218,6 +218,8 @@ class Driver:
             self._delivery.match_records()  # To cancel a call whose timeout has ended the code.
             if code.cancelled:
                 await self._cancel()
+            elif not code.entries and self._has_unread_calls():
+                await self._report_discarded()
             elif not self._running:
                 return code.returned
             else:
@@ -244,9 +246,8 @@ class Driver:
             if not self._running:
                 self._host.hand_back()
             await code.changed.wait()
-        elif code.discarded and code.unsent and code.open.isdisjoint(code.unsent):
-            ids, code.discarded = code.discarded[:BATCH_CALLS_MAX], code.discarded[BATCH_CALLS_MAX:]
-            await self._sync({"cancel": ids})
+        elif self._must_report_discarded():
+            await self._report_discarded()
         elif batch := self._batch():
             await self._send(batch)
         elif code.inline and (local := self._startable_inline()):
@@ -354,18 +355,45 @@ class Driver:
     def _can_send(self) -> bool:
         return bool(self.code.unsent) and self._room() > 0
 
+    def _must_report_discarded(self) -> bool:
+        """Whether the next new call may repeat calls whose results the code has not received."""
+        code = self.code
+        call = next(iter(code.unsent.values()), None)
+        if not call or not (code.discarded or code.abandoned.may_repeat(call)):
+            return False
+        if not code.open.isdisjoint(code.unsent):
+            return False  # The code may have made the open calls first.
+        if code.abandoned.may_repeat(call):
+            code.events.record()  # A replay must know the timeout, so that is sent first.
+            if not self._own_calls():
+                code.discarded += code.abandoned.take_before(call)
+        return bool(code.discarded)
+
+    def _has_unread_calls(self) -> bool:
+        """Whether ended code has left calls that a later turn or the task's caller may repeat."""
+        code = self.code
+        code.discarded, code.unread_calls = code.discarded + code.unread_calls, []
+        return bool(code.discarded) and not code.cleanup
+
+    async def _report_discarded(self) -> None:
+        code = self.code
+        ids, code.discarded = code.discarded[:BATCH_CALLS_MAX], code.discarded[BATCH_CALLS_MAX:]
+        await self._sync({"abandon": ids})
+
     def _batch(self) -> list[Call]:
         """Selects unsent calls. Recorded ones go first, so that a mismatch starts nothing new."""
         code = self.code
         if not code.unsent:
             return []
+        calls: Iterator[Call]
         if recorded := code.unsent.keys() & code.open:
             calls = (call for call in code.unsent.values() if call.id in recorded)
             room = len(recorded)
         else:
             if self._can_send():
                 code.events.record()
-            calls = (call for call in code.unsent.values())
+            may_repeat = code.abandoned.may_repeat
+            calls = itertools.takewhile(lambda call: not may_repeat(call), code.unsent.values())
             room = max(self._room(), min(len(self._own_calls()), OPEN_CALLS_MAX - len(code.open)))
         batch: list[Call] = []
         size = 0
@@ -439,6 +467,8 @@ class Driver:
                 await self._suspend()
         elif code.events.unrecorded and (code.open or min(code.events.unrecorded) < code.seen):
             code.events.record()  # For a rewind, which replays a function that has returned.
+        elif self._has_unread_calls():
+            await self._report_discarded()
         elif request := self._closing_request():
             await self._sync(request)
         else:

@@ -18,6 +18,7 @@ from .._transport.loops import settle
 from .._worker.state import AttemptState, Returned, current
 from ..errors import CallError, UsageError
 from ..types import Json
+from .abandoned import AbandonedCalls
 from .calls import CALLBACK_SIGNAL, Call, Hint
 from .captures import captures
 from .cleanup import Cleanup
@@ -70,8 +71,11 @@ class Execution(Scheduler):
         self.unsent: OrderedDict[str, Call] = OrderedDict()
         self.inline: dict[str, Call] = {}
         self.cancelled: set[str] = set()
-        #: Cancelled calls that settled anyway. A new call may repeat their effects.
+        #: The unreported IDs of abandoned calls, and of cancelled ones that settled anyway.
         self.discarded: list[str] = []
+        self.abandoned = AbandonedCalls()
+        #: Those that the code has ended without reading. They may not have been sent yet.
+        self.unread_calls: list[str] = []
         #: The coroutines that the code has created but not started, by call ID.
         self.unawaited: dict[str, Coroutine[Any, Any, Any]] = {}
         #: The IDs of the calls of `publish` and `set_labels` since the last suspension.
@@ -253,6 +257,7 @@ class Execution(Scheduler):
         if entry := self._passed_over.pop(call.id, None):
             return call.result(entry)
         call.entry, call.task = OwnFuture(loop=self.loop), asyncio.current_task()
+        self.abandoned.add(call)
         self.submit(call)
         note_call(call)
         while True:
@@ -324,7 +329,9 @@ class Execution(Scheduler):
     def release(self, call: Call) -> None:
         """Accepts that a call has no record."""
         self.replay.remove(call)
-        if not call.is_cancelled:
+        if call.is_cancelled:
+            self.abandoned.remove(call)
+        else:
             self._add_new(call)
 
     def _add_new(self, call: Call) -> None:
@@ -354,6 +361,7 @@ class Execution(Scheduler):
             self.replay.remove(call)
         for table in (self.calls, self.unsent, self.inline, self.cancelled, self.discarded):
             table.clear()
+        self.abandoned.take_all()
         return pending
 
     async def halt(self) -> None:
@@ -402,7 +410,9 @@ class Execution(Scheduler):
     def drop(self, id: str) -> Call | None:
         self.unsent.pop(id, None)
         self.inline.pop(id, None)
-        return self.calls.pop(id, None)
+        if call := self.calls.pop(id, None):
+            self.abandoned.remove(call)
+        return call
 
     def history(self) -> set[str]:
         """Returns the recorded calls that the code has yet to make."""
@@ -425,6 +435,7 @@ class Execution(Scheduler):
             )
         if not returned.error and not self.cleanup and not self.signals.is_passed_on:
             self._warn_of_unread_signals()
+        self.unread_calls = self.abandoned.take_all()
         if not returned.error:
             for call in self.pending_calls():
                 if call.is_interruptible:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import contextvars
 import sys
+import weakref
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from types import BuiltinMethodType
@@ -14,6 +15,9 @@ from typing import Any, Protocol
 from .._worker.state import current
 from ..errors import UsageError
 from .origins import Origin, origin
+
+_SHIELD_CALLBACKS = ("_log_on_exception", "_clear_awaited_by_callback")
+"""From Python 3.13, `asyncio.shield` leaves these on a task that it no longer waits for."""
 
 
 class Receipt(Protocol):
@@ -49,6 +53,10 @@ class FunctionTask(asyncio.Task[Any]):
     _successor: asyncio.Future[Any] | None = None
     #: False for background work, which acts on what it receives without being awaited.
     can_be_abandoned = False
+    #: True once something has stopped waiting for it before its end.
+    has_lost_race = False
+    #: True once the code has seen that it has ended.
+    was_read = False
 
     def __init__(
         self,
@@ -63,6 +71,8 @@ class FunctionTask(asyncio.Task[Any]):
         #: True if it only awaits a call, and returns its result.
         self.is_bare = _is_bare(coroutine)
         self._watchers: list[Any] = []
+        creator = asyncio.current_task(loop)
+        self._creator = weakref.ref(creator) if isinstance(creator, FunctionTask) else None
         with contextlib.suppress(RuntimeError):  # The caller shares its running context.
             self.context.run(origin.set, own)
         if sys.version_info >= (3, 11):
@@ -94,6 +104,20 @@ class FunctionTask(asyncio.Task[Any]):
             return False
         return not any(self._is_waiting(it, rival) for it in self._watchers)
 
+    def is_unawaited(self) -> bool:
+        """Whether the code has waited for this task, but no longer does."""
+        watchers = (it for it in self._watchers if not self.has_lost_race or _is_waiter(it))
+        return self.can_be_abandoned and not any(self._is_waiting(it, None) for it in watchers)
+
+    def with_creators(self) -> list[FunctionTask]:
+        """Returns this task, and the unfinished ones that have led to its creation."""
+        tasks = [self]
+        while (creator := tasks[-1]._creator) and (task := creator()):
+            if asyncio.Task.done(task):
+                break
+            tasks.append(task)
+        return tasks
+
     def _is_waiting(self, callback: Any, rival: FunctionTask | None) -> bool:
         owner, name = getattr(callback, "__self__", None), getattr(callback, "__qualname__", "")
         if isinstance(owner, asyncio.Task):
@@ -110,6 +134,7 @@ class FunctionTask(asyncio.Task[Any]):
         return not isinstance(callback, BuiltinMethodType)  # Such as a set's `discard`.
 
     def _read(self) -> None:
+        self.was_read = True
         if receipt := self.receipt:
             self.receipt = None
             receipt.task_read(self)
@@ -156,6 +181,7 @@ class FunctionTask(asyncio.Task[Any]):
             return self._successor.remove_done_callback(_Relay(fn, self))
         watcher = fn.callback if isinstance(fn, _Relay) else fn
         self._watchers = [it for it in self._watchers if it != watcher]
+        self.has_lost_race |= not super().done()
         return super().remove_done_callback(fn)
 
     def cancel(self, msg: Any = None) -> bool:
@@ -202,7 +228,7 @@ class FunctionTask(asyncio.Task[Any]):
         if self.restart:
             raise signal_given_away()
         # Waking a task that awaits this one calls this too, even if that task is being cancelled.
-        if self.receipt and super().done() and sys._getframe(1).f_code.co_name != "_run":
+        if super().done() and sys._getframe(1).f_code.co_name != "_run":
             self._read()
         return super().result()
 
@@ -241,6 +267,15 @@ def _is_bare(awaitable: Any) -> bool:
     if isinstance(awaitable, FunctionTask):
         return awaitable.is_bare
     return getattr(awaitable, "__qualname__", "") == "Execution.perform"
+
+
+def _is_waiter(callback: Any) -> bool:
+    """Whether a callback passes a task's result on, rather than only logging it."""
+    if isinstance(getattr(callback, "__self__", None), asyncio.Task):
+        return True
+    function = getattr(callback, "func", callback)
+    is_builtin = str(getattr(function, "__module__", "")).startswith(("asyncio.", "anyio."))
+    return is_builtin and getattr(function, "__name__", "") not in _SHIELD_CALLBACKS
 
 
 def _is_asyncio() -> bool:

@@ -164,9 +164,7 @@ class HandlerStep(Attempted):
         super().settle(status, **fields)
 
     def _report_effects(self, has_succeeded: bool) -> None:
-        is_received = has_succeeded and self._call.cancelled_at is None
-        failed = [] if is_received else list(self.sent.values())
-        self.task.failed_effects.end(self._call, bool(self.sent), failed)
+        self.task.failed_effects.end(self._call, list(self.sent.values()), has_succeeded)
 
     @property
     def is_inline(self) -> bool:
@@ -223,8 +221,13 @@ class HandlerStep(Attempted):
                 self._on_attempt_end = on_end
         return self._on_attempt_end is on_end
 
+    def abandon(self) -> None:
+        # A request for approval may never be answered, so it delays nothing.
+        if self.is_released or self.number > 0 or self.is_over:
+            self.task.failed_effects.discard(self._call)
+
     def cancel(self) -> None:
-        self.task.failed_effects.cancel(self._call)
+        self.task.failed_effects.discard(self._call)
         if not self.is_running or (self.fields.get("interruptible") and self.effect == "none"):
             super().cancel()
 

@@ -6,7 +6,7 @@ import itertools
 import re
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any
 
@@ -34,6 +34,17 @@ class Call:
     sent_at: int | None = None
     #: When the code stopped waiting for it.
     cancelled_at: int | None = None
+    has_ended: bool = False
+    #: The effects behind its result, including those of a child task's calls.
+    confirmed: list[SentEffect] = field(default_factory=list)
+    #: The calls of its child task, and of that task's descendants.
+    below: list[Call] = field(default_factory=list)
+
+    def has_arguments_of(self, other: Call) -> bool:
+        return (self.target, self.request[0]) == (other.target, other.request[0])
+
+    def includes(self, other: Call) -> bool:
+        return any(map(other.has_arguments_of, [self, *self.below]))
 
     def is_related(self, other: Call) -> bool:
         own, others = set(_values(self.request)), set(_values(other.request))
@@ -59,48 +70,74 @@ class FailedEffects:
         self._failed: dict[SentEffect, int] = {}
         self._counts: Counter[str] = Counter()
         self._sent: list[Call] = []
-        #: The cancelled calls that are still running, and whether each is a child task.
+        #: The cancelled or abandoned calls that are running, and whether each delays all effects.
         self._cancelling: dict[Call, bool] = {}
 
     def begin(self, target: str, request: tuple[Any, Any]) -> Call:
         self._counts[target] += 1
-        return Call(target, request, next(_ticks))
+        call = Call(target, request, next(_ticks))
+        for _, above in list(self._path(call))[1:]:
+            above.below.append(call)
+        return call
 
     def of_child(self, kind: str, input: Any) -> FailedEffects:
         return FailedEffects((self, self.begin(kind, (input, None))))
 
-    def cancel(self, call: Call, is_child: bool = False) -> None:
-        call.cancelled_at = call.cancelled_at or next(_ticks)
-        self._cancelling[call] = is_child
+    def discard(self, call: Call, delays_all: bool = False) -> None:
+        """Notes that the code no longer waits for a call, which may have ended."""
+        if call.cancelled_at:
+            return
+        call.cancelled_at = next(_ticks)
+        if call.has_ended:
+            self._list_confirmed(call, call.cancelled_at)
+        else:
+            self._cancelling[call] = delays_all
 
-    def cancel_in_parent(self) -> None:
+    def discard_in_parent(self, delays_all: bool) -> None:
         if self._parent:
-            self._parent[0].cancel(self._parent[1], is_child=True)
+            self._parent[0].discard(self._parent[1], delays_all)
+
+    def has_made(self, target: str, args: Any) -> bool:
+        """Returns whether this child task or a descendant has made a call."""
+        return bool(self._parent and self._parent[1].includes(Call(target, (args, None), 0)))
 
     def must_wait(self, call: Call) -> bool:
         """Returns whether a cancelled call that this one may repeat is still running."""
         return any(
             (it.cancelled_at or 0) < own.made_at
-            and (is_child or (it.target, it.request[0]) == (call.target, call.request[0]))
+            and (delays_all or it.has_arguments_of(own) or it.includes(call))
             for task, own in self._path(call)
-            for it, is_child in task._cancelling.items()
+            for it, delays_all in task._cancelling.items()
         )
 
-    def end(self, call: Call, has_sent: bool, failed: list[SentEffect]) -> None:
+    def end(self, call: Call, effects: list[SentEffect], has_succeeded: bool) -> None:
+        """Records the end of a step."""
+        call.confirmed = effects if has_succeeded else []
+        self._end(call, bool(effects), [] if has_succeeded else effects, has_succeeded)
+
+    def _end(self, call: Call, has_sent: bool, failed: list[SentEffect], has_result: bool) -> None:
         self._cancelling.pop(call, None)
+        call.has_ended = True
         if has_sent:
             call.sent_at = call.cancelled_at or next(_ticks)
             self._sent.append(call)
             self._failed.update(dict.fromkeys(failed, call.sent_at))
+            if call.cancelled_at or not has_result:
+                self._list_confirmed(call, call.sent_at)
 
-    def pass_to_parent(self) -> None:
+    def _list_confirmed(self, call: Call, at: int) -> None:
+        self._failed.update(dict.fromkeys(call.confirmed, at))
+        call.confirmed = []
+
+    def pass_to_parent(self, has_completed: bool) -> None:
         if not self._parent:
             return
         for effect, failed_at in self._failed.items():
             now = Call(effect.call.target, effect.call.request, next(_ticks))
             effect.needs_decision |= self._may_be_reversed(effect, failed_at, now)
         parent, call = self._parent
-        parent.end(call, bool(self._sent), list(self._failed))
+        call.confirmed = [effect for it in self._sent for effect in it.confirmed]
+        parent._end(call, bool(self._sent), list(self._failed), has_completed)
 
     def has_other_captures(self, call: Call) -> bool:
         """Returns whether a declared effect has a call's arguments, but none its captures."""

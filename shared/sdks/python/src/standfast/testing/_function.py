@@ -21,7 +21,7 @@ from ._handlers import invoke
 from ._journal import MemoryHost, MemoryJournal
 from ._script import ReplayMismatch
 from ._steps import Attempted, Step
-from ._waits import KINDS, WAITS
+from ._waits import KINDS, WAITS, ChildCall
 
 if TYPE_CHECKING:
     from ._simulation import Simulation
@@ -59,6 +59,7 @@ class FunctionStep(Attempted):
         self.journal: Journal = self._memory.journal
         #: The open calls.
         self.calls: dict[str, Step] = {}
+        self._made: dict[str, Step] = {}
         #: The exception with which it failed.
         self.exception: BaseException | None = None
         self._cache = Cache()
@@ -204,9 +205,13 @@ class FunctionStep(Attempted):
 
     def _apply(self, request: Json) -> None:
         self._cleanup_steps = request.get("cleanup", [])
+        for sent in request.get("calls", ()):
+            for id in sent.get("overtakes", ()):
+                if isinstance(child := self._made.get(id), ChildCall):
+                    child.overtake(sent["step"])
         for fields in self._memory.add(request):
             self._boundaries.append(f"before {fields['id']}")
-            added = self.calls[fields["id"]] = self._create(fields)
+            added = self.calls[fields["id"]] = self._made[fields["id"]] = self._create(fields)
             if not self.is_over:
                 added.begin()
         for sent in request.get("calls", ()):
@@ -215,6 +220,9 @@ class FunctionStep(Attempted):
         for id in request.get("cancel", ()):
             if id in self.calls:
                 self.calls[id].cancel()
+        for id in (*request.get("cancel", ()), *request.get("abandon", ())):
+            if id in self._made:
+                self._made[id].abandon()
         if request.get("close"):
             self._close()
 

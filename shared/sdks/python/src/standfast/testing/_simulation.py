@@ -227,7 +227,7 @@ class Simulation:
         self.world.tasks.remove(self)
         if self.parent:
             self.parent.undos += self.undos
-            self.failed_effects.pass_to_parent()
+            self.failed_effects.pass_to_parent(self.status == "completed")
             self.parent.changed()
         self._on_end(self)
 

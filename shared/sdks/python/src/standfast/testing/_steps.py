@@ -50,6 +50,9 @@ class Step(ABC):
     @abstractmethod
     def begin(self) -> None: ...
 
+    def abandon(self) -> None:  # noqa: B027
+        """Its function no longer waits for it. Only a call with side effects needs to know."""
+
     def cancel(self) -> None:
         """Its function no longer needs it."""
         self.abort()

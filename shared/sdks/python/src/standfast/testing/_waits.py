@@ -97,10 +97,19 @@ class ChildCall(Step):
         else:
             self._child = self.task.start_child(self.id, plan, input, self._ended)
 
+    def overtake(self, call: Json) -> None:
+        """Abandons its task if that has made a call which its function now makes itself."""
+        if self._child and self._child.failed_effects.has_made(call["uses"], call.get("args")):
+            self.abandon()
+
+    def abandon(self) -> None:
+        if self._child:
+            self._child.failed_effects.discard_in_parent(delays_all=False)
+
     def abort(self) -> None:
         super().abort()
         if self._child:
-            self._child.failed_effects.cancel_in_parent()
+            self._child.failed_effects.discard_in_parent(delays_all=True)
             self._child.stop("cancelled", "its parent cancelled it", undo=self.task.must_undo)
 
     def _ended(self, child: Simulation) -> None:

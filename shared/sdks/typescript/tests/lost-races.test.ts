@@ -1,0 +1,136 @@
+// A call that has lost a race holds its repeat, although it was not cancelled.
+
+import { expect, test } from "vitest";
+import { App, sleep, waitForSignal } from "../src/index.js";
+import { after, runTask } from "../src/testing.js";
+import { AgentRig } from "./ai/agent-rig.js";
+import { until } from "./rig.js";
+
+type Pay = () => Promise<unknown>;
+type Program = (pay: Pay) => Promise<unknown>;
+
+const rig = new AgentRig();
+
+/** Runs `first`, and pays again after a delay. A payment takes five seconds. */
+async function countPayments(first: Program, delay: string): Promise<number> {
+  const app = new App();
+  const pay = app.step("pay", (cents: number) => cents, { effect: "irreversible" });
+  const job = app.task("job", async () => {
+    await first(() => pay(5));
+    await sleep(delay);
+    await pay(5);
+  });
+  const run = await runTask(job, undefined, { fakes: { pay: after("5s", () => 5) } });
+  return run.effects.length;
+}
+
+const LOSING: Record<string, Program> = {
+  race: (pay) => Promise.race([pay(), sleep("1s")]),
+  "native timer": (pay) => Promise.race([pay(), new Promise((end) => setTimeout(end, 1000))]),
+  "hand-written race": (pay) =>
+    new Promise((resolve, reject) => {
+      pay().then(resolve, reject);
+      sleep("1s").then(resolve);
+    }),
+  "logging callback": (pay) => {
+    const call = pay();
+    void call.then((it) => JSON.stringify(it));
+    return Promise.race([call, sleep("1s")]);
+  },
+  helper: (pay) => {
+    const checkout = async () => {
+      await pay();
+      await sleep("1h");
+    };
+    return Promise.race([checkout(), sleep("1s")]);
+  },
+  "failing sibling": (pay) => {
+    const fail = () => sleep("1s").then(() => Promise.reject(new Error("down")));
+    return Promise.all([pay(), fail()]).catch(() => {});
+  },
+  hedge: async (pay) => {
+    const first = pay();
+    await Promise.race([first, sleep("1s")]);
+    await Promise.all([first, pay()]);
+  },
+};
+
+test.each(Object.keys(LOSING))(
+  "a repeat is held before and after the first ends: %s",
+  async (it) => {
+    for (const delay of ["1s", "1m"]) {
+      await expect(countPayments(LOSING[it] as Program, delay)).rejects.toThrow("pay-2 may repeat");
+    }
+  },
+);
+
+const INTENDED: [string, number, Program][] = [
+  [
+    "pool",
+    6,
+    async (pay) => {
+      const running = new Set<Promise<unknown>>();
+      for (let count = 0; count < 5; count++) {
+        const call: Promise<unknown> = pay().finally(() => running.delete(call));
+        running.add(call);
+        await sleep("2s");
+        if (running.size === 2) await Promise.race(running);
+      }
+      await Promise.all(running);
+    },
+  ],
+  [
+    "late read",
+    2,
+    async (pay) => {
+      const call = pay();
+      await Promise.race([call, sleep("1s")]);
+      await sleep("1m");
+      await call;
+    },
+  ],
+  [
+    "late read of a helper",
+    2,
+    async (pay) => {
+      const helper = (async () => [await pay()])();
+      await Promise.race([helper, sleep("1s")]);
+      await sleep("1m");
+      await helper;
+    },
+  ],
+  ["winner", 2, (pay) => Promise.race([pay(), sleep("1m")])],
+  ["background", 2, async (pay) => void pay().catch(() => {})],
+];
+
+test.each(INTENDED)(
+  "calls that are read or run together are all sent: %s",
+  async (_, count, it) => {
+    expect(await countPayments(it, "1s")).toBe(count);
+  },
+);
+
+test("a replay on another worker finds the abandoned call", async () => {
+  const [app, paid] = [rig.app(), [] as number[]];
+  const pay = app.step("pay", (cents: number) => paid.push(cents), {
+    effect: "irreversible",
+    queue: "bank",
+  });
+  const job = app.task("impatient", async () => {
+    await Promise.race([pay(5), sleep("10ms")]);
+    await waitForSignal("again");
+    return pay(5);
+  });
+  const stop = rig.serve(app, { queues: ["default"] });
+  await rig.online(job.name);
+  const handle = await job.start();
+  await rig.suspended(handle.id, "signal.again-1");
+  await stop();
+  rig.serve(app, { queues: ["bank"] });
+  await until(async () => (await rig.client.step(handle.id, "pay-1")).state === "succeeded");
+  await handle.signal("again");
+  rig.serve(app, { queues: ["default"] });
+  await expect(handle.result()).rejects.toMatchObject({ reason: "effect_changed" });
+  await rig.answer(handle.id, "pay-2", "keep");
+  expect([await rig.result(handle), paid]).toEqual([1, [5]]);
+});
