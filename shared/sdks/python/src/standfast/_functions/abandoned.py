@@ -123,8 +123,7 @@ class AbandonedCalls:
             else:
                 abandoned.append(loser.call.id)
                 self._forget(loser)
-        if overtaken:
-            call.fields = call.fields | {"overtakes": overtaken[-OVERTAKEN_MAX:]}
+        call.overtakes = overtaken[-OVERTAKEN_MAX:]
         return abandoned
 
     def take_all(self) -> list[str]:

@@ -97,6 +97,8 @@ class Call:
         self.hint = ""
         self.seen = 0
         self.is_cancelled = False
+        #: The pending child tasks that have lost a race. Only its first message names them.
+        self.overtakes: list[str] = []
         #: True for a cleanup step that was pending when the function was cancelled.
         self.is_shielded = False
         #: True if a stream's reader made it in the background, and the stream could not wait.
@@ -134,6 +136,8 @@ class Call:
             message["binds"] = self.binding.current()
         if self.hint:
             message["hint"] = self.hint
+        if self.overtakes:
+            message["overtakes"], self.overtakes = self.overtakes, []
         if self.is_interruptible:
             message["interruptible"] = True
         if self.can_share and (base := best_base(self.bases, step["args"], self.size)):
