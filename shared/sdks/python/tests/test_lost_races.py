@@ -69,6 +69,13 @@ async def late_read(pay: Pay) -> None:
     await task
 
 
+async def late_gather(pay: Pay) -> None:
+    task = asyncio.ensure_future(pay())
+    await asyncio.wait([task], timeout=1)
+    await sf.sleep("1m")
+    await asyncio.gather(task)
+
+
 async def progress_loop(pay: Pay) -> None:
     async def twice() -> None:
         await asyncio.gather(pay(), pay())
@@ -108,7 +115,8 @@ class LostRaces(FunctionTest):
                     self.count_payments(first, delay)
 
     def test_calls_that_the_code_reads_or_runs_together_are_all_sent(self) -> None:
-        for first, count in ((pool, 6), (late_read, 2), (progress_loop, 3), (background, 2)):
+        counts = {pool: 6, late_read: 2, late_gather: 2, progress_loop: 3, background: 2}
+        for first, count in counts.items():
             with self.subTest(first.__name__):
                 self.assertEqual(self.count_payments(first, "1s"), count)
 

@@ -133,8 +133,10 @@ class FunctionTask(asyncio.Task[Any]):
             return was_yielded or rival is None or callback in rival._watchers
         return not isinstance(callback, BuiltinMethodType)  # Such as a set's `discard`.
 
-    def _read(self) -> None:
-        self.was_read = True
+    def _read(self, *, by_asyncio: bool = False) -> None:
+        # Outside a task, the reader is a done callback. asyncio's pass the result on, as in
+        # `gather`. The code's own usually only log it.
+        self.was_read |= by_asyncio or asyncio.current_task(self.get_loop()) is not None
         if receipt := self.receipt:
             self.receipt = None
             receipt.task_read(self)
@@ -216,7 +218,7 @@ class FunctionTask(asyncio.Task[Any]):
                 else latest.done()
             )
         if is_done := super().done():
-            self._read()
+            self._read(by_asyncio=not is_chosen)
         return is_done
 
     def exception(self) -> BaseException | None:
@@ -229,7 +231,7 @@ class FunctionTask(asyncio.Task[Any]):
             raise signal_given_away()
         # Waking a task that awaits this one calls this too, even if that task is being cancelled.
         if super().done() and sys._getframe(1).f_code.co_name != "_run":
-            self._read()
+            self._read(by_asyncio=_is_asyncio())
         return super().result()
 
     def __await__(self) -> Generator[Any, None, Any]:
