@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 from langchain_core.tools import tool
 from test_langchain import agent_of
 
+import standfast
 from pydantic_cases import calls
 from standfast import TaskError
 from world import World
@@ -28,4 +31,5 @@ def test_a_tools_exception_shows_its_line_and_step_before_the_frameworks_frames(
     assert any('["ordr"]' in it for it in lines[:11]), "`explain` shows only the first lines"
     assert any("step `track-1`" in it for it in lines)
     # Each of the chained tracebacks may end in the SDK.
-    assert sum("/standfast/" in it for it in lines) <= 2
+    sdk = f"{Path(standfast.__file__).parent}/"
+    assert sum(sdk in it for it in lines) <= 2
