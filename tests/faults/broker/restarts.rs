@@ -64,6 +64,10 @@ async fn a_late_acknowledgement_counts_as_none(fleet: &ProcessCluster) {
         (fleet.metric("standfast_rabbitmq_acks_lost_total").await >= 1.0).then_some(())
     })
     .await;
+    for process in &fleet.processes {
+        let log = process.log();
+        assert!(!log.contains("failed to broadcast"), "warned again after the recovery: {log}");
+    }
 }
 
 async fn connections_close_all_the_time(fleet: &ProcessCluster) {

@@ -74,7 +74,9 @@ async fn run_publisher(exchange: String, link: ConnectionHandle, mut said: mpsc:
             Err(fault) => Some(fault),
         };
         let Some(fault) = fault else { return };
-        if !warned {
+        // The reconnect loop logs a lost connection. An idle channel notices the loss only with its
+        // next message, which can be long after the recovery.
+        if !warned && live.connection.status().connected() {
             warn!(%fault, exchange, "failed to broadcast; retrying");
             warned = true;
         }
