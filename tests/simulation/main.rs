@@ -48,7 +48,7 @@ use standfast_tests::length;
 
 use crate::external_system::ResponseBehavior;
 use crate::faults::InjectedFault;
-use crate::runner::{PANICS, SimulationResult, run_seed};
+use crate::runner::{SimulationResult, run_seed};
 
 /// Worlds of a daily run, and of a long one.
 const SEEDS: SeedCounts = SeedCounts { daily: 60, long: 300 };
@@ -189,7 +189,7 @@ fn number(variable: &str) -> Option<u64> {
 fn record_panics() {
     let before = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        PANICS.lock().unwrap().push(format!("a panic: {info}"));
+        runner::record_panic(format!("a panic: {info}"));
         before(info);
     }));
 }

@@ -1,5 +1,6 @@
 //! Runs one seed, from starting the processes to checking the result.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -43,14 +44,26 @@ pub struct SimulationResult {
     pub faults: Vec<String>,
 }
 
-/// Panics of this program since the last look: a panic in a task of the runtime is seen by
-/// nobody else.
-pub static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+thread_local! {
+    /// The panics of the seed that this thread runs. The runtime catches a task's panic, so nothing
+    /// else would report it.
+    static PANICS: RefCell<Arc<Mutex<Vec<String>>>> = RefCell::default();
+}
+
+pub fn record_panic(message: String) {
+    PANICS.with_borrow(|panics| panics.lock().unwrap().push(message));
+}
+
+pub fn take_panics() -> Vec<String> {
+    PANICS.with_borrow(|panics| std::mem::take(&mut *panics.lock().unwrap()))
+}
 
 /// Makes a runtime whose time is virtual.
 pub fn runtime() -> Runtime {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let builder = builder.enable_time().start_paused(true);
+    let panics = PANICS.with_borrow(Arc::clone);
+    builder.on_thread_start(move || PANICS.set(panics.clone()));
     builder.build().expect("a runtime without I/O starts")
 }
 
@@ -59,7 +72,7 @@ pub fn run_seed(seed: u64) -> SimulationResult {
     let runtime = runtime();
     let mut life = runtime.block_on(run_simulation(seed));
     drop(runtime);
-    life.faults.extend(PANICS.lock().unwrap().drain(..));
+    life.faults.extend(take_panics());
     life
 }
 

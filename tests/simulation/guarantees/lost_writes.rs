@@ -25,7 +25,7 @@ use super::{Installation, new_simulation, start_processes};
 use crate::SeedCounts;
 use crate::process::SimulatedProcess;
 use crate::replica::Replica;
-use crate::runner::{self, PANICS, SimulationResult};
+use crate::runner::{self, SimulationResult};
 use crate::supervisor::SimulatedProcessParts;
 use crate::trace::pause;
 use crate::workload::{ClaimsSlot, Workload};
@@ -136,7 +136,7 @@ impl Handler for Pay {
 
 pub fn run_seed(seed: u64) -> SimulationResult {
     let mut result = runner::runtime().block_on(run(seed));
-    result.faults.extend(PANICS.lock().unwrap().drain(..));
+    result.faults.extend(runner::take_panics());
     result
 }
 

@@ -37,7 +37,7 @@ use crate::external_system::ExternalSystem;
 use crate::faults::FaultInjection;
 use crate::process::SimulatedProcess;
 use crate::random::SimulationRng;
-use crate::runner::{self, PANICS, SimulationResult};
+use crate::runner::{self, SimulationResult};
 use crate::state::Simulation;
 use crate::supervisor::{self, SimulatedProcessParts, SimulatedRole};
 use crate::trace::pause;
@@ -117,7 +117,7 @@ impl Workload for Installation {
 
 pub fn run_seed(seed: u64) -> SimulationResult {
     let mut result = runner::runtime().block_on(run(seed));
-    result.faults.extend(PANICS.lock().unwrap().drain(..));
+    result.faults.extend(runner::take_panics());
     result
 }
 
