@@ -154,6 +154,10 @@ impl Draft<'_> {
         turn: &CurrentTurn,
         result: TurnResult,
     ) -> Result<(), DraftError> {
+        // The turn has read a message that arrived after this draft was loaded.
+        if result.cursor >= self.mailbox.next {
+            return Err(DraftError::Conflict);
+        }
         let own = self.settle(turn.number, MessageStatus::Delivered).await?;
         own.stop.take_if(|_| !result.is_cancelled);
         let (state_from, now) = (own.state_from, self.now);
