@@ -23,10 +23,10 @@ const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
 /// By message, the idempotency keys under which it was paid.
 pub type Payments = RefCell<BTreeMap<String, BTreeSet<String>>>;
 
-/// Runs the steps of all turns for ever. A crash is an attempt that it abandons.
 /// Delegates a payment twice to the same child task, which fails after paying.
 pub const SAME_CHILD: &str = "same";
 
+/// Runs the steps of all turns for ever. A crash is an attempt that it abandons.
 pub async fn serve(client: &Client, payments: &Payments) {
     let (mut running, mut tried) = (FuturesUnordered::new(), BTreeMap::new());
     loop {
