@@ -234,6 +234,18 @@ class Calls(FunctionTest):
         self.assertIn("reached a limit", logs.output[0])
         self.assertIsNone(logs.records[0].exc_info)
 
+    def test_a_logged_traceback_begins_in_the_users_code(self) -> None:
+        @self.app.task
+        async def broken() -> None:
+            raise ValueError("a bug")
+
+        self.serve()
+        with self.assertLogs("standfast", "WARNING") as logs:
+            broken.start()
+            until("the warning", lambda: logs.output)
+        self.assertEqual(logs.output[0].count('File "'), 1, logs.output[0])
+        self.assertIn("in broken", logs.output[0])
+
     def test_a_continuation_keeps_its_queue_and_labels(self) -> None:
         @self.app.task(labels={"team": "default"})
         def moves(n: int) -> str:

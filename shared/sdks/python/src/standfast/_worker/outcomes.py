@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import traceback
 from datetime import timedelta
 from typing import Any
@@ -22,6 +21,7 @@ from ..errors import (
     RateLimited,
 )
 from ..types import Json
+from .failure_log import SDK_FOLDER
 
 MESSAGE_BYTES_MAX = 2 << 10
 STACK_BYTES_MAX = 16 << 10
@@ -31,7 +31,6 @@ _FRAME_BYTES_MAX = 1024
 
 _SELF_EXPLANATORY = (Permanent, RateLimited, LimitReached, NotSent, AttemptEnded, CodecError)
 _INCIDENTAL = "_standfast_incidental"
-_SDK_FOLDER = os.path.dirname(os.path.dirname(__file__)) + os.sep
 
 
 def mark_incidental(error: Exception) -> None:
@@ -141,7 +140,7 @@ def _stack(error: BaseException) -> str:
 def _drop_sdk_frames(summary: traceback.TracebackException) -> None:
     """Keeps only the last one, which is the cause if the SDK itself has failed."""
     callers = summary.stack[:-1]
-    summary.stack[:-1] = [it for it in callers if not it.filename.startswith(_SDK_FOLDER)]
+    summary.stack[:-1] = [it for it in callers if not it.filename.startswith(SDK_FOLDER)]
     members = getattr(summary, "exceptions", None) or ()
     for other in filter(None, (summary.__cause__, summary.__context__, *members)):
         _drop_sdk_frames(other)
