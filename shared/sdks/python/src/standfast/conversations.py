@@ -154,7 +154,11 @@ class Conversation(Generic[S, M, R]):
         return self._state(await self._mailbox(key).get("state"))
 
     def info(self, key: Key) -> ConversationInfo | None:
-        """Returns the status, the latest turn and the spending, or `None` for an unknown key."""
+        """Describes the conversation, or returns `None` for an unknown key.
+
+        The result has its `status`, the number of `waiting` messages and the spending in `limits`.
+        `turn` has the `number`, `task` and `state` of the latest turn.
+        """
         return block_on(self._mailbox(key).info())
 
     async def info_async(self, key: Key) -> ConversationInfo | None:

@@ -158,7 +158,11 @@ class TaskHandle(_Handle, Generic[R]):
         return block_on(self._chain.effects(generations, children))
 
     def holds(self) -> list[InboxItem]:
-        """Lists what the task waits for, with the requests for approval or input."""
+        """Lists what the task waits for.
+
+        Each item has its `task` and a `hold`, with `step`, `reason`, `message` and `answers`. A
+        request for approval or input also has a `question`.
+        """
         return block_on(self._chain.holds())
 
     def answer(self, hold: InboxItem, answer: str, **fields: Any) -> Answered:
@@ -253,7 +257,11 @@ class AsyncTaskHandle(_Handle, Generic[R]):
         return await self._chain.effects(generations, children)
 
     async def holds(self) -> list[InboxItem]:
-        """Lists what the task waits for, with the requests for approval or input."""
+        """Lists what the task waits for.
+
+        Each item has its `task` and a `hold`, with `step`, `reason`, `message` and `answers`. A
+        request for approval or input also has a `question`.
+        """
         return await self._chain.holds()
 
     async def answer(self, hold: InboxItem, answer: str, **fields: Any) -> Answered:

@@ -176,7 +176,10 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
     return this.#client.logs(await this.#latest(), step, options);
   }
 
-  /** Lists the current generation's open holds, with the requests of approvals and inputs. */
+  /**
+   * Lists the current generation's open holds. Each item has its `task` and a `hold`, with `step`,
+   * `reason`, `message` and `answers`. An approval or input request also has a `question`.
+   */
   async holds(): Promise<Held[]> {
     const { id: task } = await this.status();
     const { holds = [] } = (await this.#client.explain(task)).why;
@@ -191,7 +194,10 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
   /**
    * Answers an item of `holds`. Throws `ApiError` if that hold has ended or been replaced.
    *
-   * @example for (const held of await handle.holds()) await handle.answer(held, "approve");
+   * @example
+   * for (const held of await handle.holds()) {
+   *   if (held.hold.reason === "approval") await handle.answer(held, "approve");
+   * }
    */
   answer(
     held: Held,

@@ -75,7 +75,11 @@ export class Conversation<State = unknown, Message = unknown, Output = unknown> 
     return initialState(this.name, this.definition.conversation.initial) as State;
   }
 
-  /** Returns the status, the latest turn and the spending, or `undefined` for an unknown key. */
+  /**
+   * Describes the conversation, or returns `undefined` for an unknown key. The result has its
+   * `status`, the number of `waiting` messages and the spending in `limits`. `turn` has the
+   * `number`, `task` and `state` of the latest turn.
+   */
   async info(key: Key): Promise<Schemas["ConversationView"] | undefined> {
     return this.#mailbox("info", key).info();
   }
