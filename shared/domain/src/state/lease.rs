@@ -430,19 +430,36 @@ impl Excess {
         self.limit.bound().is_some_and(|(bound, _)| self.spent + amount <= bound)
     }
 
-    /// Describes the usage and the effect of `grant`.
-    pub fn message(&self, what: &str) -> String {
-        let Self { meter, limit, asks, spent, needed } = self;
-        let (spent, needed) = (show_amount(*spent), show_amount(*needed));
-        let bound = show_amount(limit.bound().map_or(0, |(bound, _)| bound));
-        let granted = limit.granted(self.needed);
-        let next = match (asks, granted.limit) {
+    fn shown_bound(&self) -> String {
+        show_amount(self.limit.bound().map_or(0, |(bound, _)| bound))
+    }
+
+    fn effect_of_grant(&self) -> String {
+        match (self.asks, self.limit.granted(self.needed).limit) {
             (true, Some(most)) => format!("`grant` allows up to {}", show_amount(most)),
             (true, None) => "`grant` removes the limit".to_owned(),
             (false, most) => {
                 format!("`grant` raises the limit to {}", show_amount(most.unwrap_or(0)))
             }
-        };
+        }
+    }
+
+    /// Like [`Self::message`], for the budget of a conversation.
+    pub fn conversation_message(&self, step: &StepId) -> String {
+        let (spent, meter) = (show_amount(self.spent), &self.meter);
+        format!(
+            "step `{step}` does not fit into the budget of its conversation, which has spent \
+             {spent} of {} {meter}; {}",
+            self.shown_bound(),
+            self.effect_of_grant()
+        )
+    }
+
+    /// Describes the usage and the effect of `grant`.
+    pub fn message(&self, what: &str) -> String {
+        let Self { meter, asks, spent, needed, .. } = self;
+        let (spent, needed) = (show_amount(*spent), show_amount(*needed));
+        let (bound, next) = (self.shown_bound(), self.effect_of_grant());
         let ends = if *asks { "its lease requires confirmation above" } else { "its lease allows" };
         match is_counted(meter.as_str()) {
             true => format!("{what}: {spent} {meter}, and {ends} {bound}; {next}"),

@@ -191,14 +191,13 @@ fn exhausted_elsewhere(
     }
     let Shortfall { budget, step, excess, .. } = shortfall;
     let of_conversation = view.header()?.lineage().conversation_budget.as_ref() == Some(budget);
-    let what = match of_conversation {
-        true => format!("step `{step}` has used up the budget of its conversation"),
-        false => format!("step `{step}` has used up the budget that it shares with task {budget}"),
-    };
     let tenant = view.meta()?.submitted_by.tenant().filter(|tenant| tenant.id() == *budget);
     let message = match &tenant {
         Some(tenant) => tenants::message(tenant, step, excess),
-        None => excess.message(&what),
+        None if of_conversation => excess.conversation_message(step),
+        None => excess.message(&format!(
+            "step `{step}` has used up the budget that it shares with task {budget}"
+        )),
     };
     let mut changes = at_limit(view, excess, message, given)?;
     if let [Change::TaskHeld { hold: Hold { limit: Some(limit), .. } }] = changes.as_mut_slice() {
