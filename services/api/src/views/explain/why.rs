@@ -385,7 +385,8 @@ fn rewind_advice(facts: &ExplainContext<'_>, hold: &HoldView) -> Option<String> 
     (live.state.function.as_ref()?.length > 0 && can_rewind(facts)).then(|| {
         format!(
             "if the result of a finished call causes the error, run that call again: standfast \
-             rewind {task}/CALL (`standfast status {task}` lists the calls)"
+             rewind {task}/CALL (`standfast status {task}` lists the calls). A side effect would \
+             keep its result, so replace that instead: standfast correct {task} --output CALL=JSON"
         )
     })
 }
