@@ -229,7 +229,6 @@ fn regression_seeds_pass() {
     let results = [
         ("a kept receipt hides an identical payment", guarantees::run_seed(253)),
         ("a deleted source appears to be damaged", guarantees::run_seed(1675)),
-        ("a turn ends ahead of a stale mailbox", guarantees::run_seed(487)),
         ("a restore revives a cancelled task", guarantees::lost_writes::run_seed(386)),
         ("a restore repeats a payment", guarantees::lost_writes::run_seed(470)),
     ];

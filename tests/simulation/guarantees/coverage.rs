@@ -167,6 +167,7 @@ const COMBINATIONS: &[&str] = &[
     "mail payment timed out",
     "mail payment lost a race",
     "mail child task failed after paying",
+    "mail unsaved turn had paid",
     "mail payment retried in another task",
     "mail AbandonedPaymentIsNotRepeated",
 ];

@@ -20,6 +20,7 @@ mod stopping;
 mod timeouts;
 mod turns;
 mod uncertain;
+mod unsaved_turns;
 
 use serde_json::{Value, json};
 
@@ -143,6 +144,9 @@ impl Function {
     }
 
     async fn finish(&self) {
+        if self.task.get("").await["conversation"].is_object() {
+            self.save_state(&self.claim, "save").await;
+        }
         self.task.complete(&self.claim, json!({ "output": "done" })).await;
         self.task.assert_state("completed").await;
     }

@@ -42,9 +42,8 @@ pub(crate) fn answers(
     {
         happened.effect.push_str("; to undo it, then cancel with `--mode undo` again");
     }
-    if now < effect.settled_by {
-        // The request may still be under way.
-        let from = clock(effect.settled_by, now);
+    if let Some(until) = source.in_flight_until.get(name).filter(|until| now < **until) {
+        let from = clock(*until, now);
         not_happened.effect.push_str(&format!("; accepted after {from}"));
     }
     vec![happened, not_happened]

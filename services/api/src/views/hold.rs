@@ -74,7 +74,7 @@ pub(crate) fn view(
         class,
         message,
         errors: fault_views(&added_step_faults(&hold.message)),
-        digest: hold_digest(&base.task, step, hold),
+        digest: open_digest(base, step, hold),
         since: hold.since.rfc3339(),
         then: deadline.as_ref().map(|_| {
             let then = hold.then.as_ref().map_or("go_on", |then| then.as_str());
@@ -93,6 +93,14 @@ pub(crate) fn view(
         suggested,
     }
 }
+
+/// Returns the digest of a hold, unless it only describes an unresolved effect of an ended task.
+fn open_digest(base: &TaskRecords, step: Option<&StepId>, hold: &Hold) -> Option<String> {
+    hold_digest(&base.task, step, hold).filter(|_| !base.header.state.is_final())
+}
+
+/// The consequence of an answer for a step that will not run again.
+const RECORDS_ONLY: &str = "only records the answer; nothing is sent";
 
 /// Tasks that a hold names.
 const TASKS_SHOWN_MAX: usize = 3;
@@ -163,7 +171,7 @@ pub(crate) fn answers(
     hold: &Hold,
     request: Option<&str>,
 ) -> Vec<AnswerView> {
-    let own = hold_digest(&base.task, step, hold);
+    let own = open_digest(base, step, hold);
     let digest = own.as_deref().or(request);
     let effect = hold.effect.as_ref().map(|effect| effect.name.as_str());
     let about = AnswerTarget { step, effect: effect.filter(|name| *name != MAIN_EFFECT), digest };
@@ -176,6 +184,7 @@ pub(crate) fn answers(
             Answer::Keep if hold.repeats_unconfirmed_effect() => {
                 format!("`{name}` sends nothing, and gets an operator's receipt or else null")
             }
+            _ if base.header.state.is_final() => RECORDS_ONLY.to_owned(),
             _ => hold.effect_of(*answer).replace("{}", name),
         },
         ..answer_view(base, about, hold.reason, *answer)
@@ -229,7 +238,7 @@ pub(crate) fn answer_view(
 
 /// Marks an answer as having no consequence, because its step will not run again.
 pub(crate) fn without_effect(view: AnswerView) -> AnswerView {
-    AnswerView { effect: "only records the answer; nothing is sent".to_owned(), ..view }
+    AnswerView { effect: RECORDS_ONLY.to_owned(), ..view }
 }
 
 /// Formats the CLI command for an answer.

@@ -237,6 +237,7 @@ impl Conversation {
             rewinds: 0,
             calls: Vec::new(),
             pending_stop: message.stop.as_ref().map(|it| it.reason.clone()),
+            is_unsaved: false,
         };
         Lineage {
             turn: Some(Box::new(turn)),

@@ -68,7 +68,7 @@ pub use children::join_output;
 pub use children::tree::TreeCommand;
 pub use decision::{Decision, DecisionContext};
 pub use effects::undo::awaited_children;
-pub use effects::{EffectReporter, Intent};
+pub use effects::{EffectReporter, Intent, holds::holds_after_end, holds::in_flight_until};
 pub use leases::shares::child_lease;
 pub use leases::{LeaseAction, LeaseRequest};
 pub use recovery::{LostEffects, RecoveryCommand};

@@ -425,6 +425,7 @@ pub(crate) fn has_same_entries(before: Option<&Record>, now: Option<&Record>) ->
         && before.created_at == now.created_at
         && before.remove_at == now.remove_at
         && deadline_due(before) == deadline_due(now)
+        && before.unresolved_since() == now.unresolved_since()
         && before.pending_start() == now.pending_start()
         && before.expires_at() == now.expires_at()
         && needs_follow_up(before) == needs_follow_up(now)
@@ -459,6 +460,9 @@ fn header_entries(task: &TaskId, header: &Header, entries: &mut Vec<IndexEntry>)
     if !header.is_child && header.is_current_generation() {
         let state = format!("state:{}", header.state);
         entries.push((state, task_member(header.created_at, task)));
+    }
+    if let Some(since) = header.unresolved_since() {
+        held_entries(task, None, &Hold::new(HoldReason::UncertainEffect, "", since), entries);
     }
     if needs_follow_up(header) {
         entries.push((WORK.to_owned(), step_member(task, None)));

@@ -4,8 +4,8 @@ use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::ids::StepId;
 use standfast_domain::queries::repeats::{EarlierEffects, earlier_effects};
-use standfast_domain::rules::approval_request_content;
 use standfast_domain::rules::permissions::Identity;
+use standfast_domain::rules::{approval_request_content, holds_after_end};
 use standfast_domain::state::hold::{Hold, HoldReason};
 use standfast_domain::state::record::{
     ApprovalRequestState, Definition, Key, Record, StepState, StepStatus, WORKSPACE_DIFF,
@@ -173,6 +173,10 @@ async fn inbox_entries(
         hold: hold.clone(),
         approval_request,
     };
+    if base.header.state.is_final() {
+        let holds = engine.query(&base.task, holds_after_end).await?;
+        return Ok(holds.iter().map(|(step, hold)| item(Some(step), hold, None)).collect());
+    }
     let own = base.gate.holds.iter().filter(|hold| is_for(caller, base, hold));
     items.extend(own.map(|hold| item(None, hold, None)));
     for live in &summary.active_steps {

@@ -5,12 +5,13 @@
 mod generations;
 mod undone;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::StepId;
-use standfast_domain::rules::hold_digest;
+use standfast_domain::rules::{hold_digest, in_flight_until};
 use standfast_domain::state::record::{
     Definition, Effect, EffectStatus, Effects, Key, Payload, Record, StepStatus,
 };
@@ -20,7 +21,7 @@ use standfast_domain::time::Time;
 use crate::ports::BATCH_MAX;
 use crate::queries::effects::generations::Generations;
 use crate::queries::effects::undone::undo_times;
-use crate::queries::records::{TaskRecords, read_task_records};
+use crate::queries::records::{TaskRecords, read_definition, read_task_records};
 use crate::{Engine, EngineError, RequestError};
 
 /// Chunks of step IDs read at a time. Dynamically added steps produce small chunks.
@@ -96,6 +97,8 @@ pub struct StepEffects {
     pub is_final: bool,
     /// The digest of the step's hold, if it is held.
     pub hold_digest: Option<String>,
+    /// By name, the time until which the request of an uncertain effect may still arrive.
+    pub in_flight_until: BTreeMap<String, Time>,
 }
 
 /// The data exchanged by a side effect.
@@ -296,10 +299,16 @@ async fn read_steps(
             StepStatus::Held { hold } if !past => hold_digest(&base.task, Some(step), hold),
             _ => None,
         };
-        steps.push((
-            position,
-            Arc::new(StepEffects { step: step.clone(), effects, running, is_final, hold_digest }),
-        ));
+        let mut until = BTreeMap::new();
+        if effects.values().any(Effect::is_open) {
+            let definition = read_definition(engine, &base.task, step).await?;
+            until.extend(effects.iter().filter_map(|(name, effect)| {
+                Some((name.clone(), in_flight_until(&definition, state, effect)?))
+            }));
+        }
+        let (step, in_flight_until) = (step.clone(), until);
+        let read = StepEffects { step, effects, running, is_final, hold_digest, in_flight_until };
+        steps.push((position, Arc::new(read)));
     }
     Ok(steps)
 }

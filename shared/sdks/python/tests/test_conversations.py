@@ -93,6 +93,14 @@ class ConversationTest(FunctionTest):
         self.serve()
         self.assertEqual(asyncio.run(use()), ("7: 3.30", Cart([Decimal("1.10"), Decimal("2.20")])))
 
+    def test_a_turn_that_an_operator_completes_keeps_its_state(self) -> None:
+        chat = self.define()
+        self.serve()
+        first = chat.send("k", "pay and fail")
+        self.answer(first.task(PATIENCE_SECONDS), "main", "respond", input=0)
+        self.assertEqual([self.reply(first), self.reply(chat.send("k", "next"))], [0, 2])
+        self.assertEqual(chat.state("k"), ["pay and fail", "next"])
+
     def test_a_state_that_would_be_lost_is_an_error(self) -> None:
         with self.assertRaisesRegex(TypeError, "assigns to `history`"):
 

@@ -17,7 +17,7 @@ from unittest import mock
 
 import standfast as sf
 from function_harness import FunctionTest
-from harness import run_worker, until
+from harness import PATIENCE_SECONDS, run_worker, until
 from standfast import App, TaskHandle, Worker
 
 Step = Callable[..., Awaitable[Any]]
@@ -99,6 +99,38 @@ class Deployments(FunctionTest):
         self.assertEqual(sorted(self.kept(handle)), ["draft-1", "draft-2"])
         stored = self.client.step(handle.id, "draft-3")["input"]
         self.assertEqual(stored, {"value": "b" * 900 + "3"})
+
+    def test_a_stopped_turn_that_no_build_can_replay_holds_the_repeat_of_its_payment(self) -> None:
+        def deploy(build: str, first: str) -> Worker:
+            app = App(self.server.url, self.server.token, queue=self.queue, build=build)
+            self.addCleanup(app.client.close)
+            look_up = app.step(name=first)(lambda: None)
+
+            @app.step(effect="irreversible")
+            async def refund(order: str) -> None:
+                self.ran.append((build, "refund", order))
+
+            @app.conversation(name=f"chat-{self.queue}")
+            async def chat(refunded: list[str], order: str) -> None:
+                await look_up()
+                await refund(order)
+                refunded.append(order)
+                await sf.wait_for_signal("go")
+
+            self.chat = chat
+            return run_worker(self, app.worker(), self.client)
+
+        old = deploy("v1", "draft")
+        stopped = self.chat.send("k", "17").task(PATIENCE_SECONDS)
+        self.suspended(stopped, "signal.go-1")
+        self.retire(old)
+        deploy("v2", "check")
+        self.mismatch(stopped)
+        self.assertIn("changes to the state are lost", str(self.client.stop_plan(stopped.id)))
+        self.chat.stop("k")
+        again = self.chat.send("k", "17").task(PATIENCE_SECONDS)
+        self.assertEqual(self.blocked(again).reason, "effect_changed")
+        self.assertEqual(self.refunds(), [("v1", "refund", "17")])
 
     def test_an_open_call_finishes_with_its_recorded_prompt(self) -> None:
         def drafting(prompt: str) -> Any:

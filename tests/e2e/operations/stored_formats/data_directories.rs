@@ -158,6 +158,24 @@ async fn a_failed_child_tasks_payment_is_held_in_a_data_directory_in_format_22()
     assert!(run(&["verify", &task]).contains("the hash chain is intact"));
 }
 
+#[tokio::test]
+async fn an_unsaved_turns_payment_is_held_in_a_data_directory_in_format_23() {
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path();
+    let _processes = serve_refunds(directory, "format-23").await;
+    let run = |arguments: &[&str]| output_text(&binary::run(directory, arguments));
+    let find = |state: &str| {
+        let page = binary::run_json(directory, &["list", "--state", state], &[0]);
+        page["tasks"][0]["id"].as_str().map(str::to_owned)
+    };
+    assert!(run(&["verify", &find("cancelled").unwrap()]).contains("the hash chain is intact"));
+    run(&["conversation", "send", "chat", "k", "--payload", "5", "--no-wait"]);
+    let turn = wait::until("the repeat", async || find("blocked")).await;
+    run(&["answer", &format!("{turn}/refund-1"), "keep"]);
+    wait::until("the result", async || find("completed")).await;
+    assert_eq!(run(&["result", &turn]).trim(), r#""paid by the old build""#);
+}
+
 /// Starts a server on a copy of a sample, and the sample's worker.
 async fn serve_refunds(directory: &Path, format: &str) -> impl Sized {
     copy_folder(&sample(&format!("{format}/embedded")), &directory.join(".standfast"));

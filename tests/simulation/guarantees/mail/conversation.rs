@@ -18,6 +18,11 @@ fn is_turn(task: &&Task) -> bool {
     task.input["message"]["pays"].is_boolean()
 }
 
+/// Returns true if the worker has failed a turn's cleanup, which it does only before saving.
+fn is_unsaved(turn: &Task) -> bool {
+    turn.records("step/main~cleanup-").any(|(_, record)| record["status"] == "failed")
+}
+
 pub async fn run(client: &Client) {
     let (world, payments) = (&client.world, Payments::default());
     let busy = client.pick(&["queue", "queue", "steer", "steer", "interrupt", "reject"]);
@@ -52,8 +57,8 @@ pub async fn run(client: &Client) {
     }
 }
 
-/// No user of this simulation answers a hold. So once a turn has ended without the result of its
-/// payment, the later turns of its conversation send none.
+/// No user of this simulation answers a hold. So once a turn has ended without saving the result of
+/// its payment, the later turns of its conversation send none.
 fn check_abandoned_payments(client: &Client, messages: &[&Value], payments: &Payments) {
     let payments = payments.borrow();
     let has_paid = |task: &&str| payments.values().flatten().any(|key| key.starts_with(task));
@@ -65,7 +70,14 @@ fn check_abandoned_payments(client: &Client, messages: &[&Value], payments: &Pay
         let calls = ["step/credit-1", "step/credit-2"].map(|it| task.records.get(it));
         calls[0].is_some() && calls.into_iter().flatten().all(|it| it["status"] != "succeeded")
     };
-    if let Some(first) = paying.iter().position(is_abandoned) {
+    let is_forgotten = |task: &&str| {
+        let mail = client.mail();
+        is_unsaved(&mail.tasks[mail.find(task).expect("it has paid")])
+    };
+    if paying.iter().any(is_forgotten) {
+        client.world.trace.count("mail unsaved turn had paid");
+    }
+    if let Some(first) = paying.iter().position(|it| is_abandoned(it) || is_forgotten(it)) {
         client.require("AbandonedPaymentIsNotRepeated", first + 1 == paying.len(), &paying);
     }
 }
@@ -149,13 +161,14 @@ async fn check(client: &Client, sent: &[String], budget: u64, payments: &Payment
     }
 }
 
-/// Returns false if a message's turn was cancelled before its code had received it.
+/// Returns false if a message's turn was cancelled before its code had received it, or has not
+/// saved its state.
 fn is_consumed(client: &Client, message: &Value) -> bool {
     let mail = client.mail();
     let task =
         &mail.tasks[mail.find(text(&message["task"])).expect("every message has had a turn")];
     let has_read = task.records.get("step/state-1").is_some_and(|it| it["status"] == "succeeded");
-    let is_cancelled = task.state() == "cancelled";
+    let (is_cancelled, is_saved) = (task.state() == "cancelled", !is_unsaved(task));
     let was_stopped =
         mail.tasks.iter().filter(|it| it.input["message"]["id"] == message["id"]).any(|it| {
             it.state() == "cancelled"
@@ -165,5 +178,5 @@ fn is_consumed(client: &Client, message: &Value) -> bool {
     if was_stopped {
         client.require("StoppedTurnStaysStopped", is_cancelled, message);
     }
-    has_read || !is_cancelled
+    is_saved && (has_read || !is_cancelled)
 }

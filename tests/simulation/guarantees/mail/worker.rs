@@ -17,6 +17,8 @@ use crate::trace::pause;
 const CRASH_PERMILLE: u64 = 20;
 /// How often the first payment of a turn fails after the provider has received it.
 const FAILURE_PERMILLE: u64 = 300;
+/// How often a cleanup fails before it has saved the state, as if no build could replay it.
+const MISMATCH_PERMILLE: u64 = 300;
 const SCAN_INTERVAL: Duration = Duration::from_millis(150);
 const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -123,6 +125,9 @@ impl Work<'_> {
             return Some(());
         } else {
             save = format!("{}.{save}", text(&self.claim["step"]));
+            if self.output(&save).is_none() && self.client.world.chance(MISMATCH_PERMILLE) {
+                return self.fail().await.and(None);
+            }
         }
         let taken = self.output("messages-1").into_iter().flat_map(items).map(|it| &it["message"]);
         let ids = Vec::from_iter([&message].into_iter().chain(taken).map(|it| &it["id"]));

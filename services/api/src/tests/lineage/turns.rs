@@ -48,15 +48,26 @@ impl Function {
         assert_eq!(self.task.status("pay").await, "uncertain_effect");
     }
 
-    async fn stop_turn(&self, number: u64) {
+    pub(super) async fn stop_turn(&self, number: u64) {
         let stop = json!({ "turn": number });
         self.task.ok("own", "/v1/conversations/other/stop?key=k", stop).await;
     }
 
     pub(super) async fn clean_up(&self, state: &str) {
         self.task.idle().await;
-        self.task.run("main~cleanup-1", json!({})).await;
+        let claim = self.task.claim("main~cleanup-1").await;
+        self.save_state(&claim, "main~cleanup-1.save").await;
+        self.task.complete(&claim, json!({})).await;
         self.task.assert_state(state).await;
+    }
+
+    /// Saves the state `["saved"]` in an attempt of the function or of its cleanup step.
+    pub(super) async fn save_state(&self, claim: &Value, id: &str) {
+        let journal = format!("steps/{}/journal", claim["step"].as_str().unwrap());
+        let seen = self.task.get(&journal).await["length"].as_u64().unwrap() as usize;
+        let save = with(call(id, seen, json!({ "value": ["saved"] })), json!({ "kind": "save" }));
+        let request = json!({ "from": seen, "cleanup": [], "calls": [save] });
+        self.task.report(claim, "sync", request).await;
     }
 
     pub(super) async fn assert_payment_is_held(&mut self, usd: u32) {
@@ -237,4 +248,38 @@ async fn a_tool_that_has_kept_an_empty_receipt_is_held_if_the_model_repeats_it()
         }
     }
     second.assert_payment_is_held(5).await;
+}
+
+#[tokio::test]
+async fn the_inbox_lists_an_uncertain_payment_after_its_task_has_ended() {
+    let task = stopped_turn().await.task;
+    let read = async |who, path| task.send(who, "GET", path, Value::Null).await.json();
+    let inbox = read("own", "/v1/inbox").await;
+    let [item] = &inbox["items"].as_array().unwrap()[..] else { panic!("{inbox}") };
+    let hold = &item["hold"];
+    assert_eq!(json!([item["task"], hold["step"]]), json!([task.task, "pay"]));
+    assert_eq!((&hold["reason"], hold.get("digest")), (&json!("uncertain_effect"), None));
+    let answers = hold["answers"].as_array().unwrap().iter().map(|it| &it["answer"]);
+    assert_eq!(json!(Vec::from_iter(answers)), json!(["happened", "not_happened"]));
+    assert_eq!(read("own", "/v1/inbox?waiting=approval").await["items"], json!([]));
+    assert_eq!(read("own", "/v1/tasks?waiting=uncertain_effect").await["tasks"], json!([]));
+
+    task.ok("own", "steps/pay/answers", json!({ "answer": "happened", "receipt": 5 })).await;
+    assert_eq!(read("own", "/v1/inbox").await["items"], json!([]));
+    task.assert_state("cancelled").await;
+}
+
+#[tokio::test]
+async fn not_happened_names_no_waiting_time_once_the_handler_has_raised() {
+    let mut function = Function::begin().await;
+    function.call("pay", json!({}), json!({}), json!({})).await;
+    let claim = function.task.claim("pay").await;
+    function.task.report(&claim, "effects/pay", json!({ "class": "irreversible" })).await;
+    let raised = json!({ "outcome": failure(), "error": { "type": "ConnectError" } });
+    function.task.report(&claim, "complete", raised).await;
+    let listed = function.task.get("effects").await;
+    let answer = &listed["effects"][0]["answers"][1];
+    assert_eq!(answer["answer"], "not_happened");
+    assert!(!answer["effect"].to_string().contains("accepted after"), "{answer}");
+    function.task.answer("own", "pay", "not_happened").await;
 }

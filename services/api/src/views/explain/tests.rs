@@ -101,6 +101,7 @@ fn uncertain(seen: EffectDetails, over: bool) -> EffectDetails {
         running: false,
         is_final: over,
         hold_digest,
+        in_flight_until: BTreeMap::from([(seen.name.clone(), seen.effect.settled_by)]),
     };
     EffectDetails {
         answers: super::super::effect::answers(

@@ -128,6 +128,10 @@ pub(super) fn plan(base: &TaskRecords, now: Time, planned: &StopPlanSnapshot) ->
         lines.push(named("To resolve", &format!("{unresolved} by {}", by.join(" or "))));
     }
     lines.extend(forks_warning(plan).map(|warning| named("Warning", &warning)));
+    if base.header.turn().is_some() && base.header.mismatched > 0 {
+        let why = "this turn's changes to the state are lost unless a compatible build connects";
+        lines.push(named("Warning", why));
+    }
     lines.extend(detached_line(&plan.detached));
     lines.extend(plan.omits_generations.then(omitted_generations_line));
     if !plan.covers_claims {
@@ -344,6 +348,10 @@ pub(crate) fn result_lines(
             .map(|wait| format!("waiting for {wait}")),
     );
     lines.extend(settlement.items.iter().filter_map(failed_finally_line).take(SHOWN_MAX));
+    if base.header.turn().is_some_and(|turn| turn.is_unsaved) {
+        lines
+            .push("the state was not saved, so repeats of this turn's effects are held".to_owned());
+    }
     lines.extend(unresolved_lines(base, settlement));
     lines.push(format!("details: standfast cancel {} --report", base.task));
     lines

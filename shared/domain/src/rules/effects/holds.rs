@@ -115,3 +115,31 @@ pub(crate) fn uncertain(
     let held = HeldEffect { name: name.to_owned(), key, request_sha256: None, requests: None };
     Hold { effect: Some(held), ..Hold::new(HoldReason::UncertainEffect, message, now) }
 }
+
+/// Returns the time until which an uncertain request may still arrive, unless the worker has seen
+/// the end of its handler: that raised an error, or its process exited. A built-in request that
+/// timed out may still arrive.
+pub fn in_flight_until(step: &Definition, state: &StepState, effect: &Effect) -> Option<Time> {
+    let is_process = step.plan.uses.as_str() == "exec";
+    let failure = state.failure.as_ref().filter(|failure| failure.attempt == effect.attempt);
+    let is_reported = state.last.as_ref().is_some_and(|last| last.taken_from.is_none());
+    let has_ended = is_reported
+        && effect.origin.is_none()
+        && !effect.is_running
+        && failure.is_some_and(|failure| is_process || failure.error.is_some());
+    (!has_ended).then_some(effect.settled_by)
+}
+
+/// Describes the unresolved effects of an ended task as holds, one for each step. They block
+/// nothing, but an operator has yet to find out what happened.
+pub fn holds_after_end(view: &View) -> Result<Vec<(StepId, Hold)>, DecideError> {
+    let Some(since) = view.header()?.unresolved_since() else { return Ok(Vec::new()) };
+    let steps = Vec::from_iter(view.definitions()?.into_iter().map(|it| &it.plan.id));
+    view.require_steps(steps.iter().copied())?;
+    let mut holds = Vec::new();
+    for step in steps {
+        let hold = uncertain_hold(view, step, &*view.step(step)?, since)?;
+        holds.extend(hold.map(|hold| (step.clone(), hold)));
+    }
+    Ok(holds)
+}

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 
 use crate::error::DecideError;
 use crate::ids::StepId;
+use crate::rules::functions::turns;
 use crate::rules::steps::step_tree::AddedStep;
 use crate::state::event::{Change, EffectsSuperseded, LineageChange};
-use crate::state::record::{CallKind, Definition, Effect, Key, StepGroup, StepStatus};
+use crate::state::record::{CallKind, Definition, Effect, Key, StepGroup, StepState, StepStatus};
 use crate::state::superseded::{Match, ParentStep, ReplacedTasks, SupersededChildren, shard_of};
 use crate::state::view::{View, call_digest};
 
@@ -49,6 +50,25 @@ pub(crate) fn keep_call(view: &View, call: Option<&StepId>) -> Result<Vec<Change
 /// Lists the work of the calls that have not succeeded in a turn that is ending. The state that it
 /// saves lacks their results, so the next turn could make the same calls again.
 pub(crate) fn abandon_calls(view: &View) -> Result<Vec<Change>, DecideError> {
+    list_calls_of_turn(view, |state| !matches!(state.status, StepStatus::Succeeded { .. }))
+}
+
+/// Lists the work of all calls of a turn that is about to end without having saved its state.
+pub(crate) fn abandon_unsaved_turn(view: &View) -> Result<Vec<Change>, DecideError> {
+    if !turns::has_yet_to_save(view)? {
+        return Ok(Vec::new());
+    }
+    let mut changes = list_calls_of_turn(view, |_| true)?;
+    if !changes.is_empty() {
+        changes.insert(0, LineageChange::TurnUnsaved.into());
+    }
+    Ok(changes)
+}
+
+fn list_calls_of_turn(
+    view: &View,
+    is_abandoned: impl Fn(&StepState) -> bool,
+) -> Result<Vec<Change>, DecideError> {
     let header = view.header()?;
     // A rewind that has replaced the turn collects all of its effects.
     let is_current = header.turn().is_some() && header.lineage().superseded.is_none();
@@ -61,7 +81,7 @@ pub(crate) fn abandon_calls(view: &View) -> Result<Vec<Change>, DecideError> {
     let (mut abandoned, mut tasks) = (Vec::new(), Vec::new());
     for step in steps {
         let state = view.step(step)?;
-        if state.is_withdrawn() || matches!(state.status, StepStatus::Succeeded { .. }) {
+        if state.is_withdrawn() || !is_abandoned(&state) {
             continue;
         }
         abandoned.push(step);

@@ -7,6 +7,7 @@
 use serde_json::Value;
 
 use super::sdk::invalid;
+use super::turns;
 use crate::digest::RecordsDigest;
 use crate::error::DecideError;
 use crate::ids::StepId;
@@ -56,7 +57,8 @@ impl Cleanup {
 /// Adds the next cleanup steps, starting with the function that started last.
 pub(crate) fn add_steps(view: &View) -> Result<Decision, DecideError> {
     let header = view.header()?;
-    let functions = header.needs_cleanup.iter().rev().take(STEPS_MAX);
+    let functions = header.needs_cleanup.iter().rev().chain(turns::completed_manually(view)?);
+    let functions = functions.take(STEPS_MAX);
     view.require_steps(functions.clone())?;
     let mut decision = Decision::default();
     for (function, chunk) in functions.zip(header.order_chunks..) {

@@ -4,11 +4,12 @@ use serde_json::{Value, json};
 
 use super::sdk::invalid;
 use crate::error::DecideError;
+use crate::ids::StepId;
 use crate::plan::{BusyPolicy, EffectClass};
 use crate::rules::decision::{Decision, step_keys};
 use crate::rules::stop;
 use crate::state::event::{Change, LineageChange};
-use crate::state::record::{Call, Definition, Key, Phase, StopMode, TurnCall};
+use crate::state::record::{Call, Definition, Key, Phase, StepStatus, StopMode, TurnCall};
 use crate::state::view::View;
 
 /// Returns the output of a new recorded value. `has_read` is true once another call of the same
@@ -49,6 +50,26 @@ pub(super) fn output(
         }
         TurnCall::Save => sent.clone(),
     })
+}
+
+/// Returns true for a turn that has neither saved its state nor given up on that.
+pub(crate) fn has_yet_to_save(view: &View) -> Result<bool, DecideError> {
+    Ok(view.header()?.turn().is_some_and(|it| !it.is_unsaved && it.call(TurnCall::Save).is_none()))
+}
+
+/// Returns the function of a turn that an operator has completed, unless it has a cleanup step. Its
+/// code has not returned, so only that step can save the state.
+pub(super) fn completed_manually(view: &View) -> Result<Option<&StepId>, DecideError> {
+    if !has_yet_to_save(view)? {
+        return Ok(None);
+    }
+    let function = &view.names(&Key::Order(0))?[0];
+    let state = view.step(function)?;
+    let cleanup = Key::Definition(function.cleanup_step(state.round));
+    let needs_cleanup = matches!(state.status, StepStatus::Succeeded { .. })
+        && view.function(function)?.cleanup.is_some()
+        && view.get(&cleanup)?.is_none();
+    Ok(needs_cleanup.then_some(function))
 }
 
 /// Returns the stop that has waited for the code to receive its message.

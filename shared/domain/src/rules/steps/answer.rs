@@ -186,11 +186,11 @@ fn settle_effect(
     if view.is_resent_elsewhere(step, &name, effect)? {
         return refuse(format!("a later call has resent effect `{name}`, and records its outcome"));
     }
-    if said.answer == Answer::NotHappened
-        && given.now < effect.settled_by
-        && !has_handler_ended(view, step, effect)?
+    let in_flight_until = effects::holds::in_flight_until(view.definition(step)?, &state, effect);
+    if let Some(until) =
+        in_flight_until.filter(|it| said.answer == Answer::NotHappened && given.now < *it)
     {
-        let until = effect.settled_by.rfc3339();
+        let until = until.rfc3339();
         return refuse(format!("the request may still be in flight; try again after {until}"));
     }
     let receipt = said.receipt.as_ref().filter(|_| said.answer == Answer::Happened);
@@ -216,19 +216,6 @@ fn settle_effect(
     let key = Key::Receipt(step.clone(), name, generation);
     let payloads = happened.then_some((key, Record::Payload(receipt))).into_iter().collect();
     Ok(Decision { changes, payloads })
-}
-
-/// Returns true if the worker has seen the end of the handler that recorded an effect: it raised an
-/// error, or its process exited. A built-in request that timed out may still arrive.
-fn has_handler_ended(view: &View, step: &StepId, effect: &Effect) -> Result<bool, DecideError> {
-    let (state, is_process) =
-        (view.step(step)?, view.definition(step)?.plan.uses.as_str() == "exec");
-    let failure = state.failure.as_ref().filter(|failure| failure.attempt == effect.attempt);
-    let is_reported = state.last.as_ref().is_some_and(|last| last.taken_from.is_none());
-    Ok(is_reported
-        && effect.origin.is_none()
-        && !effect.is_running
-        && failure.is_some_and(|failure| is_process || failure.error.is_some()))
 }
 
 /// Builds the change for an operator's finding. A receipt digest means that the effect happened.

@@ -60,7 +60,8 @@ pub(crate) fn unresolved_message(count: u32) -> String {
     )
 }
 
-/// Starts the `finally` and cleanup steps, or ends the task if none is left.
+/// Starts the `finally` and cleanup steps, or ends the task if none is left. A turn first lists the
+/// effects that its state does not record.
 pub(crate) fn finish(
     view: &View,
     ending: TaskOutcome,
@@ -72,7 +73,11 @@ pub(crate) fn finish(
         decision.changes.splice(..0, superseded::abandon_calls(view)?);
     }
     let has_finally = header.finally_open > 0 || header.cleans_again;
-    if !decision.changes.is_empty() || (has_finally && !flow::is_withdrawn(view)?) {
+    let awaits_finally = has_finally && !flow::is_withdrawn(view)?;
+    if decision.changes.is_empty() && !awaits_finally {
+        decision.changes = superseded::abandon_unsaved_turn(view)?;
+    }
+    if !decision.changes.is_empty() || awaits_finally {
         if !matches!(header.phase, Phase::Finally { .. }) {
             decision.changes.insert(0, Change::FinallyStarted { ending });
         }

@@ -16,12 +16,15 @@ use crate::state::record::{
     FIRST_FORMAT, FIRST_HASH, FLOW_FORMAT, FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT, GUARDS_FORMAT,
     LEASE_FORMAT, LINEAGE_FORMAT, MAILBOX_FORMAT, RECOVERY_FORMAT, REPEATED_CALLS_FORMAT,
     RESULTS_FORMAT, RETRY_KEYS_FORMAT, SHARED_KEYS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason,
-    TENANT_FORMAT,
+    TENANT_FORMAT, UNSAVED_TURN_FORMAT,
 };
 
 impl Event {
     fn format(&self) -> u32 {
         let is_new = match &self.change {
+            Change::TreeChanged(TreeChange::Lineage(LineageChange::TurnUnsaved)) => {
+                return UNSAVED_TURN_FORMAT;
+            }
             change if change.needs_repeated_calls_format() => return REPEATED_CALLS_FORMAT,
             change if change.needs_shared_keys_format() => return SHARED_KEYS_FORMAT,
             Change::StepHeld { hold: crate::state::hold::Hold { reason, .. }, .. }

@@ -75,6 +75,8 @@ pub enum LineageChange {
     TurnRewound { withdrawn: Vec<StepId> },
     /// The conversation has refused the rewind of this finished turn, so none of its code runs.
     TurnAbandoned,
+    /// The turn ends without saving its state, which therefore lacks the results of all its calls.
+    TurnUnsaved,
     /// An operator has raised a limit of the conversation's budget.
     ConversationBudgetRaised { meter: crate::ids::Meter, limit: crate::state::lease::Limit },
     /// A step has sensitive values, which are masked in all tasks of the job.

@@ -72,10 +72,11 @@ pub(super) fn changed(
             view.edit_turn(|turn| turn.pending_stop = Some(reason.clone()))
         }
         LineageChange::TurnRewound { withdrawn } => view.edit_turn(|turn| {
-            turn.rewinds += 1;
+            (turn.rewinds, turn.is_unsaved) = (turn.rewinds + 1, false);
             turn.calls.retain(|(step, _)| !withdrawn.contains(step));
         }),
         LineageChange::TurnAbandoned => view.edit_header(|header| header.needs_cleanup.clear()),
+        LineageChange::TurnUnsaved => view.edit_turn(|turn| turn.is_unsaved = true),
         LineageChange::ConversationBudgetRaised { meter, limit } => {
             budget_raised(view, meter, *limit)
         }

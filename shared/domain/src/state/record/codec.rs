@@ -93,9 +93,18 @@ impl Record {
     /// Returns the lowest format version that can represent the record, so that older programs can
     /// read as much as possible.
     fn format(&self) -> u32 {
-        if matches!(self, Self::RetryKeys(keys) if keys.iter().any(|it| it.has_succeeded)) {
-            return super::REPEATED_CALLS_FORMAT;
+        match self {
+            Self::Header(header) if header.turn().is_some_and(|it| it.is_unsaved) => {
+                super::UNSAVED_TURN_FORMAT
+            }
+            Self::RetryKeys(keys) if keys.iter().any(|it| it.has_succeeded) => {
+                super::REPEATED_CALLS_FORMAT
+            }
+            _ => self.format_before_22(),
         }
+    }
+
+    fn format_before_22(&self) -> u32 {
         if self.needs_shared_keys_format() {
             return super::SHARED_KEYS_FORMAT;
         }

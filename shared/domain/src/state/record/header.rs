@@ -434,6 +434,14 @@ impl Header {
         }
     }
 
+    /// Returns when the task ended, as long as one of its effects remains unresolved.
+    pub fn unresolved_since(&self) -> Option<Time> {
+        match self.phase {
+            Phase::Ended { at, .. } if self.effects_unresolved > 0 => Some(at),
+            _ => None,
+        }
+    }
+
     /// True if only the completion checks remain.
     pub fn is_done(&self) -> bool {
         self.open + self.undo_open + self.children_open + self.task_holds == 0

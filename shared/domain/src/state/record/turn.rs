@@ -41,6 +41,9 @@ pub struct Turn {
     /// The reason of a stop that takes effect once its code has received the message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_stop: Option<String>,
+    /// True if it has ended without saving its state, and has listed its effects as outstanding.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unsaved: bool,
 }
 
 /// A recorded value that connects a function to its conversation.

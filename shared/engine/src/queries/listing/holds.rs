@@ -1,7 +1,8 @@
 //! Lists tasks by their open holds, longest wait first.
 //!
 //! Each hold has an index entry `SINCE|TASK|STEP`. Entries are hints. A task appears once, at the
-//! entry of its oldest matching hold that is still open.
+//! entry of its oldest matching hold that is still open. An ended task has one entry while any of
+//! its effects is unresolved. Only the inbox lists it, because filters select tasks for commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -147,7 +148,11 @@ impl HoldMatcher<'_> {
     fn oldest(&self, summary: &TaskSummary) -> Option<String> {
         let base = &summary.records;
         if base.header.state.is_final() {
-            return None;
+            let since = base.header.unresolved_since()?;
+            let hold = Hold::new(HoldReason::UncertainEffect, "", since);
+            let is_wanted = self.addressee.is_some_and(|it| is_for(it, base, &hold))
+                && self.matches(hold.reason, since);
+            return is_wanted.then(|| held_member(since, &base.task, None));
         }
         let own = base.gate.holds.iter().map(|hold| (None, hold));
         let of_steps = summary.active_steps.iter().filter_map(|live| {
