@@ -168,6 +168,7 @@ const COMBINATIONS: &[&str] = &[
     "mail payment lost a race",
     "mail child task failed after paying",
     "mail unsaved turn had paid",
+    "mail PaymentOfStoppedTurnIsNotRepeated",
     "mail payment retried in another task",
     "mail AbandonedPaymentIsNotRepeated",
 ];

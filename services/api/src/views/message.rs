@@ -80,6 +80,9 @@ pub(crate) fn explain_turn(records: &TaskRecords, found: &ConversationDetails) -
         "turn {} of the conversation `{}` with the key `{}`",
         turn.number, view.name, view.key
     ))];
+    if turn.is_unsaved {
+        lines.push("the state was not saved, so repeats of its effects are held".to_owned());
+    }
     if let Some((by, _)) = &records.header.lineage().superseded {
         lines.push(format!("a rewind of {by} has replaced it; its message gets a new turn"));
     } else if !records.header.state.is_final() {

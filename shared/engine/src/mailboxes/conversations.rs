@@ -10,9 +10,10 @@ use standfast_domain::mailbox::{MessageStatus, TurnStop};
 use standfast_domain::patch::Patch;
 use standfast_domain::rules::Command;
 use standfast_domain::rules::fork::Inheritance;
-use standfast_domain::rules::lineage::after_turn;
+use standfast_domain::rules::lineage::{after_turn, may_repeat_turn};
 use standfast_domain::state::lease::LeaseState;
-use standfast_domain::state::record::{Key, MAILBOX_FORMAT, Record};
+use standfast_domain::state::record::{Key, Lineage, MAILBOX_FORMAT, Record};
+use standfast_domain::state::view::View;
 use standfast_expressions::json_bytes;
 
 use super::Request;
@@ -89,9 +90,7 @@ impl Draft<'_> {
         let (id, message) = (self.id.clone(), self.message(number).await?.clone());
         let lineage = self.conversation().lineage(&id, &message);
         let inherited = match &previous {
-            Some(previous) => {
-                self.engine.query(previous, |it| after_turn(it, lineage.clone())).await?
-            }
+            Some(previous) => self.inherit(previous, &lineage).await?,
             None => Inheritance::of_lineage(lineage, Vec::new()),
         };
         let mut submission = message.submission().expect("every message of a conversation has one");
@@ -102,6 +101,16 @@ impl Draft<'_> {
             (turn.stage, turn.previous) = (Stage::Running, None);
         }
         Ok(())
+    }
+
+    async fn inherit(&self, turn: &TaskId, lineage: &Lineage) -> Result<Inheritance, EngineError> {
+        let read = |view: &View| Ok((after_turn(view, lineage.clone())?, view.header()?.clone()));
+        let (inherited, header) = self.engine.query(turn, read).await?;
+        if !may_repeat_turn(&header) {
+            return Ok(inherited);
+        }
+        self.engine.pass_on_keys_of_turn(turn, &header).await?;
+        Ok(self.engine.query(turn, read).await?.0)
     }
 
     async fn note_interruption(&mut self, turn: u64) -> Result<(), DraftError> {

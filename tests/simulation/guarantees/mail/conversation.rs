@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::worker::{Payments, SAME_CHILD, serve};
+use super::worker::{Payments, SAME_CHILD, SAME_ORDER, serve};
 use crate::guarantees::client::Client;
 use crate::guarantees::journal::{Task, items, text};
 use crate::guarantees::plans::OWNER;
@@ -30,12 +30,13 @@ pub async fn run(client: &Client) {
     let conversation = json!({ "busy": busy, "budget": { "usd": budget } });
     let options =
         json!({ "queue": "chat", "wait_for_handlers": true, "conversation": conversation });
+    let has_one_order = world.chance(300);
     let message = |id: &str| {
         let delegates = world
             .chance(500)
             .then(|| client.pick(&["credit-1", "credit-2", "credit-1 credit-2", SAME_CHILD]));
         let message = json!({ "id": id, "pays": world.chance(500), "delegates": delegates,
-            "times_out": world.chance(500) });
+            "times_out": world.chance(500), "order": if has_one_order { SAME_ORDER } else { id } });
         json!({ "id": id, "message": message, "options": options })
     };
     let users = async {
@@ -52,7 +53,7 @@ pub async fn run(client: &Client) {
         () = serve(client, &payments) => {}
         () = unblock(client) => {}
     }
-    for paid in payments.take() {
+    for paid in payments.take().into_iter().filter(|(order, _)| order != SAME_ORDER) {
         client.require("MessageIsPaidOnce", paid.1.len() == 1, &paid);
     }
 }
@@ -79,6 +80,25 @@ fn check_abandoned_payments(client: &Client, messages: &[&Value], payments: &Pay
     }
     if let Some(first) = paying.iter().position(|it| is_abandoned(it) || is_forgotten(it)) {
         client.require("AbandonedPaymentIsNotRepeated", first + 1 == paying.len(), &paying);
+    }
+}
+
+/// Once a turn has paid for the order and then been stopped, no later turn pays for it again.
+fn check_identical_payments(client: &Client, messages: &[&Value], payments: &Payments) {
+    let payments = payments.borrow();
+    let has_paid = |task: &&str| payments[SAME_ORDER].iter().any(|key| key.starts_with(task));
+    let turns = messages.iter().filter(|it| it["status"] == "delivered");
+    let paying = Vec::from_iter(turns.map(|it| text(&it["task"])).filter(has_paid));
+    let was_stopped_after_paying = |task: &&str| {
+        let mail = client.mail();
+        let task = &mail.tasks[mail.find(task).expect("it has paid")];
+        let is_paid = task.records("step/credit-").any(|(_, it)| it["status"] == "succeeded");
+        let has_returned =
+            task.records.get("step/save-1").is_some_and(|it| it["status"] == "succeeded");
+        is_paid && !has_returned
+    };
+    if let Some(first) = paying.iter().position(was_stopped_after_paying) {
+        client.require("PaymentOfStoppedTurnIsNotRepeated", first + 1 == paying.len(), &paying);
     }
 }
 
@@ -142,7 +162,11 @@ async fn check(client: &Client, sent: &[String], budget: u64, payments: &Payment
         }
     }
     let current = items(&page["messages"]).filter(|it| it["number"].as_u64() > closed);
-    check_abandoned_payments(client, &Vec::from_iter(current), payments);
+    // An identical call may resend an abandoned payment under its key, which releases later ones.
+    match payments.borrow().contains_key(SAME_ORDER) {
+        true => check_identical_payments(client, &Vec::from_iter(current), payments),
+        false => check_abandoned_payments(client, &Vec::from_iter(current), payments),
+    }
     let state = &client.get(&url("/state")).await["state"];
     client.require(
         "MessageIsConsumedOnce",

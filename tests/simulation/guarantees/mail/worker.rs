@@ -28,6 +28,9 @@ pub type Payments = RefCell<BTreeMap<String, BTreeSet<String>>>;
 /// Delegates a payment twice to the same child task, which fails after paying.
 pub const SAME_CHILD: &str = "same";
 
+/// The order that all messages pay for in some conversations, so that their requests are identical.
+pub const SAME_ORDER: &str = "order";
+
 /// Runs the steps of all turns for ever. A crash is an attempt that it abandons.
 pub async fn serve(client: &Client, payments: &Payments) {
     let (mut running, mut tried) = (FuturesUnordered::new(), BTreeMap::new());
@@ -109,7 +112,7 @@ impl Work<'_> {
         if !is_cleanup {
             self.call("state", json!({ "id": "state-1" })).await?;
             if message["pays"] == true {
-                self.pay(&message["id"]).await?;
+                self.pay(&message["order"]).await?;
             } else if let Some(delegated) = message["delegates"].as_str() {
                 self.delegate(&message["id"], delegated).await?;
             } else if message["times_out"] == true {

@@ -202,14 +202,16 @@ async fn a_later_turn_can_start_a_child_task_that_was_cancelled() {
 }
 
 #[tokio::test]
-async fn a_payment_that_finishes_during_a_stop_holds_nothing() {
+async fn a_payment_that_finishes_during_a_stop_holds_only_an_identical_one() {
     let mut first = Function::first_turn().await;
     let claim = first.begin_payment(5).await;
     first.stop_turn(1).await;
     first.task.report(&claim, "effects/pay/receipt", json!({ "receipt": 5 })).await;
     first.task.complete(&claim, json!({})).await;
     first.clean_up("cancelled").await;
-    assert_eq!(Function::turn(&first.task).await.pay("pay", 5).await["do"], "send");
+    let mut second = Function::turn(&first.task).await;
+    assert_eq!(second.pay("other", 6).await["do"], "send");
+    second.assert_payment_is_held(5).await;
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! A turn ends either with its state saved, or with all of its side effects outstanding.
+//! The state of a turn that has not returned may lack its payments, or not be saved at all.
 
 use serde_json::{Value, json};
 
@@ -91,7 +91,59 @@ async fn a_turn_that_an_operator_completes_saves_its_state() {
     first.clean_up("completed").await;
     let mut second = Function::turn(&first.task).await;
     assert_eq!(second.conversation_state().await, json!(["saved"]));
-    assert_eq!(second.pay("pay", 5).await["do"], "send");
+    assert_eq!(second.pay("other", 6).await["do"], "send");
+    second.assert_payment_is_held(5).await;
+}
+
+/// Returns a turn that has paid 5, and then raised an error.
+async fn failed_turn() -> Function {
+    let mut first = Function::first_turn().await;
+    first.mark("start").await;
+    first.pay("pay", 5).await;
+    first.task.complete(&first.claim, failure()).await;
+    first.clean_up("failed").await;
+    first
+}
+
+#[tokio::test]
+async fn the_payment_of_a_failed_turn_holds_an_identical_one_until_a_decision() {
+    for (answer, instruction) in [("keep", "kept"), ("send_also", "send")] {
+        let first = failed_turn().await;
+        Function::turn(&first.task).await.finish().await;
+        let mut third = Function::turn(&first.task).await;
+        third.assert_payment_is_held(5).await;
+        third.task.answer("own", "pay", answer).await;
+        let paid = third.task.pay("pay", 5).await;
+        assert_eq!(paid["do"], instruction);
+        assert_eq!(paid["receipt"] == 5, answer == "keep", "{paid}");
+        third.finish().await;
+        assert_eq!(Function::turn(&first.task).await.pay("pay", 5).await["do"], "send");
+        first.task.assert_state("failed").await;
+    }
+}
+
+#[tokio::test]
+async fn the_payment_of_a_stopped_turns_completed_child_task_holds_an_identical_one() {
+    let mut first = Function::first_turn().await;
+    let mut child = first.child("agent", json!({}), "all").await;
+    child.credit_succeeds("credit", 5).await;
+    child.finish().await;
+    first.suspend().await;
+    first.stop_turn(1).await;
+    first.clean_up("cancelled").await;
+    let mut second = Function::turn(&first.task).await;
+    let mut child = second.child("agent", json!({}), "all").await;
+    child.assert_credit_is_held("credit", json!({})).await;
+}
+
+#[tokio::test]
+async fn a_rewind_of_the_failed_turn_reuses_its_payment_without_a_hold() {
+    let first = failed_turn().await;
+    Function::turn(&first.task).await.finish().await;
+    let mut again = first.restart().await;
+    assert_eq!(again.pay("pay", 5).await["receipt"], 5);
+    again.finish().await;
+    assert_eq!(Function::next_turn(&first.task).await.pay("pay", 5).await["do"], "send");
 }
 
 #[tokio::test]
@@ -100,5 +152,6 @@ async fn a_turn_that_an_operator_completes_but_no_worker_saves_holds_the_next_pa
     first.pay("pay", 5).await;
     first.respond().await;
     first.fail_cleanup("completed").await;
+    assert!(first.task.get("explain").await.to_string().contains("the state was not saved"));
     Function::turn(&first.task).await.assert_payment_is_held(5).await;
 }

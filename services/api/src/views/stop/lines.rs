@@ -348,10 +348,6 @@ pub(crate) fn result_lines(
             .map(|wait| format!("waiting for {wait}")),
     );
     lines.extend(settlement.items.iter().filter_map(failed_finally_line).take(SHOWN_MAX));
-    if base.header.turn().is_some_and(|turn| turn.is_unsaved) {
-        lines
-            .push("the state was not saved, so repeats of this turn's effects are held".to_owned());
-    }
     lines.extend(unresolved_lines(base, settlement));
     lines.push(format!("details: standfast cancel {} --report", base.task));
     lines

@@ -1,16 +1,18 @@
-//! Holds a repeat of the effects of a child task that has returned no result to the code.
+//! Holds a repeat of the effects of a child task or turn that has not returned.
 //!
 //! A child task can pay, and then fail or time out. Its caller receives no receipt, so the same
 //! request afterwards may be a retry or a new one. The caller therefore lists the effects of that
-//! task's successful calls as [retry keys](RetryKey) that need a decision.
+//! task's successful calls as [retry keys](RetryKey) that need a decision. A turn that
+//! ends early may likewise have paid without noting it in the conversation's state.
 
 use super::requests::args_digest;
 use super::shared_keys::{exported, held};
 use crate::error::DecideError;
 use crate::ids::StepId;
+use crate::state::event::LineageChange;
 use crate::state::record::{
     CallEnd, ChildPosition, Header, Key, MAIN_EFFECT, Phase, RetryKey, StepGroup, StepStatus,
-    TaskState,
+    TaskState, TurnCall,
 };
 use crate::state::view::View;
 
@@ -20,6 +22,32 @@ pub fn may_repeat_child(parent: &View, call: &StepId, child: &Header) -> Result<
     let is_discarded = CallEnd::of(&*parent.step(call)?).cancellation.is_some();
     let is_running = parent.header()?.phase == Phase::Main;
     Ok(is_discarded || (is_running && child.state != TaskState::Completed))
+}
+
+/// Returns true for an ended turn whose cleanup has saved the state, wherever its code had got to.
+/// A turn that has saved nothing has its effects in the ledger instead.
+pub fn may_repeat_turn(turn: &Header) -> bool {
+    let save = turn.turn().and_then(|it| it.call(TurnCall::Save));
+    turn.state.is_final()
+        && turn.effects + turn.children > 0
+        && save.is_some_and(StepId::is_cleanup)
+}
+
+/// Lists the keys of successful calls in or below such a turn, for the next one to inherit.
+pub(crate) fn list_in_turn(
+    turn: &View,
+    round: u32,
+    keys: &[RetryKey],
+) -> Result<Option<LineageChange>, DecideError> {
+    if turn.header()?.round != round || !may_repeat_turn(turn.header()?) {
+        return Ok(None);
+    }
+    turn.require(keys.iter().flat_map(|it| [it.request.record(), it.holder().record()]))?;
+    let mut new = Vec::new();
+    for key in keys {
+        new.extend((!turn.has_listed(key)?).then(|| key.clone()));
+    }
+    Ok((!new.is_empty()).then_some(LineageChange::ChildKeysListed { keys: new }))
 }
 
 /// Returns the child task of a call that its function has cancelled or abandoned.

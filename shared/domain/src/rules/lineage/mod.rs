@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::rules::decision::Decision;
-use crate::rules::effects::{manual, retries, shared_keys};
+use crate::rules::effects::{child_repeats, manual, retries, shared_keys};
 use crate::state::event::{Change, Collected, LineageChange};
 use crate::state::record::{
     CarriedState, Chain, ChildPosition, ContinuationStage, Key, Phase, Record, RetryKey,
@@ -30,7 +30,7 @@ pub use self::replacement::{
 };
 pub use self::successor::{Successor, after_turn, child_lineage, job_lease, successor};
 pub use crate::rules::effects::child_repeats::{
-    discarded_child, keys_of_successful_calls, may_repeat_child,
+    discarded_child, keys_of_successful_calls, may_repeat_child, may_repeat_turn,
 };
 pub(crate) use crate::rules::effects::manual::covered_parent_steps;
 pub use crate::rules::effects::shared_keys::{
@@ -61,6 +61,8 @@ pub enum LineageCommand {
     EffectResent { step: StepId, name: String, key: String, by: TaskId },
     /// An ended child task has left these keys.
     ListChildKeys(ChildPosition, Vec<RetryKey>),
+    /// This turn has ended early in this round, and leaves these keys to the next one.
+    ListTurnKeys(u32, Vec<RetryKey>),
     /// Keep an ended task until this time.
     Retain(Time),
     /// The child tasks of a step have read these versions of data sources.
@@ -119,6 +121,9 @@ pub(crate) fn decide(view: &View, command: &LineageCommand) -> Result<Decision, 
             retries::transfer(view, step, name, key, by)?
         }
         LineageCommand::ListChildKeys(child, keys) => shared_keys::from_child(view, child, keys)?,
+        LineageCommand::ListTurnKeys(round, keys) => {
+            child_repeats::list_in_turn(view, *round, keys)?
+        }
         LineageCommand::Retain(until) => header
             .remove_at
             .filter(|at| at < until)

@@ -57,7 +57,7 @@ pub enum LineageChange {
     KeyReused(Box<KeyReused>),
     /// No other call can take a key from these tasks: it is being resent, or is in a ledger now.
     KeyTaken { holder: KeyHolder, tasks: BTreeSet<TaskId>, is_resent: bool },
-    /// An ended child task has left these keys.
+    /// An ended child task has left these keys, or this turn after it has ended early.
     ChildKeysListed { keys: Vec<RetryKey> },
     /// Another call has taken over this step's uncertain effect.
     EffectMoved {

@@ -54,7 +54,7 @@ pub struct RetryKey {
     /// Why a retry cannot take the key without a decision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<RetryHold>,
-    /// Whether the call has succeeded, in or below a child task whose own caller got no result.
+    /// Whether the call has succeeded, in or below a child task or turn that has not returned.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_succeeded: bool,
 }

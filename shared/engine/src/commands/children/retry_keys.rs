@@ -1,4 +1,4 @@
-//! Lists the retry keys of ended child tasks in the task of their function.
+//! Lists the retry keys of ended child tasks and turns where later calls find them.
 
 use async_recursion::async_recursion as boxed;
 use standfast_domain::error::DecideError;
@@ -14,6 +14,8 @@ use crate::{Engine, EngineError};
 
 /// The number of retry keys in one commit.
 const LISTED_KEYS_MAX: usize = 100;
+
+type ReadKeys = fn(&View) -> Result<Vec<RetryKey>, DecideError>;
 
 impl Engine {
     /// Lists the keys of a child task before its end is recorded. `parent` has the call's state.
@@ -50,21 +52,44 @@ impl Engine {
         Ok(())
     }
 
+    /// Lists the keys of a turn that has ended early, before the next one inherits from it.
+    #[boxed]
+    pub(crate) async fn pass_on_keys_of_turn(
+        &self,
+        turn: &TaskId,
+        header: &Header,
+    ) -> Result<(), EngineError> {
+        for source in self.tasks_with_effects(turn, header).await? {
+            let keys = self.read_keys(&source, keys_of_successful_calls).await?;
+            for keys in keys.chunks(LISTED_KEYS_MAX) {
+                let list = LineageCommand::ListTurnKeys(header.round, keys.to_vec());
+                self.command_lineage(turn, list).await?;
+            }
+        }
+        Ok(())
+    }
+
     async fn pass_on_successful_calls(
         &self,
         parent: &TaskId,
         child: &ChildPosition,
         header: &Header,
     ) -> Result<(), EngineError> {
-        let root = child.task(parent);
-        let mut tasks = vec![(root.clone(), header.clone())];
-        tasks.extend(self.descendants(&root, header).await?);
-        for (task, header) in tasks {
-            if header.effects > 0 {
-                self.list_keys(parent, child, &task, keys_of_successful_calls).await?;
-            }
+        for task in self.tasks_with_effects(&child.task(parent), header).await? {
+            self.list_keys(parent, child, &task, keys_of_successful_calls).await?;
         }
         Ok(())
+    }
+
+    /// Returns those of a task and its descendants that have effects.
+    async fn tasks_with_effects(
+        &self,
+        root: &TaskId,
+        header: &Header,
+    ) -> Result<Vec<TaskId>, EngineError> {
+        let mut tasks = vec![(root.clone(), header.clone())];
+        tasks.extend(self.descendants(root, header).await?);
+        Ok(tasks.into_iter().filter(|(_, it)| it.effects > 0).map(|(task, _)| task).collect())
     }
 
     /// Lists the keys that `read` finds in `source`.
@@ -73,16 +98,23 @@ impl Engine {
         parent: &TaskId,
         child: &ChildPosition,
         source: &TaskId,
-        read: fn(&View) -> Result<Vec<RetryKey>, DecideError>,
+        read: ReadKeys,
     ) -> Result<(), EngineError> {
-        let keys = match self.query(source, read).await {
-            Err(EngineError::Refused(_)) => Vec::new(), // its records are gone
-            keys => keys?,
-        };
-        for keys in keys.chunks(LISTED_KEYS_MAX) {
+        for keys in self.read_keys(source, read).await?.chunks(LISTED_KEYS_MAX) {
             let list = LineageCommand::ListChildKeys(child.clone(), keys.to_vec());
             self.command_lineage(parent, list).await?;
         }
         Ok(())
+    }
+
+    async fn read_keys(
+        &self,
+        source: &TaskId,
+        read: ReadKeys,
+    ) -> Result<Vec<RetryKey>, EngineError> {
+        match self.query(source, read).await {
+            Err(EngineError::Refused(_)) => Ok(Vec::new()), // its records are gone
+            keys => keys,
+        }
     }
 }
