@@ -104,7 +104,9 @@ class Deployments(FunctionTest):
         def deploy(build: str, first: str) -> Worker:
             app = App(self.server.url, self.server.token, queue=self.queue, build=build)
             self.addCleanup(app.client.close)
-            look_up = app.step(name=first)(lambda: None)
+
+            @app.step(name=first)
+            async def look_up() -> None: ...
 
             @app.step(effect="irreversible")
             async def refund(order: str) -> None:

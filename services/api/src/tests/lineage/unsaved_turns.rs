@@ -1,6 +1,9 @@
 //! The state of a turn that has not returned may lack its payments, or not be saved at all.
 
 use serde_json::{Value, json};
+use standfast_domain::ids::StepId;
+use standfast_domain::state::record::StepStatus;
+use standfast_domain::state::view::View;
 
 use super::Function;
 use super::turns::failure;
@@ -43,6 +46,8 @@ async fn the_payment_of_a_turn_that_was_not_saved_holds_the_next_one() {
         Function::turn(&first.task).await.finish().await;
         let mut third = Function::turn(&first.task).await;
         third.assert_payment_is_held(usd).await;
+        let hold = third.task.get("steps/pay").await["hold"]["message"].to_string();
+        assert!(hold.contains("state does not record"), "{hold}");
         third.task.answer("own", "pay", "keep").await;
         assert_eq!(third.task.pay("pay", usd).await["receipt"], 5);
     }
@@ -112,6 +117,11 @@ async fn the_payment_of_a_failed_turn_holds_an_identical_one_until_a_decision() 
         Function::turn(&first.task).await.finish().await;
         let mut third = Function::turn(&first.task).await;
         third.assert_payment_is_held(5).await;
+        let paid_at = first.task.get("effects").await["effects"][0]["intended_at"].take();
+        let read = |view: &View| Ok(view.step(&StepId::new("pay").unwrap())?.status.clone());
+        let status = third.task.world.api.engine().query(&third.task.id(), read).await.unwrap();
+        let StepStatus::Held { hold } = status else { panic!("{status:?}") };
+        assert_eq!(hold.repeats.unwrap().at.rfc3339(), paid_at);
         third.task.answer("own", "pay", answer).await;
         let paid = third.task.pay("pay", 5).await;
         assert_eq!(paid["do"], instruction);
@@ -134,6 +144,8 @@ async fn the_payment_of_a_stopped_turns_completed_child_task_holds_an_identical_
     let mut second = Function::turn(&first.task).await;
     let mut child = second.child("agent", json!({}), "all").await;
     child.assert_credit_is_held("credit", json!({})).await;
+    let hold = child.task.get("steps/credit").await["hold"]["message"].to_string();
+    assert!(hold.contains("Answer `keep` if this call retries it"), "{hold}");
 }
 
 #[tokio::test]

@@ -186,8 +186,10 @@ pub(super) fn hold_for(
     let (task, step) = earlier.sent_by(view.task());
     let sender = if earlier.is_local() { step.to_string() } else { format!("{task}/{step}") };
     let receipt = view.latest_receipt_key(&earlier)?;
+    let owner = earlier.ledger.as_ref().map(|it| view.header_of(it)).transpose()?.flatten();
+    let is_unsaved = owner.and_then(|it| it.turn()).is_some_and(|it| it.is_unsaved);
     let message = format!(
-        "{} may repeat an earlier one: step `{sender}` {} {} request",
+        "{} may repeat an earlier one: step `{sender}` {} {} request{}",
         if is_declared(name) { "its side effect".to_owned() } else { format!("effect `{name}`") },
         match receipt {
             _ if earlier.is_manual => "was completed by an operator, who may have sent",
@@ -195,6 +197,7 @@ pub(super) fn hold_for(
             None => "may have sent",
         },
         if new.has_request_of(&earlier) { "the same" } else { "a different" },
+        if is_unsaved { ", which the conversation's state does not record" } else { "" },
     );
     let (name, key) = (name.to_owned(), earlier.key.clone());
     let request_sha256 = Some(request_sha256.to_owned());

@@ -196,6 +196,11 @@ fn carried_entry(
 ) -> Result<SupersededEffect, DecideError> {
     let RetryKey { task, step, key, request_sha256, at, .. } = failed.clone();
     let request = requests::find(view, Some(&task), &step, new.name, &request_sha256)?;
+    // The key has the time at which its call or task ended.
+    let at = match view.get(&view.key_of(&task, Key::Effects(step.clone())))? {
+        Some(Record::Effects(effects)) => effects.get(new.name).map_or(at, |it| it.intended_at),
+        _ => at,
+    };
     Ok(SupersededEffect {
         step: step.clone(),
         revised: 0,

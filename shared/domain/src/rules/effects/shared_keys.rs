@@ -40,7 +40,10 @@ pub(super) fn exported(view: &View, mut keys: Vec<RetryKey>) -> Result<Vec<Retry
         let failed_at = call.map(|it| end_of(view, view.task(), it)).transpose()?;
         let summary = key.summary.take().map(|it| *it).or(call.filter(|_| is_own).map(summarize));
         let mut summary = summary.unwrap_or_default();
-        key.hold = activity.reversal(&summary, failed_at, call).or(key.hold.take());
+        // A successful call's key is always held, and must not count as its own reversal.
+        if !key.has_succeeded || call.is_some() {
+            key.hold = activity.reversal(&summary, failed_at, call).or(key.hold.take());
+        }
         if view.header()?.sensitive_in.is_some() {
             summary.values.clear(); // a short value could be guessed from its digest
         }
