@@ -149,6 +149,24 @@ async fn the_payment_of_a_stopped_turns_completed_child_task_holds_an_identical_
 }
 
 #[tokio::test]
+async fn the_payment_of_a_stopped_turns_detached_task_holds_an_identical_one() {
+    for continues in [false, true] {
+        let mut first = Function::first_turn().await;
+        let mut detached = first.child("agent", json!({}), "none").await;
+        if continues {
+            detached = detached.continue_as_new(json!({})).await;
+        }
+        detached.pay("pay", 5).await;
+        detached.suspend().await;
+        first.suspend().await;
+        first.stop_turn(1).await;
+        first.clean_up("cancelled").await;
+        let mut second = Function::turn(&first.task).await;
+        second.child("agent", json!({}), "none").await.assert_payment_is_held(5).await;
+    }
+}
+
+#[tokio::test]
 async fn a_rewind_of_the_failed_turn_reuses_its_payment_without_a_hold() {
     let first = failed_turn().await;
     Function::turn(&first.task).await.finish().await;

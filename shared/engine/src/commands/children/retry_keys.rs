@@ -59,7 +59,7 @@ impl Engine {
         turn: &TaskId,
         header: &Header,
     ) -> Result<(), EngineError> {
-        for source in self.tasks_with_effects(turn, header).await? {
+        for source in with_effects(turn, header, self.all_started_tasks(turn).await?) {
             let keys = self.read_keys(&source, keys_of_successful_calls).await?;
             for keys in keys.chunks(LISTED_KEYS_MAX) {
                 let list = LineageCommand::ListTurnKeys(header.round, keys.to_vec());
@@ -75,21 +75,11 @@ impl Engine {
         child: &ChildPosition,
         header: &Header,
     ) -> Result<(), EngineError> {
-        for task in self.tasks_with_effects(&child.task(parent), header).await? {
+        let root = child.task(parent);
+        for task in with_effects(&root, header, self.descendants(&root, header).await?) {
             self.list_keys(parent, child, &task, keys_of_successful_calls).await?;
         }
         Ok(())
-    }
-
-    /// Returns those of a task and its descendants that have effects.
-    async fn tasks_with_effects(
-        &self,
-        root: &TaskId,
-        header: &Header,
-    ) -> Result<Vec<TaskId>, EngineError> {
-        let mut tasks = vec![(root.clone(), header.clone())];
-        tasks.extend(self.descendants(root, header).await?);
-        Ok(tasks.into_iter().filter(|(_, it)| it.effects > 0).map(|(task, _)| task).collect())
     }
 
     /// Lists the keys that `read` finds in `source`.
@@ -117,4 +107,10 @@ impl Engine {
             keys => keys,
         }
     }
+}
+
+/// Returns those of a task and the tasks below it that have effects.
+fn with_effects(root: &TaskId, header: &Header, below: Vec<(TaskId, Header)>) -> Vec<TaskId> {
+    let tasks = [(root.clone(), header.clone())].into_iter().chain(below);
+    tasks.filter(|(_, it)| it.effects > 0).map(|(task, _)| task).collect()
 }

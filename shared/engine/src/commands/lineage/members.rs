@@ -12,6 +12,7 @@ use standfast_domain::rules::lineage::{
 use standfast_domain::state::index::DETACHED;
 use standfast_domain::state::record::{Header, InheritedResult, Key, Record};
 use standfast_domain::state::superseded::{ParentStep, ReplacedTasks};
+use standfast_domain::state::view::View;
 
 use crate::{Engine, EngineError};
 
@@ -61,6 +62,23 @@ impl Engine {
             members.tasks.extend(more);
         }
         Ok(members)
+    }
+
+    /// Reads all tasks below a task, including detached ones and their later generations.
+    pub(crate) async fn all_started_tasks(
+        &self,
+        task: &TaskId,
+    ) -> Result<Vec<(TaskId, Header)>, EngineError> {
+        let read = |view: &View| {
+            let steps = view.definitions()?.into_iter().map(|it| &it.plan.id);
+            let parents = steps.filter(|it| view.step(it).is_ok_and(|it| it.children.is_some()));
+            Ok(Vec::from_iter(parents.map(|step| ParentStep::new(task, step))))
+        };
+        let mut found = Vec::new();
+        for parent in self.query(task, read).await? {
+            found.extend(self.members(&ReplacedTasks::in_use(parent, None)).await?.tasks);
+        }
+        Ok(found)
     }
 
     /// Reads the tasks that a rewind of `task` is stopping, and has yet to collect.
