@@ -169,6 +169,7 @@ const COMBINATIONS: &[&str] = &[
     "mail child task failed after paying",
     "mail unsaved turn had paid",
     "mail PaymentOfStoppedTurnIsNotRepeated",
+    "mail DetachedPaymentIsNotRepeated",
     "mail payment retried in another task",
     "mail AbandonedPaymentIsNotRepeated",
 ];

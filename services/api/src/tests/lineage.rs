@@ -12,6 +12,7 @@ mod forks;
 mod ledger;
 mod legacy_forks;
 mod manual;
+mod repeated_starts;
 mod retention;
 mod reversals;
 mod shared_keys;

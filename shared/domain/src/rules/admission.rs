@@ -242,7 +242,7 @@ fn cancelled_call(it: &mut Candidate<'_>) -> Verdict {
     let Candidate { view, definition, given, .. } = *it;
     retry_lookup::preload_declared(view, definition)?;
     let is_sending = match it.stage {
-        Stage::Release { .. } => false,
+        Stage::Release { .. } => definition.plan.uses.children().is_some(),
         Stage::Claim { .. } => definition.plan.effect_class() != EffectClass::None,
         Stage::Intent(Sending { name, request_sha256, is_new, .. }) => {
             retry_lookup::preload(view, &definition.plan, name, || request_sha256.to_owned())?;

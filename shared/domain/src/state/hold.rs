@@ -264,7 +264,7 @@ hold_reasons! {
     CancelledCall => HoldFacts {
         word: "cancelled_call",
         class: HoldClass::Waiting,
-        ended_by: Some("the end of the cancelled call"),
+        ended_by: Some("the end of the earlier work"),
         answers: &[Answer::Stop],
         suggests_first: false,
         effects: &[],

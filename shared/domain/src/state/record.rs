@@ -89,7 +89,7 @@ pub use inherited::InheritedStep;
 pub use key::Key;
 pub use lineage::{
     CONTINUED_AS, CarriedState, Chain, Continuation, ContinuationStage, ContinueOptions, Lineage,
-    Restart, Undone,
+    RepeatedStart, Restart, Undone,
 };
 pub use outgoing::Outgoing;
 pub use outgoing::RESULT_QUEUES_MAX;
@@ -122,7 +122,7 @@ pub use crate::state::outcome::NotAppliedReason;
 pub use crate::state::outcome::Payload;
 
 /// The highest format version that this program reads. A higher one fails with an error naming it.
-pub const FORMAT: u32 = 23;
+pub const FORMAT: u32 = 24;
 /// The format that the first release can read and write back without loss.
 pub const FIRST_FORMAT: u32 = 1;
 /// The format of timers that a pause has suspended: an older program would never resume them.
@@ -178,6 +178,8 @@ pub const SHARED_KEYS_FORMAT: u32 = 21;
 pub const REPEATED_CALLS_FORMAT: u32 = 22;
 /// The format of turns that have ended without saving their state.
 pub const UNSAVED_TURN_FORMAT: u32 = 23;
+/// The format of detached tasks that may repeat an earlier one: an older program would not wait.
+pub const REPEATED_START_FORMAT: u32 = 24;
 /// The maximum number of guards that a step stores. The nearest ones are kept.
 pub const GUARDS_MAX: usize = 16;
 /// The number of dependents stored in a step's definition. The rest are stored in chunks of this

@@ -176,6 +176,25 @@ async fn an_unsaved_turns_payment_is_held_in_a_data_directory_in_format_23() {
     assert_eq!(run(&["result", &turn]).trim(), r#""paid by the old build""#);
 }
 
+#[tokio::test]
+async fn a_repeated_detached_payment_is_held_in_a_data_directory_in_format_24() {
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path();
+    let _processes = serve_refunds(directory, "format-24").await;
+    let run = |arguments: &[&str]| output_text(&binary::run(directory, arguments));
+    let page = binary::run_json(directory, &["list", "--kind", "settle"], &[0]);
+    let [second, first] = [0, 1].map(|it| page["tasks"][it]["id"].as_str().unwrap());
+    for task in [second, first] {
+        assert!(run(&["verify", task]).contains("the hash chain is intact"));
+        run(&["signal", "go", "--task", task]);
+    }
+    let is_in = |state: &str| run(&["list", "--state", state]).contains(second).then_some(());
+    wait::until("the repeat", async || is_in("blocked")).await;
+    run(&["answer", &format!("{second}/refund-1"), "keep"]);
+    wait::until("the result", async || is_in("completed")).await;
+    assert_eq!(run(&["result", second]).trim(), r#""paid by the new build""#);
+}
+
 /// Starts a server on a copy of a sample, and the sample's worker.
 async fn serve_refunds(directory: &Path, format: &str) -> impl Sized {
     copy_folder(&sample(&format!("{format}/embedded")), &directory.join(".standfast"));

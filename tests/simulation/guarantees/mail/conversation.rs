@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::worker::{Payments, SAME_CHILD, SAME_ORDER, serve};
+use super::worker::{DETACHED_ORDER, Payments, SAME_CHILD, SAME_ORDER, serve};
 use crate::guarantees::client::Client;
 use crate::guarantees::journal::{Task, items, text};
 use crate::guarantees::plans::OWNER;
@@ -23,14 +23,20 @@ fn is_unsaved(turn: &Task) -> bool {
     turn.records("step/main~cleanup-").any(|(_, record)| record["status"] == "failed")
 }
 
+fn has_returned(turn: &Task) -> bool {
+    turn.records.get("step/save-1").is_some_and(|it| it["status"] == "succeeded")
+}
+
 pub async fn run(client: &Client) {
     let (world, payments) = (&client.world, Payments::default());
     let busy = client.pick(&["queue", "queue", "steer", "steer", "interrupt", "reject"]);
     let budget = if world.chance(300) { world.random_between(2, 6) } else { 1_000 };
+    let has_one_order = world.chance(300);
+    // An order is repeated only after a turn was stopped.
+    let busy = if has_one_order && busy != "steer" { "interrupt" } else { busy };
     let conversation = json!({ "busy": busy, "budget": { "usd": budget } });
     let options =
         json!({ "queue": "chat", "wait_for_handlers": true, "conversation": conversation });
-    let has_one_order = world.chance(300);
     let message = |id: &str| {
         let delegates = world
             .chance(500)
@@ -53,7 +59,8 @@ pub async fn run(client: &Client) {
         () = serve(client, &payments) => {}
         () = unblock(client) => {}
     }
-    for paid in payments.take().into_iter().filter(|(order, _)| order != SAME_ORDER) {
+    let is_shared = |order: &str| [SAME_ORDER, DETACHED_ORDER].contains(&order);
+    for paid in payments.take().into_iter().filter(|(order, _)| !is_shared(order)) {
         client.require("MessageIsPaidOnce", paid.1.len() == 1, &paid);
     }
 }
@@ -93,19 +100,41 @@ fn check_identical_payments(client: &Client, messages: &[&Value], payments: &Pay
         let mail = client.mail();
         let task = &mail.tasks[mail.find(task).expect("it has paid")];
         let is_paid = task.records("step/credit-").any(|(_, it)| it["status"] == "succeeded");
-        let has_returned =
-            task.records.get("step/save-1").is_some_and(|it| it["status"] == "succeeded");
-        is_paid && !has_returned
+        is_paid && !has_returned(task)
     };
     if let Some(first) = paying.iter().position(was_stopped_after_paying) {
         client.require("PaymentOfStoppedTurnIsNotRepeated", first + 1 == paying.len(), &paying);
     }
 }
 
+/// The detached task of a stopped turn and the next one that is started do not both pay.
+fn check_detached_payments(client: &Client, messages: &[&Value], payments: &Payments) {
+    let (payments, mail) = (payments.borrow(), client.mail());
+    let Some(keys) = payments.get(DETACHED_ORDER) else { return };
+    let turns = messages.iter().filter(|it| it["status"] == "delivered");
+    let starts = Vec::from_iter(turns.filter_map(|message| {
+        let turn = mail.find(text(&message["task"]))?;
+        let task =
+            mail.tasks.iter().rfind(|it| it.parent == Some(turn) && it.detached.is_some())?;
+        let has_paid = keys.iter().any(|key| key.starts_with(&task.id));
+        Some((task.id.clone(), has_returned(&mail.tasks[turn]), has_paid))
+    }));
+    drop(mail);
+    for pair in starts.windows(2) {
+        if let [(_, false, true), (_, _, has_paid)] = pair {
+            client.require("DetachedPaymentIsNotRepeated", !has_paid, pair);
+        }
+    }
+}
+
 async fn is_idle(client: &Client) -> bool {
     pause(4 * POLL_INTERVAL).await;
     ["idle", "closed"].contains(&text(&client.get(&url("")).await["status"]))
-        && !client.mail().tasks.iter().filter(is_turn).any(Task::is_open)
+        && !client
+            .mail()
+            .tasks
+            .iter()
+            .any(|it| (is_turn(&it) || it.detached.is_some()) && it.is_open())
 }
 
 async fn interfere(client: &Client) {
@@ -143,8 +172,13 @@ async fn unblock(client: &Client) {
     loop {
         pause(4 * POLL_INTERVAL).await;
         let turn = &client.get(&url("")).await["turn"];
-        let has_blocked_child =
-            client.mail().tasks.iter().any(|it| it.parent.is_some() && it.state() == "blocked");
+        let is_blocked = |it: &&Task| it.parent.is_some() && it.state() == "blocked";
+        let blocked =
+            client.mail().tasks.iter().find(is_blocked).map(|it| (it.id.clone(), it.detached));
+        if let Some((task, Some(_))) = &blocked {
+            client.insist(OWNER, &format!("/v1/tasks/{task}/stop"), &json!({})).await;
+        }
+        let has_blocked_child = matches!(blocked, Some((_, None)));
         if turn["state"] == "blocked" || has_blocked_child {
             client.insist(OWNER, &url("/stop"), &json!({ "turn": turn["number"] })).await;
         }
@@ -162,10 +196,12 @@ async fn check(client: &Client, sent: &[String], budget: u64, payments: &Payment
         }
     }
     let current = items(&page["messages"]).filter(|it| it["number"].as_u64() > closed);
+    let current = Vec::from_iter(current);
+    check_detached_payments(client, &current, payments);
     // An identical call may resend an abandoned payment under its key, which releases later ones.
     match payments.borrow().contains_key(SAME_ORDER) {
-        true => check_identical_payments(client, &Vec::from_iter(current), payments),
-        false => check_abandoned_payments(client, &Vec::from_iter(current), payments),
+        true => check_identical_payments(client, &current, payments),
+        false => check_abandoned_payments(client, &current, payments),
     }
     let state = &client.get(&url("/state")).await["state"];
     client.require(

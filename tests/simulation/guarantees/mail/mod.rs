@@ -36,9 +36,9 @@ pub fn check_overlap(mail: &mut Journal) {
     let runs = |task: &&Task| {
         task.records("claim/").next().is_some() && task.records["header"]["tenant_budget"].is_null()
     };
-    // A child task counts as its turn.
-    let mut turns =
-        mail.tasks.iter().filter(runs).map(|it| it.parent.map_or(it, |at| &mail.tasks[at]));
+    // A child task counts as its turn, and a detached one runs beside any.
+    let attached = mail.tasks.iter().filter(|it| it.detached.is_none());
+    let mut turns = attached.filter(runs).map(|it| it.parent.map_or(it, |at| &mail.tasks[at]));
     if let Some(one) = turns.next()
         && let Some(other) = turns.find(|it| it.id != one.id)
     {

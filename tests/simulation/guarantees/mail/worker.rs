@@ -31,6 +31,9 @@ pub const SAME_CHILD: &str = "same";
 /// The order that all messages pay for in some conversations, so that their requests are identical.
 pub const SAME_ORDER: &str = "order";
 
+/// The order that the other messages of those conversations pay for through a detached task.
+pub const DETACHED_ORDER: &str = "detached order";
+
 /// Runs the steps of all turns for ever. A crash is an attempt that it abandons.
 pub async fn serve(client: &Client, payments: &Payments) {
     let (mut running, mut tried) = (FuturesUnordered::new(), BTreeMap::new());
@@ -98,6 +101,14 @@ fn credit_step(id: &str, message: &Value) -> Value {
     json!({ "id": id, "uses": "credit", "effect": "idempotent", "args": args })
 }
 
+fn payer_step(id: &str, message: &Value) -> Value {
+    let main = json!({ "id": "main", "uses": "payer", "function": true, "queue": "chat",
+        "on_failure": "fail", "with": { "message": "${{ input.message }}" } });
+    let plan = json!({ "kind": "payer", "steps": [main] });
+    let args = json!({ "input": { "message": message } });
+    json!({ "id": id, "uses": "task", "with": { "plan": plan }, "args": args })
+}
+
 /// An attempt. Its methods return `None` once it has ended.
 struct Work<'a> {
     client: &'a Client,
@@ -113,6 +124,8 @@ impl Work<'_> {
             self.call("state", json!({ "id": "state-1" })).await?;
             if message["pays"] == true {
                 self.pay(&message["order"]).await?;
+            } else if message["order"] == SAME_ORDER {
+                self.detach().await?;
             } else if let Some(delegated) = message["delegates"].as_str() {
                 self.delegate(&message["id"], delegated).await?;
             } else if message["times_out"] == true {
@@ -154,15 +167,9 @@ impl Work<'_> {
         let is_same = delegated == SAME_CHILD;
         for id in ["credit-1", "credit-2"] {
             let is_paid = if is_same || delegated.contains(id) {
-                let main = json!({ "id": "main", "uses": "payer", "function": true, "queue": "chat",
-                    "on_failure": "fail", "with": { "message": "${{ input.message }}" } });
-                let plan = json!({ "kind": "payer", "steps": [main] });
                 let call = if is_same { "credit-1" } else { id };
                 let message = json!({ "id": message, "call": call, "fails": is_same });
-                let args = json!({ "input": { "message": message } });
-                let child =
-                    json!({ "id": id, "uses": "task", "with": { "plan": plan }, "args": args });
-                self.call("step", child).await?;
+                self.call("step", payer_step(id, &message)).await?;
                 !self.has_failed(id)
             } else {
                 self.credit(id, message).await?
@@ -172,6 +179,13 @@ impl Work<'_> {
             }
         }
         Some(())
+    }
+
+    /// Starts a detached task, which may pay long after the turn has ended.
+    async fn detach(&mut self) -> Option<()> {
+        let mut step = payer_step("start-1", &json!({ "id": DETACHED_ORDER, "call": "credit-1" }));
+        step["join"] = json!("none");
+        self.call("step", step).await
     }
 
     /// Cancels or abandons its first payment when a timer fires, and calls it again at once.
@@ -200,6 +214,10 @@ impl Work<'_> {
         let is_cleanup = self.sync(json!({})).await?["cleanup"].is_object();
         if is_cleanup {
             return Some(());
+        }
+        if message["id"] == DETACHED_ORDER {
+            let timer = json!({ "id": "timer-1", "uses": "timer", "with": { "for": "2s" } });
+            self.call("step", timer).await?;
         }
         if self.credit(text(&message["call"]), &message["id"]).await? {
             if message["fails"] != true {

@@ -7,7 +7,7 @@ use super::turns::failure;
 use super::{Function, with};
 
 impl Function {
-    async fn fail(&self) {
+    pub(super) async fn fail(&self) {
         self.task.complete(&self.claim, failure()).await;
         self.task.assert_state("failed").await;
         self.task.idle().await;

@@ -10,7 +10,7 @@ use super::turns::failure;
 
 impl Function {
     /// Stops a turn whose cleanup then fails, as it does if no build can replay it.
-    async fn stop_without_saving(&mut self, number: u64) {
+    pub(super) async fn stop_without_saving(&mut self, number: u64) {
         self.suspend().await;
         self.stop_turn(number).await;
         self.fail_cleanup("cancelled").await;
@@ -162,7 +162,11 @@ async fn the_payment_of_a_stopped_turns_detached_task_holds_an_identical_one() {
         first.stop_turn(1).await;
         first.clean_up("cancelled").await;
         let mut second = Function::turn(&first.task).await;
-        second.child("agent", json!({}), "none").await.assert_payment_is_held(5).await;
+        second
+            .child("other", json!({ "attempt": 2 }), "none")
+            .await
+            .assert_payment_is_held(5)
+            .await;
     }
 }
 

@@ -25,6 +25,7 @@ use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::plan::{CHILDREN_MAX, ChildrenPlan, Join, OnChildFailure, OnStop, TREE_DEPTH_MAX, Uses};
 use crate::rules::decision::{Decision, DecisionContext, digest};
+use crate::rules::effects::repeated_starts;
 use crate::rules::lineage::continuation;
 use crate::state::event::{Change, ChildCount, EndedChildren};
 use crate::state::hold::{Hold, HoldReason};
@@ -277,7 +278,11 @@ fn created(
             return Ok(Decision::unchanged());
         }
     }
-    start(view, step, through)
+    let mut decision = start(view, step, through)?;
+    if !decision.changes.is_empty() {
+        decision.changes.splice(..0, repeated_starts::take_key(view, step)?);
+    }
+    Ok(decision)
 }
 
 /// Records that more child tasks have been created.

@@ -2,7 +2,7 @@
 //!
 //! After a timeout, the code continues at once, while the attempt or child task that it has
 //! cancelled may still be paying. Its outcome decides whether a [retry](super::retries) takes its
-//! key or needs a decision.
+//! key or needs a decision. A [repeated detached task](super::repeated_starts) waits likewise.
 
 use std::collections::VecDeque;
 
@@ -12,7 +12,7 @@ use crate::ids::TaskId;
 use crate::plan::Join;
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::record::{
-    CallEnd, CancellingCall, Definition, Key, Record, StepGroup, StepState, StepStatus,
+    CallEnd, CallKind, CancellingCall, Definition, Key, Record, StepGroup, StepState, StepStatus,
 };
 use crate::state::view::{View, call_digest};
 use crate::time::{Span, Time};
@@ -20,6 +20,8 @@ use crate::time::{Span, Time};
 /// The bounds of the interval between checks. Each adds an event, so it grows with the wait.
 const RECHECK_MIN: Span = Span(500);
 const RECHECK_MAX: Span = Span::from_secs(60);
+/// A detached task may run for weeks.
+const DETACHED_RECHECK_MAX: Span = Span::from_secs(600);
 /// The number of tasks below an abandoned call, and of open and of settled calls in each, that an
 /// effect is compared with. They keep its cost independent of the size of those tasks.
 const SEARCHED_TASKS_MAX: usize = 8;
@@ -166,6 +168,20 @@ pub(crate) fn hold(
     if call.call.is_none() || call.step_group() != StepGroup::Main {
         return Ok(None);
     }
+    let wait_for = |earlier: String, recheck_max: Span| {
+        let message =
+            format!("waits for {earlier} to end, so that it does not repeat its side effects");
+        let due = Some(now.after(Span(now.since(since).0 / 4).clamp(RECHECK_MIN, recheck_max)));
+        Ok(Some(Hold { due, ..Hold::new(HoldReason::CancelledCall, message, since) }))
+    };
+    if let Some(earlier) = view.header()?.lineage().unchecked_start()
+        && !call.is_call(CallKind::Continue)
+    {
+        return wait_for(format!("the identical earlier task `{earlier}`"), DETACHED_RECHECK_MAX);
+    }
+    if call.plan.uses.children().is_some() {
+        return Ok(None); // the effects of its task or successor wait themselves
+    }
     let mut preceding = in_ancestors(view)?;
     preceding.extend(Preceding::all(view, view.task(), call)?);
     if preceding.is_empty() {
@@ -177,13 +193,8 @@ pub(crate) fn hold(
     let sha256 = call_digest(&call.plan);
     for it in preceding {
         if it.may_send(view)? && it.may_be_repeated(view, call, &sha256)? {
-            let message = format!(
-                "waits for the earlier call `{}/{}` to end, so that it does not repeat its side \
-                 effects",
-                it.task, it.earlier.call
-            );
-            let due = Some(now.after(Span(now.since(since).0 / 4).clamp(RECHECK_MIN, RECHECK_MAX)));
-            return Ok(Some(Hold { due, ..Hold::new(HoldReason::CancelledCall, message, since) }));
+            let earlier = format!("the earlier call `{}/{}`", it.task, it.earlier.call);
+            return wait_for(earlier, RECHECK_MAX);
         }
     }
     Ok(None)

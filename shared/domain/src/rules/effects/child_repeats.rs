@@ -33,21 +33,26 @@ pub fn may_repeat_turn(turn: &Header) -> bool {
         && save.is_some_and(StepId::is_cleanup)
 }
 
+/// Returns true for an ended turn whose state may lack the tasks that it has started.
+pub fn may_repeat_starts(turn: &Header) -> bool {
+    may_repeat_turn(turn) || (turn.state.is_final() && turn.turn().is_some_and(|it| it.is_unsaved))
+}
+
 /// Lists the keys of successful calls in or below such a turn, for the next one to inherit.
 pub(crate) fn list_in_turn(
     turn: &View,
     round: u32,
     keys: &[RetryKey],
 ) -> Result<Option<LineageChange>, DecideError> {
-    if turn.header()?.round != round || !may_repeat_turn(turn.header()?) {
+    if turn.header()?.round != round || !may_repeat_starts(turn.header()?) {
         return Ok(None);
     }
     turn.require(keys.iter().flat_map(|it| [it.request.record(), it.holder().record()]))?;
     let mut new = Vec::new();
     for key in keys {
-        new.extend((!turn.has_listed(key)?).then(|| key.clone()));
+        new.extend((!turn.has_listed(turn.task(), key)?).then(|| key.clone()));
     }
-    Ok((!new.is_empty()).then_some(LineageChange::ChildKeysListed { keys: new }))
+    Ok((!new.is_empty()).then_some(LineageChange::KeysListed { keys: new }))
 }
 
 /// Returns the child task of a call that its function has cancelled or abandoned.

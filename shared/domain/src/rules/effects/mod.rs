@@ -17,6 +17,7 @@ pub(crate) mod child_repeats;
 pub(crate) mod failed_calls;
 pub(crate) mod holds;
 pub(crate) mod manual;
+pub(crate) mod repeated_starts;
 pub(crate) mod repeats;
 pub(crate) mod requests;
 pub(crate) mod retries;

@@ -188,12 +188,12 @@ pub(crate) fn from_child(
     let mut listed = Vec::new();
     for key in keys {
         // Each replay reports a discarded result again.
-        let is_new = is_open || (key.has_succeeded && !view.has_listed(key)?);
+        let is_new = is_open || (key.has_succeeded && !view.has_listed(view.task(), key)?);
         listed.extend(
             is_new.then(|| RetryKey { child_call: Some(child.step.clone()), ..key.clone() }),
         );
     }
-    Ok((!listed.is_empty()).then_some(LineageChange::ChildKeysListed { keys: listed }))
+    Ok((!listed.is_empty()).then_some(LineageChange::KeysListed { keys: listed }))
 }
 
 #[cfg(test)]

@@ -8,7 +8,9 @@ use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, TaskId};
 use crate::plan::Plan;
 use crate::rules::effects::{requests, shared_keys};
-use crate::state::record::{Continuation, Definition, Effect, EffectStatus, Effects, Key};
+use crate::state::record::{
+    Continuation, Definition, Effect, EffectStatus, Effects, Key, RepeatedStart,
+};
 use crate::state::superseded::{
     ParentStep, ReceiptLocation, ReplacedTasks, Sender, SupersededChildren, SupersededEffect,
 };
@@ -87,6 +89,10 @@ impl Inheritance {
             && let Some(first) = task.header()?.earlier_generations()
         {
             self.lineage.get_or_insert_default().forked_chain = Some(first.clone());
+        }
+        if let Some(earlier) = &task.header()?.lineage().repeats {
+            let earlier = RepeatedStart::of(earlier.task.clone());
+            self.lineage.get_or_insert_default().repeats.get_or_insert(earlier);
         }
         if self.forked_from.is_some() {
             self.carry(BTreeMap::new(), shared_keys::for_fork(task)?);

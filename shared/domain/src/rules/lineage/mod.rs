@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::rules::decision::Decision;
-use crate::rules::effects::{child_repeats, manual, retries, shared_keys};
+use crate::rules::effects::{child_repeats, manual, repeated_starts, retries, shared_keys};
 use crate::state::event::{Change, Collected, LineageChange};
 use crate::state::record::{
     CarriedState, Chain, ChildPosition, ContinuationStage, Key, Phase, Record, RetryKey,
@@ -30,9 +30,10 @@ pub use self::replacement::{
 };
 pub use self::successor::{Successor, after_turn, child_lineage, job_lease, successor};
 pub use crate::rules::effects::child_repeats::{
-    discarded_child, keys_of_successful_calls, may_repeat_child, may_repeat_turn,
+    discarded_child, keys_of_successful_calls, may_repeat_child, may_repeat_starts, may_repeat_turn,
 };
 pub(crate) use crate::rules::effects::manual::covered_parent_steps;
+pub use crate::rules::effects::repeated_starts::keys_of_starts;
 pub use crate::rules::effects::shared_keys::{
     keys_for_parent, may_have_failed_calls, may_leave_keys,
 };
@@ -63,6 +64,8 @@ pub enum LineageCommand {
     ListChildKeys(ChildPosition, Vec<RetryKey>),
     /// This turn has ended early in this round, and leaves these keys to the next one.
     ListTurnKeys(u32, Vec<RetryKey>),
+    /// The detached task that this one may repeat has ended, and has left these keys.
+    ListEarlierKeys { keys: Vec<RetryKey>, is_last: bool },
     /// Keep an ended task until this time.
     Retain(Time),
     /// The child tasks of a step have read these versions of data sources.
@@ -123,6 +126,9 @@ pub(crate) fn decide(view: &View, command: &LineageCommand) -> Result<Decision, 
         LineageCommand::ListChildKeys(child, keys) => shared_keys::from_child(view, child, keys)?,
         LineageCommand::ListTurnKeys(round, keys) => {
             child_repeats::list_in_turn(view, *round, keys)?
+        }
+        LineageCommand::ListEarlierKeys { keys, is_last } => {
+            return repeated_starts::list_keys(view, keys, *is_last);
         }
         LineageCommand::Retain(until) => header
             .remove_at

@@ -8,7 +8,7 @@ use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, TaskId};
 use crate::plan::flow::TaskFlow;
 use crate::plan::{ChildrenPlan, Deadline, Join, Plan, TREE_DEPTH_MAX, TimeSpec, Uses};
-use crate::rules::effects::shared_keys;
+use crate::rules::effects::{repeated_starts, shared_keys};
 use crate::rules::fork::Inheritance;
 use crate::rules::steps::signal::awaited;
 use crate::rules::tasks::submit::Submission;
@@ -71,6 +71,7 @@ pub fn successor(
         conversation_budget: header.lineage().conversation_budget.clone(),
         starters: header.lineage().starters.clone(),
         ledgers: open_ledgers(view)?,
+        repeats: header.lineage().repeats.clone(),
         finishes_work: header.lineage().finishes_work,
         ..Lineage::default()
     };
@@ -323,6 +324,7 @@ pub fn child_lineage(parent: &View, step: &StepId) -> Result<Option<Lineage>, De
         starters: own.starters.clone(),
         ledgers: own.ledgers.clone(),
         key_sources: shared_keys::for_child(parent, definition)?,
+        repeats: repeated_starts::for_child(parent, step)?,
         restart: own.restart.as_ref().map(|it| Restart { step: None, at: it.at }),
         kept_at: own.kept_at,
         ..Lineage::default()

@@ -188,6 +188,9 @@ fn recheck_cancelled_call(
     let (definition, state) = (view.definition(step)?, view.step(step)?);
     Ok(match cancelled_calls::hold(view, definition, hold.since, given.now)? {
         Some(hold) => Change::StepHeld { step: step.clone(), hold },
+        None if definition.plan.uses.children().is_some() => {
+            Change::StepReopened { step: step.clone() }
+        }
         None => transitions::ready(view, definition, &state, given.now, ReadyReason::NextAttempt)?,
     }
     .into())

@@ -15,13 +15,14 @@ use crate::state::record::{
     AGENTS_FORMAT, APPROVALS_FORMAT, BUILDS_FORMAT, CHILDREN_FORMAT, CLEANUP_FORMAT, DecodeError,
     FIRST_FORMAT, FIRST_HASH, FLOW_FORMAT, FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT, GUARDS_FORMAT,
     LEASE_FORMAT, LINEAGE_FORMAT, MAILBOX_FORMAT, RECOVERY_FORMAT, REPEATED_CALLS_FORMAT,
-    RESULTS_FORMAT, RETRY_KEYS_FORMAT, SHARED_KEYS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason,
-    TENANT_FORMAT, UNSAVED_TURN_FORMAT,
+    REPEATED_START_FORMAT, RESULTS_FORMAT, RETRY_KEYS_FORMAT, SHARED_KEYS_FORMAT,
+    SUSPENDED_TIMERS_FORMAT, SkipReason, TENANT_FORMAT, UNSAVED_TURN_FORMAT,
 };
 
 impl Event {
     fn format(&self) -> u32 {
         let is_new = match &self.change {
+            change if change.needs_repeated_start_format() => return REPEATED_START_FORMAT,
             Change::TreeChanged(TreeChange::Lineage(LineageChange::TurnUnsaved)) => {
                 return UNSAVED_TURN_FORMAT;
             }
@@ -63,11 +64,21 @@ impl Event {
 }
 
 impl Change {
+    fn needs_repeated_start_format(&self) -> bool {
+        match self {
+            Self::TreeChanged(TreeChange::Lineage(change)) => match change {
+                LineageChange::Joined(lineage) => lineage.repeats.is_some(),
+                other => matches!(other, LineageChange::StartChecked),
+            },
+            _ => false,
+        }
+    }
+
     fn needs_repeated_calls_format(&self) -> bool {
         let keys = match self {
             Self::JournalChanged(JournalChange::Abandoned { .. }) => return true,
             Self::TreeChanged(TreeChange::Lineage(change)) => match change {
-                LineageChange::ChildKeysListed { keys } => keys,
+                LineageChange::KeysListed { keys } => keys,
                 LineageChange::StateCarried(state) => &state.retry_keys,
                 _ => return false,
             },
@@ -82,7 +93,7 @@ impl Change {
             Self::JournalChanged(JournalChange::Cancelled { .. }) => true,
             Self::RepeatDecided(it) => it.earlier.retry_hold.is_some(),
             Self::TreeChanged(TreeChange::Lineage(change)) => match change {
-                LineageChange::KeyTaken { .. } | LineageChange::ChildKeysListed { .. } => true,
+                LineageChange::KeyTaken { .. } | LineageChange::KeysListed { .. } => true,
                 LineageChange::Joined(lineage) => !lineage.key_sources.is_empty(),
                 LineageChange::EffectsCollected(it) => {
                     it.effects.iter().any(|it| it.retry_hold.is_some())

@@ -57,8 +57,12 @@ pub enum LineageChange {
     KeyReused(Box<KeyReused>),
     /// No other call can take a key from these tasks: it is being resent, or is in a ledger now.
     KeyTaken { holder: KeyHolder, tasks: BTreeSet<TaskId>, is_resent: bool },
-    /// An ended child task has left these keys, or this turn after it has ended early.
-    ChildKeysListed { keys: Vec<RetryKey> },
+    /// An ended child task has left these keys, or the task that this one may repeat, or this turn
+    /// after it has ended early.
+    #[serde(rename = "child_keys_listed")]
+    KeysListed { keys: Vec<RetryKey> },
+    /// The task that this one may repeat has ended, and its keys are listed.
+    StartChecked,
     /// Another call has taken over this step's uncertain effect.
     EffectMoved {
         step: StepId,

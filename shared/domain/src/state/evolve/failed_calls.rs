@@ -55,7 +55,7 @@ pub(super) fn key_reused(view: &mut View, event: &KeyReused, at: Time) -> Result
 }
 
 /// A child task returns the key that it had taken into a hold, if no operator has decided.
-pub(super) fn child_keys_listed(view: &mut View, keys: &[RetryKey]) -> Result<(), DecideError> {
+pub(super) fn keys_listed(view: &mut View, keys: &[RetryKey]) -> Result<(), DecideError> {
     let held = keys.iter().filter(|it| it.hold.is_some() && !it.has_succeeded);
     let held = Vec::from_iter(held.map(RetryKey::holder));
     view.require(held.iter().map(KeyHolder::record))?;

@@ -31,12 +31,7 @@ pub(super) fn changed(
         }),
         LineageChange::MarkedSensitive => mark_sensitive(view),
         LineageChange::Sealed => sealed(view),
-        LineageChange::Continued { is_pinned } => view.edit_lineage(|it| {
-            if let Some(continuation) = &mut it.continuation {
-                continuation.stage = ContinuationStage::Started;
-                continuation.is_pinned = *is_pinned;
-            }
-        }),
+        LineageChange::Continued { is_pinned } => view.edit_lineage(|it| continued(it, *is_pinned)),
         LineageChange::ContinuationWithdrawn => continuation_withdrawn(view),
         LineageChange::BudgetShared => view.edit_lineage(|it| it.shares_budget = true),
         LineageChange::LeftBudgets => view.edit_lineage(|it| it.budgets.clear()),
@@ -61,7 +56,8 @@ pub(super) fn changed(
         LineageChange::KeyTaken { holder, tasks, is_resent } => {
             view.mark_key_taken(holder, tasks, *is_resent)
         }
-        LineageChange::ChildKeysListed { keys } => failed_calls::child_keys_listed(view, keys),
+        LineageChange::KeysListed { keys } => failed_calls::keys_listed(view, keys),
+        LineageChange::StartChecked => view.edit_lineage(mark_start_checked),
         LineageChange::EffectMoved { step, name, .. } => {
             effects::transfer_key(view, step, name, at)
         }
@@ -86,6 +82,18 @@ pub(super) fn changed(
         LineageChange::ChildSourcesRead { step, sources } => sources
             .iter()
             .try_for_each(|(name, (version, at))| sources::read(view, step, name, version, *at)),
+    }
+}
+
+fn continued(lineage: &mut Lineage, is_pinned: bool) {
+    if let Some(continuation) = &mut lineage.continuation {
+        (continuation.stage, continuation.is_pinned) = (ContinuationStage::Started, is_pinned);
+    }
+}
+
+fn mark_start_checked(lineage: &mut Lineage) {
+    if let Some(earlier) = &mut lineage.repeats {
+        earlier.is_checked = true;
     }
 }
 

@@ -94,6 +94,9 @@ impl Record {
     /// read as much as possible.
     fn format(&self) -> u32 {
         match self {
+            Self::Header(header) if header.lineage().repeats.is_some() => {
+                super::REPEATED_START_FORMAT
+            }
             Self::Header(header) if header.turn().is_some_and(|it| it.is_unsaved) => {
                 super::UNSAVED_TURN_FORMAT
             }

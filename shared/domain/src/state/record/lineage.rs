@@ -41,6 +41,9 @@ pub struct Lineage {
     /// The other tasks whose failed calls it may retry, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub key_sources: Vec<KeySource>,
+    /// The identical detached task that was started by a turn or child task which has not returned.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repeats: Option<RepeatedStart>,
     /// Whether it, or a task above it, replaces one that had not completed. Its new effects are the
     /// rest of that work, and not changed versions of those that other tasks of its kind inherit.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -72,7 +75,27 @@ pub struct Lineage {
     pub conversation_budget: Option<TaskId>,
 }
 
+/// An earlier detached task, whose effects a task must not repeat without a decision.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepeatedStart {
+    pub task: TaskId,
+    /// Whether it has ended, and its effects are listed as retry keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_checked: bool,
+}
+
+impl RepeatedStart {
+    pub(crate) fn of(task: TaskId) -> Self {
+        Self { task, is_checked: false }
+    }
+}
+
 impl Lineage {
+    /// Returns the earlier task that it may repeat, until the effects of that one are known.
+    pub fn unchecked_start(&self) -> Option<&TaskId> {
+        self.repeats.as_ref().filter(|it| !it.is_checked).map(|it| &it.task)
+    }
+
     /// Returns true if it shares a task's budget, ledger or retry keys.
     pub fn needs(&self, task: &TaskId) -> bool {
         self.budgets.contains(task)
@@ -246,6 +269,7 @@ static ALONE: Lineage = Lineage {
     shares_budget: false,
     ledgers: Vec::new(),
     key_sources: Vec::new(),
+    repeats: None,
     finishes_work: false,
     is_collecting: false,
     has_collected: false,

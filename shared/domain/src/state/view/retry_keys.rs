@@ -62,11 +62,11 @@ impl View {
         self.without_receipt(keys)
     }
 
-    /// Returns true if this task lists a key, or a call has taken it from there.
-    pub(crate) fn has_listed(&self, key: &RetryKey) -> Result<bool, DecideError> {
-        let mut listed = self.retry_key_shard(&key.request.record())?.iter();
+    /// Returns true if a task lists a key, or a call has taken it from there.
+    pub(crate) fn has_listed(&self, task: &TaskId, key: &RetryKey) -> Result<bool, DecideError> {
+        let mut listed = self.retry_key_shard_of(task, &key.request.record())?.iter();
         Ok(listed.any(|it| (&it.key, &it.task, &it.step) == (&key.key, &key.task, &key.step))
-            || self.key_mark(self.task(), &key.holder())?.is_some())
+            || self.key_mark(task, &key.holder())?.is_some())
     }
 
     fn key_mark(&self, task: &TaskId, holder: &KeyHolder) -> Result<Option<Match>, DecideError> {

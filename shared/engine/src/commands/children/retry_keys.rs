@@ -4,8 +4,8 @@ use async_recursion::async_recursion as boxed;
 use standfast_domain::error::DecideError;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::rules::lineage::{
-    LineageCommand, discarded_child, keys_for_parent, keys_of_successful_calls,
-    may_have_failed_calls, may_repeat_child,
+    LineageCommand, discarded_child, keys_for_parent, keys_of_starts, keys_of_successful_calls,
+    may_have_failed_calls, may_repeat_child, may_repeat_turn,
 };
 use standfast_domain::state::record::{ChildPosition, Header, RetryKey, TaskState};
 use standfast_domain::state::view::View;
@@ -59,14 +59,51 @@ impl Engine {
         turn: &TaskId,
         header: &Header,
     ) -> Result<(), EngineError> {
-        for source in with_effects(turn, header, self.all_started_tasks(turn).await?) {
-            let keys = self.read_keys(&source, keys_of_successful_calls).await?;
-            for keys in keys.chunks(LISTED_KEYS_MAX) {
+        let mut all = sources((turn, header), &self.descendants(turn, header).await?, starts);
+        if may_repeat_turn(header) {
+            all.extend(sources((turn, header), &self.all_started_tasks(turn).await?, payments));
+        }
+        for (source, read) in all {
+            for keys in self.read_keys(&source, read).await?.chunks(LISTED_KEYS_MAX) {
                 let list = LineageCommand::ListTurnKeys(header.round, keys.to_vec());
                 self.command_lineage(turn, list).await?;
             }
         }
         Ok(())
+    }
+
+    /// Lists the keys of the `earlier` detached task that a task may repeat, if that has ended.
+    #[boxed]
+    pub(crate) async fn check_repeated_start(
+        &self,
+        task: &TaskId,
+        earlier: &TaskId,
+    ) -> Result<(), EngineError> {
+        let mut members = self.with_repeated(earlier).await?;
+        // A task that starts itself again repeats nothing, and must not wait for itself.
+        if members.iter().any(|(member, _)| member == task) {
+            members.clear();
+        }
+        if members.iter().any(|(_, it)| !it.state.is_final()) {
+            return Ok(());
+        }
+        for (member, header) in &members {
+            // Child tasks and earlier generations have passed on the keys of their failed calls.
+            let is_last = !header.is_child && header.continued().is_none();
+            let mut keys = Vec::new();
+            if is_last && may_have_failed_calls(header) {
+                keys = self.read_keys(member, keys_for_parent).await?;
+            }
+            if header.effects > 0 {
+                keys.extend(self.read_keys(member, keys_of_successful_calls).await?);
+            }
+            for keys in keys.chunks(LISTED_KEYS_MAX) {
+                let list = LineageCommand::ListEarlierKeys { keys: keys.to_vec(), is_last: false };
+                self.command_lineage(task, list).await?;
+            }
+        }
+        let finish = LineageCommand::ListEarlierKeys { keys: Vec::new(), is_last: true };
+        self.command_lineage(task, finish).await.map(drop)
     }
 
     async fn pass_on_successful_calls(
@@ -76,8 +113,11 @@ impl Engine {
         header: &Header,
     ) -> Result<(), EngineError> {
         let root = child.task(parent);
-        for task in with_effects(&root, header, self.descendants(&root, header).await?) {
-            self.list_keys(parent, child, &task, keys_of_successful_calls).await?;
+        let below = self.descendants(&root, header).await?;
+        for (task, read) in
+            [payments, starts].map(|it| sources((&root, header), &below, it)).concat()
+        {
+            self.list_keys(parent, child, &task, read).await?;
         }
         Ok(())
     }
@@ -109,8 +149,22 @@ impl Engine {
     }
 }
 
-/// Returns those of a task and the tasks below it that have effects.
-fn with_effects(root: &TaskId, header: &Header, below: Vec<(TaskId, Header)>) -> Vec<TaskId> {
-    let tasks = [(root.clone(), header.clone())].into_iter().chain(below);
-    tasks.filter(|(_, it)| it.effects > 0).map(|(task, _)| task).collect()
+/// Selects how to read the keys of successful calls.
+fn payments(header: &Header) -> Option<ReadKeys> {
+    (header.effects > 0).then_some(keys_of_successful_calls)
+}
+
+/// Selects how to read the keys of detached starts.
+fn starts(header: &Header) -> Option<ReadKeys> {
+    (header.children > 0).then_some(keys_of_starts)
+}
+
+/// Returns those of a task and the tasks below it from which `select` has something to read.
+fn sources(
+    root: (&TaskId, &Header),
+    below: &[(TaskId, Header)],
+    select: fn(&Header) -> Option<ReadKeys>,
+) -> Vec<(TaskId, ReadKeys)> {
+    let tasks = [root].into_iter().chain(below.iter().map(|(task, header)| (task, header)));
+    tasks.filter_map(|(task, header)| Some((task.clone(), select(header)?))).collect()
 }

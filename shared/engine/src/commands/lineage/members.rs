@@ -81,6 +81,24 @@ impl Engine {
         Ok(found)
     }
 
+    /// Reads a detached task and all tasks below it. Of those that have yet to check an earlier
+    /// task that they may repeat, it reads that as well.
+    pub(crate) async fn with_repeated(
+        &self,
+        task: &TaskId,
+    ) -> Result<Vec<(TaskId, Header)>, EngineError> {
+        let (mut found, mut pending) = (Vec::<(TaskId, Header)>::new(), vec![task.clone()]);
+        while let Some(task) = pending.pop() {
+            if found.iter().all(|(known, _)| *known != task) {
+                let more = self.with_started(vec![task], None).await?;
+                let earlier = more.iter().filter_map(|(_, it)| it.lineage().unchecked_start());
+                pending.extend(earlier.cloned());
+                found.extend(more);
+            }
+        }
+        Ok(found)
+    }
+
     /// Reads the tasks that a rewind of `task` is stopping, and has yet to collect.
     #[boxed]
     pub(crate) async fn uncollected_tasks(

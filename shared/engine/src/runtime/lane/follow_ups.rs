@@ -5,6 +5,7 @@ use standfast_domain::mailbox::mail_check;
 use standfast_domain::rules::TreeCommand;
 use standfast_domain::rules::lineage::LineageCommand;
 use standfast_domain::state::event::{Change, Event, KeyReused, LineageChange, TreeChange};
+use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::record::Phase;
 use standfast_domain::state::view::View;
 
@@ -26,6 +27,13 @@ pub(super) fn defer(core: &EngineCore, view: &View, events: &[Event]) {
             | Change::ChildrenLeft { step, .. }
             | Change::ChildrenEnded { step, reached: true, .. } => {
                 core.defer(DeferredWork::MoveChildren(task(), step.clone()));
+            }
+            // The hold's timer renews it, and so repeats the check.
+            Change::StepHeld { hold, .. }
+                if hold.reason == HoldReason::CancelledCall
+                    && header.lineage().unchecked_start().is_some() =>
+            {
+                continues = true;
             }
             Change::StopStrengthened { .. } => core.defer(DeferredWork::MoveAllChildren(task())),
             Change::TreeChanged(TreeChange::CascadeRequested(_)) => continues = true,
