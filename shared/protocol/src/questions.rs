@@ -70,8 +70,8 @@ impl Question {
         };
         (!self.confirmed_effects.is_empty()).then(|| {
             format!(
-                "{}. Approving does not repeat it: the same request reuses the receipt or the \
-                 idempotency key, and a different one waits for an operator{files}. Rejecting does \
+                "{}. Approving does not repeat it: a plain retry reuses the receipt or the \
+                 idempotency key, and anything else waits for an operator{files}. Rejecting does \
                  not undo it, and the code continues without the receipt",
                 self.confirmed_effects.join(", ")
             )

@@ -232,6 +232,8 @@ async fn retrying_a_function_reruns_the_failed_calls_that_it_did_not_handle() {
         task.run(id, failure.clone()).await;
     }
     task.complete(&main, failure).await;
+    let explanation = task.get("explain").await.to_string();
+    assert!(explanation.contains(&format!("standfast correct {}", task.id())), "{explanation}");
     task.answer("own", "main", "retry").await;
     assert_eq!(task.journal().await, ["handled"]);
     task.complete(&task.claim("main").await, json!({})).await;

@@ -189,7 +189,7 @@ function factsOf(question: Schemas["Question"]): CardProps["facts"] {
 
 function sentNote({ confirmed_effects: sent = [] }: Schemas["Question"]): string | undefined {
   if (sent.length === 0) return undefined;
-  return `${sent.join(", ")}. Approving does not repeat it: the same request reuses the receipt or the idempotency key, and a different one waits for an operator. Rejecting does not undo it, and the code continues without the receipt.`;
+  return `${sent.join(", ")}. Approving does not repeat it: a plain retry reuses the receipt or the idempotency key, and anything else waits for an operator. Rejecting does not undo it, and the code continues without the receipt.`;
 }
 
 function Row({ name, value }: { name: string; value: unknown }) {

@@ -14,7 +14,7 @@ mod approvals;
 pub(crate) mod attempts;
 mod children;
 mod decision;
-mod effects;
+pub(crate) mod effects;
 pub mod flow;
 pub mod fork;
 pub mod functions;

@@ -234,7 +234,8 @@ pub(crate) async fn own_approval_request(
     };
     let input = input.and_then(|key| value(&key));
     let input = input.as_ref().unwrap_or(&definition.plan.with);
-    let earlier = match state.effects > 0 || base.header.has_ledger() {
+    let header = &base.header;
+    let earlier = match state.effects > 0 || header.has_ledger() || header.has_retry_keys() {
         true => engine.query(&base.task, |view| earlier_effects(view, definition, input)).await?,
         false => EarlierEffects::default(),
     };

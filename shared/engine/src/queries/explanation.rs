@@ -136,6 +136,7 @@ pub async fn explain_task(
 ) -> Result<Explanation, RequestError> {
     let mut summary = summarize_task(engine, records).await?;
     find_blocked_children(engine, &mut summary).await?;
+    let earlier_outcomes = earlier_outcomes(engine, &mut summary).await?;
     let base = &summary.records;
     if base.header.is_child {
         summary.ancestor_leases = engine.ancestor_leases(&base.task).await?;
@@ -179,7 +180,7 @@ pub async fn explain_task(
         },
         replaced: open_replaced_tasks(engine, base).await?,
         rewind_obstacles: rewind_obstacles(engine, &summary).await?,
-        earlier_outcomes: earlier_outcomes(engine, &summary).await?,
+        earlier_outcomes,
         corrections: corrections(engine, base).await?,
         stop: stop_status(engine, &summary).await?,
         descendants: descendant_totals(engine, base).await?,
@@ -232,18 +233,21 @@ async fn rewind_obstacles(
     Ok(obstacles)
 }
 
+/// Also withdraws `keep` from the holds whose earlier effect has left no result to keep.
 async fn earlier_outcomes(
     engine: &Engine,
-    summary: &TaskSummary,
+    summary: &mut TaskSummary,
 ) -> Result<BTreeMap<StepId, EarlierOutcome>, EngineError> {
     let mut outcomes = BTreeMap::new();
-    let repeats = summary.active_steps.iter().filter_map(|live| match &live.state.status {
-        StepStatus::Held { hold } => Some((&live.step, hold.repeats.as_deref()?)),
-        _ => None,
-    });
-    for (step, earlier) in Vec::from_iter(repeats.take(BATCH_MAX)) {
-        let read = |view: &View| earlier_outcome(view, earlier);
-        outcomes.insert(step.clone(), engine.query(&summary.records.task, read).await?);
+    for live in &mut summary.active_steps {
+        if let StepStatus::Held { hold } = &mut live.state.status
+            && let Some(earlier) = hold.repeats.as_deref().filter(|_| outcomes.len() < BATCH_MAX)
+        {
+            let read = |view: &View| earlier_outcome(view, earlier);
+            let outcome = engine.query(&summary.records.task, read).await?;
+            hold.refuses_keep |= outcome == EarlierOutcome::NotApplied;
+            outcomes.insert(live.step.clone(), outcome);
+        }
     }
     Ok(outcomes)
 }

@@ -162,7 +162,11 @@ async fn keep_sends_a_held_retry_once_the_failed_call_is_known_to_have_sent_noth
     function.task.report(&function.task.claim("credit").await, "complete", raised).await;
     function.void(5).await;
     function.assert_credit_is_held("again", json!({})).await;
+    let offers_keep =
+        async || function.task.get("explain").await.to_string().contains("again keep");
+    assert!(offers_keep().await);
     function.task.answer("own", "credit", "not_happened").await;
+    assert!(!offers_keep().await);
     function.task.answer("own", "again", "keep").await;
     function.task.run("again", json!({})).await;
     function.finish().await;

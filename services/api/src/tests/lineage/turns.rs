@@ -285,3 +285,17 @@ async fn not_happened_names_no_waiting_time_once_the_handler_has_raised() {
     assert!(!answer["effect"].to_string().contains("accepted after"), "{answer}");
     function.task.answer("own", "pay", "not_happened").await;
 }
+
+#[tokio::test]
+async fn a_turn_above_the_budget_is_told_what_its_conversation_has_spent() {
+    let any = Scenario::start(json!([step("a", &[])])).await;
+    any.run("a", json!({})).await;
+    let options = json!({ "conversation": { "budget": { "usd": 3 } }, "wait_for_handlers": true });
+    let message = json!({ "message": 1, "options": options });
+    any.ok("own", "/v1/conversations/other/messages?key=k", message).await;
+    let mut turn = Function::next_turn(&any).await;
+    assert!(turn.spend("first", 2.0).await);
+    assert!(!turn.spend("second", 2.0).await);
+    let explanation = turn.task.get("explain").await.to_string();
+    assert!(explanation.contains("its conversation, which has spent 2 of 3"), "{explanation}");
+}

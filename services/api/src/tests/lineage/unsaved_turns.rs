@@ -5,8 +5,9 @@ use standfast_domain::ids::StepId;
 use standfast_domain::state::record::StepStatus;
 use standfast_domain::state::view::View;
 
-use super::Function;
+use super::failed_calls::idempotent;
 use super::turns::failure;
+use super::{Function, with};
 
 impl Function {
     /// Stops a turn whose cleanup then fails, as it does if no build can replay it.
@@ -188,4 +189,19 @@ async fn a_turn_that_an_operator_completes_but_no_worker_saves_holds_the_next_pa
     first.fail_cleanup("completed").await;
     assert!(first.task.get("explain").await.to_string().contains("the state was not saved"));
     Function::turn(&first.task).await.assert_payment_is_held(5).await;
+}
+
+#[tokio::test]
+async fn the_approver_of_an_identical_call_learns_of_a_failed_turns_payment() {
+    let mut first = Function::first_turn().await;
+    let key = first.credit_succeeds("credit", 5).await;
+    first.task.complete(&first.claim, failure()).await;
+    first.clean_up("failed").await;
+    let mut second = Function::turn(&first.task).await;
+    let step = with(idempotent(), json!({ "approval": {} }));
+    for (id, usd, sent) in [("same", 5, json!([key])), ("other", 6, Value::Null)] {
+        second.call(id, json!({ "usd": usd }), step.clone(), json!({})).await;
+        assert_eq!(second.task.question(id).await["confirmed_effects"], sent);
+        second.seen -= 1;
+    }
 }

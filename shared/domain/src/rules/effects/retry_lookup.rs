@@ -8,7 +8,7 @@ use crate::ids::TaskId;
 use crate::plan::StepPlan;
 use crate::rules::decision::digest;
 use crate::state::record::{
-    CallEnd, Definition, EffectClass, Key, MAIN_EFFECT, Record, RequestId, RetryKey,
+    CallEnd, Definition, EffectClass, HANDLER_EFFECT, Key, MAIN_EFFECT, Record, RequestId, RetryKey,
 };
 use crate::state::superseded::RetryHold;
 use crate::state::view::View;
@@ -75,6 +75,21 @@ pub(super) fn find<'v>(
             if calls.zip(failed_at).is_some_and(|((failed, call), at)| has_seen(call, failed, at)) {
                 return Ok(Some(Retried { key, owner, failed_at }));
             }
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the key of an identical call that has succeeded, although the code has not learned that.
+pub(crate) fn succeeded_key(
+    view: &View,
+    step: &Definition,
+    request_sha256: &str,
+) -> Result<Option<String>, DecideError> {
+    for name in [MAIN_EFFECT, HANDLER_EFFECT] {
+        let new = NewEffect { step, name, class: step.plan.effect_class(), request_sha256 };
+        if let Some(found) = find(view, new, request_sha256)?.filter(|it| it.key.has_succeeded) {
+            return Ok(Some(found.key.key.clone()));
         }
     }
     Ok(None)
