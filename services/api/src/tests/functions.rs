@@ -110,6 +110,24 @@ async fn a_rewind_keeps_parallel_calls_and_withdraws_cancelled_ones() {
 }
 
 #[tokio::test]
+async fn a_parallel_call_that_finishes_after_the_preview_of_a_checkpoint_invalidates_it() {
+    let (task, main) = start().await;
+    task.make(&main, call("first", 0, Value::Null)).await;
+    task.run("first", json!({})).await;
+    let checkpoints = task.get("checkpoints").await;
+    let request = json!({ "to": checkpoints["checkpoints"][0]["sequence"].to_string() });
+    task.make(&main, call("fast", 1, Value::Null)).await;
+    task.run("fast", json!({})).await;
+    task.make(&main, call("slow", 1, Value::Null)).await;
+    let preview = task.ok("own", "rewind/plan", request.clone()).await;
+    assert_eq!(preview["withdrawn"], json!(["fast"]));
+    task.run("slow", json!({})).await;
+    let confirmed = with(request.clone(), json!({ "digest": preview["digest"] }));
+    assert_eq!(task.send("own", "POST", "rewind", confirmed).await.status, 409);
+    assert_eq!(task.rewind(request).await["withdrawn"], json!(["fast", "slow"]));
+}
+
+#[tokio::test]
 async fn a_journal_longer_than_a_commit_is_forked_and_cut() {
     let (task, main) = start().await;
     for seen in 0..300 {

@@ -20,6 +20,8 @@ pub(crate) struct JournalCuts {
     pub affected: BTreeSet<StepId>,
     /// For each function, the first settled call that is withdrawn or corrected.
     pub starts: Vec<StepId>,
+    /// The withdrawn calls that ran beside that one. They would be kept if they were still open.
+    pub parallel: Vec<StepId>,
     /// The functions that do not start over.
     pub resumed: Vec<StepId>,
 }
@@ -48,13 +50,17 @@ pub(super) fn cut(
         let unchanged = journal.iter().take_while(|call| !restarts && !is_changed(call)).count();
         let (length, later) = (unchanged as u32, &journal[unchanged..]);
         let dependent = calls
-            .into_iter()
+            .iter()
             .filter(|(call, seen)| restarts || *seen > length || affected.contains(*call));
-        cuts.affected.extend(dependent.map(|(call, _)| call).chain([function]).cloned());
-        for call in later {
+        cuts.affected.extend(dependent.map(|(call, _)| *call).chain([function]).cloned());
+        let independent = calls.iter().filter(|(_, seen)| !restarts && *seen <= length);
+        let independent = BTreeSet::from_iter(independent.map(|(call, _)| *call));
+        for (index, call) in later.iter().enumerate() {
             // The code may have cancelled it because of a result that is now withdrawn.
             if view.step(call)?.status.skip_reason() == Some(SkipReason::Cancelled) {
                 cuts.affected.insert((*call).clone());
+            } else if index > 0 && independent.contains(*call) && affected.contains(*call) {
+                cuts.parallel.push((*call).clone());
             }
         }
         let remains = |call: &&StepId| !cuts.affected.contains(*call);

@@ -278,7 +278,8 @@ fn plan(
         known.push(json!(tasks.iter().map(|it| (&it.step, it.choice)).collect::<Vec<_>>()));
     }
     if let Value::Array(known) = &mut known {
-        known.extend(scope.journals.starts.iter().map(|call| json!(call)));
+        let calls = scope.journals.starts.iter().chain(&scope.journals.parallel);
+        known.extend(calls.map(|call| json!(call)));
         known.extend(wanted.later_turns.iter().map(|effects| json!(effects)));
     }
     let digest = digest_hex(&known);
