@@ -105,6 +105,16 @@ async fn a_payment_before_the_second_start_is_held_once() {
 }
 
 #[tokio::test]
+async fn an_identical_child_task_waits_each_time_that_it_is_called() {
+    let (mut earlier, mut second) = forgotten_task().await;
+    second.child("refund", json!({ "order": 1 }), "all").await.finish().await;
+    let mut again = second.child("again", json!({ "order": 1 }), "all").await;
+    again.assert_payment_waits().await;
+    earlier.pay_and_finish().await;
+    again.keep_payment().await;
+}
+
+#[tokio::test]
 async fn other_tasks_and_steps_without_effects_do_not_wait() {
     let (_earlier, mut second) = forgotten_task().await;
     second.child("other", json!({ "order": 2 }), "none").await.pay_and_finish().await;

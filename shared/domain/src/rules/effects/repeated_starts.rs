@@ -21,9 +21,13 @@ use crate::state::view::View;
 /// Stands for the name of an effect, which never contains `~`.
 const START: &str = "~start";
 
-/// Returns the digest of the detached task that a call starts, if it starts one.
+fn is_detached(call: &Definition) -> bool {
+    call.plan.uses.children().is_some_and(|it| it.join == Join::None)
+}
+
+/// Returns the digest of the detached or child task that a call starts, if it starts one.
 fn digest(call: &Definition) -> Option<String> {
-    let plan = call.plan.uses.children().filter(|it| it.join == Join::None)?;
+    let plan = call.plan.uses.children()?;
     let is_start = call.call.is_some()
         && !call.is_call(CallKind::Continue)
         && call.step_group() == StepGroup::Main;
@@ -33,7 +37,7 @@ fn digest(call: &Definition) -> Option<String> {
 /// Returns a key for each detached task that an ended task has started. It is that task's ID.
 pub fn keys_of_starts(task: &View) -> Result<Vec<RetryKey>, DecideError> {
     let mut keys = Vec::new();
-    for call in task.definitions()? {
+    for call in task.definitions()?.into_iter().filter(|it| is_detached(it)) {
         let (step, Some(request_sha256)) = (&call.plan.id, digest(call)) else { continue };
         if task.step(step).is_ok_and(|it| it.children.is_some() && !it.is_withdrawn()) {
             keys.push(held(RetryKey {
@@ -75,8 +79,12 @@ pub(crate) fn for_child(
     Ok(earlier.map(RepeatedStart::of))
 }
 
-/// Uses up the key once the step's task exists, so that a further start is a new one.
+/// Uses up the key once the step's task exists, so that a further start is a new one. A child task
+/// leaves it, because it may be cancelled while it waits, and then be called again.
 pub(crate) fn take_key(view: &View, step: &StepId) -> Result<Option<Change>, DecideError> {
+    if !is_detached(view.definition(step)?) {
+        return Ok(None);
+    }
     Ok(find(view, step)?.map(|Retried { key, owner, .. }| {
         let (holder, tasks) = (key.holder(), [owner.clone()].into());
         LineageChange::KeyTaken { holder, tasks, is_resent: false }.into()

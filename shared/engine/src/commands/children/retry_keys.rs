@@ -159,7 +159,7 @@ fn starts(header: &Header) -> Option<ReadKeys> {
     (header.children > 0).then_some(keys_of_starts)
 }
 
-/// Returns those of a task and the tasks below it from which `select` has something to read.
+/// Returns the tasks among a root and its descendants for which `select` has a reader.
 fn sources(
     root: (&TaskId, &Header),
     below: &[(TaskId, Header)],

@@ -64,7 +64,7 @@ impl Engine {
         Ok(members)
     }
 
-    /// Reads all tasks below a task, including detached ones and their later generations.
+    /// Reads all descendants of a task, including detached ones and their later generations.
     pub(crate) async fn all_started_tasks(
         &self,
         task: &TaskId,
@@ -81,8 +81,8 @@ impl Engine {
         Ok(found)
     }
 
-    /// Reads a detached task and all tasks below it. Of those that have yet to check an earlier
-    /// task that they may repeat, it reads that as well.
+    /// Reads a detached task and its descendants, and recursively the earlier tasks that they may
+    /// repeat and have not checked yet.
     pub(crate) async fn with_repeated(
         &self,
         task: &TaskId,
