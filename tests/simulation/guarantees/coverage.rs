@@ -170,6 +170,7 @@ const COMBINATIONS: &[&str] = &[
     "mail unsaved turn had paid",
     "mail PaymentOfStoppedTurnIsNotRepeated",
     "mail DetachedPaymentIsNotRepeated",
+    "mail DetachedPaymentIsNotRepeatedDirectly",
     "mail payment retried in another task",
     "mail AbandonedPaymentIsNotRepeated",
 ];

@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::canonical::digest_of;
 use crate::error::DecideError;
 use crate::plan::EffectClass;
-use crate::rules::effects::retry_lookup;
+use crate::rules::effects::retries;
 use crate::state::record::Definition;
 use crate::state::superseded::SupersededEffect;
 use crate::state::view::{ReportedOutcome, View};
@@ -65,7 +65,7 @@ pub fn earlier_effects(
             return Ok(EarlierEffects { keys, is_repeated: true });
         }
     }
-    let unrecorded = retry_lookup::succeeded_key(view, definition, &request_sha256)?;
+    let unrecorded = retries::succeeded_key(view, definition, &request_sha256)?;
     let is_repeated = unrecorded.is_some();
     keys.extend(unrecorded);
     Ok(EarlierEffects { keys, is_repeated })

@@ -10,6 +10,8 @@ use crate::guarantees::plans::OWNER;
 use crate::guarantees::sessions::POLL_INTERVAL;
 use crate::trace::pause;
 
+const SHARED_ORDERS: [&str; 2] = [SAME_ORDER, DETACHED_ORDER];
+
 fn url(route: &str) -> String {
     format!("/v1/conversations/chat{route}?key=k")
 }
@@ -59,7 +61,7 @@ pub async fn run(client: &Client) {
         () = serve(client, &payments) => {}
         () = unblock(client) => {}
     }
-    let is_shared = |order: &str| [SAME_ORDER, DETACHED_ORDER].contains(&order);
+    let is_shared = |order: &str| SHARED_ORDERS.contains(&order);
     for paid in payments.take().into_iter().filter(|(order, _)| !is_shared(order)) {
         client.require("MessageIsPaidOnce", paid.1.len() == 1, &paid);
     }
@@ -91,9 +93,15 @@ fn check_abandoned_payments(client: &Client, messages: &[&Value], payments: &Pay
 }
 
 /// Once a turn has paid for the order and then been stopped, no later turn pays for it again.
-fn check_identical_payments(client: &Client, messages: &[&Value], payments: &Payments) {
+fn check_identical_payments(
+    client: &Client,
+    messages: &[&Value],
+    payments: &Payments,
+    order: &str,
+) {
     let payments = payments.borrow();
-    let has_paid = |task: &&str| payments[SAME_ORDER].iter().any(|key| key.starts_with(task));
+    let Some(keys) = payments.get(order) else { return };
+    let has_paid = |task: &&str| keys.iter().any(|key| key.starts_with(task));
     let turns = messages.iter().filter(|it| it["status"] == "delivered");
     let paying = Vec::from_iter(turns.map(|it| text(&it["task"])).filter(has_paid));
     let was_stopped_after_paying = |task: &&str| {
@@ -124,6 +132,36 @@ fn check_detached_payments(client: &Client, messages: &[&Value], payments: &Paym
         if let [(_, false, true), (_, _, has_paid)] = pair {
             client.require("DetachedPaymentIsNotRepeated", !has_paid, pair);
         }
+    }
+}
+
+/// A turn does not repeat the payment that the detached task of a stopped turn has completed.
+fn check_direct_payments(client: &Client, messages: &[&Value], payments: &Payments) {
+    let (payments, mail) = (payments.borrow(), client.mail());
+    let Some(keys) = payments.get(DETACHED_ORDER) else { return };
+    let has_paid = |task: &Task| keys.iter().any(|key| key.starts_with(&task.id));
+    let moment = |task: &Task, kind: &str| {
+        task.events.iter().find(|it| it.kind == kind && it.step == "credit-1").map(|it| it.moment)
+    };
+    let turns = messages.iter().filter(|it| it["status"] == "delivered");
+    let (mut paid_at, mut repeats) = (None::<u64>, Vec::new());
+    for turn in turns.filter_map(|it| mail.find(text(&it["task"]))).map(|it| &mail.tasks[it]) {
+        let message = &turn.input["message"];
+        let is_direct = message["pays"] == true && message["times_out"] == true;
+        if is_direct && paid_at.zip(moment(turn, "step_ready")).is_some_and(|it| it.0 < it.1) {
+            repeats.push((turn.id.clone(), has_paid(turn)));
+        }
+        let is_started = |it: &&Task| it.parent == Some(turn.index) && it.detached.is_some();
+        let started = mail.tasks.iter().rfind(is_started);
+        let forgotten = started.filter(|it| !has_returned(turn) && has_paid(it));
+        // A task that is started again is held instead, and its turn may return.
+        if started.is_some() {
+            paid_at = forgotten.and_then(|it| moment(it, "step_succeeded"));
+        }
+    }
+    drop(mail);
+    for repeat in repeats {
+        client.require("DetachedPaymentIsNotRepeatedDirectly", !repeat.1, &repeat);
     }
 }
 
@@ -198,10 +236,14 @@ async fn check(client: &Client, sent: &[String], budget: u64, payments: &Payment
     let current = items(&page["messages"]).filter(|it| it["number"].as_u64() > closed);
     let current = Vec::from_iter(current);
     check_detached_payments(client, &current, payments);
+    check_direct_payments(client, &current, payments);
     // An identical call may resend an abandoned payment under its key, which releases later ones.
-    match payments.borrow().contains_key(SAME_ORDER) {
-        true => check_identical_payments(client, &current, payments),
-        false => check_abandoned_payments(client, &current, payments),
+    if SHARED_ORDERS.iter().any(|it| payments.borrow().contains_key(*it)) {
+        for order in SHARED_ORDERS {
+            check_identical_payments(client, &current, payments, order);
+        }
+    } else {
+        check_abandoned_payments(client, &current, payments);
     }
     let state = &client.get(&url("/state")).await["state"];
     client.require(

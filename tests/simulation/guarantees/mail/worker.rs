@@ -31,7 +31,7 @@ pub const SAME_CHILD: &str = "same";
 /// The order that all messages pay for in some conversations, so that their requests are identical.
 pub const SAME_ORDER: &str = "order";
 
-/// The order that the other messages of those conversations pay for through a detached task.
+/// The order that the other messages of those conversations pay for, directly or detached.
 pub const DETACHED_ORDER: &str = "detached order";
 
 /// Runs the steps of all turns for ever. A crash is an attempt that it abandons.
@@ -123,7 +123,9 @@ impl Work<'_> {
         if !is_cleanup {
             self.call("state", json!({ "id": "state-1" })).await?;
             if message["pays"] == true {
-                self.pay(&message["order"]).await?;
+                let is_shared = message["order"] == SAME_ORDER && message["times_out"] == true;
+                let order = if is_shared { &json!(DETACHED_ORDER) } else { &message["order"] };
+                self.pay(order).await?;
             } else if message["order"] == SAME_ORDER {
                 self.detach().await?;
             } else if let Some(delegated) = message["delegates"].as_str() {

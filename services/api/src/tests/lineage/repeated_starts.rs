@@ -9,7 +9,15 @@ use super::turns::timeout;
 
 impl Function {
     async fn detach(&mut self) -> Self {
-        self.child("refund", json!({ "order": 1 }), "none").await
+        let main = json!({ "id": "main", "uses": "other", "function": true, "on_failure": "fail" });
+        let plan = json!({ "steps": [main] });
+        self.start_task("refund", json!({ "order": 1 }), "none", plan, json!({})).await;
+        Self::claim(&self.task).await
+    }
+
+    async fn retry(&self) -> Self {
+        self.task.rewind(json!({ "to": "main" })).await;
+        Self::claim(&self.task).await
     }
 
     /// Stops a turn, and returns the next one.
@@ -49,6 +57,15 @@ impl Function {
         self.recheck("pay").await;
         assert_eq!(self.task.pay("pay", 5).await["do"], "ended");
         assert_eq!(self.task.status("pay").await, "effect_changed");
+        self.keep_receipt().await;
+    }
+
+    async fn repeat_and_keep_payment(&mut self) {
+        self.assert_payment_is_held(5).await;
+        self.keep_receipt().await;
+    }
+
+    async fn keep_receipt(&self) {
         self.task.answer("own", "pay", "keep").await;
         assert_eq!(self.task.pay("pay", 5).await["receipt"], 5);
     }
@@ -187,4 +204,92 @@ async fn the_retry_of_a_failed_child_task_does_not_repeat_its_detached_payment()
     again.assert_payment_waits().await;
     earlier.pay_and_finish().await;
     again.keep_payment().await;
+}
+
+#[tokio::test]
+async fn a_direct_call_is_held_once_after_the_late_payment_of_a_forgotten_task() {
+    for has_ended in [true, false] {
+        let (mut earlier, mut second) = forgotten_task().await;
+        let mut earlier = earlier.continue_as_new(json!({})).await;
+        assert_eq!(earlier.pay("pay", 5).await["do"], "send");
+        if has_ended {
+            earlier.finish().await;
+        }
+        assert_eq!(second.pay("other", 6).await["do"], "send");
+        second.repeat_and_keep_payment().await;
+        second.finish().await;
+        Function::turn(&second.task).await.pay_and_finish().await;
+    }
+}
+
+#[tokio::test]
+async fn a_forgotten_task_is_held_after_a_direct_call() {
+    for is_in_child in [true, false] {
+        let (mut earlier, mut second) = forgotten_task().await;
+        if is_in_child {
+            earlier = earlier.agent("payer").await;
+        }
+        second.agent("direct").await.pay_and_finish().await;
+        second.task.idle().await;
+        assert_eq!(earlier.pay("other", 6).await["do"], "send");
+        earlier.repeat_and_keep_payment().await;
+        assert_eq!(earlier.pay("more", 5).await["do"], "send");
+    }
+}
+
+#[tokio::test]
+async fn idempotent_calls_are_held_in_both_directions() {
+    for is_direct_first in [true, false] {
+        let (mut first, mut second) = forgotten_task().await;
+        if is_direct_first {
+            std::mem::swap(&mut first, &mut second);
+        }
+        first.credit_succeeds("credit", 5).await;
+        first.task.idle().await;
+        second.keep_credit().await;
+    }
+}
+
+#[tokio::test]
+async fn the_rerun_of_the_failed_first_task_does_not_repeat_the_payment_of_the_second() {
+    for is_rewound in [true, false] {
+        let (mut earlier, mut second) = forgotten_task().await;
+        earlier.mark("start").await;
+        earlier.fail().await;
+        let mut again = second.detach().await;
+        again.task.idle().await;
+        again.start_task("payer", json!({}), "all", json!({}), json!({})).await;
+        again.recheck("payer").await;
+        Function::claim(&again.task).await.pay_and_finish().await;
+        again.task.idle().await;
+        let mut rerun = if is_rewound { earlier.restart().await } else { earlier.retry().await };
+        rerun.repeat_and_keep_payment().await;
+    }
+}
+
+#[tokio::test]
+async fn the_second_task_does_not_repeat_the_payment_of_the_retried_first() {
+    let (earlier, mut second) = forgotten_task().await;
+    earlier.fail().await;
+    let mut again = second.detach().await;
+    again.pay("other", 6).await;
+    again.recheck("other").await;
+    again.task.pay("other", 6).await;
+    earlier.retry().await.pay_and_finish().await;
+    again.assert_payment_is_held(5).await;
+}
+
+#[tokio::test]
+async fn a_forgotten_task_that_starts_itself_again_does_not_wait_for_itself() {
+    let mut parent = Function::begin().await;
+    parent.credit_fails("credit", 1).await;
+    let mut first = parent.agent("first").await;
+    let mut earlier = first.detach().await;
+    first.fail().await;
+    assert_eq!(earlier.pay("pay", 5).await["do"], "send");
+    assert_eq!(earlier.pay("more", 5).await["do"], "send");
+    let mut again = earlier.detach().await;
+    assert_eq!(again.pay("pay", 5).await["do"], "ended");
+    again.recheck("pay").await;
+    assert_eq!(again.task.pay("pay", 5).await["do"], "send");
 }

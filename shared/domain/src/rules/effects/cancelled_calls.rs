@@ -24,7 +24,7 @@ const RECHECK_MAX: Span = Span::from_secs(60);
 const DETACHED_RECHECK_MAX: Span = Span::from_secs(600);
 /// The number of tasks below an abandoned call, and of open and of settled calls in each, that an
 /// effect is compared with. They keep its cost independent of the size of those tasks.
-const SEARCHED_TASKS_MAX: usize = 8;
+pub(super) const SEARCHED_TASKS_MAX: usize = 8;
 const SEARCHED_CALLS_MAX: u32 = 100;
 
 /// Returns the unfinished calls that the code had cancelled before it made another one.
@@ -120,7 +120,10 @@ fn child_of(view: &View, task: &TaskId, call: &Definition) -> Result<Option<Task
 }
 
 /// Returns the open and the last settled calls of a child task's function.
-fn recent_calls<'v>(view: &'v View, task: &TaskId) -> Result<Vec<&'v Definition>, DecideError> {
+pub(super) fn recent_calls<'v>(
+    view: &'v View,
+    task: &TaskId,
+) -> Result<Vec<&'v Definition>, DecideError> {
     let Some(Record::Names(planned)) = view.get(&view.key_of(task, Key::Order(0)))? else {
         return Ok(Vec::new());
     };

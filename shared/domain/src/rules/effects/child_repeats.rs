@@ -47,11 +47,15 @@ pub(crate) fn list_in_turn(
     if turn.header()?.round != round || !may_repeat_starts(turn.header()?) {
         return Ok(None);
     }
-    turn.require(keys.iter().flat_map(|it| [it.request.record(), it.holder().record()]))?;
-    let mut new = Vec::new();
-    for key in keys {
-        new.extend((!turn.has_listed(turn.task(), key)?).then(|| key.clone()));
-    }
+    list_once(turn, keys)
+}
+
+/// Lists keys, except those that the task has listed before.
+pub(crate) fn list_once(
+    view: &View,
+    keys: &[RetryKey],
+) -> Result<Option<LineageChange>, DecideError> {
+    let new = view.unlisted(keys)?;
     Ok((!new.is_empty()).then_some(LineageChange::KeysListed { keys: new }))
 }
 

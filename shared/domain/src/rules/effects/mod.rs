@@ -15,6 +15,7 @@ pub(crate) mod assessment;
 pub(crate) mod cancelled_calls;
 pub(crate) mod child_repeats;
 pub(crate) mod failed_calls;
+pub(crate) mod forgotten_tasks;
 pub(crate) mod holds;
 pub(crate) mod manual;
 pub(crate) mod repeated_starts;

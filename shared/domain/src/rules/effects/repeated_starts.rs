@@ -6,6 +6,7 @@
 //! ended and the engine has listed that one's keys. Holding the start itself would let a harmless
 //! task block an interrupted conversation.
 
+use super::forgotten_tasks;
 use super::repeats::NewEffect;
 use super::retry_lookup::{self, Retried};
 use super::shared_keys::{exported, held};
@@ -34,7 +35,8 @@ fn digest(call: &Definition) -> Option<String> {
     is_start.then(|| start_digest(&plan.plan.kind, &plan.input(&call.plan.with)))
 }
 
-/// Returns a key for each detached task that an ended task has started. It is that task's ID.
+/// Returns a key for each detached task that an ended task has started, which is that task's ID,
+/// and a [link](forgotten_tasks) to it.
 pub fn keys_of_starts(task: &View) -> Result<Vec<RetryKey>, DecideError> {
     let mut keys = Vec::new();
     for call in task.definitions()?.into_iter().filter(|it| is_detached(it)) {
@@ -57,6 +59,7 @@ pub fn keys_of_starts(task: &View) -> Result<Vec<RetryKey>, DecideError> {
             }));
         }
     }
+    keys.extend(Vec::from_iter(keys.iter().map(forgotten_tasks::link)));
     exported(task, keys)
 }
 

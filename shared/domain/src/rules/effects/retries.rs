@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 
 use super::assessment::{claimed, input_digest};
+use super::forgotten_tasks;
 use super::repeats::{self, NewEffect};
 use super::requests::{self, args_digest};
 use super::retry_lookup::{self, Retried};
@@ -21,8 +22,8 @@ use crate::plan::TREE_DEPTH_MAX;
 use crate::state::event::{Change, Collected, IntentRecord, KeyReused, LineageChange};
 use crate::state::hold::Hold;
 use crate::state::record::{
-    Claim, Definition, Effect, EffectClass, EffectStatus, Key, KeyHolder, MAIN_EFFECT, Record,
-    RetryKey, StepState,
+    Claim, Definition, Effect, EffectClass, EffectStatus, HANDLER_EFFECT, Key, KeyHolder,
+    MAIN_EFFECT, Record, RetryKey, StepState,
 };
 use crate::state::superseded::{Match, RetryHold, Sender, SupersededEffect};
 use crate::state::view::{ReportedOutcome, View};
@@ -86,10 +87,15 @@ pub(crate) fn hold(
             let found = retry_lookup::find(view, declared, &input_digest(view, new.step, state)?)?;
             (found, declared, None)
         }
-        None => return Ok(None),
+        None => (None, new, None),
     };
-    let Some(Retried { key: failed, owner, .. }) = found else { return Ok(None) };
-    let entry = if failed.call.is_some() && owner == view.task() {
+    let forgotten = forgotten_tasks::find(view, new)?;
+    let (failed, owner, sent) = match (&found, forgotten.first()) {
+        (Some(found), _) => (found.key, Some(found.owner), sent),
+        (None, Some(key)) => (key, None, new),
+        (None, None) => return Ok(None),
+    };
+    let entry = if failed.call.is_some() && owner == Some(view.task()) {
         let mut own = view.work_of(std::slice::from_ref(&failed.step))?.effects.into_iter();
         let Some(entry) = own.find(|it| it.key == failed.key) else { return Ok(None) };
         entry
@@ -102,8 +108,27 @@ pub(crate) fn hold(
         retry_hold: retry_hold.or(failed.hold.clone()).or(Some(RetryHold::Unchecked)),
         ..entry
     };
-    let taken = key_taken(view, failed.holder(), [owner], false)?;
-    Ok(Some(taken.into_iter().chain(list_and_hold(view, new, earlier, now)?).collect()))
+    let taken = key_taken(view, failed.holder(), owner, false)?;
+    let marked = forgotten.iter().find(|it| it.key == failed.key);
+    let taken = taken.into_iter().chain(marked.and_then(|it| forgotten_tasks::take(view, it)));
+    Ok(Some(taken.chain(list_and_hold(view, new, earlier, now)?).collect()))
+}
+
+/// Returns the key of an identical call that has succeeded, although the code has not learned that.
+pub(crate) fn succeeded_key(
+    view: &View,
+    step: &Definition,
+    request_sha256: &str,
+) -> Result<Option<String>, DecideError> {
+    for name in [MAIN_EFFECT, HANDLER_EFFECT] {
+        let new = NewEffect { step, name, class: step.plan.effect_class(), request_sha256 };
+        let listed = retry_lookup::find(view, new, request_sha256)?.map(|it| it.key.clone());
+        let mut keys = listed.into_iter().chain(forgotten_tasks::find(view, new)?);
+        if let Some(found) = keys.find(|it| it.has_succeeded) {
+            return Ok(Some(found.key));
+        }
+    }
+    Ok(None)
 }
 
 fn list_and_hold(

@@ -4,11 +4,11 @@ use super::cancelled_calls;
 use super::repeats::NewEffect;
 use super::reversals::{Activity, summarize};
 use crate::error::DecideError;
-use crate::ids::TaskId;
+use crate::ids::{StepId, TaskId};
 use crate::plan::StepPlan;
 use crate::rules::decision::digest;
 use crate::state::record::{
-    CallEnd, Definition, EffectClass, HANDLER_EFFECT, Key, MAIN_EFFECT, Record, RequestId, RetryKey,
+    CallEnd, Definition, EffectClass, Key, MAIN_EFFECT, Record, RequestId, RetryKey,
 };
 use crate::state::superseded::RetryHold;
 use crate::state::view::View;
@@ -61,38 +61,40 @@ pub(super) fn find<'v>(
     sha256: &str,
 ) -> Result<Option<Retried<'v>>, DecideError> {
     let id = RequestId::new(new.step.plan.uses.as_str(), new.name, sha256);
+    Ok(find_all(view, &new.step.plan.id, &id, 1)?.pop())
+}
+
+/// Like [`find`], for up to `count_max` keys that precede a step.
+pub(super) fn find_all<'v>(
+    view: &'v View,
+    step: &StepId,
+    id: &RequestId,
+    count_max: usize,
+) -> Result<Vec<Retried<'v>>, DecideError> {
     let sources = view.header()?.lineage().key_sources.iter().rev();
     let sources =
         sources.filter(|it| it.keys_until.is_some()).map(|it| (&it.task, it.call.as_ref()));
     view.require(sources.clone().map(|(task, _)| view.key_of(task, id.record())))?;
-    for (owner, call) in std::iter::once((view.task(), Some(&new.step.plan.id))).chain(sources) {
-        for key in view.retry_keys(owner, &id)? {
-            let (Some(failed), Some(call)) = (key.reported_by(), call) else {
-                return Ok(Some(Retried { key, owner, failed_at: None }));
-            };
-            let failed_at = view.state_of(owner, failed)?.map(CallEnd::of);
-            let calls = view.definition_of(owner, failed)?.zip(view.definition_of(owner, call)?);
-            if calls.zip(failed_at).is_some_and(|((failed, call), at)| has_seen(call, failed, at)) {
-                return Ok(Some(Retried { key, owner, failed_at }));
+    let mut found = Vec::new();
+    for (owner, call) in std::iter::once((view.task(), Some(step))).chain(sources) {
+        for key in view.retry_keys(owner, id)? {
+            if let (Some(failed), Some(call)) = (key.reported_by(), call) {
+                let failed_at = view.state_of(owner, failed)?.map(CallEnd::of);
+                let calls =
+                    view.definition_of(owner, failed)?.zip(view.definition_of(owner, call)?);
+                let is_seen = calls
+                    .zip(failed_at)
+                    .is_some_and(|((failed, call), at)| has_seen(call, failed, at));
+                found.extend(is_seen.then_some(Retried { key, owner, failed_at }));
+            } else {
+                found.push(Retried { key, owner, failed_at: None });
+            }
+            if found.len() == count_max {
+                return Ok(found);
             }
         }
     }
-    Ok(None)
-}
-
-/// Returns the key of an identical call that has succeeded, although the code has not learned that.
-pub(crate) fn succeeded_key(
-    view: &View,
-    step: &Definition,
-    request_sha256: &str,
-) -> Result<Option<String>, DecideError> {
-    for name in [MAIN_EFFECT, HANDLER_EFFECT] {
-        let new = NewEffect { step, name, class: step.plan.effect_class(), request_sha256 };
-        if let Some(found) = find(view, new, request_sha256)?.filter(|it| it.key.has_succeeded) {
-            return Ok(Some(found.key.key.clone()));
-        }
-    }
-    Ok(None)
+    Ok(found)
 }
 
 fn has_seen(call: &Definition, failed: &Definition, end: CallEnd) -> bool {

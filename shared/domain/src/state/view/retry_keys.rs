@@ -62,6 +62,16 @@ impl View {
         self.without_receipt(keys)
     }
 
+    /// Returns those of some keys that this task does not list, and has not listed before.
+    pub(crate) fn unlisted(&self, keys: &[RetryKey]) -> Result<Vec<RetryKey>, DecideError> {
+        self.require(keys.iter().flat_map(|it| [it.request.record(), it.holder().record()]))?;
+        let mut new = Vec::new();
+        for key in keys {
+            new.extend((!self.has_listed(self.task(), key)?).then(|| key.clone()));
+        }
+        Ok(new)
+    }
+
     /// Returns true if a task lists a key, or a call has taken it from there.
     pub(crate) fn has_listed(&self, task: &TaskId, key: &RetryKey) -> Result<bool, DecideError> {
         let mut listed = self.retry_key_shard_of(task, &key.request.record())?.iter();
@@ -69,7 +79,12 @@ impl View {
             || self.key_mark(task, &key.holder())?.is_some())
     }
 
-    fn key_mark(&self, task: &TaskId, holder: &KeyHolder) -> Result<Option<Match>, DecideError> {
+    /// Returns how a call has taken a key that a task lists, if one has.
+    pub(crate) fn key_mark(
+        &self,
+        task: &TaskId,
+        holder: &KeyHolder,
+    ) -> Result<Option<Match>, DecideError> {
         Ok(match self.get(&self.key_of(task, holder.record()))? {
             Some(Record::Matched(matched)) => matched.get(&holder.0).copied(),
             _ => None,

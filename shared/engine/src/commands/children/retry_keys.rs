@@ -5,7 +5,7 @@ use standfast_domain::error::DecideError;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::rules::lineage::{
     LineageCommand, discarded_child, keys_for_parent, keys_of_starts, keys_of_successful_calls,
-    may_have_failed_calls, may_repeat_child, may_repeat_turn,
+    keys_to_share, may_have_failed_calls, may_repeat_child, may_repeat_turn,
 };
 use standfast_domain::state::record::{ChildPosition, Header, RetryKey, TaskState};
 use standfast_domain::state::view::View;
@@ -104,6 +104,18 @@ impl Engine {
         }
         let finish = LineageCommand::ListEarlierKeys { keys: Vec::new(), is_last: true };
         self.command_lineage(task, finish).await.map(drop)
+    }
+
+    /// Lists the keys of a call's effects in the forgotten detached tasks that may repeat them.
+    #[boxed]
+    pub(crate) async fn share_keys(&self, task: &TaskId, step: &StepId) -> Result<(), EngineError> {
+        let (forgotten, keys) = self.query(task, |view| keys_to_share(view, step)).await?;
+        for keys in keys.chunks(LISTED_KEYS_MAX) {
+            for task in &forgotten {
+                self.command_lineage(task, LineageCommand::ListLaterKeys(keys.to_vec())).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn pass_on_successful_calls(

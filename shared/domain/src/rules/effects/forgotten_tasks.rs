@@ -1,0 +1,173 @@
+//! Compares effects with those of a detached task whose start the code has forgotten.
+//!
+//! Such a task leaves a link among the [retry keys](RetryKey), which all later tasks of the job
+//! find. It may pay at any time, also after an operator has retried it, and it cannot find those
+//! tasks itself. So they compare in both directions:
+//!
+//! | First to send a request | The second is held because |
+//! | --- | --- |
+//! | the forgotten task | the later task [reads its effects](find) |
+//! | a later task | that one has [listed its key](keys_to_share) in the forgotten task |
+
+use std::collections::BTreeSet;
+
+use super::cancelled_calls::{SEARCHED_TASKS_MAX, recent_calls};
+use super::repeats::NewEffect;
+use super::retry_lookup::{self, Retried};
+use crate::error::DecideError;
+use crate::ids::{StepId, TaskId};
+use crate::state::event::{Change, LineageChange};
+use crate::state::record::{
+    Definition, Effect, EffectClass, Header, Key, KeyHolder, Record, RequestId, RetryKey,
+    StepGroup, TaskState,
+};
+use crate::state::superseded::RetryHold;
+use crate::state::view::View;
+use crate::time::Time;
+
+/// Begins the key of a link. Task IDs and the names of effects never contain `~`.
+const LINK: &str = "~link/";
+/// The number of forgotten tasks that an effect is compared with, latest first.
+const LINKS_MAX: usize = 8;
+
+/// All links are listed under one request, so that one record has them.
+fn link_request() -> RequestId {
+    RequestId::new("", LINK, "")
+}
+
+/// Returns the link that accompanies the key of a [start](super::repeated_starts).
+pub(super) fn link(start: &RetryKey) -> RetryKey {
+    RetryKey { request: link_request(), key: format!("{LINK}{}", start.key), ..start.clone() }
+}
+
+/// Returns the forgotten tasks that precede a call.
+fn roots(view: &View, call: &Definition) -> Result<Vec<TaskId>, DecideError> {
+    if !view.header()?.has_retry_keys() || call.call.is_none() {
+        return Ok(Vec::new());
+    }
+    let sources = &view.header()?.lineage().key_sources;
+    // The code that has started a task had not forgotten it.
+    let is_starter = |task: &TaskId| {
+        task == view.task() || sources.iter().any(|it| it.task == *task && it.call.is_some())
+    };
+    let mut links = retry_lookup::find_all(view, &call.plan.id, &link_request(), usize::MAX)?;
+    links.retain(|Retried { key, .. }| !is_starter(&key.task));
+    links.sort_by_key(|it| std::cmp::Reverse(it.key.at));
+    let tasks = links.iter().filter_map(|it| TaskId::parse(it.key.key.strip_prefix(LINK)?).ok());
+    let mut seen = BTreeSet::new();
+    Ok(tasks.filter(|it| seen.insert(it.clone())).take(LINKS_MAX).collect())
+}
+
+/// A forgotten task, or one that it has started.
+struct Member<'v> {
+    task: TaskId,
+    header: &'v Header,
+    calls: Vec<&'v Definition>,
+}
+
+fn members<'v>(view: &'v View, call: &Definition) -> Result<Vec<Member<'v>>, DecideError> {
+    let (roots, mut all) = (roots(view, call)?, Vec::new());
+    view.require(roots.iter().map(|it| view.key_of(it, Key::Header)))?;
+    for root in roots {
+        let (mut tasks, mut found) = (vec![root], Vec::new());
+        for index in 0..SEARCHED_TASKS_MAX {
+            let Some(task) = tasks.get(index).cloned() else { break };
+            let Some(header) = view.header_of(&task)? else { continue };
+            let has_work = header.effects + header.children > 0;
+            let calls = if has_work { recent_calls(view, &task)? } else { Vec::new() };
+            tasks.extend(header.continued().map(|it| it.task.clone()));
+            let starts = calls.iter().filter(|it| it.plan.uses.children().is_some());
+            for start in starts.take(SEARCHED_TASKS_MAX.saturating_sub(tasks.len())) {
+                tasks.push(view.child_of_call(&task, &start.plan.id)?);
+            }
+            found.push(Member { task, header, calls });
+        }
+        // The calls of a forgotten task do not repeat each other.
+        if !tasks.contains(view.task()) {
+            all.extend(found);
+        }
+    }
+    Ok(all)
+}
+
+/// Returns the key of an effect that has, or may have, been sent.
+fn key_of(
+    task: &TaskId,
+    call: &Definition,
+    (name, effect): (&str, &Effect),
+    at: Time,
+) -> Option<RetryKey> {
+    // A call that has taken the receipt of another one has sent nothing.
+    let is_own = effect.reused_key.is_none() || effect.is_retry;
+    let is_sent = is_own && (effect.is_open() || effect.is_confirmed());
+    (is_sent && call.step_group() == StepGroup::Main).then(|| RetryKey {
+        request: RequestId::new(call.plan.uses.as_str(), name, effect.sent_sha256()),
+        args: None,
+        request_sha256: effect.sent_sha256().to_owned(),
+        key: effect.key(task, &call.plan.id, name),
+        task: task.clone(),
+        step: call.plan.id.clone(),
+        at,
+        call: None,
+        child_call: None,
+        class: Some(effect.class).filter(|it| *it != EffectClass::Idempotent),
+        summary: None,
+        hold: Some(RetryHold::Unchecked),
+        has_succeeded: effect.is_confirmed(),
+    })
+}
+
+/// Names the mark of an effect that has held a later one. It is not the key's own holder, because
+/// the forgotten task may still retry under that key.
+fn mark(key: &RetryKey) -> KeyHolder {
+    KeyHolder::new(&key.task, &key.step, &format!("{LINK}{}", key.key))
+}
+
+/// Returns the keys of identical effects of forgotten tasks that have not held another one yet.
+pub(super) fn find(view: &View, new: NewEffect<'_>) -> Result<Vec<RetryKey>, DecideError> {
+    let mut keys = Vec::new();
+    for Member { task, header, mut calls } in members(view, new.step)? {
+        calls.retain(|it| it.plan.uses == new.step.plan.uses);
+        let record = |call: &Definition| view.key_of(&task, Key::Effects(call.plan.id.clone()));
+        view.require(calls.iter().map(|it| record(it)))?;
+        for call in calls {
+            if let Some(Record::Effects(effects)) = view.get(&record(call))?
+                && let Some(effect) = effects.get(new.name)
+                && effect.sent_sha256() == new.request_sha256
+                && let Some(key) = key_of(&task, call, (new.name, effect), header.changed_at)
+                && view.key_mark(&task, &mark(&key))?.is_none()
+            {
+                keys.push(key);
+            }
+        }
+    }
+    Ok(keys)
+}
+
+/// Marks a key that [`find`] has returned, so that a further identical effect is a new one. A fork
+/// cannot write to its source's partition.
+pub(super) fn take(view: &View, key: &RetryKey) -> Option<Change> {
+    let (holder, tasks) = (mark(key), [key.task.clone()].into());
+    (key.task.partition() == view.task().partition())
+        .then(|| LineageChange::KeyTaken { holder, tasks, is_resent: false }.into())
+}
+
+/// Returns false if [`keys_to_share`] is known to return nothing for a step.
+pub fn may_share_keys(view: &View, step: &StepId) -> bool {
+    let has_links = || Ok::<_, DecideError>(!roots(view, view.definition(step)?)?.is_empty());
+    view.header().is_ok_and(Header::has_retry_keys) && has_links().unwrap_or(true)
+}
+
+/// Returns the forgotten tasks that may still run, and the keys of a call's effects.
+pub fn keys_to_share(
+    view: &View,
+    step: &StepId,
+) -> Result<(Vec<TaskId>, Vec<RetryKey>), DecideError> {
+    view.require_steps([step])?;
+    let (call, now) = (view.definition(step)?, view.header()?.changed_at);
+    let effects = view.effects(step)?;
+    let keys = effects.iter().filter_map(|(name, it)| key_of(view.task(), call, (name, it), now));
+    let mut members = members(view, call)?;
+    members.retain(|it| it.header.state != TaskState::Completed);
+    Ok((members.into_iter().map(|it| it.task).collect(), keys.collect()))
+}
