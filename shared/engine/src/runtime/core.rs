@@ -71,8 +71,6 @@ pub(crate) enum DeferredWork {
     WakeOverflow(TaskId, Queue),
     /// Send a command to another task of the tree.
     SendTreeCommand(TaskId, TreeCommand),
-    /// List the keys of a step's effects in the detached tasks that its code has forgotten.
-    ShareKeys(TaskId, StepId),
     /// Return a step that a limit has woken to its queue.
     WakeWaiter(LimitId, Ticket),
     /// Compare a limit's holders and woken steps with their tasks.

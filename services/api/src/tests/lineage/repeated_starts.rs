@@ -5,6 +5,7 @@ use standfast_domain::ids::{Principal, StepId};
 use standfast_domain::rules::{Command, TimerKind};
 
 use super::Function;
+use super::failed_calls::idempotent;
 use super::turns::timeout;
 
 impl Function {
@@ -230,7 +231,6 @@ async fn a_forgotten_task_is_held_after_a_direct_call() {
             earlier = earlier.agent("payer").await;
         }
         second.agent("direct").await.pay_and_finish().await;
-        second.task.idle().await;
         assert_eq!(earlier.pay("other", 6).await["do"], "send");
         earlier.repeat_and_keep_payment().await;
         assert_eq!(earlier.pay("more", 5).await["do"], "send");
@@ -245,8 +245,22 @@ async fn idempotent_calls_are_held_in_both_directions() {
             std::mem::swap(&mut first, &mut second);
         }
         first.credit_succeeds("credit", 5).await;
-        first.task.idle().await;
         second.keep_credit().await;
+    }
+}
+
+#[tokio::test]
+async fn a_call_is_held_while_the_identical_one_is_still_running() {
+    for is_direct_first in [true, false] {
+        let (mut first, mut second) = forgotten_task().await;
+        if is_direct_first {
+            std::mem::swap(&mut first, &mut second);
+        }
+        first.call("credit", json!({ "usd": 5 }), idempotent(), json!({})).await;
+        let claim = first.task.claim("credit").await;
+        second.assert_credit_is_held("credit", json!({})).await;
+        second.task.answer("own", "credit", "keep").await;
+        assert_eq!(second.task.claim("credit").await["effect"]["key"], claim["effect"]["key"]);
     }
 }
 
@@ -261,7 +275,6 @@ async fn the_rerun_of_the_failed_first_task_does_not_repeat_the_payment_of_the_s
         again.start_task("payer", json!({}), "all", json!({}), json!({})).await;
         again.recheck("payer").await;
         Function::claim(&again.task).await.pay_and_finish().await;
-        again.task.idle().await;
         let mut rerun = if is_rewound { earlier.restart().await } else { earlier.retry().await };
         rerun.repeat_and_keep_payment().await;
     }

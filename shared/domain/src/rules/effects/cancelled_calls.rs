@@ -137,7 +137,7 @@ pub(super) fn recent_calls<'v>(
 }
 
 /// A closure has no arguments, so only its captured values tell its calls apart.
-fn may_capture_the_same(first: &Definition, second: &Definition) -> bool {
+pub(super) fn may_capture_the_same(first: &Definition, second: &Definition) -> bool {
     let [first, second] = [first, second].map(|it| {
         it.call.as_ref().and_then(|call| call.binds.as_ref()).filter(|_| it.plan.literal.is_none())
     });

@@ -7,23 +7,23 @@
 //! | First to send a request | The second is held because |
 //! | --- | --- |
 //! | the forgotten task | the later task [reads its effects](find) |
-//! | a later task | that one has [listed its key](keys_to_share) in the forgotten task |
+//! | a later task | it [lists its key](keys_to_share) in the forgotten task before it sends |
 
 use std::collections::BTreeSet;
 
-use super::cancelled_calls::{SEARCHED_TASKS_MAX, recent_calls};
+use super::assessment::input_digest;
+use super::cancelled_calls::{SEARCHED_TASKS_MAX, may_capture_the_same, recent_calls};
 use super::repeats::NewEffect;
 use super::retry_lookup::{self, Retried};
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::state::event::{Change, LineageChange};
 use crate::state::record::{
-    Definition, Effect, EffectClass, Header, Key, KeyHolder, Record, RequestId, RetryKey,
-    StepGroup, TaskState,
+    Definition, Effect, EffectClass, Header, Key, KeyHolder, MAIN_EFFECT, Record, RequestId,
+    RetryKey, StepGroup, TaskState, effect_key,
 };
 use crate::state::superseded::RetryHold;
 use crate::state::view::View;
-use crate::time::Time;
 
 /// Begins the key of a link. Task IDs and the names of effects never contain `~`.
 const LINK: &str = "~link/";
@@ -73,7 +73,7 @@ fn members<'v>(view: &'v View, call: &Definition) -> Result<Vec<Member<'v>>, Dec
         for index in 0..SEARCHED_TASKS_MAX {
             let Some(task) = tasks.get(index).cloned() else { break };
             let Some(header) = view.header_of(&task)? else { continue };
-            let has_work = header.effects + header.children > 0;
+            let has_work = header.effects + header.children > 0 || !header.state.is_final();
             let calls = if has_work { recent_calls(view, &task)? } else { Vec::new() };
             tasks.extend(header.continued().map(|it| it.task.clone()));
             let starts = calls.iter().filter(|it| it.plan.uses.children().is_some());
@@ -90,31 +90,54 @@ fn members<'v>(view: &'v View, call: &Definition) -> Result<Vec<Member<'v>>, Dec
     Ok(all)
 }
 
-/// Returns the key of an effect that has, or may have, been sent.
+/// Returns the key of a call's effect, unless that has not been sent. The claim of an idempotent
+/// call implies an effect that is not recorded yet, with the request that `claimed` returns.
 fn key_of(
-    task: &TaskId,
-    call: &Definition,
-    (name, effect): (&str, &Effect),
-    at: Time,
-) -> Option<RetryKey> {
-    // A call that has taken the receipt of another one has sent nothing.
-    let is_own = effect.reused_key.is_none() || effect.is_retry;
-    let is_sent = is_own && (effect.is_open() || effect.is_confirmed());
-    (is_sent && call.step_group() == StepGroup::Main).then(|| RetryKey {
-        request: RequestId::new(call.plan.uses.as_str(), name, effect.sent_sha256()),
-        args: None,
-        request_sha256: effect.sent_sha256().to_owned(),
-        key: effect.key(task, &call.plan.id, name),
-        task: task.clone(),
-        step: call.plan.id.clone(),
-        at,
-        call: None,
-        child_call: None,
-        class: Some(effect.class).filter(|it| *it != EffectClass::Idempotent),
-        summary: None,
-        hold: Some(RetryHold::Unchecked),
-        has_succeeded: effect.is_confirmed(),
-    })
+    view: &View,
+    (task, call): (&TaskId, &Definition),
+    name: &str,
+    claimed: impl FnOnce() -> Result<Option<String>, DecideError>,
+) -> Result<Option<RetryKey>, DecideError> {
+    let step = &call.plan.id;
+    let effect = match view.get(&view.key_of(task, Key::Effects(step.clone())))? {
+        Some(Record::Effects(effects)) => effects.get(name),
+        _ => None,
+    };
+    let (class, request_sha256) = match effect {
+        // A call that has taken the receipt of another one has sent nothing.
+        Some(it) if it.is_confirmed() && it.reused_key.is_some() && !it.is_retry => {
+            return Ok(None);
+        }
+        Some(it) if it.is_open() || it.is_confirmed() => {
+            (it.class, Some(it.sent_sha256().to_owned()))
+        }
+        _ if name == MAIN_EFFECT
+            && call.plan.effect_class() == EffectClass::Idempotent
+            && view.get(&view.key_of(task, Key::Claim(step.clone())))?.is_some() =>
+        {
+            (EffectClass::Idempotent, claimed()?)
+        }
+        _ => return Ok(None),
+    };
+    let at = view.header()?.changed_at;
+    Ok(request_sha256.filter(|_| call.step_group() == StepGroup::Main).map(|request_sha256| {
+        RetryKey {
+            request: RequestId::new(call.plan.uses.as_str(), name, &request_sha256),
+            args: None,
+            request_sha256,
+            key: effect
+                .map_or_else(|| effect_key(task, step, name, 1), |it| it.key(task, step, name)),
+            task: task.clone(),
+            step: step.clone(),
+            at,
+            call: None,
+            child_call: None,
+            class: Some(class).filter(|it| *it != EffectClass::Idempotent),
+            summary: None,
+            hold: Some(RetryHold::Unchecked),
+            has_succeeded: effect.is_some_and(Effect::is_confirmed),
+        }
+    }))
 }
 
 /// Names the mark of an effect that has held a later one. It is not the key's own holder, because
@@ -126,15 +149,17 @@ fn mark(key: &RetryKey) -> KeyHolder {
 /// Returns the keys of identical effects of forgotten tasks that have not held another one yet.
 pub(super) fn find(view: &View, new: NewEffect<'_>) -> Result<Vec<RetryKey>, DecideError> {
     let mut keys = Vec::new();
-    for Member { task, header, mut calls } in members(view, new.step)? {
+    for Member { task, mut calls, .. } in members(view, new.step)? {
         calls.retain(|it| it.plan.uses == new.step.plan.uses);
-        let record = |call: &Definition| view.key_of(&task, Key::Effects(call.plan.id.clone()));
-        view.require(calls.iter().map(|it| record(it)))?;
+        view.require(calls.iter().flat_map(|it| {
+            [Key::Effects, Key::Claim].map(|key| view.key_of(&task, key(it.plan.id.clone())))
+        }))?;
         for call in calls {
-            if let Some(Record::Effects(effects)) = view.get(&record(call))?
-                && let Some(effect) = effects.get(new.name)
-                && effect.sent_sha256() == new.request_sha256
-                && let Some(key) = key_of(&task, call, (new.name, effect), header.changed_at)
+            let is_same =
+                call.plan.with == new.step.plan.with && may_capture_the_same(call, new.step);
+            let claimed = || Ok(is_same.then(|| new.request_sha256.to_owned()));
+            if let Some(key) = key_of(view, (&task, call), new.name, claimed)?
+                && key.request_sha256 == new.request_sha256
                 && view.key_mark(&task, &mark(&key))?.is_none()
             {
                 keys.push(key);
@@ -152,22 +177,21 @@ pub(super) fn take(view: &View, key: &RetryKey) -> Option<Change> {
         .then(|| LineageChange::KeyTaken { holder, tasks, is_resent: false }.into())
 }
 
-/// Returns false if [`keys_to_share`] is known to return nothing for a step.
-pub fn may_share_keys(view: &View, step: &StepId) -> bool {
-    let has_links = || Ok::<_, DecideError>(!roots(view, view.definition(step)?)?.is_empty());
-    view.header().is_ok_and(Header::has_retry_keys) && has_links().unwrap_or(true)
-}
-
-/// Returns the forgotten tasks that may still run, and the keys of a call's effects.
+/// Returns the key of an effect that a call is about to send, for each forgotten task that may
+/// still run.
 pub fn keys_to_share(
     view: &View,
     step: &StepId,
-) -> Result<(Vec<TaskId>, Vec<RetryKey>), DecideError> {
+    name: &str,
+) -> Result<Vec<(TaskId, RetryKey)>, DecideError> {
     view.require_steps([step])?;
-    let (call, now) = (view.definition(step)?, view.header()?.changed_at);
-    let effects = view.effects(step)?;
-    let keys = effects.iter().filter_map(|(name, it)| key_of(view.task(), call, (name, it), now));
+    let call = view.definition(step)?;
     let mut members = members(view, call)?;
     members.retain(|it| it.header.state != TaskState::Completed);
-    Ok((members.into_iter().map(|it| it.task).collect(), keys.collect()))
+    if members.is_empty() {
+        return Ok(Vec::new());
+    }
+    let claimed = || input_digest(view, call, &*view.step(step)?).map(Some);
+    let key = key_of(view, (view.task(), call), name, claimed)?;
+    Ok(members.into_iter().filter_map(|it| Some((it.task, key.clone()?))).collect())
 }

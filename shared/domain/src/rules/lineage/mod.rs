@@ -32,7 +32,7 @@ pub use self::successor::{Successor, after_turn, child_lineage, job_lease, succe
 pub use crate::rules::effects::child_repeats::{
     discarded_child, keys_of_successful_calls, may_repeat_child, may_repeat_starts, may_repeat_turn,
 };
-pub use crate::rules::effects::forgotten_tasks::{keys_to_share, may_share_keys};
+pub use crate::rules::effects::forgotten_tasks::keys_to_share;
 pub(crate) use crate::rules::effects::manual::covered_parent_steps;
 pub use crate::rules::effects::repeated_starts::keys_of_starts;
 pub use crate::rules::effects::shared_keys::{
@@ -67,8 +67,8 @@ pub enum LineageCommand {
     ListTurnKeys(u32, Vec<RetryKey>),
     /// The detached task that this one may repeat has ended, and has left these keys.
     ListEarlierKeys { keys: Vec<RetryKey>, is_last: bool },
-    /// The code that has started this task has forgotten it, and has since used these keys.
-    ListLaterKeys(Vec<RetryKey>),
+    /// The code that has started this task has forgotten it, and is about to use this key.
+    ListLaterKey(Box<RetryKey>),
     /// Keep an ended task until this time.
     Retain(Time),
     /// The child tasks of a step have read these versions of data sources.
@@ -133,7 +133,9 @@ pub(crate) fn decide(view: &View, command: &LineageCommand) -> Result<Decision, 
         LineageCommand::ListEarlierKeys { keys, is_last } => {
             return repeated_starts::list_keys(view, keys, *is_last);
         }
-        LineageCommand::ListLaterKeys(keys) => child_repeats::list_once(view, keys)?,
+        LineageCommand::ListLaterKey(key) => {
+            child_repeats::list_once(view, std::slice::from_ref(key))?
+        }
         LineageCommand::Retain(until) => header
             .remove_at
             .filter(|at| at < until)

@@ -106,13 +106,22 @@ impl Engine {
         self.command_lineage(task, finish).await.map(drop)
     }
 
-    /// Lists the keys of a call's effects in the forgotten detached tasks that may repeat them.
+    /// Lists the key of an effect in the forgotten detached tasks that may repeat it. This precedes
+    /// the instruction to send it, so a crash cannot leave a sent effect unlisted.
     #[boxed]
-    pub(crate) async fn share_keys(&self, task: &TaskId, step: &StepId) -> Result<(), EngineError> {
-        let (forgotten, keys) = self.query(task, |view| keys_to_share(view, step)).await?;
-        for keys in keys.chunks(LISTED_KEYS_MAX) {
-            for task in &forgotten {
-                self.command_lineage(task, LineageCommand::ListLaterKeys(keys.to_vec())).await?;
+    pub(crate) async fn share_key(
+        &self,
+        view: &View,
+        step: &StepId,
+        name: &str,
+    ) -> Result<(), EngineError> {
+        if view.header().is_ok_and(|it| !it.has_retry_keys()) {
+            return Ok(());
+        }
+        for (task, key) in self.query(view.task(), |view| keys_to_share(view, step, name)).await? {
+            match self.command_lineage(&task, LineageCommand::ListLaterKey(Box::new(key))).await {
+                Ok(_) | Err(EngineError::Refused(_)) => {} // it has been deleted meanwhile
+                Err(error) => return Err(error),
             }
         }
         Ok(())

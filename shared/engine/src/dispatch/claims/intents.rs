@@ -41,10 +41,12 @@ impl ClaimService {
             else {
                 return Ok(None);
             };
-            if effect.status != EffectStatus::InFlight
-                || effect.attempt != at.attempt
-                || !effect.class.needs_durable_store()
-            {
+            let is_sending =
+                effect.status == EffectStatus::InFlight && effect.attempt == at.attempt;
+            if is_sending {
+                engine.share_key(&done.records, &at.step, &intent.name).await?;
+            }
+            if !is_sending || !effect.class.needs_durable_store() {
                 return Ok(Some(effect));
             }
             let unsettled = effect.intended_at.after(SETTLED_AGE).since(done.now);
@@ -90,9 +92,9 @@ impl ClaimService {
         actor: &Principal,
     ) -> Result<ExecutionResult, EngineError> {
         let (engine, step) = (self.engine(), &at.step);
-        let mut wants = vec![Key::Effects(step.clone()), Key::Claim(step.clone())];
+        let mut wants = vec![Key::Header, Key::Effects(step.clone()), Key::Claim(step.clone())];
         if engine.core.recovery.is_enabled() {
-            wants.extend([Key::Header, Key::Meta, Key::Definition(step.clone())]);
+            wants.extend([Key::Meta, Key::Definition(step.clone())]);
         }
         engine.keep_job_cancelled(task).await?;
         let indexed = engine.lost_effects_around(task).await?;

@@ -234,7 +234,6 @@ pub(super) async fn run_deferred_work(
                 DeferredWork::SendTreeCommand(task, command) => {
                     engine.command_tree(task, command.clone()).await.map(drop)
                 }
-                DeferredWork::ShareKeys(task, step) => engine.share_keys(task, step).await,
                 DeferredWork::WakeWaiter(limit, ticket) => engine.wake_waiter(limit, ticket).await,
                 DeferredWork::CheckLimit(limit, upkeep) => {
                     engine.check_holders(limit, upkeep).await

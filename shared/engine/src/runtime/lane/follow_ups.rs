@@ -3,7 +3,7 @@
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::mailbox::mail_check;
 use standfast_domain::rules::TreeCommand;
-use standfast_domain::rules::lineage::{LineageCommand, may_share_keys};
+use standfast_domain::rules::lineage::LineageCommand;
 use standfast_domain::state::event::{Change, Event, KeyReused, LineageChange, TreeChange};
 use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::record::Phase;
@@ -34,14 +34,6 @@ pub(super) fn defer(core: &EngineCore, view: &View, events: &[Event]) {
                     && header.lineage().unchecked_start().is_some() =>
             {
                 continues = true;
-            }
-            // If a crash loses this after the intent, the outcome repeats it.
-            Change::EffectIntended { step, .. }
-            | Change::EffectUncertain { step, .. }
-            | Change::EffectConfirmed { step, .. }
-                if may_share_keys(view, step) =>
-            {
-                core.defer(DeferredWork::ShareKeys(task(), step.clone()));
             }
             Change::StopStrengthened { .. } => core.defer(DeferredWork::MoveAllChildren(task())),
             Change::TreeChanged(TreeChange::CascadeRequested(_)) => continues = true,
