@@ -11,8 +11,8 @@ use crate::mailbox::mail_check;
 use crate::queries::results::queue_deliveries;
 use crate::queries::results::{self, ResultStatus};
 use crate::state::event::{
-    Change, Event, PolicyChange, Suspension, Throttling, children_change, effect_outcome,
-    encode_event,
+    Change, Event, LineageChange, PolicyChange, Suspension, Throttling, TreeChange,
+    children_change, effect_outcome, encode_event,
 };
 use crate::state::index::TIMERS;
 use crate::state::index::{
@@ -95,6 +95,9 @@ pub fn stage(
     if logged {
         queue_deliveries(view, events)?;
     }
+    if events.iter().any(lists_keys) {
+        view.rewrite_gate()?;
+    }
     view.drop_unchanged();
     let changes: Vec<RecordChange<'_>> = view.changes().collect();
     let mut indexes = index_changes(view, &changes);
@@ -116,6 +119,13 @@ pub fn stage(
     let (wakes, notices) = (wakes(view, &changes)?, cancel_notices(view, &changes, events)?);
     let (outgoing, freed_slots) = (outgoing(&changes), freed_slots(view.task(), &changes));
     Ok(Some(StagedCommit { commit, wakes, cancel_notices: notices, outgoing, freed_slots }))
+}
+
+fn lists_keys(event: &Event) -> bool {
+    matches!(
+        event.change,
+        Change::TreeChanged(TreeChange::Lineage(LineageChange::KeysListed { .. }))
+    )
 }
 
 fn freed_slots(task: &TaskId, changes: &[RecordChange<'_>]) -> Vec<(LimitId, Ticket)> {

@@ -275,7 +275,7 @@ fn repeated_effect(it: &mut Candidate<'_>) -> Verdict {
     };
     let new = repeats::NewEffect { step: definition, name, class, request_sha256 };
     let hold = repeats::hold_repeat(view, state, new, given.now)?;
-    let why = "its effect may repeat an earlier one";
+    let why = retries::MAY_REPEAT;
     let Some(hold) = hold else {
         let held = retries::hold(view, state, new, given.now)?;
         return held.map(|held| running::end_at_intent(view, at, why, held)).transpose();

@@ -9,6 +9,7 @@ mod creation;
 mod deletions;
 mod descendants;
 mod detach;
+mod forgotten_tasks;
 mod leftovers;
 mod notices;
 mod predecessors;

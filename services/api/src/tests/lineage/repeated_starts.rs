@@ -66,14 +66,14 @@ impl Function {
         self.keep_receipt().await;
     }
 
-    async fn keep_receipt(&self) {
+    pub(super) async fn keep_receipt(&self) {
         self.task.answer("own", "pay", "keep").await;
         assert_eq!(self.task.pay("pay", 5).await["receipt"], 5);
     }
 }
 
 /// Returns a detached task that has yet to pay, and the turn after the stopped one that started it.
-async fn forgotten_task() -> (Function, Function) {
+pub(super) async fn forgotten_task() -> (Function, Function) {
     let mut first = Function::first_turn().await;
     let earlier = first.detach().await;
     (earlier, first.interrupt(1).await)

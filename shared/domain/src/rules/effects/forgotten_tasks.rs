@@ -8,22 +8,29 @@
 //! | --- | --- |
 //! | the forgotten task | the later task [reads its effects](find) |
 //! | a later task | it [lists its key](keys_to_share) in the forgotten task before it sends |
+//!
+//! If both start at once, each misses the other. So the later task [reads again](is_overtaken)
+//! after it has listed its key, and gives way.
 
 use std::collections::BTreeSet;
 
 use super::assessment::input_digest;
 use super::cancelled_calls::{SEARCHED_TASKS_MAX, may_capture_the_same, recent_calls};
 use super::repeats::NewEffect;
+use super::retries;
 use super::retry_lookup::{self, Retried};
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
+use crate::rules::attempts::running;
+use crate::rules::decision::Decision;
 use crate::state::event::{Change, LineageChange};
 use crate::state::record::{
-    Definition, Effect, EffectClass, Header, Key, KeyHolder, MAIN_EFFECT, Record, RequestId,
-    RetryKey, StepGroup, TaskState, effect_key,
+    ContinuationStage, Definition, Effect, EffectClass, EffectStatus, Header, Key, KeyHolder,
+    MAIN_EFFECT, Record, RequestId, RetryKey, StepGroup, TaskState, effect_key,
 };
 use crate::state::superseded::RetryHold;
-use crate::state::view::View;
+use crate::state::view::{Attempt, View};
+use crate::time::Time;
 
 /// Begins the key of a link. Task IDs and the names of effects never contain `~`.
 const LINK: &str = "~link/";
@@ -191,7 +198,66 @@ pub fn keys_to_share(
     if members.is_empty() {
         return Ok(Vec::new());
     }
-    let claimed = || input_digest(view, call, &*view.step(step)?).map(Some);
-    let key = key_of(view, (view.task(), call), name, claimed)?;
+    let key = own_key(view, call, name)?;
     Ok(members.into_iter().filter_map(|it| Some((it.task, key.clone()?))).collect())
+}
+
+/// Returns the forgotten tasks that are creating a task, with the call unless that is a successor.
+/// The new task may have copied their keys already, so it needs a key listed once it exists.
+pub fn pending_starts(
+    view: &View,
+    step: &StepId,
+) -> Result<Vec<(TaskId, Option<StepId>)>, DecideError> {
+    let mut pending = Vec::new();
+    for Member { task, header, calls } in members(view, view.definition(step)?)? {
+        if header.continued().is_some_and(|it| it.stage == ContinuationStage::Sealed) {
+            pending.push((task.clone(), None));
+        }
+        let starts = calls.iter().filter(|it| it.plan.uses.children().is_some());
+        for start in starts.take(SEARCHED_TASKS_MAX) {
+            let children =
+                view.state_of(&task, &start.plan.id)?.and_then(|it| it.children.as_ref());
+            if children.is_some_and(|it| it.started < it.total && it.needs_work()) {
+                pending.push((task.clone(), Some(start.plan.id.clone())));
+            }
+        }
+    }
+    Ok(pending)
+}
+
+fn own_key(view: &View, call: &Definition, name: &str) -> Result<Option<RetryKey>, DecideError> {
+    let claimed = || input_digest(view, call, &*view.step(&call.plan.id)?).map(Some);
+    key_of(view, (view.task(), call), name, claimed)
+}
+
+/// Returns true if a forgotten task has started the request that a call is about to send for the
+/// first time.
+pub fn is_overtaken(view: &View, step: &StepId, name: &str) -> Result<bool, DecideError> {
+    view.require_steps([step])?;
+    let call = view.definition(step)?;
+    if roots(view, call)?.is_empty() {
+        return Ok(false);
+    }
+    let is_decided = |it: &Effect| {
+        let is_first = it.status == EffectStatus::InFlight && !it.repeated;
+        it.reused_key.is_some() || it.is_confirmed() || (it.is_open() && !is_first)
+    };
+    if view.step(step)?.allowed_repeats.iter().any(|allowed| allowed == name)
+        || view.effects(step)?.get(name).is_some_and(is_decided)
+    {
+        return Ok(false);
+    }
+    let Some(own) = own_key(view, call, name)? else { return Ok(false) };
+    let class = own.class.unwrap_or(EffectClass::Idempotent);
+    let new = NewEffect { step: call, name, class, request_sha256: &own.request_sha256 };
+    Ok(find(view, new)?.iter().any(|it| it.key != own.key))
+}
+
+/// Holds an [overtaken](is_overtaken) idempotent call, whose claim has not reached its worker.
+pub(crate) fn hold_claimed(view: &View, at: &Attempt, now: Time) -> Result<Decision, DecideError> {
+    let (_, state) = view.attempt(at)?;
+    match retries::hold_at_claim(view, view.definition(&at.step)?, &state, now)? {
+        Some(held) => running::end_at_intent(view, at, retries::MAY_REPEAT, held),
+        None => Ok(Decision::unchanged()),
+    }
 }

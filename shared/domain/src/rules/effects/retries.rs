@@ -29,6 +29,9 @@ use crate::state::superseded::{Match, RetryHold, Sender, SupersededEffect};
 use crate::state::view::{ReportedOutcome, View};
 use crate::time::Time;
 
+/// The reason that is recorded for an attempt which ends before it sends.
+pub(crate) const MAY_REPEAT: &str = "its effect may repeat an earlier one";
+
 fn has_failed_calls(view: &View, call: &Definition) -> Result<bool, DecideError> {
     let header = view.header()?;
     Ok((header.has_retry_keys() || header.has_ledger()) && call.call.is_some())

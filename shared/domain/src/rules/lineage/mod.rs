@@ -12,13 +12,15 @@ use std::collections::BTreeMap;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::rules::decision::Decision;
-use crate::rules::effects::{child_repeats, manual, repeated_starts, retries, shared_keys};
+use crate::rules::effects::{
+    child_repeats, forgotten_tasks, manual, repeated_starts, retries, shared_keys,
+};
 use crate::state::event::{Change, Collected, LineageChange};
 use crate::state::record::{
     CarriedState, Chain, ChildPosition, ContinuationStage, Key, Phase, Record, RetryKey,
 };
 use crate::state::superseded::{CancelledTask, ParentStep, SupersededEffect};
-use crate::state::view::View;
+use crate::state::view::{Attempt, View};
 use crate::time::Time;
 
 pub use self::continuation::awaited_generation;
@@ -32,7 +34,7 @@ pub use self::successor::{Successor, after_turn, child_lineage, job_lease, succe
 pub use crate::rules::effects::child_repeats::{
     discarded_child, keys_of_successful_calls, may_repeat_child, may_repeat_starts, may_repeat_turn,
 };
-pub use crate::rules::effects::forgotten_tasks::keys_to_share;
+pub use crate::rules::effects::forgotten_tasks::{is_overtaken, keys_to_share, pending_starts};
 pub(crate) use crate::rules::effects::manual::covered_parent_steps;
 pub use crate::rules::effects::repeated_starts::keys_of_starts;
 pub use crate::rules::effects::shared_keys::{
@@ -69,6 +71,8 @@ pub enum LineageCommand {
     ListEarlierKeys { keys: Vec<RetryKey>, is_last: bool },
     /// The code that has started this task has forgotten it, and is about to use this key.
     ListLaterKey(Box<RetryKey>),
+    /// A forgotten task has started the request of this attempt, which was claimed just now.
+    HoldOvertaken(Attempt),
     /// Keep an ended task until this time.
     Retain(Time),
     /// The child tasks of a step have read these versions of data sources.
@@ -94,7 +98,11 @@ pub struct Collection {
     pub is_abandoned: bool,
 }
 
-pub(crate) fn decide(view: &View, command: &LineageCommand) -> Result<Decision, DecideError> {
+pub(crate) fn decide(
+    view: &View,
+    command: &LineageCommand,
+    now: Time,
+) -> Result<Decision, DecideError> {
     let header = view.header()?;
     let lineage = header.lineage();
     let change = match command {
@@ -136,6 +144,7 @@ pub(crate) fn decide(view: &View, command: &LineageCommand) -> Result<Decision, 
         LineageCommand::ListLaterKey(key) => {
             child_repeats::list_once(view, std::slice::from_ref(key))?
         }
+        LineageCommand::HoldOvertaken(at) => return forgotten_tasks::hold_claimed(view, at, now),
         LineageCommand::Retain(until) => header
             .remove_at
             .filter(|at| at < until)

@@ -91,6 +91,16 @@ impl View {
         })
     }
 
+    /// Adds the gate to the commit even if it is unchanged. Claims guard the gate and not the
+    /// header, so another process would otherwise decide one on a cached view without a new key.
+    pub(crate) fn rewrite_gate(&mut self) -> Result<(), DecideError> {
+        self.drop_unchanged();
+        self.edit_gate(|_| {})?;
+        self.changed.sort_by(|(one, _), (other, _)| one.cmp(other));
+        self.changes_pruned = true;
+        Ok(())
+    }
+
     /// Marks a key in some tasks. The commit guards those records, so only one call can take it.
     pub(crate) fn mark_key_taken(
         &mut self,

@@ -5,7 +5,7 @@ use standfast_domain::error::DecideError;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::rules::lineage::{
     LineageCommand, discarded_child, keys_for_parent, keys_of_starts, keys_of_successful_calls,
-    keys_to_share, may_have_failed_calls, may_repeat_child, may_repeat_turn,
+    may_have_failed_calls, may_repeat_child, may_repeat_turn,
 };
 use standfast_domain::state::record::{ChildPosition, Header, RetryKey, TaskState};
 use standfast_domain::state::view::View;
@@ -104,27 +104,6 @@ impl Engine {
         }
         let finish = LineageCommand::ListEarlierKeys { keys: Vec::new(), is_last: true };
         self.command_lineage(task, finish).await.map(drop)
-    }
-
-    /// Lists the key of an effect in the forgotten detached tasks that may repeat it. This precedes
-    /// the instruction to send it, so a crash cannot leave a sent effect unlisted.
-    #[boxed]
-    pub(crate) async fn share_key(
-        &self,
-        view: &View,
-        step: &StepId,
-        name: &str,
-    ) -> Result<(), EngineError> {
-        if view.header().is_ok_and(|it| !it.has_retry_keys()) {
-            return Ok(());
-        }
-        for (task, key) in self.query(view.task(), |view| keys_to_share(view, step, name)).await? {
-            match self.command_lineage(&task, LineageCommand::ListLaterKey(Box::new(key))).await {
-                Ok(_) | Err(EngineError::Refused(_)) => {} // it has been deleted meanwhile
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
     }
 
     async fn pass_on_successful_calls(

@@ -179,7 +179,10 @@ impl ClaimService {
         calls.extend(others.into_iter().map(|step| (step, &view)));
         for (step, view) in calls {
             let sent = sent.get(step).map(String::as_str);
-            synced.claims.extend(self.claimed_call(view, step.clone(), &id, sent).await?);
+            match self.claimed_call(view, step.clone(), &id, sent).await {
+                Err(EngineError::Refused(CommandRejection::Fenced { .. })) => {} // it is held now
+                claimed => synced.claims.extend(claimed?),
+            }
         }
         if from < synced.length && synced.status == AttemptStatus::Running {
             let entries =

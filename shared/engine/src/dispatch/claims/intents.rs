@@ -43,8 +43,9 @@ impl ClaimService {
             };
             let is_sending =
                 effect.status == EffectStatus::InFlight && effect.attempt == at.attempt;
-            if is_sending {
-                engine.share_key(&done.records, &at.step, &intent.name).await?;
+            if is_sending && !engine.share_key(&done.records, &at.step, &intent.name).await? {
+                self.retract_intent(task, at, intent, NotAppliedReason::NotSent, actor).await?;
+                continue;
             }
             if !is_sending || !effect.class.needs_durable_store() {
                 return Ok(Some(effect));
@@ -67,13 +68,8 @@ impl ClaimService {
             // A check or an operator has ruled out the earlier attempts of a repeated effect.
             let how =
                 if effect.repeated { NotAppliedReason::Checked } else { NotAppliedReason::NotSent };
-            let Attempt { step, attempt, epoch, worker } = at.clone();
-            let by = EffectReporter { step, name: intent.name.clone(), attempt, epoch, worker };
-            match engine
-                .execute(task, Command::RetractEffect { by, how }, actor.clone(), vec![])
-                .await
-            {
-                Ok(_) => {}
+            match self.retract_intent(task, at, intent, how, actor).await {
+                Ok(()) => {}
                 // The store has lost the intent.
                 Err(EngineError::Refused(_)) => {
                     engine.core.recovery.add(LogEntry::Outcome(id, None));
@@ -82,6 +78,20 @@ impl ClaimService {
             }
         }
         Err(error)
+    }
+
+    async fn retract_intent(
+        &self,
+        task: &TaskId,
+        at: &Attempt,
+        intent: &Intent,
+        how: NotAppliedReason,
+        actor: &Principal,
+    ) -> Result<(), EngineError> {
+        let Attempt { step, attempt, epoch, worker } = at.clone();
+        let by = EffectReporter { step, name: intent.name.clone(), attempt, epoch, worker };
+        let retract = Command::RetractEffect { by, how };
+        self.engine().execute(task, retract, actor.clone(), vec![]).await.map(drop)
     }
 
     async fn execute_intent(
