@@ -10,27 +10,24 @@
 //! | a later task | it [lists its key](keys_to_share) in the forgotten task before it sends |
 //!
 //! If both start at once, each misses the other. So the later task [reads again](is_overtaken)
-//! after it has listed its key, and gives way.
+//! after it has listed its key, and gives way. If the server stops before that, the next attempt
+//! [finds what was missed](missed).
 
 use std::collections::BTreeSet;
 
 use super::assessment::input_digest;
 use super::cancelled_calls::{SEARCHED_TASKS_MAX, may_capture_the_same, recent_calls};
 use super::repeats::NewEffect;
-use super::retries;
 use super::retry_lookup::{self, Retried};
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
-use crate::rules::attempts::running;
-use crate::rules::decision::Decision;
 use crate::state::event::{Change, LineageChange};
 use crate::state::record::{
     ContinuationStage, Definition, Effect, EffectClass, EffectStatus, Header, Key, KeyHolder,
-    MAIN_EFFECT, Record, RequestId, RetryKey, StepGroup, TaskState, effect_key,
+    MAIN_EFFECT, Record, RequestId, RetryKey, StepGroup, StepStatus, TaskState, effect_key,
 };
 use crate::state::superseded::RetryHold;
-use crate::state::view::{Attempt, View};
-use crate::time::Time;
+use crate::state::view::View;
 
 /// Begins the key of a link. Task IDs and the names of effects never contain `~`.
 const LINK: &str = "~link/";
@@ -97,6 +94,18 @@ fn members<'v>(view: &'v View, call: &Definition) -> Result<Vec<Member<'v>>, Dec
     Ok(all)
 }
 
+fn effect_of<'v>(
+    view: &'v View,
+    task: &TaskId,
+    step: &StepId,
+    name: &str,
+) -> Result<Option<&'v Effect>, DecideError> {
+    Ok(match view.get(&view.key_of(task, Key::Effects(step.clone())))? {
+        Some(Record::Effects(effects)) => effects.get(name),
+        _ => None,
+    })
+}
+
 /// Returns the key of a call's effect, unless that has not been sent. The claim of an idempotent
 /// call implies an effect that is not recorded yet, with the request that `claimed` returns.
 fn key_of(
@@ -106,10 +115,7 @@ fn key_of(
     claimed: impl FnOnce() -> Result<Option<String>, DecideError>,
 ) -> Result<Option<RetryKey>, DecideError> {
     let step = &call.plan.id;
-    let effect = match view.get(&view.key_of(task, Key::Effects(step.clone())))? {
-        Some(Record::Effects(effects)) => effects.get(name),
-        _ => None,
-    };
+    let effect = effect_of(view, task, step, name)?;
     let (class, request_sha256) = match effect {
         // A call that has taken the receipt of another one has sent nothing.
         Some(it) if it.is_confirmed() && it.reused_key.is_some() && !it.is_retry => {
@@ -176,6 +182,58 @@ pub(super) fn find(view: &View, new: NewEffect<'_>) -> Result<Vec<RetryKey>, Dec
     Ok(keys)
 }
 
+/// Returns true if a call is about to resend an idempotent effect under its own key.
+pub(super) fn is_resending(view: &View, step: &StepId, name: &str) -> Result<bool, DecideError> {
+    Ok(view.effects(step)?.get(name).is_some_and(|it| {
+        matches!(it.status, EffectStatus::Uncertain { .. })
+            && it.class == EffectClass::Idempotent
+            && it.reused_key.is_none()
+    }))
+}
+
+/// Returns the key of a forgotten task's effect that has not been compared with the identical one
+/// which a call is resending. The earlier attempt has then ended before its key was listed.
+pub(super) fn missed(view: &View, new: NewEffect<'_>) -> Result<Option<RetryKey>, DecideError> {
+    let step = &new.step.plan.id;
+    if !view.header()?.has_retry_keys()
+        || !is_resending(view, step, new.name)?
+        || view.step(step)?.allowed_repeats.iter().any(|allowed| allowed == new.name)
+    {
+        return Ok(None);
+    }
+    let Some(key) = find(view, new)?.into_iter().next() else { return Ok(None) };
+    for Member { task, calls, .. } in members(view, new.step)? {
+        for call in calls.into_iter().filter(|it| it.plan.uses == new.step.plan.uses) {
+            if was_held(view, &task, &call.plan.id, new)? {
+                return Ok(None);
+            }
+        }
+    }
+    Ok(Some(key))
+}
+
+/// Returns true if a forgotten task's call is or was held as a repeat of a request.
+fn was_held(
+    view: &View,
+    task: &TaskId,
+    call: &StepId,
+    new: NewEffect<'_>,
+) -> Result<bool, DecideError> {
+    let Some(state) = view.state_of(task, call)? else { return Ok(false) };
+    let is_allowed = state.allowed_repeats.iter().any(|allowed| allowed == new.name);
+    if let StepStatus::Held { hold } = &state.status
+        && let Some(earlier) = &hold.repeats
+    {
+        return Ok(earlier.request_sha256 == new.request_sha256);
+    }
+    Ok(match effect_of(view, task, call, new.name)? {
+        Some(it) => {
+            it.request_sha256 == new.request_sha256 && (is_allowed || it.reused_key.is_some())
+        }
+        None => is_allowed,
+    })
+}
+
 /// Marks a key that [`find`] has returned, so that a further identical effect is a new one. A fork
 /// cannot write to its source's partition.
 pub(super) fn take(view: &View, key: &RetryKey) -> Option<Change> {
@@ -230,13 +288,19 @@ fn own_key(view: &View, call: &Definition, name: &str) -> Result<Option<RetryKey
     key_of(view, (view.task(), call), name, claimed)
 }
 
-/// Returns true if a forgotten task has started the request that a call is about to send for the
-/// first time.
+/// Returns true if a forgotten task has started the request that a call is about to send, and
+/// neither has been held.
 pub fn is_overtaken(view: &View, step: &StepId, name: &str) -> Result<bool, DecideError> {
     view.require_steps([step])?;
     let call = view.definition(step)?;
     if roots(view, call)?.is_empty() {
         return Ok(false);
+    }
+    let Some(own) = own_key(view, call, name)? else { return Ok(false) };
+    let class = own.class.unwrap_or(EffectClass::Idempotent);
+    let new = NewEffect { step: call, name, class, request_sha256: &own.request_sha256 };
+    if is_resending(view, step, name)? {
+        return Ok(missed(view, new)?.is_some());
     }
     let is_decided = |it: &Effect| {
         let is_first = it.status == EffectStatus::InFlight && !it.repeated;
@@ -247,17 +311,5 @@ pub fn is_overtaken(view: &View, step: &StepId, name: &str) -> Result<bool, Deci
     {
         return Ok(false);
     }
-    let Some(own) = own_key(view, call, name)? else { return Ok(false) };
-    let class = own.class.unwrap_or(EffectClass::Idempotent);
-    let new = NewEffect { step: call, name, class, request_sha256: &own.request_sha256 };
     Ok(find(view, new)?.iter().any(|it| it.key != own.key))
-}
-
-/// Holds an [overtaken](is_overtaken) idempotent call, whose claim has not reached its worker.
-pub(crate) fn hold_claimed(view: &View, at: &Attempt, now: Time) -> Result<Decision, DecideError> {
-    let (_, state) = view.attempt(at)?;
-    match retries::hold_at_claim(view, view.definition(&at.step)?, &state, now)? {
-        Some(held) => running::end_at_intent(view, at, retries::MAY_REPEAT, held),
-        None => Ok(Decision::unchanged()),
-    }
 }

@@ -70,6 +70,12 @@ pub(crate) fn hold(
     if let Some(held) = hold_rerun(view, new, now)? {
         return Ok(Some(held));
     }
+    if let Some(key) = forgotten_tasks::missed(view, new)? {
+        let entry = carried_entry(view, &key, new)?;
+        let earlier = SupersededEffect { exact_only: true, retry_hold: key.hold.clone(), ..entry };
+        let held = list_and_hold(view, new, earlier, now)?;
+        return Ok(Some(forgotten_tasks::take(view, &key).into_iter().chain(held).collect()));
+    }
     if !view.header()?.has_retry_keys()
         || !may_retry(view, state, new)?
         || repeats::resent_entry(view, state, new)?.is_some()
@@ -316,7 +322,8 @@ pub(crate) fn keep(
     };
     if !hold.may_be_retry()
         || view.latest_receipt_key(earlier)?.is_some()
-        || !repeats::can_take_key(view, step, &held.name)?
+        || !(repeats::can_take_key(view, step, &held.name)?
+            || forgotten_tasks::is_resending(view, step, &held.name)?)
         || view.match_of(earlier)? == Some(Match::Taken)
         || (earlier.is_local() && !is_open(view, &earlier.step, &held.name, &earlier.key)?)
     {

@@ -11,10 +11,9 @@ use std::collections::BTreeMap;
 
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
+use crate::rules::attempts::running;
 use crate::rules::decision::Decision;
-use crate::rules::effects::{
-    child_repeats, forgotten_tasks, manual, repeated_starts, retries, shared_keys,
-};
+use crate::rules::effects::{child_repeats, manual, repeated_starts, retries, shared_keys};
 use crate::state::event::{Change, Collected, LineageChange};
 use crate::state::record::{
     CarriedState, Chain, ChildPosition, ContinuationStage, Key, Phase, Record, RetryKey,
@@ -144,7 +143,7 @@ pub(crate) fn decide(
         LineageCommand::ListLaterKey(key) => {
             child_repeats::list_once(view, std::slice::from_ref(key))?
         }
-        LineageCommand::HoldOvertaken(at) => return forgotten_tasks::hold_claimed(view, at, now),
+        LineageCommand::HoldOvertaken(at) => return hold_overtaken(view, at, now),
         LineageCommand::Retain(until) => header
             .remove_at
             .filter(|at| at < until)
@@ -159,6 +158,15 @@ pub(crate) fn decide(
         }
     };
     Ok(Vec::from_iter(change.map(Change::from)).into())
+}
+
+/// Holds an [overtaken](is_overtaken) idempotent call, whose claim has not reached its worker.
+fn hold_overtaken(view: &View, at: &Attempt, now: Time) -> Result<Decision, DecideError> {
+    let (_, state) = view.attempt(at)?;
+    match retries::hold_at_claim(view, view.definition(&at.step)?, &state, now)? {
+        Some(held) => running::end_at_intent(view, at, retries::MAY_REPEAT, held),
+        None => Ok(Decision::unchanged()),
+    }
 }
 
 /// Adds effects only while their tasks are still listed, so that none is added again once matched.

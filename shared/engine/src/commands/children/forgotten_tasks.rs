@@ -21,7 +21,6 @@ const PASSES_MAX: u32 = 500;
 impl Engine {
     /// Precedes the instruction to send an effect, so a crash cannot leave a sent one unlisted.
     /// Returns false if a forgotten task has started the same request first.
-    #[boxed]
     pub(crate) async fn share_key(
         &self,
         view: &View,
@@ -31,13 +30,37 @@ impl Engine {
         if view.header().is_ok_and(|it| !it.has_retry_keys()) {
             return Ok(true);
         }
+        self.list_key(view.task(), step, name).await
+    }
+
+    /// Like [`Self::share_key`], before a retry's intent is stored. That cannot be retracted, since
+    /// the earlier attempt may have sent the request.
+    pub(crate) async fn share_key_of_retry(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        name: &str,
+    ) -> Result<(), EngineError> {
+        match self.list_key(task, step, name).await {
+            Ok(_) | Err(EngineError::Refused(_)) => Ok(()), // the intent is then held or refused
+            Err(error) => Err(error),
+        }
+    }
+
+    #[boxed]
+    async fn list_key(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        name: &str,
+    ) -> Result<bool, EngineError> {
         let read = |view: &View| {
             let is_overtaken = is_overtaken(view, step, name)?;
             Ok((is_overtaken, keys_to_share(view, step, name)?, pending_starts(view, step)?))
         };
         let (mut listed, mut stalled) = (BTreeSet::new(), BTreeSet::new());
         for _ in 0..PASSES_MAX {
-            let (is_overtaken, mut keys, mut starts) = self.query(view.task(), read).await?;
+            let (is_overtaken, mut keys, mut starts) = self.query(task, read).await?;
             keys.retain(|(task, _)| listed.insert(task.clone()));
             starts.retain(|it| !stalled.contains(it));
             if is_overtaken || (keys.is_empty() && starts.is_empty()) {
