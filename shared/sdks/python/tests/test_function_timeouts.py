@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import sys
 import time
 from collections.abc import Awaitable, Callable
@@ -53,6 +54,39 @@ if sys.version_info >= (3, 11):
                 await call
 
     FORMS.append(with_timeout_at)
+
+
+def stall() -> None:
+    """Takes time that a replay does not."""
+    if sf.current_attempt().number == 1:
+        time.sleep(0.3)
+
+
+async def late_timer() -> None:
+    asyncio.get_running_loop().call_soon(stall)
+    await asyncio.sleep(0.01)
+
+
+async def slow_thread() -> None:
+    seconds = 0.3 if sf.current_attempt().number == 1 else 0
+    await asyncio.wait_for(asyncio.to_thread(time.sleep, seconds), 3600)
+
+
+async def slow_code() -> None:
+    stall()
+
+
+async def stall_after_a_timer() -> None:
+    await asyncio.sleep(0.01)
+    stall()
+
+
+async def stall_under_a_timeout() -> None:
+    asyncio.get_running_loop().call_later(3600, stall)
+    stall()
+
+
+DELAYS = [late_timer, slow_thread, slow_code, stall_after_a_timer, stall_under_a_timeout]
 
 
 class Timeouts(FunctionTest):
@@ -153,6 +187,34 @@ class Timeouts(FunctionTest):
 
         self.serve(cache_size=0)
         self.assertGreaterEqual(self.finish(job.start()), 0.29)
+
+    def test_a_replay_that_skips_a_delay_does_not_shorten_the_next_timeout(self) -> None:
+        began: dict[tuple[int, bool], float] = {}
+        waited: dict[tuple[int, bool], float] = {}
+
+        async def work(fails: bool) -> None:
+            await self.echo(1)
+            if fails and sf.current_attempt().number == 1:
+                raise OSError("connection lost")
+            await sf.sleep(0.2)  # Ends with a replay.
+            await sf.wait_for_signal("never")
+
+        @self.app.task(retry={"backoff": "10ms"})
+        async def job(delay: int, fails: bool) -> None:
+            await DELAYS[delay]()
+            began.setdefault((delay, fails), time.monotonic())
+            try:
+                await with_wait_for(work(fails))
+            except asyncio.TimeoutError:
+                waited.setdefault((delay, fails), time.monotonic() - began[delay, fails])
+
+        self.serve(cache_size=0)
+        for delay, fails in itertools.product(range(len(DELAYS)), (False, True)):
+            if fails and DELAYS[delay] is stall_under_a_timeout:
+                continue  # Only a suspension records the start of a second timer.
+            with self.subTest(DELAYS[delay].__name__, fails=fails):
+                self.finish(job.start(delay, fails))
+                self.assertGreaterEqual(waited[delay, fails], SECONDS - 0.01)
 
     def test_a_stall_does_not_make_a_timeout_expire_in_a_replay_only(self) -> None:
         def stalled(timeout: Any) -> Any:

@@ -26,7 +26,7 @@ class Hint(NamedTuple):
 
     seen: int
     events_seen: int
-    #: The Unix time at which the code received the last entry.
+    #: The Unix time at which the code received the last entry, or set a timer since.
     time: float
     position: str
     label: str

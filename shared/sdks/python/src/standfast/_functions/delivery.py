@@ -55,6 +55,8 @@ class Delivery:
                 return
             milestones.popleft()
             code.events_seen = number + 1
+            if then := code.replay.event_times.pop((code.seen, number), None):
+                code.skip_to(then)
             if event and not is_running and not code.is_frozen:
                 code.events.fire(event)
                 return self._pacing.progressed()
@@ -159,8 +161,7 @@ class Delivery:
         for call in list(replay.unmatched):
             code.release(call)
         while replay.timers:
-            id, key = replay.timers.popitem()
-            code.events.adopt(id, key and code.events.find(key, is_last_chance=True))
+            code.events.adopt(*replay.timers.popitem())
         code.end_replay()
 
     def report_swap(self, id: str) -> None:

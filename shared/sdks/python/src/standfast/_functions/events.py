@@ -13,6 +13,7 @@ import functools
 import heapq
 import itertools
 import re
+import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -62,7 +63,7 @@ class Key(NamedTuple):
     label: str
     #: The number of entries that had been delivered when the code created it.
     seen: int
-    #: The Unix time at which the last of them was delivered.
+    #: The Unix time of its creation.
     time_ms: int
     #: Negative for a thread.
     delay_ms: int
@@ -88,9 +89,14 @@ class Timer(asyncio.TimerHandle):
         self.id = ""
         #: The loop's own timer, once the function no longer decides when it fires.
         self.native: asyncio.TimerHandle | None = None
+        #: How much earlier the replay has set it than the original run did.
+        self.postponed_seconds = 0.0
 
     __hash__ = object.__hash__
     __eq__ = object.__eq__
+
+    def when(self) -> float:
+        return super().when() + self.postponed_seconds
 
     def cancel(self) -> None:
         asyncio.Handle.cancel(self)
@@ -136,6 +142,10 @@ class Events:
         self.unrecorded: dict[int, list[list[Any]]] = {}
         #: The clock readings that belong to the same records.
         self._readings: dict[int, list[Run]] = {}
+        #: The Unix time in milliseconds at which the code continued after each of those events.
+        self._times: dict[int, list[int]] = {}
+        #: The number of entries and events that the code had seen when it last set a timer.
+        self._point = -1, -1
         self._heap: list[tuple[float, int, Timer]] = []
         self._numbers = itertools.count()
         self._alarm: asyncio.TimerHandle | None = None
@@ -159,14 +169,26 @@ class Events:
         timer = Timer(self, key, self.now() + delay, callback, args, context)
         self.timers[timer] = None
         self._remember(timer)
+        self._note_start(key)
         if not self.is_durable:
             self._release(timer)
         elif delay < DELAY_SECONDS_MAX:
             if len(self._heap) > 2 * len(self.timers) + 64:
-                self._heap = [item for item in self._heap if item[2] in self.timers]
-                heapq.heapify(self._heap)
+                self._rebuild_heap()
             heapq.heappush(self._heap, (timer.when(), next(self._numbers), timer))
         return timer
+
+    def _note_start(self, key: Key) -> None:
+        """Dates the last entry or event by the first timer after it, which slow code may delay."""
+        code = self.code
+        if self._point != (point := (code.seen, code.events_seen)):
+            self._point, code.delivered_at = point, key.time_ms / 1000
+            if times := self._times.get(code.seen):
+                times[-1] = key.time_ms
+
+    def _rebuild_heap(self) -> None:
+        self._heap = [(it.when(), number, it) for _, number, it in self._heap if it in self.timers]
+        heapq.heapify(self._heap)
 
     def add_job(self, submit: Any, executor: Any, function: Any, args: Any) -> Any:
         if self.code.runtime > 1 and (executor is None or isinstance(executor, ThreadPoolExecutor)):
@@ -208,9 +230,12 @@ class Events:
         return job
 
     def _key(self, kind: str, delay_ms: int) -> Key:
-        code, own = self.code, current_origin()
+        own = current_origin()
         position = own.position(f"{calling_library()} {kind}")
-        return Key(position, own.label, code.seen, round(code.delivered_at * 1000), delay_ms)
+        return Key(position, own.label, self.code.seen, self._time_ms(), delay_ms)
+
+    def _time_ms(self) -> int:
+        return round((time.time() + self.code.clock_offset) * 1000)
 
     def _remember(self, event: Event) -> None:
         if self.code.is_catching_up:
@@ -291,6 +316,7 @@ class Events:
     def fire_and_record(self, event: Event) -> None:
         code = self.code
         self.unrecorded.setdefault(code.seen, []).append([code.events_seen, str(event.key)])
+        self._times.setdefault(code.seen, []).append(self._time_ms())
         code.events_seen += 1
         self.fire(event)
         if len(self.unrecorded[code.seen]) >= RECORD_EVENTS_MAX:
@@ -312,6 +338,8 @@ class Events:
             args: dict[str, Any] = {"seen": seen, "events": events}
             if readings := self._readings.pop(seen, None):
                 args["clock"] = readings
+            if times := self._times.pop(seen, None):
+                args["times"] = times
             records.append(self._call("events", {"args": args}, "value", seen))
         self._send(records)
         self.unrecorded.clear()
@@ -373,12 +401,18 @@ class Events:
     def _is_over(self, event: Event) -> bool:
         return event.outer.done() if isinstance(event, Job) else event not in self.timers
 
-    def adopt(self, id: str, timer: Event | None) -> None:
+    def adopt(self, id: str, key: Key | None) -> None:
         """Connects an open `timer` call to its timer, or cancels it."""
-        if isinstance(timer, Timer) and timer in self.timers and not timer.id:
-            timer.id, self.calls[id] = id, timer
-        else:
+        timer = key and self.find(key, is_last_chance=True)
+        if not key or not isinstance(timer, Timer) or timer not in self.timers or timer.id:
             self.code.cancelled.add(id)
+            return
+        timer.id, self.calls[id] = id, timer
+        # A delay that is computed from a deadline has grown by the time that the replay skipped.
+        growth_ms = max(timer.key.delay_ms - key.delay_ms, 0)
+        if (lead_ms := key.time_ms - timer.key.time_ms - growth_ms) > 0:
+            timer.postponed_seconds = lead_ms / 1000
+            self._rebuild_heap()
 
     def settled(self, id: str, status: str, timer: Event | None) -> None:
         """Handles the entry of a `timer` call."""

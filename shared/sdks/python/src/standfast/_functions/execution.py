@@ -6,6 +6,7 @@ import asyncio
 import contextvars
 import inspect
 import logging
+import math
 import sys
 import time
 import weakref
@@ -104,7 +105,7 @@ class Execution(Scheduler):
         self.unread: list[str] = []
         self.notifications = 0
         self._is_unwinding = self._is_closed = False
-        #: The Unix time at which the last entry was delivered, on the code's clock.
+        #: The Unix time of the last entry, or of a timer set since, on the code's clock.
         self.delivered_at = 0.0
         self._passed_over: dict[str, Json] = {}
         #: The IDs that calls have given up for those of their records, by stem.
@@ -188,11 +189,14 @@ class Execution(Scheduler):
 
     def _advance_clock(self) -> None:
         """Replays the passing of time too, so that a timeout keeps its original deadline."""
-        now = time.time()
         if self.clock_offset < 0:
             then = self.replay.time_at(self.seen) if self.is_catching_up else None
-            self.clock_offset = min(max(self.clock_offset, (then or now) - now), 0)
-        self.delivered_at = now + self.clock_offset
+            self.skip_to(then or math.inf)
+        self.delivered_at = time.time() + self.clock_offset
+
+    def skip_to(self, then: float) -> None:
+        """Moves the code's clock forward to a Unix time, but not beyond the present."""
+        self.clock_offset = max(self.clock_offset, min(then - time.time(), 0))
 
     def end_replay(self) -> None:
         self.is_catching_up = False

@@ -50,6 +50,8 @@ class Replay:
         self.timers: dict[str, Key | None] = {}
         self.ids: set[str] = set()
         self.milestones: deque[Milestone] = deque()
+        #: The Unix time of each event, by the entries and events that came before it.
+        self.event_times: dict[tuple[int, int], float] = {}
         #: The furthest point that the code is known to have reached, if the journal tells.
         self.frontier: tuple[int, int] | None = None
         #: The most entries that the code had seen when it set a timer that became a call.
@@ -77,6 +79,8 @@ class Replay:
                 output = fields["output"]
                 for number, text in output["events"]:
                     milestones.append(Milestone(output["seen"], number, self._key(text)))
+                for event, time_ms in zip(output["events"], output.get("times", ()), strict=False):
+                    self.event_times[output["seen"], event[0]] = time_ms / 1000
                 for run in output.get("clock", ()):
                     self._readings.setdefault(output["seen"], []).append(list(run))
             elif kind == "timer":
