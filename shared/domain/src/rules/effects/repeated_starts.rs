@@ -36,7 +36,7 @@ fn digest(call: &Definition) -> Option<String> {
 }
 
 /// Returns a key for each detached task that an ended task has started, which is that task's ID,
-/// and a [link](forgotten_tasks) to it.
+/// and a link to it (see `forgotten_tasks`).
 pub fn keys_of_starts(task: &View) -> Result<Vec<RetryKey>, DecideError> {
     let mut keys = Vec::new();
     for call in task.definitions()?.into_iter().filter(|it| is_detached(it)) {
