@@ -9,6 +9,7 @@ import itertools
 import json
 import sys
 import tempfile
+import time
 import unittest
 from collections.abc import AsyncIterator, Callable
 from datetime import datetime, timedelta
@@ -63,6 +64,15 @@ class Runtime(unittest.TestCase):
         self.assertEqual(run_handler(double, {"n": 2}).cost, {"usd": 0.1})
         self.assertTrue(inspect.iscoroutinefunction(double))
         self.assertEqual(list(inspect.signature(double).parameters), ["n"])
+
+    def test_slow_code_before_a_timeout_adds_no_call(self) -> None:
+        async def flow() -> int:
+            asyncio.get_running_loop().call_later(3600, int)
+            time.sleep(0.1)
+            return await asyncio.wait_for(double(1), 3600)
+
+        entries = run_task(task(flow)).journal["entries"]
+        self.assertEqual([entry["step"] for entry in entries], ["double-1"])
 
     def test_asyncio_combinators_survive_crashes(self) -> None:
         async def twice(n: int) -> int:

@@ -86,7 +86,27 @@ async def stall_under_a_timeout() -> None:
     stall()
 
 
-DELAYS = [late_timer, slow_thread, slow_code, stall_after_a_timer, stall_under_a_timeout]
+async def stall_after_a_call() -> None:
+    call = asyncio.ensure_future(sf.uuid())
+    await asyncio.sleep(0)
+    assert not call.done()
+    stall()
+
+
+async def stall_after_a_timer_and_another() -> None:
+    await asyncio.sleep(0.01)
+    await stall_under_a_timeout()
+
+
+DELAYS = [
+    late_timer,
+    slow_thread,
+    slow_code,
+    stall_after_a_timer,
+    stall_under_a_timeout,
+    stall_after_a_call,
+    stall_after_a_timer_and_another,
+]
 
 
 class Timeouts(FunctionTest):
@@ -210,11 +230,86 @@ class Timeouts(FunctionTest):
 
         self.serve(cache_size=0)
         for delay, fails in itertools.product(range(len(DELAYS)), (False, True)):
-            if fails and DELAYS[delay] is stall_under_a_timeout:
-                continue  # Only a suspension records the start of a second timer.
             with self.subTest(DELAYS[delay].__name__, fails=fails):
                 self.finish(job.start(delay, fails))
                 self.assertGreaterEqual(waited[delay, fails], SECONDS - 0.01)
+
+    def test_a_late_timeout_lasts_in_a_child_task_a_continuation_and_after_a_rewind(self) -> None:
+        began: dict[str, float] = {}
+        waited: dict[str, float] = {}
+
+        async def work(name: str) -> None:
+            await self.echo(name)
+            if name == "rewound" and self.runs.count(name) == 1:
+                return
+            if sf.current_attempt().number == 1:
+                raise OSError("connection lost")
+            await sf.wait_for_signal("never")
+
+        async def measure(name: str) -> None:
+            await stall_under_a_timeout()
+            began.setdefault(name, time.monotonic())
+            try:
+                await with_wait_for(work(name))
+            except asyncio.TimeoutError:
+                waited.setdefault(name, time.monotonic() - began[name])
+
+        @self.app.task(retry={"backoff": "10ms"})
+        async def job(is_first: bool) -> None:
+            if is_first:
+                await measured("child")
+                await sf.continue_as_new(False)
+            await measure("continuation")
+
+        measured = self.app.task(retry={"backoff": "10ms"})(measure)
+        self.serve(cache_size=0)
+        self.finish(job.start(True))
+        self.finish(handle := measured.start("rewound"))
+        self.rewind(handle, "echo-1")
+        self.finish(handle)
+        self.assertEqual(list(waited), ["child", "continuation", "rewound"])
+        self.assertGreaterEqual(min(waited.values()), SECONDS - 0.01, waited)
+
+    def test_a_late_timeout_lasts_if_the_worker_stops_during_a_step(self) -> None:
+        times: list[float] = []
+        started = asyncio.Event()
+
+        @self.app.step
+        async def endless() -> None:
+            started.set()
+            await asyncio.Event().wait()
+
+        @self.app.task
+        async def job() -> None:
+            call = asyncio.ensure_future(endless())
+            await sf.run_step("started", started.wait)
+            await stall_under_a_timeout()
+            times.append(time.monotonic())
+            await asyncio.wait([call], timeout=SECONDS)
+            self.runs.append(time.monotonic() - times[0])
+
+        worker = self.serve(grace=0)
+        handle = job.start()
+        until("the timer's start", lambda: "asyncio.events-1" in self.statuses(handle))
+        self.retire(worker)
+        self.serve(grace=0)
+        self.assertGreaterEqual(until("the timeout", lambda: self.runs)[0], SECONDS - 0.01)
+        handle.cancel()
+
+    def test_thousands_of_late_timers_fit_into_their_records(self) -> None:
+        @self.app.task
+        async def job() -> Any:
+            await stall_under_a_timeout()
+            for _ in range(10_000):
+                asyncio.get_running_loop().call_later(3600, stall)
+            return await sf.wait_for_signal("go")
+
+        self.serve(cache_size=0)
+        self.suspended(handle := job.start(), "signal.go-1")
+        handle.signal("go", 1)
+        self.assertEqual(self.finish(handle), 1)
+        records = [id for id in self.statuses(handle) if id.startswith("asyncio.events")]
+        self.assertEqual(len(records), 5)
 
     def test_a_stall_does_not_make_a_timeout_expire_in_a_replay_only(self) -> None:
         def stalled(timeout: Any) -> Any:

@@ -307,8 +307,8 @@ class Task(_Definition[P, R]):
 
     **Timeouts.** `asyncio.timeout`, `wait_for`, `asyncio.sleep` and other timers keep their
     deadlines across restarts. A timer appears among the steps only if the task is suspended while
-    it runs (`asyncio.timer-1`), or if it fires (`asyncio.events-1`). A task keeps its worker slot
-    for a timer that is due within a second.
+    it runs (`asyncio.timer-1`), or if it fires or was set after slow code (`asyncio.events-1`). A
+    task keeps its worker slot for a timer that is due within a second.
 
     Cancelling an asyncio task, as a timeout does, cancels its call and withdraws any approval
     request. A step that is already running finishes unless it is `interruptible`, so a payment can

@@ -57,6 +57,7 @@ class Delivery:
             code.events_seen = number + 1
             if then := code.replay.event_times.pop((code.seen, number), None):
                 code.skip_to(then)
+            code.events.begin_point(is_recorded=True)
             if event and not is_running and not code.is_frozen:
                 code.events.fire(event)
                 return self._pacing.progressed()

@@ -85,11 +85,14 @@ class Driver:
         self._is_root: bool | None = None
         self._open_at_close = OPEN_CALLS_MAX + 1
         self._refusals = self._notifications = 0
+        #: The value of `last_result` at the last request that only recorded late timers.
+        self._starts_recorded_at = -1
         self._synced_at = self.code.loop.time()
 
     def _use(self, code: Execution) -> None:
         self.code, code.cleanup_steps = code, self._cleanup_steps
         self._pacing = Pacing(code, self._host, self._restarts)
+        code.events.skips_time = self._pacing.skips_time
         self._delivery = Delivery(code, self._pacing)
 
     def _new_code(self) -> Execution:
@@ -457,7 +460,10 @@ class Driver:
         if code.cleanup and code.cleanup.ended and not code.returned and self._pacing.has_unwound():
             code.returned = code.cleanup.outcome()
         elif self._running or self._pacing.may_continue():
-            if self._running and code.open <= self._running:
+            if self._must_record_starts():
+                self._starts_recorded_at = code.last_result
+                code.events.record()
+            elif self._running and code.open <= self._running:
                 await code.changed.wait()
             elif await self._pacing.pause() and code.open:
                 self._is_behind = True
@@ -474,6 +480,19 @@ class Driver:
         else:
             return code.returned
         return None
+
+    def _must_record_starts(self) -> bool:
+        """Whether a timer's start would be lost if the worker died during a running step.
+
+        The timeouts of I/O end with it, and a polling loop must not use up the task's steps.
+        """
+        code = self.code
+        return (
+            bool(self._running and code.events.late_timers)
+            and not code.returned
+            and self._starts_recorded_at != code.last_result
+            and not self._pacing.is_waiting(None)
+        )
 
     def _closing_request(self) -> Json | None:
         """Ends the remaining waits, and then returns unread signals to their mailboxes."""
@@ -492,10 +511,10 @@ class Driver:
         if code.returned or not events.is_durable:
             return False
         room = OPEN_CALLS_MAX - len(code.open) - RESERVED_CALLS // 2
-        has_added = events.make_durable(room, is_exact=self._pacing.skips_time)
+        has_added = events.make_durable(room)
         if room > DURABLE_TIMERS_MAX and code.waits.has(Wait.LOCK) and not self._pacing.skips_time:
             has_added |= events.add_wake()  # If this process ends, nothing else would resume it.
-        has_added |= bool(events.unrecorded)
+        has_added |= bool(events.unrecorded or events.late_timers)
         events.record()
         return has_added
 

@@ -43,6 +43,10 @@ DURABLE_TIMERS_MAX = 25
 RECORD_EVENTS_MAX = 2000
 """Keeps a record below the size limit of a value."""
 
+LATE_START_MS = 50
+"""A replay starts a timer at the time of the last entry or event. If slow code or I/O has delayed
+the timer by more than this, its own start is recorded, because the replay may be faster."""
+
 FREE_WAKES = {True: 10, False: 1000}
 BACKOFF_SECONDS_MAX = 3600
 """A polling loop would use up the task's steps during a long wait. After it has woken the function
@@ -131,6 +135,8 @@ class Events:
         self.code = code
         #: If false, events happen in real time and are not recorded.
         self.is_durable = True
+        #: True in the test kit, which ignores the real time that passes.
+        self.skips_time = False
         self.timers: dict[Timer, None] = {}
         #: The jobs whose results the code has yet to receive.
         self.finished: dict[Job, None] = {}
@@ -144,8 +150,12 @@ class Events:
         self._readings: dict[int, list[Run]] = {}
         #: The Unix time in milliseconds at which the code continued after each of those events.
         self._times: dict[int, list[int]] = {}
-        #: The number of entries and events that the code had seen when it last set a timer.
-        self._point = -1, -1
+        #: The Unix time in milliseconds that a replay will give to the last entry or event.
+        self._point_ms = 0
+        #: True until that time is in a call's hint, an event's key or a record.
+        self._can_move_point = False
+        #: The pending timers whose starts have yet to be recorded.
+        self.late_timers: dict[Timer, None] = {}
         self._heap: list[tuple[float, int, Timer]] = []
         self._numbers = itertools.count()
         self._alarm: asyncio.TimerHandle | None = None
@@ -169,7 +179,7 @@ class Events:
         timer = Timer(self, key, self.now() + delay, callback, args, context)
         self.timers[timer] = None
         self._remember(timer)
-        self._note_start(key)
+        self._note_start(timer)
         if not self.is_durable:
             self._release(timer)
         elif delay < DELAY_SECONDS_MAX:
@@ -178,13 +188,25 @@ class Events:
             heapq.heappush(self._heap, (timer.when(), next(self._numbers), timer))
         return timer
 
-    def _note_start(self, key: Key) -> None:
-        """Dates the last entry or event by the first timer after it, which slow code may delay."""
-        code = self.code
-        if self._point != (point := (code.seen, code.events_seen)):
-            self._point, code.delivered_at = point, key.time_ms / 1000
+    def begin_point(self, *, is_recorded: bool = False) -> None:
+        """Notes the time at which the code receives an entry or an event."""
+        self._point_ms, self._can_move_point = self._time_ms(), not is_recorded
+
+    def fix_point(self) -> None:
+        self._can_move_point = False
+
+    def _note_start(self, timer: Timer) -> None:
+        """Makes sure that a replay does not start a timer earlier than this run."""
+        code, time_ms = self.code, timer.key.time_ms
+        if self._can_move_point:  # This needs no record.
+            self._point_ms, self._can_move_point = time_ms, False
+            code.delivered_at = time_ms / 1000
             if times := self._times.get(code.seen):
-                times[-1] = key.time_ms
+                times[-1] = time_ms
+        elif time_ms - self._point_ms > LATE_START_MS and self.is_durable and not self.skips_time:
+            is_past = (code.seen, code.events_seen) < (code.replay.frontier or (0, 0))
+            if not is_past and not (code.cleanup and not code.cleanup.has_begun):
+                self.late_timers[timer] = None
 
     def _rebuild_heap(self) -> None:
         self._heap = [(it.when(), number, it) for _, number, it in self._heap if it in self.timers]
@@ -221,6 +243,7 @@ class Events:
 
     def _track(self, inner: asyncio.Future[Any], code: Any) -> Job:
         job = Job(self._key("job", -1), inner)
+        self.fix_point()
         self._jobs += 1
         self.running_jobs[job] = code
         self._remember(job)
@@ -264,6 +287,7 @@ class Events:
 
     def remove(self, timer: Timer) -> None:
         self.timers.pop(timer, None)
+        self.late_timers.pop(timer, None)
         if timer.native:
             timer.native.cancel()
         if self.calls.pop(timer.id, None):
@@ -316,7 +340,8 @@ class Events:
     def fire_and_record(self, event: Event) -> None:
         code = self.code
         self.unrecorded.setdefault(code.seen, []).append([code.events_seen, str(event.key)])
-        self._times.setdefault(code.seen, []).append(self._time_ms())
+        self.begin_point()
+        self._times.setdefault(code.seen, []).append(self._point_ms)
         code.events_seen += 1
         self.fire(event)
         if len(self.unrecorded[code.seen]) >= RECORD_EVENTS_MAX:
@@ -333,30 +358,45 @@ class Events:
     def record(self) -> None:
         """Puts the unrecorded events ahead of the unsent calls, which may depend on them."""
         # A rewind withdraws calls by `seen`, so each value of it has its own record.
-        records = []
+        records = self._record_starts()
         for seen, events in self.unrecorded.items():
             args: dict[str, Any] = {"seen": seen, "events": events}
             if readings := self._readings.pop(seen, None):
                 args["clock"] = readings
             if times := self._times.pop(seen, None):
                 args["times"] = times
+                self.fix_point()
             records.append(self._call("events", {"args": args}, "value", seen))
         self._send(records)
         self.unrecorded.clear()
 
-    def make_durable(self, room: int, *, is_exact: bool) -> bool:
-        """Adds calls for the earliest timers. `is_exact` ignores the time that has passed."""
+    def _record_starts(self) -> list[Call]:
+        starts: defaultdict[int, list[str]] = defaultdict(list)
+        for timer in self.late_timers:
+            starts[timer.key.seen].append(str(timer.key))
+        self.late_timers.clear()
+        records = []
+        for seen, keys in starts.items():
+            for first in range(0, len(keys), RECORD_EVENTS_MAX):
+                part = keys[first : first + RECORD_EVENTS_MAX]
+                args = {"seen": seen, "events": [], "starts": part}
+                records.append(self._call("events", {"args": args}, "value", seen))
+        return records
+
+    def make_durable(self, room: int) -> bool:
+        """Adds calls for the earliest timers."""
         live = (item for item in self._heap if item[2] in self.timers)
         earliest = (timer for _, _, timer in heapq.nsmallest(DURABLE_TIMERS_MAX, live))
         timers = [timer for timer in earliest if not timer.id][: max(room, 0)]
         calls = []
         for timer in timers:
-            seconds = timer.key.delay_ms / 1000 if is_exact else timer.when() - self.now()
+            seconds = timer.key.delay_ms / 1000 if self.skips_time else timer.when() - self.now()
             excess = self.wakes - FREE_WAKES[timer.is_short]
             if excess >= 0 and self.code.has_calls and timer.key.seen > self.code.last_result:
                 seconds = max(seconds, _backoff(excess))
             calls.append(self._timer_call(seconds, timer))
             timer.id = calls[-1].id
+            self.late_timers.pop(timer, None)
         self._send(calls)
         return bool(calls)
 
@@ -408,11 +448,15 @@ class Events:
             self.code.cancelled.add(id)
             return
         timer.id, self.calls[id] = id, timer
+        self._restore_start(timer, key)
+
+    def _restore_start(self, timer: Timer, key: Key) -> None:
+        """Postpones a timer that the replay has set earlier than the run which recorded `key`."""
+        self.late_timers.pop(timer, None)
         # A delay that is computed from a deadline has grown by the time that the replay skipped.
         growth_ms = max(timer.key.delay_ms - key.delay_ms, 0)
-        if (lead_ms := key.time_ms - timer.key.time_ms - growth_ms) > 0:
-            timer.postponed_seconds = lead_ms / 1000
-            self._rebuild_heap()
+        lead_ms = key.time_ms - timer.key.time_ms - growth_ms
+        timer.postponed_seconds = max(timer.postponed_seconds, lead_ms / 1000)
 
     def settled(self, id: str, status: str, timer: Event | None) -> None:
         """Handles the entry of a `timer` call."""
@@ -425,6 +469,12 @@ class Events:
             timer.id = ""
 
     def end_replay(self) -> None:
+        for key in self.code.replay.timer_starts:
+            if isinstance(timer := self.find(key, is_last_chance=True), Timer):
+                self._restore_start(timer, key)
+        self.code.replay.timer_starts.clear()
+        if self._by_position:
+            self._rebuild_heap()
         self._by_position.clear()
         self._groups.clear()
 
@@ -433,6 +483,7 @@ class Events:
         was_durable, self.is_durable = self.is_durable, False
         self.disarm()
         self._heap.clear()
+        self.late_timers.clear()
         self.calls.clear()
         for timer in list(self.timers):
             if not keep(timer):

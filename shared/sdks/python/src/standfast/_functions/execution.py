@@ -193,6 +193,7 @@ class Execution(Scheduler):
             then = self.replay.time_at(self.seen) if self.is_catching_up else None
             self.skip_to(then or math.inf)
         self.delivered_at = time.time() + self.clock_offset
+        self.events.begin_point()
 
     def skip_to(self, then: float) -> None:
         """Moves the code's clock forward to a Unix time, but not beyond the present."""
@@ -304,6 +305,7 @@ class Execution(Scheduler):
             point = self.seen, self.events_seen, self.delivered_at
             hint = Hint(*point, call.position, call.label, call.captures, call.lists_changes)
             call.hint = str(hint)
+            self.events.fix_point()
         if self.replay.records or self.replay.unmatched:
             self.replay.add(call)
         else:

@@ -52,6 +52,8 @@ class Replay:
         self.milestones: deque[Milestone] = deque()
         #: The Unix time of each event, by the entries and events that came before it.
         self.event_times: dict[tuple[int, int], float] = {}
+        #: The keys of the timers that were set long after the last entry or event.
+        self.timer_starts: list[Key] = []
         #: The furthest point that the code is known to have reached, if the journal tells.
         self.frontier: tuple[int, int] | None = None
         #: The most entries that the code had seen when it set a timer that became a call.
@@ -81,6 +83,7 @@ class Replay:
                     milestones.append(Milestone(output["seen"], number, self._key(text)))
                 for event, time_ms in zip(output["events"], output.get("times", ()), strict=False):
                     self.event_times[output["seen"], event[0]] = time_ms / 1000
+                self.timer_starts += map(self._key, output.get("starts", ()))
                 for run in output.get("clock", ()):
                     self._readings.setdefault(output["seen"], []).append(list(run))
             elif kind == "timer":
