@@ -5,10 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import socket
 import sys
+import threading
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any
+from unittest import mock
 
 import anyio
 
@@ -98,10 +101,23 @@ async def stall_after_a_timer_and_another() -> None:
     await stall_under_a_timeout()
 
 
+async def slow_socket(seconds: float = 0.4) -> None:
+    """Waits for I/O in the first attempt. A replay finds the data at once."""
+    reader, writer = socket.socketpair()
+    with reader, writer:
+        reader.setblocking(False)
+        if sf.current_attempt().number == 1:
+            threading.Timer(seconds, writer.send, [b"x"]).start()
+        else:
+            writer.send(b"x")
+        await asyncio.get_running_loop().sock_recv(reader, 1)
+
+
 DELAYS = [
     late_timer,
     slow_thread,
     slow_code,
+    slow_socket,
     stall_after_a_timer,
     stall_under_a_timeout,
     stall_after_a_call,
@@ -234,6 +250,112 @@ class Timeouts(FunctionTest):
                 self.finish(job.start(delay, fails))
                 self.assertGreaterEqual(waited[delay, fails], SECONDS - 0.01)
 
+    def test_a_timeout_that_no_request_follows_is_not_shortened(self) -> None:
+        began: dict[int, float] = {}
+
+        async def work() -> None:
+            if sf.current_attempt().number == 1:
+                raise OSError("connection lost")
+            await sf.wait_for_signal("never")
+
+        @self.app.task(retry={"backoff": "10ms"})
+        async def job(form: int) -> Any:
+            call = asyncio.ensure_future(sf.sleep(3600))
+            await slow_socket()
+            began.setdefault(form, time.monotonic())
+            with contextlib.suppress(TimeoutError, asyncio.TimeoutError):
+                await FORMS[form](work())
+            call.cancel()
+            return time.monotonic() - began[form]
+
+        self.serve(cache_size=0)
+        handles = [job.start(form) for form in range(len(FORMS))]
+        for form, handle in zip(FORMS, handles, strict=True):
+            with self.subTest(form.__name__):
+                self.assertGreaterEqual(self.finish(handle), SECONDS - 0.01)
+
+    def test_a_timeout_lasts_if_its_branch_is_ahead_of_the_others_in_a_replay(self) -> None:
+        began: dict[tuple[int, bool], float] = {}
+
+        async def work(is_called: bool) -> None:
+            if is_called:
+                await self.echo("timed")
+            if sf.current_attempt().number == 1:
+                raise OSError("connection lost")
+            await sf.wait_for_signal("never")
+
+        async def others() -> None:
+            await self.echo(1)
+            await self.echo(2)
+            await sf.sleep(3600)
+
+        @self.app.task(retry={"backoff": "10ms"})
+        async def job(form: int, is_called: bool) -> float:
+            branch = asyncio.ensure_future(others())
+            await slow_socket()
+            began.setdefault((form, is_called), time.monotonic())
+            with contextlib.suppress(TimeoutError, asyncio.TimeoutError):
+                await FORMS[form](work(is_called))
+            branch.cancel()
+            return time.monotonic() - began[form, is_called]
+
+        self.serve(cache_size=0)
+        cases = itertools.product(range(len(FORMS)), (False, True))
+        for (form, is_called), handle in {case: job.start(*case) for case in cases}.items():
+            with self.subTest(FORMS[form].__name__, is_called=is_called):
+                self.assertGreaterEqual(self.finish(handle), SECONDS - 0.01)
+
+    def test_a_timeout_keeps_its_deadline_without_a_step_of_its_own(self) -> None:
+        remaining: list[float] = []
+
+        @self.app.task(retry={"backoff": "500ms"})
+        async def job(changes: bool) -> None:
+            loop, is_first = asyncio.get_running_loop(), sf.current_attempt().number == 1
+            if changes and not is_first:  # A deployment has added an earlier timeout.
+                await asyncio.wait_for(asyncio.sleep(0), 60)
+            timers = [loop.call_later(3600, stall)]
+            await self.echo(1)
+            timers += [loop.call_later(7200 + number, stall) for number in range(5)]
+            for number in range(5):  # One hint cannot hold all five starts.
+                await self.echo(number)
+            if is_first:
+                raise OSError("connection lost")
+            await self.echo("replayed")
+            remaining[:] = [timer.when() - loop.time() for timer in timers]
+
+        self.serve(cache_size=0)
+        for changes in (False, True):
+            with self.subTest(changes=changes):
+                self.finish(handle := job.start(changes))
+                for delay, seconds in zip([3600, *range(7200, 7205)], remaining, strict=True):
+                    self.assertLess(seconds, delay - 0.2)
+                self.assertEqual(
+                    list(self.statuses(handle))[:7], [f"echo-{n}" for n in range(1, 8)]
+                )
+
+    def test_a_timeout_that_a_deployment_adds_starts_at_the_deployment(self) -> None:
+        began: dict[int, float] = {}
+
+        async def work() -> None:
+            await self.echo(1)
+            await sf.sleep(0.5)
+            await sf.wait_for_signal("never")
+
+        @self.app.task
+        async def job(form: int) -> float:
+            if sf.current_attempt().number == 1:
+                await work()
+            began.setdefault(form, time.monotonic())
+            with contextlib.suppress(TimeoutError, asyncio.TimeoutError):
+                await FORMS[form](work())
+            return time.monotonic() - began[form]
+
+        self.serve(cache_size=0)
+        handles = [job.start(form) for form in range(len(FORMS))]
+        for form, handle in zip(FORMS, handles, strict=True):
+            with self.subTest(form.__name__):
+                self.assertGreaterEqual(self.finish(handle), SECONDS - 0.01)
+
     def test_a_late_timeout_lasts_in_a_child_task_a_continuation_and_after_a_rewind(self) -> None:
         began: dict[str, float] = {}
         waited: dict[str, float] = {}
@@ -288,6 +410,9 @@ class Timeouts(FunctionTest):
             await asyncio.wait([call], timeout=SECONDS)
             self.runs.append(time.monotonic() - times[0])
 
+        patch = mock.patch("standfast._functions.starts.UNSTORED_SECONDS", 0.1)
+        patch.start()
+        self.addCleanup(patch.stop)
         worker = self.serve(grace=0)
         handle = job.start()
         until("the timer's start", lambda: "asyncio.events-1" in self.statuses(handle))
@@ -296,7 +421,7 @@ class Timeouts(FunctionTest):
         self.assertGreaterEqual(until("the timeout", lambda: self.runs)[0], SECONDS - 0.01)
         handle.cancel()
 
-    def test_thousands_of_late_timers_fit_into_their_records(self) -> None:
+    def test_thousands_of_timers_fit_into_their_records(self) -> None:
         @self.app.task
         async def job() -> Any:
             await stall_under_a_timeout()

@@ -71,6 +71,9 @@ export type AppOptions = ClientOptions & Pick<WorkerOptions, "build">;
 /**
  * A set of tasks and steps. Connects on first use.
  *
+ * Any worker of a queue that has a step's name can run that step, which lets you deploy steps
+ * separately. Give unrelated apps their own queues, so that equal names do not mix their steps.
+ *
  * Several copies of this version of the package in one process share their tasks, and `instanceof`
  * recognizes the errors of each.
  */

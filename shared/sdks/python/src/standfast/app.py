@@ -99,6 +99,9 @@ class App:
 
     `url` and `token` have the same defaults as for `Client`. `queue` is the tasks' default queue.
     `build` names the version of the code, as for `Worker`.
+
+    Any worker of a queue that has a step's name can run that step, which lets you deploy steps
+    separately. Give unrelated apps their own queues, so that equal names do not mix their steps.
     """
 
     def __init__(

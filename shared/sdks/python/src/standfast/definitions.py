@@ -306,9 +306,13 @@ class Task(_Definition[P, R]):
     closures that run in sequence or behind a semaphore block the task with `replay_mismatch`.
 
     **Timeouts.** `asyncio.timeout`, `wait_for`, `asyncio.sleep` and other timers keep their
-    deadlines across restarts. A timer appears among the steps only if the task is suspended while
-    it runs (`asyncio.timer-1`), or if it fires or was set after slow code (`asyncio.events-1`). A
-    task keeps its worker slot for a timer that is due within a second.
+    deadlines across restarts, and never fire early. A timer's start is stored with the task's next
+    call or suspension, or after 10 seconds of a running step. If the attempt ends before that, the
+    timer starts again, as does one that a deployment adds. A task keeps its worker slot for a timer
+    that is due within a second.
+
+    A timer appears among the steps only if the task is suspended while it runs (`asyncio.timer-1`),
+    or if it fires or no call can carry its start (`asyncio.events-1`).
 
     Cancelling an asyncio task, as a timeout does, cancels its call and withdraws any approval
     request. A step that is already running finishes unless it is `interruptible`, so a payment can

@@ -26,27 +26,30 @@ class Hint(NamedTuple):
 
     seen: int
     events_seen: int
-    #: The Unix time at which the code received the last entry, or set a timer since.
+    #: The Unix time at which the code received the last entry.
     time: float
     position: str
     label: str
     captures: Captures
     #: Written as a plus sign before `seen`, which earlier releases can parse.
     lists_changes: bool = False
+    #: The starts of the timers that no earlier call has stored.
+    starts: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         sign = "+" if self.lists_changes else ""
         point = f"{sign}{self.seen} {self.events_seen} {self.time:.3f}"
-        return " ".join([point, self.position, self.label, *map(",".join, self.captures)])
+        captures = map(",".join, self.captures)
+        return " ".join([point, self.position, self.label, *captures, *self.starts])
 
     @staticmethod
     def parse(text: str | None) -> Hint | None:
-        if not text or len(parts := text.split(" ")) != 7:
+        if not text or len(parts := text.split(" ")) < 7:
             return None
-        seen, events_seen, time, position, label, *groups = parts
+        seen, events_seen, time, position, label, *groups = parts[:7]
         captures = Captures(*(tuple(group.split(",")) if group else () for group in groups))
         point = int(seen), int(events_seen), float(time)
-        return Hint(*point, position, label, captures, seen.startswith("+"))
+        return Hint(*point, position, label, captures, seen.startswith("+"), tuple(parts[7:]))
 
     @property
     def tokens(self) -> tuple[str, ...]:

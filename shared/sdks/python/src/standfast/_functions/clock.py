@@ -7,6 +7,7 @@ absolute deadlines. A relative timeout needs no record, and neither does a libra
 
 from __future__ import annotations
 
+import math
 import time
 from types import FrameType
 from typing import TYPE_CHECKING
@@ -82,6 +83,8 @@ class Clock:
             is_past = code.replay.frontier and code.seen < code.replay.frontier[0]
             if is_past or (not self._records_left and code.seen not in code.events.unrecorded):
                 return now + code.clock_offset
+            if code.events.stores_starts:  # No earlier attempt has stored anything after it.
+                code.skip_to(math.inf)
             micros = self._record(code, int((now + code.clock_offset + self._epoch) * 1e6) + 1)
         reading = micros / 1e6 - self._epoch
         if code.is_catching_up:

@@ -12,10 +12,11 @@ from .._worker.failure_log import log_failure
 from ..types import Json
 from .calls import Call
 from .cleanup import Cleanup
-from .events import Event, Job, Key, own_kind
+from .events import Event, Job, own_kind
 from .execution import Execution
 from .pacing import LOCK_SECONDS, Pacing
 from .replay import Record
+from .starts import Key
 
 log = logging.getLogger("standfast")
 
@@ -57,7 +58,6 @@ class Delivery:
             code.events_seen = number + 1
             if then := code.replay.event_times.pop((code.seen, number), None):
                 code.skip_to(then)
-            code.events.begin_point(is_recorded=True)
             if event and not is_running and not code.is_frozen:
                 code.events.fire(event)
                 return self._pacing.progressed()

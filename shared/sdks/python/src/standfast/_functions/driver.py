@@ -85,7 +85,7 @@ class Driver:
         self._is_root: bool | None = None
         self._open_at_close = OPEN_CALLS_MAX + 1
         self._refusals = self._notifications = 0
-        #: The value of `last_result` at the last request that only recorded late timers.
+        #: The value of `last_result` at the last request that only recorded the starts of timers.
         self._starts_recorded_at = -1
         self._synced_at = self.code.loop.time()
 
@@ -418,6 +418,7 @@ class Driver:
             )
         ready: list[tuple[Call, Handler]] = []
         for call in batch:
+            self._attach_starts(call)
             del self.code.unsent[call.id]
             handler = (
                 call.closure or call.local or self._host.handlers.get(call.step.get("uses", ""))
@@ -429,6 +430,12 @@ class Driver:
         if not own_kind(batch[-1].id):
             self._pacing.progressed()
             self._refusals = 0
+
+    def _attach_starts(self, call: Call) -> None:
+        """The server keeps the first hint of a call, so only a new call can store a start."""
+        code = self.code
+        if not code.is_catching_up and code.is_new(call) and call.id not in code.open:
+            code.events.starts.attach(call)
 
     def _startable_inline(self) -> Local:
         ready = (
@@ -460,11 +467,12 @@ class Driver:
         if code.cleanup and code.cleanup.ended and not code.returned and self._pacing.has_unwound():
             code.returned = code.cleanup.outcome()
         elif self._running or self._pacing.may_continue():
-            if self._must_record_starts():
+            has_starts = self._may_record_starts()
+            if has_starts and code.events.starts.is_overdue(code.events.time_ms()):
                 self._starts_recorded_at = code.last_result
-                code.events.record()
+                code.events.record_starts()
             elif self._running and code.open <= self._running:
-                await code.changed.wait()
+                await (self._pacing.pause() if has_starts else code.changed.wait())
             elif await self._pacing.pause() and code.open:
                 self._is_behind = True
                 self._declined.clear()
@@ -481,18 +489,14 @@ class Driver:
             return code.returned
         return None
 
-    def _must_record_starts(self) -> bool:
+    def _may_record_starts(self) -> bool:
         """Whether a timer's start would be lost if the worker died during a running step.
 
-        The timeouts of I/O end with it, and a polling loop must not use up the task's steps.
+        Each result allows one record, so that a polling loop does not use up the task's steps.
         """
         code = self.code
-        return (
-            bool(self._running and code.events.late_timers)
-            and not code.returned
-            and self._starts_recorded_at != code.last_result
-            and not self._pacing.is_waiting(None)
-        )
+        is_exposed = bool(self._running and code.events.starts.unstored) and not code.returned
+        return is_exposed and self._starts_recorded_at != code.last_result
 
     def _closing_request(self) -> Json | None:
         """Ends the remaining waits, and then returns unread signals to their mailboxes."""
@@ -514,7 +518,8 @@ class Driver:
         has_added = events.make_durable(room)
         if room > DURABLE_TIMERS_MAX and code.waits.has(Wait.LOCK) and not self._pacing.skips_time:
             has_added |= events.add_wake()  # If this process ends, nothing else would resume it.
-        has_added |= bool(events.unrecorded or events.late_timers)
+        has_added |= bool(events.unrecorded or events.starts.unstored)
+        events.record_starts()
         events.record()
         return has_added
 

@@ -17,13 +17,14 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from .._transport.loops import settle
 from .._worker.state import Returned
 from .calls import Call
 from .clock import Run
 from .origins import Origin, calling_library, current_origin, origin
+from .starts import Key, Starts
 from .streams import note_work
 from .tasks import OwnFuture
 from .waits import Wait
@@ -43,10 +44,6 @@ DURABLE_TIMERS_MAX = 25
 RECORD_EVENTS_MAX = 2000
 """Keeps a record below the size limit of a value."""
 
-LATE_START_MS = 50
-"""A replay starts a timer at the time of the last entry or event. If slow code or I/O has delayed
-the timer by more than this, its own start is recorded, because the replay may be faster."""
-
 FREE_WAKES = {True: 10, False: 1000}
 BACKOFF_SECONDS_MAX = 3600
 """A polling loop would use up the task's steps during a long wait. After it has woken the function
@@ -58,27 +55,6 @@ _OWN_ID = re.compile(r"(?:^|\.)asyncio\.(timer|events)-\d+$")
 def own_kind(id: str) -> str | None:
     """Returns `timer` or `events` for a call that the runtime made and the code did not."""
     return found[1] if "asyncio." in id and (found := _OWN_ID.search(id)) else None
-
-
-class Key(NamedTuple):
-    """Identifies an event in a replay."""
-
-    position: str
-    label: str
-    #: The number of entries that had been delivered when the code created it.
-    seen: int
-    #: The Unix time of its creation.
-    time_ms: int
-    #: Negative for a thread.
-    delay_ms: int
-
-    def __str__(self) -> str:
-        return " ".join(map(str, self))
-
-    @staticmethod
-    def parse(text: str) -> Key:
-        position, label, *numbers = text.split(" ")
-        return Key(position, label, *map(int, numbers))
 
 
 class Timer(asyncio.TimerHandle):
@@ -150,12 +126,7 @@ class Events:
         self._readings: dict[int, list[Run]] = {}
         #: The Unix time in milliseconds at which the code continued after each of those events.
         self._times: dict[int, list[int]] = {}
-        #: The Unix time in milliseconds that a replay will give to the last entry or event.
-        self._point_ms = 0
-        #: True until that time is in a call's hint, an event's key or a record.
-        self._can_move_point = False
-        #: The pending timers whose starts have yet to be recorded.
-        self.late_timers: dict[Timer, None] = {}
+        self.starts = Starts()
         self._heap: list[tuple[float, int, Timer]] = []
         self._numbers = itertools.count()
         self._alarm: asyncio.TimerHandle | None = None
@@ -179,34 +150,19 @@ class Events:
         timer = Timer(self, key, self.now() + delay, callback, args, context)
         self.timers[timer] = None
         self._remember(timer)
-        self._note_start(timer)
         if not self.is_durable:
             self._release(timer)
         elif delay < DELAY_SECONDS_MAX:
             if len(self._heap) > 2 * len(self.timers) + 64:
                 self._rebuild_heap()
             heapq.heappush(self._heap, (timer.when(), next(self._numbers), timer))
+            if self.stores_starts:
+                self.starts.unstored[timer] = None
         return timer
 
-    def begin_point(self, *, is_recorded: bool = False) -> None:
-        """Notes the time at which the code receives an entry or an event."""
-        self._point_ms, self._can_move_point = self._time_ms(), not is_recorded
-
-    def fix_point(self) -> None:
-        self._can_move_point = False
-
-    def _note_start(self, timer: Timer) -> None:
-        """Makes sure that a replay does not start a timer earlier than this run."""
-        code, time_ms = self.code, timer.key.time_ms
-        if self._can_move_point:  # This needs no record.
-            self._point_ms, self._can_move_point = time_ms, False
-            code.delivered_at = time_ms / 1000
-            if times := self._times.get(code.seen):
-                times[-1] = time_ms
-        elif time_ms - self._point_ms > LATE_START_MS and self.is_durable and not self.skips_time:
-            is_past = (code.seen, code.events_seen) < (code.replay.frontier or (0, 0))
-            if not is_past and not (code.cleanup and not code.cleanup.has_begun):
-                self.late_timers[timer] = None
+    @property
+    def stores_starts(self) -> bool:
+        return self.code.runtime > 3 and not self.skips_time
 
     def _rebuild_heap(self) -> None:
         self._heap = [(it.when(), number, it) for _, number, it in self._heap if it in self.timers]
@@ -243,7 +199,6 @@ class Events:
 
     def _track(self, inner: asyncio.Future[Any], code: Any) -> Job:
         job = Job(self._key("job", -1), inner)
-        self.fix_point()
         self._jobs += 1
         self.running_jobs[job] = code
         self._remember(job)
@@ -255,9 +210,9 @@ class Events:
     def _key(self, kind: str, delay_ms: int) -> Key:
         own = current_origin()
         position = own.position(f"{calling_library()} {kind}")
-        return Key(position, own.label, self.code.seen, self._time_ms(), delay_ms)
+        return Key(position, own.label, self.code.seen, self.time_ms(), delay_ms)
 
-    def _time_ms(self) -> int:
+    def time_ms(self) -> int:
         return round((time.time() + self.code.clock_offset) * 1000)
 
     def _remember(self, event: Event) -> None:
@@ -287,7 +242,7 @@ class Events:
 
     def remove(self, timer: Timer) -> None:
         self.timers.pop(timer, None)
-        self.late_timers.pop(timer, None)
+        self.starts.unstored.pop(timer, None)
         if timer.native:
             timer.native.cancel()
         if self.calls.pop(timer.id, None):
@@ -340,8 +295,7 @@ class Events:
     def fire_and_record(self, event: Event) -> None:
         code = self.code
         self.unrecorded.setdefault(code.seen, []).append([code.events_seen, str(event.key)])
-        self.begin_point()
-        self._times.setdefault(code.seen, []).append(self._point_ms)
+        self._times.setdefault(code.seen, []).append(self.time_ms())
         code.events_seen += 1
         self.fire(event)
         if len(self.unrecorded[code.seen]) >= RECORD_EVENTS_MAX:
@@ -358,30 +312,24 @@ class Events:
     def record(self) -> None:
         """Puts the unrecorded events ahead of the unsent calls, which may depend on them."""
         # A rewind withdraws calls by `seen`, so each value of it has its own record.
-        records = self._record_starts()
+        records = []
         for seen, events in self.unrecorded.items():
             args: dict[str, Any] = {"seen": seen, "events": events}
             if readings := self._readings.pop(seen, None):
                 args["clock"] = readings
             if times := self._times.pop(seen, None):
                 args["times"] = times
-                self.fix_point()
             records.append(self._call("events", {"args": args}, "value", seen))
         self._send(records)
         self.unrecorded.clear()
 
-    def _record_starts(self) -> list[Call]:
-        starts: defaultdict[int, list[str]] = defaultdict(list)
-        for timer in self.late_timers:
-            starts[timer.key.seen].append(str(timer.key))
-        self.late_timers.clear()
+    def record_starts(self) -> None:
+        """Records the starts of timers that no call has carried."""
         records = []
-        for seen, keys in starts.items():
-            for first in range(0, len(keys), RECORD_EVENTS_MAX):
-                part = keys[first : first + RECORD_EVENTS_MAX]
-                args = {"seen": seen, "events": [], "starts": part}
-                records.append(self._call("events", {"args": args}, "value", seen))
-        return records
+        for seen, keys in self.starts.take(RECORD_EVENTS_MAX):
+            args = {"seen": seen, "events": [], "starts": keys}
+            records.append(self._call("events", {"args": args}, "value", seen))
+        self._send(records)
 
     def make_durable(self, room: int) -> bool:
         """Adds calls for the earliest timers."""
@@ -396,7 +344,7 @@ class Events:
                 seconds = max(seconds, _backoff(excess))
             calls.append(self._timer_call(seconds, timer))
             timer.id = calls[-1].id
-            self.late_timers.pop(timer, None)
+            self.starts.unstored.pop(timer, None)
         self._send(calls)
         return bool(calls)
 
@@ -448,15 +396,6 @@ class Events:
             self.code.cancelled.add(id)
             return
         timer.id, self.calls[id] = id, timer
-        self._restore_start(timer, key)
-
-    def _restore_start(self, timer: Timer, key: Key) -> None:
-        """Postpones a timer that the replay has set earlier than the run which recorded `key`."""
-        self.late_timers.pop(timer, None)
-        # A delay that is computed from a deadline has grown by the time that the replay skipped.
-        growth_ms = max(timer.key.delay_ms - key.delay_ms, 0)
-        lead_ms = key.time_ms - timer.key.time_ms - growth_ms
-        timer.postponed_seconds = max(timer.postponed_seconds, lead_ms / 1000)
 
     def settled(self, id: str, status: str, timer: Event | None) -> None:
         """Handles the entry of a `timer` call."""
@@ -469,12 +408,13 @@ class Events:
             timer.id = ""
 
     def end_replay(self) -> None:
-        for key in self.code.replay.timer_starts:
-            if isinstance(timer := self.find(key, is_last_chance=True), Timer):
-                self._restore_start(timer, key)
-        self.code.replay.timer_starts.clear()
+        keys = self.code.replay.timer_starts
         if self._by_position:
+            found = ((self.find(key, is_last_chance=True), key) for key in keys)
+            stored = ((timer, key) for timer, key in found if isinstance(timer, Timer))
+            self.starts.restore(stored, self.code.seen, self.time_ms())
             self._rebuild_heap()
+        keys.clear()
         self._by_position.clear()
         self._groups.clear()
 
@@ -483,7 +423,7 @@ class Events:
         was_durable, self.is_durable = self.is_durable, False
         self.disarm()
         self._heap.clear()
-        self.late_timers.clear()
+        self.starts.unstored.clear()
         self.calls.clear()
         for timer in list(self.timers):
             if not keep(timer):

@@ -34,11 +34,12 @@ from .signals import Signals
 from .streams import note_call
 from .tasks import FunctionTask, OwnFuture
 
-RUNTIME = 3
+RUNTIME = 4
 """The latest version of the replay rules.
 
 Version 1 matches calls by ID alone, gives a signal only to the wait that the server chose, and does
 not record native timers. Versions 1 and 2 hand over the deltas of a model's stream all at once.
+Versions 1 to 3 do not store the start of every timer.
 """
 
 TEARDOWN_CALLS_MAX = 100
@@ -105,7 +106,7 @@ class Execution(Scheduler):
         self.unread: list[str] = []
         self.notifications = 0
         self._is_unwinding = self._is_closed = False
-        #: The Unix time of the last entry, or of a timer set since, on the code's clock.
+        #: The Unix time of the last entry, on the code's clock.
         self.delivered_at = 0.0
         self._passed_over: dict[str, Json] = {}
         #: The IDs that calls have given up for those of their records, by stem.
@@ -193,7 +194,6 @@ class Execution(Scheduler):
             then = self.replay.time_at(self.seen) if self.is_catching_up else None
             self.skip_to(then or math.inf)
         self.delivered_at = time.time() + self.clock_offset
-        self.events.begin_point()
 
     def skip_to(self, then: float) -> None:
         """Moves the code's clock forward to a Unix time, but not beyond the present."""
@@ -305,7 +305,6 @@ class Execution(Scheduler):
             point = self.seen, self.events_seen, self.delivered_at
             hint = Hint(*point, call.position, call.label, call.captures, call.lists_changes)
             call.hint = str(hint)
-            self.events.fix_point()
         if self.replay.records or self.replay.unmatched:
             self.replay.add(call)
         else:

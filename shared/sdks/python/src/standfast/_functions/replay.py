@@ -16,7 +16,8 @@ from ..types import Json
 from .calls import Call, Hint
 from .changes import ChangedCalls
 from .clock import Run
-from .events import Key, own_kind
+from .events import own_kind
+from .starts import Key, starts_of
 
 
 class Record(NamedTuple):
@@ -52,7 +53,7 @@ class Replay:
         self.milestones: deque[Milestone] = deque()
         #: The Unix time of each event, by the entries and events that came before it.
         self.event_times: dict[tuple[int, int], float] = {}
-        #: The keys of the timers that were set long after the last entry or event.
+        #: The keys of the timers whose starts are stored.
         self.timer_starts: list[Key] = []
         #: The furthest point that the code is known to have reached, if the journal tells.
         self.frontier: tuple[int, int] | None = None
@@ -83,12 +84,13 @@ class Replay:
                     milestones.append(Milestone(output["seen"], number, self._key(text)))
                 for event, time_ms in zip(output["events"], output.get("times", ()), strict=False):
                     self.event_times[output["seen"], event[0]] = time_ms / 1000
-                self.timer_starts += map(self._key, output.get("starts", ()))
+                self.timer_starts += map(Key.parse, output.get("starts", ()))
                 for run in output.get("clock", ()):
                     self._readings.setdefault(output["seen"], []).append(list(run))
             elif kind == "timer":
-                key = self._key(fields["hint"]) if fields.get("hint") else None
+                key = Key.parse(fields["hint"]) if fields.get("hint") else None
                 self.last_timer = max(self.last_timer, key.seen if key else -1)
+                self.timer_starts += [key] if key else []
                 if id in open:
                     self.timers[id] = key
             else:
@@ -98,6 +100,8 @@ class Replay:
                     milestones.append(Milestone(hint.seen, hint.events_seen, record))
                     self._times.append((hint.seen, hint.time))
                     self._positions.add(hint.position)
+                    self.timer_starts += starts_of(hint)
+        self._times += ((key.seen, key.time_ms / 1000) for key in self.timer_starts)
         self._times.sort()
         for runs in self._readings.values():
             runs.sort(reverse=True)
