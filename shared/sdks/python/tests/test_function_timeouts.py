@@ -23,37 +23,39 @@ SECONDS = 1.2
 """Long enough for the function to suspend."""
 
 
-async def with_wait_for(call: Awaitable[Any]) -> None:
-    await asyncio.wait_for(call, SECONDS)
+async def with_wait_for(call: Awaitable[Any], seconds: float = SECONDS) -> None:
+    await asyncio.wait_for(call, seconds)
 
 
-async def with_wait(call: Awaitable[Any]) -> None:
-    _, [pending] = await asyncio.wait([asyncio.ensure_future(call)], timeout=SECONDS)
-    pending.cancel()
-    raise TimeoutError
+async def with_wait(call: Awaitable[Any], seconds: float = SECONDS) -> None:
+    task = asyncio.ensure_future(call)
+    await asyncio.wait([task], timeout=seconds)
+    if task.cancel():
+        raise TimeoutError
+    await task
 
 
-async def with_as_completed(call: Awaitable[Any]) -> None:
+async def with_as_completed(call: Awaitable[Any], seconds: float = SECONDS) -> None:
     task = asyncio.ensure_future(call)
     try:
-        await next(iter(asyncio.as_completed([task], timeout=SECONDS)))
+        await next(iter(asyncio.as_completed([task], timeout=seconds)))
     finally:
         task.cancel()
 
 
-async def with_anyio(call: Awaitable[Any]) -> None:
-    with anyio.fail_after(3600), anyio.fail_after(SECONDS):
+async def with_anyio(call: Awaitable[Any], seconds: float = SECONDS) -> None:
+    with anyio.fail_after(3600), anyio.fail_after(seconds):
         await call
 
 
-FORMS: list[Callable[[Awaitable[Any]], Awaitable[None]]]
+FORMS: list[Callable[..., Awaitable[None]]]
 FORMS = [with_wait_for, with_wait, with_as_completed, with_anyio]
 
 if sys.version_info >= (3, 11):
 
-    async def with_timeout_at(call: Awaitable[Any]) -> None:
+    async def with_timeout_at(call: Awaitable[Any], seconds: float = SECONDS) -> None:
         async with asyncio.timeout(3600):
-            async with asyncio.timeout_at(asyncio.get_running_loop().time() + SECONDS):
+            async with asyncio.timeout_at(asyncio.get_running_loop().time() + seconds):
                 await call
 
     FORMS.append(with_timeout_at)
@@ -126,6 +128,14 @@ DELAYS = [
 
 
 class Timeouts(FunctionTest):
+    def assert_every_form_lasts(self, job: Any) -> None:
+        """The task takes an index into `FORMS`, and returns the time until its timeout."""
+        self.serve(cache_size=0)
+        handles = [job.start(form) for form in range(len(FORMS))]
+        for form, handle in zip(FORMS, handles, strict=True):
+            with self.subTest(form.__name__):
+                self.assertGreaterEqual(self.finish(handle), SECONDS - 0.01)
+
     def test_every_form_cancels_an_approval_after_an_eviction_and_replays(self) -> None:
         @self.app.task
         async def job(form: int) -> Any:
@@ -268,11 +278,81 @@ class Timeouts(FunctionTest):
             call.cancel()
             return time.monotonic() - began[form]
 
+        self.assert_every_form_lasts(job)
+
+    def test_a_timeout_does_not_get_the_start_of_one_that_the_replay_skips(self) -> None:
+        began: dict[int, float] = {}
+
+        async def work() -> None:
+            if sf.current_attempt().number == 1:
+                raise OSError("connection lost")
+            await sf.wait_for_signal("never")
+
+        @self.app.task(retry={"backoff": "10ms"})
+        async def job(form: int) -> Any:
+            call = asyncio.ensure_future(sf.sleep(3600))
+            if sf.current_attempt().number == 1:  # Like a connection that is then cached.
+                await FORMS[form](slow_socket(), 60)
+            began.setdefault(form, time.monotonic())
+            with contextlib.suppress(TimeoutError, asyncio.TimeoutError):
+                await FORMS[form](work())
+            call.cancel()
+            return time.monotonic() - began[form]
+
+        self.assert_every_form_lasts(job)
+
+    def test_recorded_timeouts_replay_behind_one_that_only_the_replay_sets(self) -> None:
+        @self.app.task
+        async def job(form: int) -> Any:
+            if sf.current_attempt().number > 1:  # Like a new worker's first connection.
+                await FORMS[form](slow_socket(), 60)
+            for _ in range(2):
+                with contextlib.suppress(TimeoutError, asyncio.TimeoutError):
+                    await FORMS[form](sf.wait_for_signal("never"))
+                await sf.uuid()
+            return "timed out twice"
+
         self.serve(cache_size=0)
         handles = [job.start(form) for form in range(len(FORMS))]
         for form, handle in zip(FORMS, handles, strict=True):
             with self.subTest(form.__name__):
-                self.assertGreaterEqual(self.finish(handle), SECONDS - 0.01)
+                self.assertEqual(self.finish(handle), "timed out twice")
+                timers = [it for id, it in self.statuses(handle).items() if "asyncio.timer" in id]
+                self.assertEqual(timers.count("succeeded"), 2)
+
+    def test_an_outer_timeout_that_a_deployment_adds_does_not_fire_for_the_inner_one(self) -> None:
+        @self.app.task
+        async def job() -> str:
+            is_deployed = sf.current_attempt().number > 1
+            with anyio.move_on_after(3600 if is_deployed else None):
+                with anyio.move_on_after(SECONDS):
+                    await sf.wait_for_signal("never")
+                return "inner"
+            return "outer"
+
+        self.serve(cache_size=0)
+        self.assertEqual(self.finish(job.start()), "inner")
+
+    def test_a_stored_start_counts_if_the_duration_or_the_deadline_is_the_same(self) -> None:
+        @self.app.task(retry={"backoff": "500ms"})
+        async def job(is_relative: bool) -> float:
+            loop, is_first = asyncio.get_running_loop(), sf.current_attempt().number == 1
+            deadline = loop.time() + 3600
+            stall()
+            # A library's reading is not recorded, and neither is the next timer's.
+            relative = anyio.move_on_after(3600).deadline
+            stall()
+            timer = loop.call_at(relative if is_relative else deadline, stall)
+            await self.echo(1)
+            if is_first:
+                raise OSError("connection lost")
+            await self.echo(2)
+            return timer.when() - loop.time()
+
+        self.serve(cache_size=0)
+        for is_relative in (True, False):
+            with self.subTest(is_relative=is_relative):
+                self.assertLess(self.finish(job.start(is_relative)), 3600 - 0.6)
 
     def test_a_timeout_lasts_if_its_branch_is_ahead_of_the_others_in_a_replay(self) -> None:
         began: dict[tuple[int, bool], float] = {}
@@ -350,11 +430,7 @@ class Timeouts(FunctionTest):
                 await FORMS[form](work())
             return time.monotonic() - began[form]
 
-        self.serve(cache_size=0)
-        handles = [job.start(form) for form in range(len(FORMS))]
-        for form, handle in zip(FORMS, handles, strict=True):
-            with self.subTest(form.__name__):
-                self.assertGreaterEqual(self.finish(handle), SECONDS - 0.01)
+        self.assert_every_form_lasts(job)
 
     def test_a_late_timeout_lasts_in_a_child_task_a_continuation_and_after_a_rewind(self) -> None:
         began: dict[str, float] = {}

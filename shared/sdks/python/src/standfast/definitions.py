@@ -306,10 +306,14 @@ class Task(_Definition[P, R]):
     closures that run in sequence or behind a semaphore block the task with `replay_mismatch`.
 
     **Timeouts.** `asyncio.timeout`, `wait_for`, `asyncio.sleep` and other timers keep their
-    deadlines across restarts, and never fire early. A timer's start is stored with the task's next
-    call or suspension, or after 10 seconds of a running step. If the attempt ends before that, the
-    timer starts again, as does one that a deployment adds. A task keeps its worker slot for a timer
-    that is due within a second.
+    deadlines across restarts. A timer's start is stored with the task's next call or suspension,
+    or after 10 seconds while a step runs (at most once between two results). If the attempt ends
+    before that, the timer starts again: it fires late rather than early. A task keeps its worker
+    slot for a timer that is due within a second.
+
+    A replay recognizes a timer by its duration and its order in its branch, and a timer that a
+    deployment adds starts at that deployment. One that replaces a recorded timer can take over its
+    deadline if the durations are equal or the task was suspended under it.
 
     A timer appears among the steps only if the task is suspended while it runs (`asyncio.timer-1`),
     or if it fires or no call can carry its start (`asyncio.events-1`).

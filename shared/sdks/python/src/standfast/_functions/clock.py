@@ -54,6 +54,13 @@ class Clock:
         #: An unrecorded reading from which the next deadline is computed.
         self._start: float | None = None
         self._is_relative = False
+        #: The latest reading of a library, which stays after a deadline check has used it.
+        self._library_reading: float | None = None
+
+    def since_reading(self, now: float) -> float:
+        """Returns how much of a relative timeout has passed before its timer is set."""
+        start = self._library_reading
+        return now - start if self._is_relative and start is not None else 0.0
 
     def read(self, code: Execution, now: float, caller: FrameType) -> float:
         """`now` is the time of the loop."""
@@ -69,7 +76,7 @@ class Clock:
             self._is_relative = bool(caller.f_back and caller.f_back.f_code.co_name == "_run")
         else:
             self._is_relative = _is_library(caller, code.definition.function)
-            self._start = estimate if self._is_relative else None
+            self._start = self._library_reading = estimate if self._is_relative else None
         return estimate if self._is_relative else self._recorded(code, now)
 
     def _recorded(self, code: Execution, now: float) -> float:

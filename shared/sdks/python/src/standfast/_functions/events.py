@@ -58,10 +58,12 @@ def own_kind(id: str) -> str | None:
 
 
 class Timer(asyncio.TimerHandle):
-    def __init__(self, events: Events, key: Key, when: float, *call: Any) -> None:
+    def __init__(self, events: Events, key: Key, series: str, when: float, *call: Any) -> None:
         callback, args, context = call
         super().__init__(when, callback, args, events.code.loop, context)
         self.key, self.call, self._events = key, call, events
+        #: Shared by the timers of one kind in one branch, whose positions are consecutive.
+        self.series = series
         self.is_sleep = getattr(callback, "__name__", "") == "_set_result_unless_cancelled"
         self.is_short = key.delay_ms < SHORT_SECONDS * 1000
         self.is_short_sleep = self.is_sleep and self.is_short
@@ -142,12 +144,17 @@ class Events:
         """Returns `loop.time()` as the code sees it."""
         return self.code.outside.copy().run(self.code.loop.time) + self.code.clock_offset
 
-    def add_timer(self, delay: float, callback: Any, args: Any, context: Any) -> Timer:
-        delay = min(max(delay, 0), DELAY_SECONDS_MAX)
+    def add_timer(
+        self, delay: float, callback: Any, args: Any, context: Any, elapsed: float
+    ) -> Timer:
+        """The key includes the `elapsed` part of a timeout, so a replay gets the same duration."""
+        duration, delay = (min(max(it, 0), DELAY_SECONDS_MAX) for it in (delay + elapsed, delay))
         name = getattr(callback, "__name__", "")
-        key = self._key(f"{name} {delay < SHORT_SECONDS}", round(delay * 1000))
+        key = self._key(f"{name} {delay < SHORT_SECONDS}", round(duration * 1000))
+        key = key._replace(time_ms=key.time_ms - round(elapsed * 1000))
+        series = f"{current_origin().path} {name}"
         context = contextvars.copy_context() if context is None else context
-        timer = Timer(self, key, self.now() + delay, callback, args, context)
+        timer = Timer(self, key, series, self.now() + delay, callback, args, context)
         self.timers[timer] = None
         self._remember(timer)
         if not self.is_durable:
@@ -221,6 +228,8 @@ class Events:
             self._by_position[key.position] = event
             self._groups[key.seen, key.delay_ms].append(event)
             self._groups[key.seen, key.delay_ms, key.label].append(event)
+            if isinstance(event, Timer):
+                self._groups[key.seen, key.delay_ms, event.series].append(event)
 
     def _job_ended(self, job: Job) -> None:
         code = self.code
@@ -375,6 +384,8 @@ class Events:
     def find(self, key: Key, *, is_last_chance: bool) -> Event | None:
         """Returns the event of this run that a recorded key stands for."""
         event = self._by_position.get(key.position)
+        if isinstance(event, Timer):
+            event = self._shifted(key, event) or event
         if event and event.key.label == key.label:
             return event
         siblings = self._groups.get((key.seen, key.delay_ms, key.label))
@@ -385,6 +396,14 @@ class Events:
         # The branches were started in another order, or the code has changed.
         similar = siblings or self._groups.get((key.seen, key.delay_ms), [])
         return min(similar, key=self._is_over, default=None)
+
+    def _shifted(self, key: Key, timer: Timer) -> Event | None:
+        """Returns the key's timer if an added or skipped one has moved `timer` to its position."""
+        is_plausible = timer in self.timers or timer.key.seen == key.seen
+        if is_plausible and timer.key.delay_ms == key.delay_ms:
+            return None
+        similar = self._groups.get((key.seen, key.delay_ms, timer.series), ())
+        return next((it for it in reversed(similar) if it in self.timers), None)
 
     def _is_over(self, event: Event) -> bool:
         return event.outer.done() if isinstance(event, Job) else event not in self.timers
@@ -411,7 +430,12 @@ class Events:
         keys = self.code.replay.timer_starts
         if self._by_position:
             found = ((self.find(key, is_last_chance=True), key) for key in keys)
-            stored = ((timer, key) for timer, key in found if isinstance(timer, Timer))
+            stored = (
+                (timer, key)
+                for timer, key in found
+                if isinstance(timer, Timer)
+                if timer.id or not self.stores_starts or timer.key.has_timing_of(key)
+            )
             self.starts.restore(stored, self.code.seen, self.time_ms())
             self._rebuild_heap()
         keys.clear()

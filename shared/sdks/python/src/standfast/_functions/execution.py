@@ -154,12 +154,14 @@ class Execution(Scheduler):
         """Returns the calls that the code is waiting for."""
         return [c for c in (*self.calls.values(), *self.replay.unmatched) if not c.is_cancelled]
 
-    def call_later(self, delay: float, callback: Any, args: Any, context: Any) -> Any:
+    def call_later(
+        self, delay: float, callback: Any, args: Any, context: Any, elapsed: float = 0.0
+    ) -> Any:
         if self._is_closed:
             return None
         if self.is_suspended and self.events.is_durable:
             self.notify()
-        return self.events.add_timer(delay, callback, args, context)
+        return self.events.add_timer(delay, callback, args, context, elapsed)
 
     def run_in_executor(self, submit: Any, executor: Any, function: Any, args: Any) -> Any:
         return self.events.add_job(submit, executor, function, args)

@@ -119,8 +119,11 @@ def _wrap_loop(loop: Any) -> None:
         return timer or later(delay, callback, *args, context=context)
 
     def call_at(when: float, callback: Any, *args: Any, context: Any = None) -> Any:
-        owner = owner_of(context)
-        timer = owner and owner.call_later(when - time(), callback, args, context)
+        timer = None
+        if owner := owner_of(context):
+            now = time()
+            elapsed = owner.clock.since_reading(now)
+            timer = owner.call_later(when - now, callback, args, context, elapsed)
         return timer or at(when, hooked(callback, context), *args, context=context)
 
     def time() -> float:

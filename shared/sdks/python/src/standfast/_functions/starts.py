@@ -22,6 +22,9 @@ HINT_BYTES_MAX = 128
 UNSTORED_SECONDS = 10.0
 """While a step runs, a start that no call has carried for this long gets a record of its own."""
 
+JITTER_MS = 50
+"""How far two computations of the same deadline can differ."""
+
 
 class Key(NamedTuple):
     """Identifies an event in a replay."""
@@ -37,6 +40,11 @@ class Key(NamedTuple):
 
     def __str__(self) -> str:
         return " ".join(map(str, self))
+
+    def has_timing_of(self, other: Key) -> bool:
+        """Whether the durations or deadlines agree. If not, a start may be another timer's."""
+        gap_ms = self.time_ms + self.delay_ms - other.time_ms - other.delay_ms
+        return self.delay_ms == other.delay_ms or abs(gap_ms) <= JITTER_MS
 
     @staticmethod
     def parse(text: str) -> Key:
