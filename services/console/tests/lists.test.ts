@@ -4,8 +4,17 @@ import { once } from "node:events";
 import { readFile } from "node:fs/promises";
 import { createServer, request } from "node:http";
 import type { AddressInfo } from "node:net";
-import type { Browser, BrowserContext, Page } from "playwright-core";
-import { afterAll, afterEach, beforeAll, beforeEach, expect, onTestFinished, test } from "vitest";
+import type { Browser, BrowserContext, Page, Route } from "playwright-core";
+import {
+  afterAll,
+  afterEach,
+  beforeAll,
+  beforeEach,
+  expect,
+  onTestFinished,
+  test,
+  vi,
+} from "vitest";
 import { launchChromium, VIEWPORT } from "./chromium";
 import { Server } from "./server";
 
@@ -165,6 +174,19 @@ test("the inbox is filtered and answered from the keyboard", async () => {
   await page.waitForURL(`/tasks/${ids[0]}`);
 });
 
+test("the inbox accepts a key as soon as it shows its items", async () => {
+  for (const goal of ["Quick A", "Quick B"]) await server.submit(asks("quick", goal));
+  await page.addInitScript(() => {
+    new MutationObserver((_, observer) => {
+      if (!document.querySelector("article")) return;
+      observer.disconnect();
+      document.body.dispatchEvent(new KeyboardEvent("keydown", { key: "j", bubbles: true }));
+    }).observe(document, { childList: true, subtree: true });
+  });
+  await page.goto("/inbox?text=quick");
+  await page.getByRole("article").getByRole("heading", { name: "Quick B" }).first().waitFor();
+});
+
 test("tabs share one stream of updates, and another takes over from a hidden one", async () => {
   const streams: Page[] = [];
   context.on("request", (sent) => {
@@ -230,10 +252,17 @@ test("under a path prefix, sign-in, links, reloads and updates stay within it", 
   server = restarted.server;
   const outside: string[] = [];
   const base = await startProxy(outside);
+  // One refusal from before the sign-in arrives after it, and must not end the new session.
+  const held: Route[] = [];
+  await page.route("**/v1/session", (route) => void held.push(route), { times: 1 });
   await page.goto(`${base}/`);
+  const late = await vi.waitUntil(() => held[0], 20_000);
+  const response = await late.fetch();
+  expect(response.status()).toBe(401);
   await page.getByLabel("Token").fill(restarted.token);
   await button("Sign in").click();
   await row("Second").waitFor();
+  await late.fulfill({ response });
   await page.getByText("user:ana").first().waitFor();
   const cookie = { path: "/sf/v1", httpOnly: true, sameSite: "Strict" };
   expect(await context.cookies()).toMatchObject([cookie]);

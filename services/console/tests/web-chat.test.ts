@@ -9,7 +9,7 @@ import { join, resolve } from "node:path";
 import { text } from "node:stream/consumers";
 import { promisify } from "node:util";
 import type { Page } from "playwright-core";
-import { expect, onTestFinished, test, vi } from "vitest";
+import { expect, onTestFailed, onTestFinished, test, vi } from "vitest";
 import { launchChromium } from "./chromium";
 import { Server } from "./server";
 import { startWorker } from "./worker";
@@ -89,6 +89,9 @@ test("a chat survives a reload, an expired token, a killed worker and a new prom
   const context = await browser.newContext({ baseURL: origin });
   const errors: Error[] = [];
   context.on("weberror", (error) => errors.push(error.error()));
+  const log: string[] = [];
+  context.on("console", (message) => log.push(`${message.location().url}: ${message.text()}`));
+  onTestFailed(() => console.error(errors, log));
   const [other, page] = [await context.newPage(), await context.newPage()];
   await Promise.all([other.goto("/?tenant=globex"), page.goto("/?tenant=acme")]);
 

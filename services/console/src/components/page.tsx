@@ -1,7 +1,7 @@
 // Headings, filters and placeholders shared by the list pages.
 
 import type { ComponentChildren, Ref } from "preact";
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { span } from "../lib/text";
 import { Glyph, type GlyphName } from "./glyph";
 
@@ -68,7 +68,7 @@ export function TextFilter(props: TextFilterProps) {
   const timer = useRef<ReturnType<typeof setTimeout>>(undefined);
   useEffect(() => () => clearTimeout(timer.current), []);
   // The URL wins once it differs from the text, for instance after "Clear filters".
-  useEffect(() => setTyped((text) => (text?.trim() === value ? text : undefined)), [value]);
+  useLayoutEffect(() => setTyped((text) => (text?.trim() === value ? text : undefined)), [value]);
   const apply = (text: string) => {
     clearTimeout(timer.current);
     latest.current(text.trim());

@@ -34,6 +34,13 @@ export class ApiError extends Error {
 }
 
 const SIGNED_OUT = "standfast:signed-out";
+let signIns = 0;
+
+/** Starts a session. A 401 for a request that was sent before it does not end it. */
+export async function signIn(token: string): Promise<void> {
+  await unwrap(client.POST("/v1/session", { headers: { Authorization: `Bearer ${token}` } }));
+  signIns++;
+}
 
 /** Subscribes to 401 responses. Returns a function that unsubscribes. */
 export function onSignedOut(hear: () => void): () => void {
@@ -49,11 +56,12 @@ interface Result<T> {
 
 /** Returns the response body, or throws if the request failed. */
 export async function unwrap<T>(call: Promise<Result<T>>): Promise<T> {
+  const session = signIns;
   const { data, error, response } = await call.catch(() => {
     throw new Error("Cannot reach the API. Check your connection and that the server is running.");
   });
   if (response.ok) return data as T;
-  if (response.status === 401) window.dispatchEvent(new Event(SIGNED_OUT));
+  if (response.status === 401 && session === signIns) window.dispatchEvent(new Event(SIGNED_OUT));
   if (isProblem(error)) throw new ApiError(error);
   throw new Error(`The API responded with ${response.status} ${response.statusText}`);
 }

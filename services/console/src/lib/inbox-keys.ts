@@ -1,6 +1,6 @@
 // The keyboard shortcuts of the inbox.
 
-import { useEffect, useRef } from "preact/hooks";
+import { useLayoutEffect, useRef } from "preact/hooks";
 import type { InboxItem } from "./inbox";
 import { sentence } from "./text";
 
@@ -39,7 +39,8 @@ export function openAnswer(detail: HTMLElement | null, label: string): void {
 export function useKeys(actions: Record<string, (() => void) | undefined>): void {
   const latest = useRef(actions);
   latest.current = actions;
-  useEffect(() => {
+  // An ordinary effect runs after the paint, and would miss a key that is pressed before that.
+  useLayoutEffect(() => {
     const handle = (event: KeyboardEvent) => {
       const target = event.target as Element;
       const action = latest.current[event.key];

@@ -1,6 +1,6 @@
 // The page of an approval link. It uses only the token in the URL's fragment, never a session.
 
-import { useEffect, useMemo, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useMemo, useState } from "preact/hooks";
 import { ScopedClient } from "../../../../shared/sdks/typescript/src/browser/client";
 import { ScopeError } from "../../../../shared/sdks/typescript/src/browser/http";
 import type { OpenRequest, ScopeAnswer } from "../../../../shared/sdks/typescript/src/browser/wire";
@@ -38,7 +38,7 @@ export function Approve() {
   useTitle("Review a request");
   const [hash, setHash] = useState(location.hash);
   // Opening another link in this tab does not reload the page.
-  useEffect(() => addEventListener("hashchange", () => setHash(location.hash)), []);
+  useLayoutEffect(() => addEventListener("hashchange", () => setHash(location.hash)), []);
   return (
     <main class="approve-page">
       <Brand />

@@ -3,7 +3,7 @@
 import { useState } from "preact/hooks";
 import { Brand } from "../components/navigation";
 import { Command, Failure, useChange, useTitle } from "../components/parts";
-import { ApiError, client, unwrap } from "../lib/api";
+import { ApiError, signIn } from "../lib/api";
 
 const INVALID = new Error("This token is not valid. It may have expired or been revoked.");
 
@@ -13,8 +13,7 @@ export function SignIn({ onSignedIn }: { onSignedIn: () => void }) {
   const { busy, error, run } = useChange();
   const submit = async (event: Event) => {
     event.preventDefault();
-    const headers = { Authorization: `Bearer ${token.trim()}` };
-    if (await run(() => unwrap(client.POST("/v1/session", { headers })))) onSignedIn();
+    if (await run(() => signIn(token.trim()))) onSignedIn();
   };
   return (
     <div class="sign-in-page">

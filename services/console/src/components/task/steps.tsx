@@ -1,6 +1,6 @@
 // The trace or graph, beside the panel of the selected step.
 
-import { useEffect, useState } from "preact/hooks";
+import { useLayoutEffect, useState } from "preact/hooks";
 import { useLocation } from "preact-iso";
 import { type Expansion, useTree } from "../../lib/task/children";
 import type { LiveTrace } from "../../lib/task/follow";
@@ -27,7 +27,7 @@ export function Steps({ tab, trace, now, onChange }: StepsProps) {
   const linkTo = (task: string, step?: string) =>
     taskLink(id, { tab, step, in: task === id ? undefined : task });
   const closeLink = linkTo(id);
-  useEffect(() => {
+  useLayoutEffect(() => {
     const closeOnEscape = ({ key, target }: KeyboardEvent) => {
       const isTaken = (target as Element).closest("dialog, input, textarea, .menu");
       if (key === "Escape" && step && !isTaken) route(closeLink, true);
