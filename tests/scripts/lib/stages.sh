@@ -111,13 +111,15 @@ stage_node() {
     check_node_package "$TYPESCRIPT_SDK"
     check_node_package "$CONSOLE"
     # The SDK's tests mostly wait for the server, so they run beside the console's.
-    local sdk_tests status=0
-    npm --prefix "$TYPESCRIPT_SDK" test >"$TARGET/typescript-tests.log" 2>&1 &
-    sdk_tests=$!
-    npm --prefix "$CONSOLE" test 2>&1 | tee "$TARGET/console-tests.log" || status=$?
-    wait "$sdk_tests" || status=$?
-    cat "$TARGET/typescript-tests.log"
-    [ "$status" -eq 0 ] || exit "$status"
+    local console_tests sdk_status=0 console_status=0
+    npm --prefix "$CONSOLE" test >"$TARGET/console-tests.log" 2>&1 &
+    console_tests=$!
+    npm --prefix "$TYPESCRIPT_SDK" test 2>&1 | tee "$TARGET/typescript-tests.log" || sdk_status=$?
+    wait "$console_tests" || console_status=$?
+    # A failure must be at the end of the output, which may be all that a CI system keeps.
+    if [ "$sdk_status" -eq 0 ] || [ "$console_status" -ne 0 ]; then cat "$TARGET/console-tests.log"; fi
+    [ "$sdk_status" -eq 0 ] || fail "the TypeScript SDK's tests failed; see $TARGET/typescript-tests.log"
+    [ "$console_status" -eq 0 ] || fail "the console's tests failed; see $TARGET/console-tests.log"
     count_node_tests "$TARGET/typescript-tests.log"
     count_node_tests "$TARGET/console-tests.log"
 }
