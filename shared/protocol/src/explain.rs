@@ -194,6 +194,9 @@ pub struct WaitingStep {
     /// Why the step cannot start. Absent if it is only waiting for a retry delay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<WaitingFor>,
+    /// With `no_worker`, whether a worker could run the step if it did not use an approver's token.
+    #[serde(default, skip_serializing_if = "crate::is_false")]
+    pub is_worker_approver: bool,
     /// The concurrency or rate limit that the step is waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<crate::flow::LimitView>,

@@ -39,6 +39,10 @@ pub struct Question {
     /// `effect_changed`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub confirmed_effects: Vec<String>,
+    /// The keys of similar requests that earlier calls have sent, or may have, without the code
+    /// receiving their results. A request that differs can be sent in addition to them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub related_effects: Vec<String>,
     /// With `evidence: workspace`, the latest changes, oldest first. Omitted in lists.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub diffs: Vec<crate::workspaces::WorkspaceDiff>,
@@ -62,6 +66,17 @@ pub struct Question {
 }
 
 impl Question {
+    /// Warns an approver of the similar requests that may have been carried out, if any.
+    pub fn related_effects_note(&self) -> Option<String> {
+        (!self.related_effects.is_empty()).then(|| {
+            format!(
+                "{}. An earlier call may have sent a similar request, and the code did not \
+                 receive its result. Check it first: a different request can be sent in addition",
+                self.related_effects.join(", ")
+            )
+        })
+    }
+
     /// Tells an approver which side effects of the step have already happened, if any.
     pub fn confirmed_effects_note(&self) -> Option<String> {
         let files = match self.diffs.is_empty() {

@@ -111,6 +111,10 @@ pub struct OpenRequest {
     pub approvals: u32,
     /// Whether an earlier run has already performed the step's side effect.
     pub is_repeated: bool,
+    /// Whether an earlier call may have sent a similar request, whose result the code did not
+    /// receive.
+    #[serde(default, skip_serializing_if = "crate::is_false")]
+    pub has_related_effect: bool,
     /// When the request expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<String>,

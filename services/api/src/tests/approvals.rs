@@ -413,3 +413,16 @@ async fn explain_predicts_which_answers_lead_to_another_approval() {
     task.run("wait", json!({})).await;
     assert_asks_again(&task, 10).await;
 }
+
+#[tokio::test]
+async fn explain_says_whether_the_only_worker_is_the_approver() {
+    let pay = with(step("pay", &[]), json!({ "approval": { "by": "user:ana" } }));
+    let task = Scenario::start(json!([pay])).await;
+    task.answer("ana", "pay", "approve").await;
+    let waiting = async || task.get("explain").await["why"]["waiting"][0].take();
+    assert_eq!(waiting().await["waiting_for"], "no_worker");
+    assert_eq!(waiting().await["is_worker_approver"], Value::Null);
+    let worker = json!({ "worker": "w", "queues": ["default"], "handlers": [{ "name": "echo" }] });
+    task.ok("ana", "/v1/workers", worker).await;
+    assert_eq!(waiting().await["is_worker_approver"], true);
+}

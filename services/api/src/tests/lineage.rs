@@ -13,6 +13,7 @@ mod forks;
 mod ledger;
 mod legacy_forks;
 mod manual;
+mod related_effects;
 mod repeated_starts;
 mod retention;
 mod reversals;

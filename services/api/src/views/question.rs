@@ -14,6 +14,7 @@ pub(crate) fn view(now: Time, request: PendingApprovalRequest) -> serde_json::Re
         content,
         confirmed_effects,
         is_repeated: _,
+        related_effects,
         is_for_caller,
     } = request;
     let expires_at = base.gate.hold_ends_at(hold, now);
@@ -32,6 +33,7 @@ pub(crate) fn view(now: Time, request: PendingApprovalRequest) -> serde_json::Re
         owner: !state.without_owner,
         undo: plan.undo.as_ref().map(|undo| undo.uses.to_string()),
         confirmed_effects,
+        related_effects,
         diffs: Vec::new(),
         has_earlier_changes: false,
         unattended: state.renewal.is_none()

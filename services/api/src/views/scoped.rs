@@ -36,6 +36,7 @@ pub(crate) fn snapshot(
             "quorum": full.quorum,
             "approvals": full.approved_by.len(),
             "is_repeated": is_repeated,
+            "has_related_effect": !full.related_effects.is_empty(),
             "expires_at": full.expires_at,
         }))?);
     }

@@ -33,6 +33,9 @@ pub(super) fn of(explain: &TaskExplanation) -> Option<NextAction> {
         ("Start `standfast dev` with your worker".to_owned(), None)
     } else if let Some(step) = waiting(WaitingFor::QueuePaused) {
         ("Resume the queue".to_owned(), Some(format!("standfast queue resume {}", step.queue)))
+    } else if why.waiting.iter().any(|it| it.is_worker_approver) {
+        let command = "standfast token create --role worker --principal worker:NAME";
+        ("Give the worker its own token".to_owned(), Some(command.to_owned()))
     } else if let Some(step) = waiting(WaitingFor::NoWorker) {
         (format!("Start a worker that may run `{}` on queue `{}`", step.step, step.queue), None)
     } else {
@@ -88,6 +91,19 @@ mod tests {
         approval.answers[0].command = "standfast answer child/pay approve --digest 1".to_owned();
         explain.why.holds.push(approval);
         assert_eq!(of(&explain).unwrap().command.unwrap(), "standfast approve child/pay");
+    }
+
+    #[test]
+    fn a_worker_with_an_approvers_token_needs_its_own() {
+        for (is_approver, advice) in [(false, "Start a worker"), (true, "Give the worker its own")]
+        {
+            let step = serde_json::json!({ "step": "pay", "queue": "default", "since": "",
+                "waiting_for": "no_worker", "is_worker_approver": is_approver });
+            let mut explain = samples::explain();
+            explain.why.holds.clear();
+            explain.why.waiting = vec![serde_json::from_value(step).unwrap()];
+            assert!(of(&explain).unwrap().advice.starts_with(advice));
+        }
     }
 
     #[test]

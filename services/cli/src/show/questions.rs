@@ -56,6 +56,7 @@ pub fn lines_with_input(
     }
     rows.push(("Re-requested", stated(&card["reason"])));
     rows.extend(question.confirmed_effects_note().map(|note| ("Already sent", text::plain(&note))));
+    rows.extend(question.related_effects_note().map(|note| ("Possibly sent", text::plain(&note))));
     for (name, digest) in card["artifacts"].as_object().into_iter().flatten() {
         rows.push(("Artifact", format!("{} {:.12}", text::plain(name), stated(digest))));
     }
@@ -153,6 +154,7 @@ mod tests {
             owner: true,
             undo: Some("exec".to_owned()),
             confirmed_effects: Vec::new(),
+            related_effects: Vec::new(),
             diffs: Vec::new(),
             has_earlier_changes: false,
             unattended: false,
@@ -173,6 +175,13 @@ mod tests {
         let question = Question { confirmed_effects: vec!["t/pay/main/1".into()], ..question() };
         let card = lines(&question, &terminal(100)).join("\n");
         assert!(card.contains("Already sent  t/pay/main/1. Approving does not repeat"), "{card}");
+    }
+
+    #[test]
+    fn a_card_warns_of_a_related_effect() {
+        let question = Question { related_effects: vec!["t/pay/main/1".into()], ..question() };
+        let card = lines(&question, &terminal(100)).join("\n");
+        assert!(card.contains("Possibly sent t/pay/main/1. An earlier call may have"), "{card}");
     }
 
     #[test]

@@ -177,12 +177,16 @@ export function Card({ asked, reason, facts }: CardProps) {
   );
 }
 
+export const RELATED_EFFECT_NOTE =
+  "An earlier call may have sent a similar request, and the code did not receive its result. Check it first: a different request can be sent in addition.";
+
 function factsOf(question: Schemas["Question"]): CardProps["facts"] {
-  const { asked, undo, quorum } = question;
+  const { asked, undo, quorum, related_effects: related } = question;
   const received = question.approved_by?.join(", ") || "none";
   return {
     Undo: asked.effect && (undo ?? "Not available"),
     "Already sent": sentNote(question),
+    "Possibly sent": related && `${related.join(", ")}. ${RELATED_EFFECT_NOTE}`,
     Approvals: quorum > 1 ? `${quorum} required; received: ${received}` : undefined,
   };
 }

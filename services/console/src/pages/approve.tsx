@@ -4,7 +4,7 @@ import { useEffect, useLayoutEffect, useMemo, useState } from "preact/hooks";
 import { ScopedClient } from "../../../../shared/sdks/typescript/src/browser/client";
 import { ScopeError } from "../../../../shared/sdks/typescript/src/browser/http";
 import type { OpenRequest, ScopeAnswer } from "../../../../shared/sdks/typescript/src/browser/wire";
-import { AnswerData, Card, initialData, record } from "../components/hold";
+import { AnswerData, Card, initialData, RELATED_EFFECT_NOTE, record } from "../components/hold";
 import { Brand } from "../components/navigation";
 import { EmptyState, Loading } from "../components/page";
 import { Failure, useChange, useTitle } from "../components/parts";
@@ -84,6 +84,7 @@ function Request(props: RequestProps) {
   const facts = {
     "File changes": hasDiffs ? "Not shown here. Review them in the console." : undefined,
     "Already sent": request.is_repeated ? repeat : undefined,
+    "Possibly sent": request.has_related_effect ? RELATED_EFFECT_NOTE : undefined,
     Approvals: quorum > 1 ? `${approvals} of ${quorum}` : undefined,
     Expires: expiry && minute(expiry),
   };

@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::canonical::digest_of;
 use crate::error::DecideError;
 use crate::plan::EffectClass;
-use crate::rules::effects::retries;
+use crate::rules::effects::{related, retries};
 use crate::state::record::Definition;
 use crate::state::superseded::SupersededEffect;
 use crate::state::view::{ReportedOutcome, View};
@@ -38,6 +38,9 @@ pub struct EarlierEffects {
     pub keys: Vec<String>,
     /// Whether one of them may have the request that it is about to make.
     pub is_repeated: bool,
+    /// Otherwise, the keys of other effects with a similar request, whose results the code has not
+    /// received.
+    pub related: Vec<String>,
 }
 
 /// Returns the earlier effects of a step that would run with `input`.
@@ -54,7 +57,7 @@ pub fn earlier_effects(
     let is_known = definition.call.is_some() && definition.plan.effect_class() != EffectClass::None;
     let is_repeated = own.values().any(|it| !is_known || it.sent_sha256() == request_sha256);
     if is_repeated || definition.call.is_none() {
-        return Ok(EarlierEffects { keys, is_repeated });
+        return Ok(EarlierEffects { keys, is_repeated, related: Vec::new() });
     }
     let handler = definition.plan.uses.as_str();
     let same = view
@@ -62,11 +65,14 @@ pub fn earlier_effects(
     for entry in same {
         if view.latest_receipt_key(&entry)?.is_some() {
             keys.push(entry.key);
-            return Ok(EarlierEffects { keys, is_repeated: true });
+            return Ok(EarlierEffects { keys, is_repeated: true, related: Vec::new() });
         }
     }
-    let unrecorded = retries::succeeded_key(view, definition, &request_sha256)?;
-    let is_repeated = unrecorded.is_some();
-    keys.extend(unrecorded);
-    Ok(EarlierEffects { keys, is_repeated })
+    if let Some(unrecorded) = retries::succeeded_key(view, definition, &request_sha256)? {
+        keys.push(unrecorded);
+        return Ok(EarlierEffects { keys, is_repeated: true, related: Vec::new() });
+    }
+    let related = related::keys(view, definition, input)?.into_iter();
+    let related = related.filter(|it| !keys.contains(it)).collect();
+    Ok(EarlierEffects { keys, is_repeated: false, related })
 }

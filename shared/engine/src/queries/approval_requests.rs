@@ -36,6 +36,8 @@ pub struct PendingApprovalRequest {
     pub confirmed_effects: Vec<String>,
     /// Like a non-empty `confirmed_effects`, but false if their requests are known to differ.
     pub is_repeated: bool,
+    /// The keys of effects with a similar request, whose results the code has not received.
+    pub related_effects: Vec<String>,
     /// Whether it addresses the caller, who may then see its sensitive values.
     pub is_for_caller: bool,
 }
@@ -235,7 +237,11 @@ pub(crate) async fn own_approval_request(
     let input = input.and_then(|key| value(&key));
     let input = input.as_ref().unwrap_or(&definition.plan.with);
     let header = &base.header;
-    let earlier = match state.effects > 0 || header.has_ledger() || header.has_retry_keys() {
+    let has_earlier_effects = state.effects > 0
+        || header.has_ledger()
+        || header.has_retry_keys()
+        || definition.call.as_ref().is_some_and(|call| call.cancellations > 0);
+    let earlier = match has_earlier_effects {
         true => engine.query(&base.task, |view| earlier_effects(view, definition, input)).await?,
         false => EarlierEffects::default(),
     };
@@ -258,5 +264,6 @@ pub(crate) async fn own_approval_request(
         content,
         confirmed_effects: earlier.keys,
         is_repeated: earlier.is_repeated,
+        related_effects: earlier.related,
     }))
 }

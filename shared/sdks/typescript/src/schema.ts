@@ -3913,6 +3913,8 @@ export interface components {
         };
         /** @description A step that is waiting to start. */
         NotStarting: {
+            /** @description With `no_worker`, whether a worker could run the step if it did not use an approver's token. */
+            is_worker_approver?: boolean;
             limit?: components["schemas"]["FlowLimitView"] | null;
             /** @description The step's queue. */
             queue: string;
@@ -3977,6 +3979,11 @@ export interface components {
             asked: components["schemas"]["Asked"];
             /** @description When the request expires. */
             expires_at?: string | null;
+            /**
+             * @description Whether an earlier call may have sent a similar request, whose result the code did not
+             *     receive.
+             */
+            has_related_effect?: boolean;
             /** @description Identifies the request and its content. */
             id: string;
             /** @description Whether an earlier run has already performed the step's side effect. */
@@ -4170,6 +4177,11 @@ export interface components {
             quorum: number;
             /** @description `approval` or `input`. */
             reason: string;
+            /**
+             * @description The keys of similar requests that earlier calls have sent, or may have, without the code
+             *     receiving their results. A request that differs can be sent in addition to them.
+             */
+            related_effects?: string[];
             /** @description When the request was opened. */
             since: string;
             /** @description The step's ID. */

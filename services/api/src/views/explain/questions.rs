@@ -34,6 +34,7 @@ pub(super) fn lines(question: &Question) -> Vec<String> {
         lines.push(format!("  evidence: and {omitted} more"));
     }
     lines.extend(question.confirmed_effects_note().map(|note| format!("  already sent: {note}")));
+    lines.extend(question.related_effects_note().map(|note| format!("  possibly sent: {note}")));
     if question.quorum > 1 {
         let so_far = match question.approved_by.is_empty() {
             true => "nobody".to_owned(),

@@ -135,13 +135,16 @@ fn stalled(claim: &Claim, now: Time) -> String {
 
 fn not_starting(facts: &ExplainContext<'_>, live: &ActiveStep, since: Time) -> WaitingStep {
     let definition = facts.definitions.get(&live.step);
+    let waiting_for = definition.and_then(|found| {
+        waiting_for(step_wait_reason(found, &live.state, facts.workers, &facts.flow.queues)?)
+    });
     WaitingStep {
         step: live.step.to_string(),
         queue: definition.map_or_else(String::new, |found| found.plan.queue.to_string()),
         since: since.rfc3339(),
-        waiting_for: definition.and_then(|found| {
-            waiting_for(step_wait_reason(found, &live.state, facts.workers, &facts.flow.queues)?)
-        }),
+        waiting_for,
+        is_worker_approver: waiting_for == Some(WaitingFor::NoWorker)
+            && approving_worker(facts, live).is_some(),
         limit: live.state.throttled_by().and_then(|id| flow::limit_view(facts, id)),
         retry_at: match &live.state.status {
             StepStatus::Retrying { at } => Some(at.rfc3339()),

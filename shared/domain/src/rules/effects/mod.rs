@@ -18,6 +18,7 @@ pub(crate) mod failed_calls;
 pub(crate) mod forgotten_tasks;
 pub(crate) mod holds;
 pub(crate) mod manual;
+pub(crate) mod related;
 pub(crate) mod repeated_starts;
 pub(crate) mod repeats;
 pub(crate) mod requests;

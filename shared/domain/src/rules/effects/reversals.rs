@@ -33,7 +33,16 @@ pub(super) fn summarize(call: &Definition) -> CallSummary {
     CallSummary { target: target(call).to_owned(), values }
 }
 
-fn values_of(request: &Value) -> BTreeSet<String> {
+/// A request that was truncated or deleted may have any value.
+pub(super) fn values_of_entry(
+    view: &View,
+    entry: &SupersededEffect,
+) -> Result<BTreeSet<String>, DecideError> {
+    let request = requests::of_entry(view, entry)?.and_then(|it| serde_json::from_str(&it).ok());
+    Ok(values_of(&request.unwrap_or_default()))
+}
+
+pub(super) fn values_of(request: &Value) -> BTreeSet<String> {
     const CHARS: usize = 8;
     let (mut pending, mut values) = (vec![request], BTreeSet::new());
     while let Some(value) = pending.pop() {
@@ -158,7 +167,7 @@ impl<'v> Activity<'v> {
     }
 }
 
-fn is_related(first: &BTreeSet<String>, second: &BTreeSet<String>) -> bool {
+pub(super) fn is_related(first: &BTreeSet<String>, second: &BTreeSet<String>) -> bool {
     first.is_empty() || second.is_empty() || !first.is_disjoint(second)
 }
 
@@ -217,10 +226,7 @@ pub(super) fn in_ledger(
     later.sort_by_key(|it| (it.sent_by(view.task()).0 != sender, it.at));
     let own = summarize(rerun);
     for entry in later.iter().take(FOLLOWERS_MAX) {
-        // A request that was truncated or deleted may have any value.
-        let request =
-            requests::of_entry(view, entry)?.and_then(|it| serde_json::from_str(&it).ok());
-        if is_related(&own.values, &values_of(&request.unwrap_or_default())) {
+        if is_related(&own.values, &values_of_entry(view, entry)?) {
             let (task, step) = entry.sent_by(view.task());
             return Ok(Some(RetryHold::FollowedBy(task.clone(), step.clone())));
         }

@@ -39,6 +39,15 @@ impl View {
 
     /// Returns all available keys that a task lists, oldest first.
     pub(crate) fn all_retry_keys(&self, task: &TaskId) -> Result<Vec<&RetryKey>, DecideError> {
+        self.latest_retry_keys(task, usize::MAX)
+    }
+
+    /// Like [`Self::all_retry_keys`], among the last `count_max` that the task has listed.
+    pub(crate) fn latest_retry_keys(
+        &self,
+        task: &TaskId,
+        count_max: usize,
+    ) -> Result<Vec<&RetryKey>, DecideError> {
         let mut keys = Vec::new();
         if task == self.task() && self.header()?.retry_keys == 0 {
             return Ok(keys);
@@ -49,6 +58,7 @@ impl View {
             keys.extend(listed.filter(|it| it.request.record() == record));
         }
         keys.sort_by_key(|it| it.at);
+        keys.drain(..keys.len().saturating_sub(count_max));
         self.available(task, keys)
     }
 

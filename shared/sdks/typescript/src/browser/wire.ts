@@ -25,6 +25,8 @@ export interface OpenRequest {
   approvals: number;
   /** Whether an earlier run has already performed the step's side effect. */
   is_repeated: boolean;
+  /** Whether an earlier call may have sent a similar request, whose result the code did not receive. */
+  has_related_effect?: boolean;
   expires_at?: string;
 }
 

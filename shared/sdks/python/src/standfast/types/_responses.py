@@ -372,6 +372,8 @@ class Question(TypedDict):
     for_caller: NotRequired[bool]
     #: The keys of the effects that an earlier run has confirmed. An approval does not repeat them.
     confirmed_effects: NotRequired[list[str]]
+    #: The keys of similar requests that may have been sent, whose results the code did not receive.
+    related_effects: NotRequired[list[str]]
     #: With `evidence: "workspace"`, the latest changes to the files, each as `step` and `diff`.
     diffs: NotRequired[list[dict[str, str]]]
     expires_at: NotRequired[str]
