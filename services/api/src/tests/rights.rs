@@ -103,6 +103,17 @@ async fn submitted(world: &TestApi, secret: &str, plan: &Value) -> String {
     made.json()["id"].as_str().unwrap().to_owned()
 }
 
+/// Sorts tasks like a list, in which those of the same millisecond are ordered by ID.
+async fn newest_first(world: &TestApi, secret: &str, tasks: Vec<String>) -> Vec<String> {
+    let mut dated = Vec::new();
+    for id in tasks {
+        let task = send(world, "GET", &format!("/v1/tasks/{id}"), Some(secret), &Value::Null).await;
+        dated.push((task.json()["created_at"].as_str().unwrap().to_owned(), id));
+    }
+    dated.sort();
+    dated.into_iter().rev().map(|(_, id)| id).collect()
+}
+
 impl RightsFixture {
     async fn start() -> Self {
         let world = TestApi::open().await;
@@ -291,7 +302,6 @@ async fn a_list_holds_what_one_may_see_page_by_page() {
             visible.push(id);
         }
     }
-    visible.reverse();
     let ben = TokenGrant::new(who("user:ben"), Role::Participant);
     let groups = [who("group:night"), who("group:empty")].into();
     let ben = grant(&world, TokenGrant { groups, ..ben }).await;
@@ -302,7 +312,8 @@ async fn a_list_holds_what_one_may_see_page_by_page() {
         "steps": [{"id": "a", "uses": "echo"}]}),
     )
     .await;
-    visible.insert(0, own.clone());
+    visible.push(own.clone());
+    let visible = newest_first(&world, &admin, visible).await;
     for (filter, expected) in [("", visible), ("&kind=own", vec![own]), ("&state=failed", vec![])] {
         let (mut found, mut cursor) = (Vec::new(), String::new());
         loop {
