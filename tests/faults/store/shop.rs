@@ -104,9 +104,11 @@ impl<'i> Shop<'i> {
     pub async fn completes(&self, task: &str) -> bool {
         let is_completed = wait::until_ok(&format!("{task} to complete"), async || {
             let view = self.client.get(task).await.map_err(|error| error.to_string())?;
-            assert!(view.holds.iter().all(|hold| hold.reason == "uncertain_effect"), "{view:?}");
+            // The scheduler releases a `store` hold shortly after the replica is back.
+            let holds = Vec::from_iter(view.holds.iter().filter(|hold| hold.reason != "store"));
+            assert!(holds.iter().all(|hold| hold.reason == "uncertain_effect"), "{view:?}");
             match view.state == TaskState::Completed {
-                false if view.holds.is_empty() => {
+                false if holds.is_empty() => {
                     Err(format!("{:?}", self.client.explain(task).await.map(|it| it.why.text)))
                 }
                 is_completed => Ok(is_completed),
