@@ -2,7 +2,7 @@
 
 # One image for every role: `standfast api`, `scheduler`, `worker`.
 
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 WORKDIR /src
 COPY . .
 # Cache mounts avoid recompiling dependencies. They are not part of the layer, so the binary is

@@ -111,8 +111,8 @@ impl Round<'_> {
         }
         let pages = store.read_ranges(&ranges).await?;
         let mut work = Vec::new();
-        for (partition, pages) in partitions.into_iter().zip(pages.chunks_exact(2)) {
-            work.push(self.advance(partition, &pages[0], &pages[1]));
+        for (partition, [tasks, queue]) in partitions.into_iter().zip(pages.as_chunks().0) {
+            work.push(self.advance(partition, tasks, queue));
         }
         futures::stream::iter(work).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
         Ok(pages.iter().any(|page| page.len() == PAGE))

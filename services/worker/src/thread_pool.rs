@@ -217,7 +217,7 @@ impl Wake for PooledTask {
             RUNNING => Some(RUNNING_AND_WOKEN),
             _ => None,
         };
-        if self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, next) == Ok(WAITING) {
+        if self.state.try_update(Ordering::AcqRel, Ordering::Acquire, next) == Ok(WAITING) {
             let pool = self.pool.clone();
             pool.enqueue(self);
         }

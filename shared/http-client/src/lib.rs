@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::{error, io, iter};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{
     ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme, client, crypto,
@@ -69,7 +69,7 @@ fn machine_roots() -> RootCertStore {
 }
 
 fn client_config(roots: RootCertStore) -> ClientConfig {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier: Arc<dyn ServerCertVerifier> = if roots.is_empty() {
         Arc::new(NoAuthorities { provider: Arc::clone(&provider) })
     } else {
@@ -79,7 +79,7 @@ fn client_config(roots: RootCertStore) -> ClientConfig {
     };
     ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .expect("ring has cipher suites for TLS 1.2 and 1.3")
+        .expect("AWS-LC has cipher suites for TLS 1.2 and 1.3")
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_no_client_auth()

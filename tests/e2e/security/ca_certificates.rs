@@ -25,7 +25,7 @@ const REASON: &str = "this machine has no CA certificates: install the package c
 /// Answers every `https` request with an empty object, for as long as the tests run.
 pub fn serve() -> SocketAddr {
     let certificate = CertificateDer::from_pem_file(CERTIFICATE).unwrap();
-    let provider = Arc::new(crypto::ring::default_provider());
+    let provider = Arc::new(crypto::aws_lc_rs::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

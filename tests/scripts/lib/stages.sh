@@ -8,7 +8,7 @@ CONSOLE=services/console
 WEB_CHAT=examples/web-chat
 
 stage_tools() {
-    command -v cargo >/dev/null || fail "cargo is not on the PATH; install Rust 1.95 or newer"
+    command -v cargo >/dev/null || fail "cargo is not on the PATH; install Rust 1.100 or newer"
     cargo fmt --version >/dev/null 2>&1 || fail "rustfmt is missing: rustup component add rustfmt"
     cargo clippy --version >/dev/null 2>&1 || fail "clippy is missing: rustup component add clippy"
     require_programs git git

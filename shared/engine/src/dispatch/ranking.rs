@@ -72,7 +72,7 @@ impl WorkerBacklog {
         }
         let repay = |owed: u32| owed.checked_sub(1);
         ranking.has_repaid = !ranking.has_repaid
-            && self.owed_turns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, repay).is_ok();
+            && self.owed_turns.try_update(Ordering::Relaxed, Ordering::Relaxed, repay).is_ok();
         if ranking.has_repaid {
             return None;
         }
@@ -86,7 +86,7 @@ impl WorkerBacklog {
     /// Credits the queue with another turn, because its message started no attempt.
     pub fn repeat_turn(&self) {
         let add = |owed: u32| (owed < OWED_MAX).then_some(owed + 1);
-        let _ = self.owed_turns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let _ = self.owed_turns.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 
     async fn read_ranking(

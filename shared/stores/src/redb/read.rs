@@ -123,7 +123,7 @@ fn page(
         Some(before) => Bound::Excluded((&*index_scope, range.index.as_str(), before.as_str())),
         None => Bound::Excluded((&*index_scope, next.as_str(), "")),
     };
-    let mut found = table.range::<(&str, &str, &str)>((low, high))?;
+    let mut found = table.range((low, high))?;
     let step = || if range.reverse { found.next_back() } else { found.next() };
     let page = std::iter::from_fn(step).take(range.limit);
     page.map(|entry| Ok(entry?.0.value().2.to_owned())).collect()

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard};
 
-use ::redb::{Database, StorageBackend};
+use ::redb::{BackendError, Database, StorageBackend};
 use standfast_domain::commit::CommitId;
 
 use super::*;
@@ -22,9 +22,9 @@ impl SimulatedDisk {
         self.bytes.lock().unwrap()
     }
 
-    fn room(&self) -> Result<(), Error> {
+    fn room(&self) -> Result<(), BackendError> {
         let full = self.full.load(Ordering::SeqCst);
-        if full { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
+        if full { Err(Error::from(ErrorKind::StorageFull).into()) } else { Ok(()) }
     }
 
     fn fill(&self, full: bool) {
@@ -33,27 +33,27 @@ impl SimulatedDisk {
 }
 
 impl StorageBackend for SimulatedDisk {
-    fn len(&self) -> Result<u64, Error> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.bytes().len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), Error> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let offset = offset as usize;
         out.copy_from_slice(&self.bytes()[offset..offset + out.len()]);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> Result<(), Error> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.room()?;
         self.bytes().resize(len as usize, 0);
         Ok(())
     }
 
-    fn sync_data(&self) -> Result<(), Error> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.room()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), Error> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.room()?;
         let offset = offset as usize;
         self.bytes()[offset..offset + data.len()].copy_from_slice(data);

@@ -201,9 +201,9 @@ fn commit_header(commit: &Commit) -> [u8; 14] {
         commit.returns.len(),
     ];
     let mut head = [0; 14];
-    for (pair, count) in head.chunks_exact_mut(2).zip(counts) {
+    for (pair, count) in head.as_chunks_mut().0.iter_mut().zip(counts) {
         let count = u16::try_from(count).expect("counts were checked to be at most BATCH_MAX");
-        pair.copy_from_slice(&count.to_le_bytes());
+        *pair = count.to_le_bytes();
     }
     head
 }

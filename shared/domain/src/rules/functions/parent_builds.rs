@@ -45,7 +45,7 @@ impl<'v> Parent<'v> {
             view.require([definition.clone(), state.clone()])?;
             Ok(match (view.get(&definition)?, view.get(&state)?) {
                 (Some(Record::Definition(definition)), Some(Record::Step(state))) => {
-                    Some((definition, state)).filter(|_| !state.is_settled())
+                    (!state.is_settled()).then_some((definition, state))
                 }
                 _ => None,
             })

@@ -46,7 +46,7 @@ pub(crate) async fn stream(
     let query: StreamQuery = extract::query(&uri)?;
     let last = headers.get(LAST_EVENT_ID).map(|it| it.to_str().ok()?.parse().ok());
     let requested =
-        last.map_or(Some(query.after.unwrap_or(0)), |id| id).ok_or_else(ApiError::bad_cursor)?;
+        last.unwrap_or(Some(query.after.unwrap_or(0))).ok_or_else(ApiError::bad_cursor)?;
     let after = without_end(requested);
     let (wait, checked_at) = (ChangeListener::begin(&api, None)?, api.engine().clock().monotonic());
     let first = read_stream(api.engine(), &records.task, after).await?;
