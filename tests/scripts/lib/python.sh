@@ -2,12 +2,12 @@
 # Provides a Python environment with the SDK's dependencies, build tools and linters.
 # Sourced by tests/run.
 
-PYTHON_PACKAGES=("pika==1.4.4" "aiohttp==3.14.5" "certifi" "typing-extensions>=4.7" "pydantic>=2" "hatchling>=1.27" "mypy==2.5.0" "ruff==0.17.8")
+PYTHON_PACKAGES=("pika==1.5.2" "aiohttp==3.14.5" "certifi" "typing-extensions>=4.7" "pydantic>=2" "hatchling>=1.27" "mypy==2.5.0" "ruff==0.17.8")
 # The agent adapters and their tests, which need Python 3.11.
-PYTHON_PACKAGES+=("pydantic-ai-slim[mcp,openai]==2.82.0" "openai-agents==0.28.0" "openai==3.76.1"
-    "genai-prices==0.4.0" "fastmcp-slim[server]==4.2.5" "mcp==2.4.1" "pytest==9.2.0" "pyyaml>=6"
+PYTHON_PACKAGES+=("pydantic-ai-slim[mcp,openai]==2.85.0" "openai-agents==0.30.0" "openai==3.79.0"
+    "genai-prices==0.4.2" "fastmcp-slim[server]==4.2.12" "mcp==2.4.1" "pytest==9.2.0" "pyyaml>=6"
     "pandas==3.1.2")
-PYTHON_PACKAGES+=("langchain==1.7.1" "langchain-core==1.9.7" "langchain-openai==1.8.11" "langgraph==1.3.6"
+PYTHON_PACKAGES+=("langchain==1.7.2" "langchain-core==1.9.9" "langchain-openai==1.8.11" "langgraph==1.3.7"
     "langgraph-checkpoint==4.4.2" "langgraph-prebuilt==1.2.0" "anthropic==2.25.0")
 PYTHON_PACKAGES+=("opentelemetry-sdk==1.46.2" "opentelemetry-proto==1.46.2")
 # The producers of the events and webhooks in tests/e2e/events.
@@ -15,7 +15,7 @@ PYTHON_PACKAGES+=("celery==5.7.0" "cloudevents==2.2.0" "standardwebhooks==1.4.2"
 # The last version that does not defer to asyncio.timeout, as all do on Python 3.10.
 PYTHON_PACKAGES+=("async-timeout==4.0.3")
 # The back end of examples/web-chat.
-PYTHON_PACKAGES+=("fastapi==0.168.5" "uvicorn==0.58.0")
+PYTHON_PACKAGES+=("fastapi==0.171.0" "uvicorn==0.59.1")
 # Reads docstrings for tests/scripts/sdk-reference.
 PYTHON_PACKAGES+=("griffelib==2.5.0")
 
