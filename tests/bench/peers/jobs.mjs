@@ -66,14 +66,6 @@ async function bullmq(isWorker) {
 }
 
 async function serveRestate(port) {
-  // Restate's SDK needs this function, which Node.js 20 lacks.
-  Promise.withResolvers ??= () => {
-    let resolvers;
-    const promise = new Promise((resolve, reject) => {
-      resolvers = { resolve, reject };
-    });
-    return { promise, ...resolvers };
-  };
   const sdk = await import("@restatedev/restate-sdk");
   const jobs = (context) =>
     jobsWith({

@@ -47,9 +47,9 @@ fn the_typescript_project_compiles_and_passes_its_tests() {
     std::os::unix::fs::symlink(&sdk, modules.join("standfast")).unwrap();
     std::os::unix::fs::symlink(sdk.join("node_modules/@types"), modules.join("@types")).unwrap();
     let mut tsc = Command::new(sdk.join("node_modules/.bin/tsc"));
-    expect_exit(tsc.current_dir(project).args(["--noEmit", "false"]), 0);
+    expect_exit(tsc.current_dir(project), 0);
     let mut node = Command::new("node");
-    let text = expect_exit(node.current_dir(project).args(["--test", "app.test.mjs"]), 0);
+    let text = expect_exit(node.current_dir(project).args(["--test", "app.test.mts"]), 0);
     assert!(text.contains("pass 2"), "{text}");
 }
 

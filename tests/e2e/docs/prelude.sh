@@ -6,12 +6,6 @@ standfast() { PYTHONPATH="$DOCS_ROOT/shared/sdks/python/src:${PYTHONPATH:-}" "$D
 
 PATH="$DOCS_ROOT/tests/e2e/docs/bin:$PATH"
 
-npx() {
-    [ "$1" = tsx ] &&
-        node_modules/standfast/node_modules/.bin/esbuild "$2" --log-level=error --outfile="$2.mjs" &&
-        node "$2.mjs" "${@:3}"
-}
-
 # Provides the TypeScript SDK, the examples, and a git history for the release notes example.
 prepare_directory() {
     mkdir node_modules

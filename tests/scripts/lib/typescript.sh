@@ -3,8 +3,8 @@
 
 build_typescript_sdk() {
     node --version 2>/dev/null |
-        awk -F '[v.]' '{ ok = $2 > 20 || ($2 == 20 && $3 >= 19) } END { exit !ok }' ||
-        fail "Node.js 20.19 or newer is not installed"
+        awk -F '[v.]' '{ ok = $2 >= 26 } END { exit !ok }' ||
+        fail "Node.js 26 or newer is not installed"
     npm_install shared/sdks/typescript
     npm --prefix shared/sdks/typescript run build
 }

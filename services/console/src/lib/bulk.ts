@@ -267,7 +267,7 @@ async function allPages<Page extends { next_cursor?: string | null }>(
   read: (cursor: { cursor?: string }) => Promise<Page>,
 ): Promise<Page[]> {
   const pages = [await read({})];
-  for (let cursor = pages[0]?.next_cursor; cursor && !signal.aborted; ) {
+  for (let cursor = pages[0]?.next_cursor; cursor && !signal.aborted;) {
     pages.push(await read({ cursor }));
     cursor = pages.at(-1)?.next_cursor;
   }

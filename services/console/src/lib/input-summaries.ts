@@ -57,7 +57,7 @@ async function readSummary(id: string): Promise<string> {
   if (!ok || !body) throw new Error(`The API responded with ${status}`);
   const reader = body.getReader();
   const chunks = [];
-  for (let size = 0; size <= INPUT_BYTES_MAX; ) {
+  for (let size = 0; size <= INPUT_BYTES_MAX;) {
     const { done, value } = await reader.read();
     if (done) return summarize(parseJson(await new Blob(chunks).text()));
     chunks.push(value);

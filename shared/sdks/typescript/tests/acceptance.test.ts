@@ -14,7 +14,7 @@ function revising(app: App, acceptance: AcceptanceOptions<string>) {
     result.endsWith("nothing") ? "add tests" : undefined,
   );
   const write = async () => {
-    for (let message = "nothing"; ; ) {
+    for (let message = "nothing"; ;) {
       const draft = await work({ feedback: message });
       const feedback = await propose(draft);
       if (!feedback) return draft;

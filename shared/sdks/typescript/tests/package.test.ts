@@ -6,8 +6,9 @@ import { expect, test } from "vitest";
 
 const manifest = JSON.parse(readFileSync("package.json", "utf8"));
 
-test("`engines` allows only versions of Node.js that can require an ES module", () => {
-  expect(manifest.engines.node).toBe("^20.19 || >=22.12");
+test("`engines` requires the version of Node.js whose types the package is checked with", () => {
+  const major = Number.parseInt(manifest.devDependencies["@types/node"].slice(1), 10);
+  expect(manifest.engines.node).toBe(`>=${major}`);
 });
 
 // A top-level `await` in any module would prevent this.

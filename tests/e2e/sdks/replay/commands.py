@@ -21,7 +21,7 @@ def typescript_worker(entry: Path, sdks: Path, folder: Path) -> list[str]:
     (folder / "node_modules").symlink_to(modules)
     command = [
         *(str(modules / ".bin/esbuild"), str(entry), "--outfile=worker.mjs", "--log-level=error"),
-        *("--bundle", "--packages=external", "--platform=node", "--format=esm", "--target=node20"),
+        *("--bundle", "--packages=external", "--platform=node", "--format=esm", "--target=node26"),
         f"--alias:standfast={sdks / 'typescript/src/index.ts'}",
         f"--alias:standfast/ai={sdks / 'typescript/src/ai.ts'}",
         f"--alias:steps={HERE / 'typescript_steps.ts'}",

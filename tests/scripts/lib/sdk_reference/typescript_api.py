@@ -9,7 +9,5 @@ SDK = ROOT / "shared/sdks/typescript"
 
 
 def read() -> list[Symbol]:
-    # Node.js 20 cannot run TypeScript directly.
-    script = subprocess.check_output(["node_modules/.bin/esbuild", "tests/exports.ts"], cwd=SDK)
-    output = subprocess.check_output(["node", "--input-type=module"], input=script, cwd=SDK)
+    output = subprocess.check_output(["node", "tests/exports.ts"], cwd=SDK)
     return list(json.loads(output, object_hook=lambda fields: Symbol(**fields)))

@@ -77,9 +77,9 @@ const TYPESCRIPT: Project = Project {
         ),
         (".gitignore", ".standfast/\nnode_modules/\n.env\n"),
     ],
-    next_steps: "  npm install --save-dev tsx typescript @types/node
-  npx --no standfast dev -- tsx worker.mts    # runs the server, the worker and one task
-  npx tsx --test app.test.mts                 # tests the task without a server",
+    next_steps: "  npm install --save-dev typescript @types/node
+  npx --no standfast dev -- node worker.mts    # runs the server, the worker and one task
+  node --test app.test.mts                     # tests the task without a server",
 };
 
 /// Writes the project and prints the next steps.

@@ -93,7 +93,7 @@ export class Reads {
     const isLasting = instance !== undefined;
     const root = { name: "closure", value: closure, isShared: false, isLasting, holder };
     // A helper may change what an earlier line has read.
-    for (let known = -1; known < this.changed.size; ) {
+    for (let known = -1; known < this.changed.size;) {
       known = this.changed.size;
       for (const found of [this.values, this.sources, this.converted]) found.clear();
       this.followed = [];

@@ -109,7 +109,7 @@ function tokenize(text: string): string[] {
   const tokens: string[] = [];
   /** For each open brace, whether a template has opened it. */
   const braces: boolean[] = [];
-  for (let at = 0; at < text.length; ) {
+  for (let at = 0; at < text.length;) {
     const match = (pattern: RegExp) => {
       pattern.lastIndex = at;
       return pattern.exec(text)?.[0];

@@ -273,7 +273,7 @@ export class Client extends InstallationClient {
   /** Returns the recorded calls of a function, for `replay` in `standfast/testing`. */
   async journal(task: string, step = "main"): Promise<Journal> {
     const path = ["tasks", task, "steps", step, "journal"];
-    for (const entries: Journal["entries"] = []; ; ) {
+    for (const entries: Journal["entries"] = []; ;) {
       const page = await this.read<Journal & { length: number }>(path, { from: entries.length });
       entries.push(...(page.entries ?? []));
       if (entries.length < page.length) continue;
@@ -540,7 +540,7 @@ export class Client extends InstallationClient {
   }
 
   private async *eventPages(task: string, after?: string): AsyncGenerator<Schemas["EventView"]> {
-    for (let cursor = after; ; ) {
+    for (let cursor = after; ;) {
       const page = await this.send<Schemas["EventPage"]>({
         method: "GET",
         path: ["tasks", task, "events"],
@@ -566,7 +566,7 @@ export class Client extends InstallationClient {
 
   private async *logPages(task: string, step: string, { attempt }: LogOptions, waitMs: number) {
     const path = ["tasks", task, "steps", step, "log"];
-    for (let offset = 0; ; ) {
+    for (let offset = 0; ;) {
       const query = { attempt, offset, wait_ms: waitMs };
       const page: Schemas["LogPage"] = await this.send({ method: "GET", path, query, waitMs });
       if (page.dropped_bytes) yield `\n[${page.dropped_bytes} bytes omitted]\n`;
@@ -580,7 +580,7 @@ export class Client extends InstallationClient {
   /** Sends a request for each page, and adds up their counts and lists. */
   private async pages<T extends object>(path: string[], request: object): Promise<T> {
     const all: Record<string, unknown> = {};
-    for (let cursor: string | undefined; ; ) {
+    for (let cursor: string | undefined; ;) {
       const body = { ...request, ...(cursor && { cursor }) };
       const { next_cursor, ...page } = await this.send<{ next_cursor?: string }>({
         method: "POST",

@@ -104,7 +104,7 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
 
   /** Yields the events of the current generation and of later ones, until the job ends. */
   async *events(): AsyncGenerator<Schemas["EventView"] & { task: string }> {
-    for (let next: Pick<Successor, "task"> | undefined = { task: await this.#latest() }; next; ) {
+    for (let next: Pick<Successor, "task"> | undefined = { task: await this.#latest() }; next;) {
       const task: string = next.task;
       try {
         for await (const event of this.#client.events(task)) yield { ...event, task };
@@ -117,7 +117,7 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
 
   /** Returns the current generation's `state`, step counts and holds, and the job's cost. */
   async status(): Promise<Schemas["TaskView"]> {
-    for (let task: string = await this.#anchor; ; ) {
+    for (let task: string = await this.#anchor; ;) {
       const view: Schemas["TaskView"] | undefined =
         task === (await this.#anchor) ? await this.#client.get(task) : await this.#find(task);
       if (Object.values(view?.lineage ?? {}).includes(MASK)) {
@@ -333,7 +333,7 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
     send: (task: string) => Promise<R>,
     start: string | Promise<string> = this.#latest(),
   ): Promise<R> {
-    for (let task = await start; ; ) {
+    for (let task = await start; ;) {
       const response = send(task);
       const mayHaveEnded = await response.then(
         (body) => "state" in body && body.state === "completed",

@@ -44,7 +44,7 @@ export class PublishedReader {
 
   async *watch<T>(options: WatchOptions): AsyncGenerator<T> {
     checkOptions(options, ["signal"]);
-    for (let last: Schemas["PublishedValues"] | undefined; !last?.ended; ) {
+    for (let last: Schemas["PublishedValues"] | undefined; !last?.ended;) {
       const next = await this.request(last?.version, options.signal);
       if (!isDeepStrictEqual(next.values, last?.values)) yield structuredClone(next.values) as T;
       last = next;

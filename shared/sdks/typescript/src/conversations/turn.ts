@@ -26,7 +26,7 @@ class TurnHandle<T> {
   /** Waits for the turn's result. Throws like the `result` of a task. */
   async result(options: ResultOptions = {}): Promise<T> {
     const ended = await this.#wait(options, async (findTask, { connection }, rest) => {
-      for (let task = await findTask(); ; ) {
+      for (let task = await findTask(); ;) {
         const result = await connection.results.wait(task, rest);
         // A rewind of an earlier turn cancels this one, and gives its message another.
         const next = result.status === "cancelled" ? await findTask() : task;

@@ -1,6 +1,6 @@
 // The IDs and fingerprints by which replay recognizes a call.
 
-import crypto from "node:crypto";
+import { hash } from "node:crypto";
 import { SPECIAL } from "../codec.js";
 
 /** Leaves room for a counter within the 64 characters of a step ID. */
@@ -41,7 +41,7 @@ export class CallIds {
   /** Returns the lowest ID that is free, and not among `reserved`. */
   peek(stem: string, reserved?: Set<string>): string {
     if (stem.startsWith(WHOLE)) return stem.slice(WHOLE.length);
-    for (const free = this.free(stem); ; ) {
+    for (const free = this.free(stem); ;) {
       const id = free.next().value;
       if (!reserved?.has(id)) return id;
     }
@@ -94,9 +94,5 @@ export function digest(
   digits: number,
   encoding: "hex" | "base64url" = "hex",
 ): string {
-  // `hash` is three times faster for short texts, but needs Node 20.12.
-  const whole =
-    crypto.hash?.("sha256", text, encoding) ??
-    crypto.createHash("sha256").update(text).digest(encoding);
-  return whole.slice(0, digits);
+  return hash("sha256", text, encoding).slice(0, digits);
 }

@@ -55,7 +55,7 @@ export class Reservations {
 
   /** Returns the budget that is free for a call, if that covers its estimate. */
   private async waitForRoom(demand: Demand, signal: AbortSignal): Promise<Cost | undefined> {
-    for (let waitedMs = 0; waitedMs < WAIT_MS_MAX; ) {
+    for (let waitedMs = 0; waitedMs < WAIT_MS_MAX;) {
       signal.throwIfAborted();
       this.released = new AbortController();
       const taken = sum([...this.shares.values()]);

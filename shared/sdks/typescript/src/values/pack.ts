@@ -95,7 +95,7 @@ function typeOf(value: unknown): string | undefined {
 function rejectGetters(value: unknown, advice: string): void {
   const isConverted = typeof (value as { toJSON?: unknown }).toJSON === "function";
   if (isConverted || Object.prototype.toString.call(value) !== "[object Object]") return;
-  for (let owner = value; !isRecord(owner); ) {
+  for (let owner = value; !isRecord(owner);) {
     owner = Object.getPrototypeOf(owner);
     const properties = Object.entries(Object.getOwnPropertyDescriptors(owner));
     const [getter] = properties.find(([, { get }]) => get) ?? [];

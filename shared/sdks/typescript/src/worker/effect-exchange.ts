@@ -207,8 +207,9 @@ export class EffectExchange {
  */
 function encodableFields(receipt: unknown): Map<string, Snapshot> | null {
   const fields = new Map<string, Snapshot>();
-  const properties = typeof receipt === "object" && Object.getOwnPropertyDescriptors(receipt);
-  for (const [key, { value, enumerable }] of Object.entries(properties || {})) {
+  const properties: PropertyDescriptorMap =
+    typeof receipt === "object" ? Object.getOwnPropertyDescriptors(receipt) : {};
+  for (const [key, { value, enumerable }] of Object.entries(properties)) {
     if (!enumerable || value === undefined || typeof value === "object") continue;
     try {
       fields.set(key.toWellFormed(), new Snapshot(value, key));

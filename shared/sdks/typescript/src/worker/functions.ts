@@ -157,8 +157,7 @@ class WorkerHost implements FunctionHost {
 
   private sendOverSocket(request: SyncRequest): Promise<unknown> | undefined {
     const { attempt, pool } = this;
-    // In Node 20, a literal that starts with a spread and adds fields is over ten times slower.
-    const body = Object.assign({}, attempt.holder, request);
+    const body = { ...attempt.holder, ...request };
     return pool.request(attempt, { type: "sync", body, timeoutMs: RESPONSE_MS, release: false });
   }
 }

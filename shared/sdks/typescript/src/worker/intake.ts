@@ -170,7 +170,7 @@ export class Intake {
 
   private async keepAnnouncing(intervalMs: number, done: AbortSignal): Promise<void> {
     const signal = AbortSignal.any([done, this.stopping.signal]);
-    for (let delay = intervalMs; !signal.aborted; ) {
+    for (let delay = intervalMs; !signal.aborted;) {
       await pause(delay, signal);
       delay = (await this.announce(false, signal).catch(() => undefined))?.again_ms ?? 1000;
     }

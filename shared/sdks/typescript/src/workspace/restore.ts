@@ -149,7 +149,7 @@ class StreamReader {
   }
 
   async *content(size: number): AsyncGenerator<Buffer> {
-    for (let remaining = size; remaining > 0; ) {
+    for (let remaining = size; remaining > 0;) {
       if (!(await this.hasMore())) throw malformed("it ends inside a file");
       const part = this.take(remaining);
       remaining -= part.length;

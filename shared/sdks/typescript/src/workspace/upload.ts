@@ -59,7 +59,7 @@ async function* content(root: string, path: string, entry: FileEntry): AsyncGene
   try {
     // With another inode, the path may have become a link since the scan.
     if ((await file.stat({ bigint: true })).ino !== entry.inode) throw changed();
-    for (let remaining = entry.size; remaining > 0; ) {
+    for (let remaining = entry.size; remaining > 0;) {
       const buffer = Buffer.allocUnsafe(Math.min(remaining, COPY_BYTES));
       const { bytesRead } = await file.read(buffer, 0, buffer.length);
       if (bytesRead === 0) throw changed();

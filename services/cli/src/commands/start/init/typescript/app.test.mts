@@ -1,9 +1,9 @@
-// Tests the agent without a server: `npx tsx --test app.test.mts`.
+// Tests the agent without a server: `node --test app.test.mts`.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { crashAtEveryBoundary, runTask } from "standfast/testing";
-import { support } from "./app.mjs";
+import { support } from "./app.mts";
 
 test("a question is answered", async () => {
   const run = await runTask(support, { ticket: "Where is order 17?" });

@@ -1,6 +1,6 @@
-// Run this with `npx --no standfast dev -- tsx worker.mts`.
+// Run this with `npx --no standfast dev -- node worker.mts`.
 
-import { app, support } from "./app.mjs";
+import { app, support } from "./app.mts";
 
 async function runExample(): Promise<void> {
   const task = await support.start({ ticket: "Where is order 17?" });
