@@ -17,8 +17,10 @@ const inputSchema = z.object({ cents: z.number() });
 type Cents = z.infer<typeof inputSchema>;
 
 function refunds(needsApproval: boolean | ((input: Cents) => boolean | Promise<boolean>) = false) {
-  const execute = vi.fn(({ cents }: Cents) => `refunded ${cents}`);
-  const sent = () => execute.mock.calls.map(([{ cents }]) => cents);
+  const refund = vi.fn(({ cents }: Cents) => `refunded ${cents}`);
+  const sent = () => refund.mock.calls.map(([{ cents }]) => cents);
+  // An approval covers the variables of the tool's own module, and Vitest's change with each call.
+  const execute = (input: Cents) => refund(input);
   return { sent, tools: { refund: tool({ inputSchema, needsApproval, execute }) } };
 }
 

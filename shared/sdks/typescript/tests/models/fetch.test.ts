@@ -166,7 +166,7 @@ describe("budgets", () => {
     const task = await rig.start<unknown>(body, limit(2));
     await task.answer(await rig.held(task.id), "grant", { input: { usd: 100 } });
     await rig.result(task);
-    expect([...endings]).toEqual([undefined, "stop"]);
+    expect([...endings]).toEqual([null, "stop"]);
     expect(requests.map((it) => it.max_completion_tokens)).toEqual([20_000, undefined]);
     expect((await rig.spent(task.id)).usd).toBe(5);
   });
