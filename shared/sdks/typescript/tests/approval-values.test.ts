@@ -5,6 +5,7 @@ import { expect, onTestFinished, test, vi } from "vitest";
 import { z } from "zod";
 import { Binding } from "../src/approvals/binding.js";
 import { defaultsOf } from "../src/approvals/defaults.js";
+import { digestCaptures } from "../src/functions/captures.js";
 import { Bank, Money, payer, RATE, send } from "./payments.js";
 
 const NOT_COVERED = "(not covered by this approval)";
@@ -42,6 +43,15 @@ test("helpers, callbacks and getters are followed, and code counts", () => {
   expect(captured(() => use(options))).toMatchObject({ tip: 1, tax: 2 });
   expect(bindsOf(() => String(10))).toEqual(bindsOf(() => String(10)));
   expect(bindsOf(() => String(10))).not.toEqual(bindsOf(() => String(9000)));
+});
+
+test("a variable that is not initialized yet hides no other", () => {
+  const cents = 7;
+  const pay = () => use(cents);
+  const readLater = () => later;
+  expect(captured(pay)).toEqual({ cents: 7 });
+  expect(digestCaptures(readLater)).toHaveLength(2);
+  const later = 1;
 });
 
 test("a list is narrowed to the item that is used, unless the index may be another", () => {

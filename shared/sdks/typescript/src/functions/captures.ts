@@ -153,11 +153,33 @@ function internalsFrom(values: Map<string, unknown>): Internals {
   const list = <T>(name: string) => Array.from((values.get(name) ?? []) as ArrayLike<T>);
   const target = values.get("[[TargetFunction]]") as Closure | undefined;
   return {
-    scopes: list<Scope>("[[Scopes]]"),
+    scopes: list<Scope>("[[Scopes]]").map(readable),
     script: (values.get("[[FunctionLocation]]") as { scriptId: string } | undefined)?.scriptId,
     bound: target && { target, self: values.get("[[BoundThis]]"), args: list("[[BoundArgs]]") },
     privates: new Map([...values].filter(([name]) => name.startsWith("#"))),
   };
+}
+
+/** A variable whose declaration has not run yet throws when read. This makes it `undefined`. */
+function readable(scope: Scope): Scope {
+  const { description, object } = scope;
+  // These are not copies, but the program's own objects.
+  if (/^(Global|With)/.test(description)) return scope;
+  try {
+    Object.values(object);
+    return scope;
+  } catch {
+    const entries = Object.keys(object).map((name) => [name, valueIn(object, name)]);
+    return { description, object: Object.setPrototypeOf(Object.fromEntries(entries), null) };
+  }
+}
+
+function valueIn(variables: Scope["object"], name: string): unknown {
+  try {
+    return variables[name];
+  } catch {
+    return undefined;
+  }
 }
 
 /** The inspector's reference to a value. It also serves as an argument. */
