@@ -55,7 +55,7 @@ pub(crate) struct ApiRequest {
 impl ApiRequest {
     /// Adds a header, or fails if the value is invalid.
     pub(crate) fn header(mut self, name: &'static str, value: &str) -> Result<Self, Error> {
-        let value = HeaderValue::from_str(value)
+        let value = HeaderValue::from_bytes(value.as_bytes())
             .map_err(|_| Error::Setup(format!("send `{name}`: control characters are invalid")))?;
         self.headers.insert(HeaderName::from_static(name), value);
         Ok(self)
@@ -149,8 +149,8 @@ impl HttpClient {
     }
 
     pub(crate) fn set_header(&mut self, name: &'static str, text: &str) -> Result<(), Error> {
-        let value = HeaderValue::from_str(text)
-            .map_err(|_| Error::Setup(format!("send `{text}`: expected printable ASCII")))?;
+        let value = HeaderValue::from_bytes(text.as_bytes())
+            .map_err(|_| Error::Setup(format!("send `{text}`: control characters are invalid")))?;
         self.headers.insert(name, value);
         Ok(())
     }

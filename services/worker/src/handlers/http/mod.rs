@@ -365,7 +365,7 @@ fn read_headers(fields: &mut InputFields<'_>) -> Vec<(String, String)> {
         if RESERVED_HEADERS.contains(&name.to_ascii_lowercase().as_str()) {
             fields.fault(&pointer, format!("header `{name}` cannot be set by a plan"));
         }
-        if HeaderValue::from_str(value).is_err() {
+        if HeaderValue::from_bytes(value.as_bytes()).is_err() {
             fields.fault(&pointer, "a header value must be one line of printable characters");
         }
     }

@@ -96,7 +96,8 @@ fn prepare(
     );
     headers.insert(ACCEPT, HeaderValue::from_static("*/*"));
     if let Some(effect) = effect {
-        let key = HeaderValue::from_str(&effect.key).map_err(|fault| fault.to_string())?;
+        let key =
+            HeaderValue::from_bytes(effect.key.as_bytes()).map_err(|fault| fault.to_string())?;
         headers.insert(IDEMPOTENCY_KEY, key);
     }
     if body.is_some() && !matches!(input.body, Some(Value::String(_))) {
@@ -106,7 +107,7 @@ fn prepare(
     for (name, value) in &input.headers {
         let (value, secret) = text("headers", value)?;
         let named = HeaderName::from_bytes(name.as_bytes()).map_err(|fault| fault.to_string())?;
-        let value = HeaderValue::from_str(&value)
+        let value = HeaderValue::from_bytes(value.as_bytes())
             .map_err(|_| format!("header `{name}` must be one line of printable characters"))?;
         if secret || CREDENTIALS.contains(&named.as_str()) {
             bound.push(named.clone());

@@ -281,6 +281,14 @@ async fn literal_fields_are_sent_without_resolving_secrets() {
 }
 
 #[tokio::test]
+async fn header_values_are_sent_as_utf8() {
+    let server = HttpTestServer::fixed("200", "", b"").await;
+    succeeded(run(json!({ "url": server.base_url, "headers": { "x-name": "Müller" } })).await);
+    let request = &server.requests()[0];
+    assert!(request.contains("x-name: Müller\r\n"), "{request}");
+}
+
+#[tokio::test]
 async fn secrets_are_sent_and_masked() {
     let server = HttpTestServer::new(|path| {
         let echo = format!("x-echo: {path}\r\n");
