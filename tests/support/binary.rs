@@ -10,14 +10,18 @@ pub fn binary_path() -> PathBuf {
     if let Some(path) = std::env::var_os("STANDFAST_TEST_BINARY") {
         return path.into();
     }
-    let own = std::env::current_exe().unwrap();
-    let beside = own.with_file_name("standfast");
-    if beside.exists() {
-        return beside;
-    }
-    let path = own.ancestors().nth(2).unwrap().join("standfast");
+    let path = profile_directory().join("standfast");
     assert!(path.exists(), "{} is missing: run `cargo build -p standfast`", path.display());
     path
+}
+
+/// Returns the directory of this build's binaries, such as `target/debug`.
+pub fn profile_directory() -> PathBuf {
+    let executable = std::env::current_exe().unwrap();
+    let directory = executable.parent().unwrap();
+    // Cargo puts tests in `PROFILE/build/PACKAGE/HASH/out`.
+    let depth = if directory.ends_with("out") { 4 } else { 0 };
+    directory.ancestors().nth(depth).expect("Cargo has a target directory").to_owned()
 }
 
 /// Makes a command with a clean environment and a working directory.

@@ -71,10 +71,7 @@ fn tools_directory() -> PathBuf {
     if let Some(directory) = std::env::var_os("STANDFAST_TEST_TOOLS") {
         return std::path::absolute(directory).unwrap();
     }
-    // Tests are in `TARGET/PROFILE/deps`, and other binaries in `TARGET/PROFILE`.
-    let executable = std::env::current_exe().unwrap();
-    let profile = executable.ancestors().skip(1).find(|directory| !directory.ends_with("deps"));
-    profile.and_then(Path::parent).expect("Cargo has a target directory").join("test-tools")
+    super::binary::profile_directory().with_file_name("test-tools")
 }
 
 fn find_in_path(name: &str) -> Option<PathBuf> {
