@@ -308,7 +308,8 @@ class Timeouts(FunctionTest):
                 await FORMS[form](slow_socket(), 60)
             for _ in range(2):
                 with contextlib.suppress(TimeoutError, asyncio.TimeoutError):
-                    await FORMS[form](sf.wait_for_signal("never"))
+                    # Only a timer that outlasts the attempt is recorded, even on a busy machine.
+                    await FORMS[form](sf.wait_for_signal("never"), 4)
                 await sf.uuid()
             return "timed out twice"
 
