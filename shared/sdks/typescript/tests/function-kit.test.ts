@@ -2,7 +2,7 @@
 
 import { once } from "node:events";
 import { readFile } from "node:fs/promises";
-import { setTimeout as delay } from "node:timers/promises";
+import { setTimeout as delay, scheduler } from "node:timers/promises";
 import { expect, expectTypeOf, onTestFinished, test, vi } from "vitest";
 import {
   App,
@@ -264,6 +264,22 @@ test("delayed answers race native timers in skipped time", async () => {
   expect(warn).not.toHaveBeenCalled();
   expect(await run("11m", "1d")).toEqual([["late", "late", "late"], 0, 90]);
   expect(warn).toHaveBeenCalledWith(expect.stringContaining('never used 1 of `signals` for "go"'));
+});
+
+test.each<[string, (ms: number) => Promise<unknown>]>([
+  ["node:timers/promises", (ms) => delay(ms)],
+  ["scheduler.wait", (ms) => scheduler.wait(ms)],
+  [
+    "Promise.withResolvers",
+    (ms) => {
+      const { promise, resolve } = Promise.withResolvers();
+      setTimeout(() => resolve(ms), ms);
+      return promise;
+    },
+  ],
+])("a timer is skipped if %s wraps it", { timeout: 20_000 }, async (_, wait) => {
+  const { status, elapsedMs } = await crashAtEveryBoundary(taskOf(() => wait(3_600_000)));
+  expect([status, elapsedMs]).toEqual(["completed", 3_600_000]);
 });
 
 test("a cancellation reaches a real step and reports refused calls", async () => {

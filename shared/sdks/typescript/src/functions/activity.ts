@@ -5,7 +5,7 @@ import { timerWork } from "./background.js";
 import { checkHandover } from "./contention.js";
 import { activeTask, runOutsideTask } from "./context.js";
 import type { Execution } from "./execution.js";
-import { enclosingExecutor, followPromises, type PromiseNode } from "./promises.js";
+import { followPromises, type PromiseNode, wrappingPromise } from "./promises.js";
 import type { Timeout } from "./timers.js";
 
 /** A longer timer that is not durable is taken for a timeout, which the code does not await. */
@@ -147,24 +147,23 @@ export class Activity {
     const isCrypto = CRYPTO_JOB.test(type);
     const { streams } = this.execution;
     const isTimer = type === "Timeout" || type === "Immediate";
-    if (isTimer && streams.isWatching && !enclosingExecutor())
-      streams.noteWork(timerWork(resource));
+    if (isTimer && streams.isWatching && !wrappingPromise()) streams.noteWork(timerWork(resource));
     if (type === "Timeout") {
-      const promise = enclosingExecutor();
+      const promise = wrappingPromise();
       const owner = this.execution.timers.adopt(resource as Timeout, promise);
       if (!owner && promise) this.explain(promise, "timer");
       if (!owner) this.execution.onAction();
       if (owner !== "code") return;
       if ((resource as Timeout)._idleTimeout > TIMER_MS_MAX) return;
     } else if (!isCrypto && !REQUEST.test(type)) {
-      const promise = HANDLE.test(type) && enclosingExecutor();
+      const promise = HANDLE.test(type) && wrappingPromise();
       if (promise) this.explain(promise, "io");
       return;
     }
     this.hasUsedIo ||= !isCrypto;
     this.requests.set(id, { resource, isCrypto });
     requesters.set(id, this);
-    const promise = !isCrypto && type !== "Timeout" && enclosingExecutor();
+    const promise = !isCrypto && type !== "Timeout" && wrappingPromise();
     if (promise) this.explain(promise, "io");
   }
 

@@ -9,6 +9,8 @@ export interface CallSite {
   getFileName(): string | null | undefined;
   getFunctionName(): string | null;
   getPosition(): number;
+  getEnclosingLineNumber(): number | null;
+  getEnclosingColumnNumber(): number | null;
   isEval(): boolean;
 }
 
@@ -32,6 +34,14 @@ export function isPromiseConstructor(frame: CallSite): boolean {
   if (frame.getFileName()) return false;
   const name = frame.getFunctionName();
   return name === "Promise" || name === "withResolvers";
+}
+
+export function isSameFunction(one: CallSite, other: CallSite): boolean {
+  return (
+    one.getFileName() === other.getFileName() &&
+    one.getEnclosingLineNumber() === other.getEnclosingLineNumber() &&
+    one.getEnclosingColumnNumber() === other.getEnclosingColumnNumber()
+  );
 }
 
 /** Whether a frame belongs to the application or a library, rather than to Node. */

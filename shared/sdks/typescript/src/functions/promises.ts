@@ -15,6 +15,7 @@ import {
   isApplication,
   isCode,
   isPromiseConstructor,
+  isSameFunction,
 } from "./frames.js";
 import type { Origin } from "./loans.js";
 
@@ -249,6 +250,8 @@ let searches = 0;
 /** The async functions that this job has entered, and the last manual promise that it created. */
 let entered: Promise<unknown>[] = [];
 let lastManual: PromiseNode | undefined;
+/** The function that has created that promise with `Promise.withResolvers`, if any. */
+let lastCreator: CallSite | undefined;
 /** The observed promise that `await` is about to wrap. */
 let awaited: object | undefined;
 /** The combinator that is attaching itself to its members. */
@@ -333,6 +336,21 @@ export function enclosingExecutor(): PromiseNode | undefined {
   if (!lastManual || lastManual.isSettled) return undefined;
   const frames = framesBelow(enclosingExecutor, EXECUTOR_FRAMES_MAX);
   return frames.some(isPromiseConstructor) ? lastManual : undefined;
+}
+
+/**
+ * Returns the promise that wraps the timer or I/O that is being started, if any. With
+ * `Promise.withResolvers`, the function that starts it takes the place of the callback.
+ */
+export function wrappingPromise(): PromiseNode | undefined {
+  const creator = lastCreator;
+  if (!creator || !lastManual || lastManual.isSettled) return enclosingExecutor();
+  const frames = framesBelow(wrappingPromise, EXECUTOR_FRAMES_MAX);
+  // The frames above Node's belong to the hook.
+  const callers = frames.slice(frames.findIndex((it) => !isCode(it)));
+  // Other code may call functions that have nothing to do with its promise.
+  const starters = isCode(creator) ? callers.filter(isCode).slice(0, 1) : callers;
+  return starters.some((it) => isSameFunction(it, creator)) ? lastManual : enclosingExecutor();
 }
 
 export function currentOrigin(): Origin | undefined {
@@ -428,9 +446,11 @@ function classify(
     return top && isCode(top) ? enter(promise, activity, top) : new PromiseNode(activity, "async");
   }
   lastManual = new PromiseNode(activity, "manual");
+  lastCreator = undefined;
   const files = callers.map((frame) => frame.getFileName()).join();
   // A web stream only waits for its own source and sink.
   if (files.includes("node:internal/webstreams")) return lastManual;
+  if (top.getFunctionName() === "withResolvers") lastCreator = callers[0];
   activity.addWait(lastManual);
   // `fetch` creates no resource when it reuses a connection.
   if (files.includes("node:internal/deps/undici")) activity.explain(lastManual, "io");
@@ -471,7 +491,7 @@ function enterJob(promise: Promise<unknown>): void {
 }
 
 function leaveJob(): void {
-  running = lastManual = awaited = undefined;
+  running = lastManual = lastCreator = awaited = undefined;
   isAdoption = false;
   cause = "";
   ranks = 0;

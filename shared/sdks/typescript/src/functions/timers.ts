@@ -91,7 +91,7 @@ interface Timer {
   readonly nth: number;
   readonly ticks: number;
   readonly isLibrary: boolean;
-  /** The `new Promise` that set it. */
+  /** The promise that wraps it. */
   readonly promise: PromiseNode | undefined;
   /** Whether it was set outside a turn, so that its anchor may vary. */
   readonly followsIo: boolean;
