@@ -14,7 +14,7 @@ use cel::Env;
 
 use crate::ExpressionError;
 use crate::ast::Program;
-use crate::limits::{PARSER_STACK_BYTES, PROGRAMS_MAX};
+use crate::limits::{DEPTH_MAX, LINKS_MAX, PARSER_STACK_BYTES, PROGRAMS_MAX};
 use crate::lower::lower;
 use crate::panics::without_panic;
 use crate::scanner;
@@ -22,9 +22,9 @@ use crate::scanner;
 /// Longest part of a parser's message that is passed on, in characters: it may quote the text.
 const MESSAGE_CHARS_MAX: usize = 120;
 
-/// Levels at which `cel` itself gives up: never reached by what `scan` lets through, and a second
-/// guard of the stack should the two disagree on a text.
-const RECURSION_MAX: u16 = 24;
+/// The depth at which `cel` itself gives up. It counts nesting and each link of a chain. No text
+/// that the scanner accepts is this deep, so it only protects the stack if the two disagree.
+const RECURSION_MAX: u16 = (LINKS_MAX + 2 * DEPTH_MAX) as u16;
 
 /// Parses, checks and lowers a text, or finds it in the cache.
 pub(crate) fn program(text: &str) -> Result<Arc<Program>, ExpressionError> {
