@@ -293,7 +293,7 @@ pub(crate) fn request(
         request = request.header("host", "127.0.0.1:8080");
     }
     for (name, value) in headers {
-        request = request.header(*name, *value);
+        request = request.header(*name, value.as_bytes());
     }
     request.body(body.into()).unwrap()
 }
