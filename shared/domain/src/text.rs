@@ -1,20 +1,26 @@
 //! Echoes user input in error messages.
 
+use unicode_general_category::GeneralCategory::{EnclosingMark, NonspacingMark, SpacingMark};
+use unicode_general_category::get_general_category;
+
 /// The maximum number of characters of input that an error message shows.
 const EXCERPT_CHARS_MAX: usize = 40;
 
 /// Returns the start of `text`, with control and other invisible characters escaped.
 pub fn excerpt(text: &str) -> String {
-    const QUOTING: [char; 3] = ['"', '\'', '\\'];
-    let start: String = text.chars().take(EXCERPT_CHARS_MAX).collect();
     let mut shown = String::new();
-    // `escape_debug` knows which characters are printable, but would also escape quotes.
-    for part in start.split_inclusive(QUOTING) {
-        let plain = part.trim_end_matches(QUOTING);
-        shown.extend(plain.escape_debug());
-        shown.push_str(&part[plain.len()..]);
+    let mut letters = text.chars();
+    for letter in letters.by_ref().take(EXCERPT_CHARS_MAX) {
+        // `escape_debug` knows which characters are printable, but also escapes these.
+        let is_accent = !shown.is_empty()
+            && matches!(get_general_category(letter), NonspacingMark | SpacingMark | EnclosingMark);
+        if is_accent || matches!(letter, '"' | '\'' | '\\') {
+            shown.push(letter);
+        } else {
+            shown.extend(letter.escape_debug());
+        }
     }
-    if start.len() < text.len() {
+    if letters.next().is_some() {
         shown.push('…');
     }
     shown

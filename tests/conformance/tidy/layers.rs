@@ -125,6 +125,7 @@ const DOMAIN_DEPENDENCIES: &[&str] = &[
     "strsim",
     "thiserror",
     "time",
+    "unicode-general-category",
 ];
 
 /// Names that the domain must not use. Its `clippy.toml` has the same rule.
