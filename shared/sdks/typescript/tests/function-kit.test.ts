@@ -1,8 +1,11 @@
 // Durable functions without a server: types, misuse and the test kit.
 
+import { execFile } from "node:child_process";
+import { scrypt } from "node:crypto";
 import { once } from "node:events";
 import { readFile } from "node:fs/promises";
 import { setTimeout as delay, scheduler } from "node:timers/promises";
+import { promisify } from "node:util";
 import { expect, expectTypeOf, onTestFinished, test, vi } from "vitest";
 import {
   App,
@@ -280,6 +283,23 @@ test.each<[string, (ms: number) => Promise<unknown>]>([
 ])("a timer is skipped if %s wraps it", { timeout: 20_000 }, async (_, wait) => {
   const { status, elapsedMs } = await crashAtEveryBoundary(taskOf(() => wait(3_600_000)));
   expect([status, elapsedMs]).toEqual(["completed", 3_600_000]);
+});
+
+test.each<[string, () => Promise<unknown>]>([
+  ["scrypt", () => promisify(scrypt)("password", "salt", 8)],
+  ["a child process", () => promisify(execFile)(process.execPath, ["--version"])],
+  [
+    "Web Crypto",
+    async () => {
+      const salt = Buffer.from("salt");
+      const key = await crypto.subtle.importKey("raw", salt, "PBKDF2", false, ["deriveBits"]);
+      const algorithm = { name: "PBKDF2", hash: "SHA-256", salt, iterations: 300_000 };
+      return crypto.subtle.deriveBits(algorithm, key, 8);
+    },
+  ],
+])("no time is skipped while the code waits for %s", async (_, work) => {
+  const job = taskOf(() => Promise.race([work().then(() => "done"), sleep("1h")]));
+  expect(await runTask(job)).toMatchObject({ output: "done", elapsedMs: 0 });
 });
 
 test("a cancellation reaches a real step and reports refused calls", async () => {

@@ -5,6 +5,7 @@ import { timerWork } from "./background.js";
 import { checkHandover } from "./contention.js";
 import { activeTask, runOutsideTask } from "./context.js";
 import type { Execution } from "./execution.js";
+import { framesBelow } from "./frames.js";
 import { followPromises, type PromiseNode, wrappingPromise } from "./promises.js";
 import type { Timeout } from "./timers.js";
 
@@ -13,8 +14,10 @@ const TIMER_MS_MAX = 5000;
 /** The resources that run one callback and are then done. */
 const REQUEST =
   /^(FSREQ\w+|FILEHANDLECLOSEREQ|\w+(REQ|CONNECT)WRAP|QUERYWRAP|PROCESSWRAP|Immediate)$/;
-/** These have a callback only if they are asynchronous. */
+/** These may be synchronous, unless they have a callback or belong to Web Crypto. */
 const CRYPTO_JOB = /^(?!HTTP)[A-Z0-9]+REQUEST$/;
+const WEB_CRYPTO = "node:internal/crypto/webcrypto";
+const WEB_CRYPTO_FRAMES_MAX = 12;
 /** The other resources of Node itself, such as sockets. */
 const HANDLE = /^[A-Z0-9]+$/;
 
@@ -58,7 +61,7 @@ export class Activity {
   /** The number of ranks that its turns have assigned. */
   ranks = 0;
 
-  private readonly requests = new Map<number, { resource: Resource; isCrypto: boolean }>();
+  private readonly requests = new Map<number, { resource: Resource; mayBeSync: boolean }>();
   /** The promises that wrap I/O. */
   private readonly io = new Set<PromiseNode>();
   /** The promises that unknown code settles: another branch, another task or a shared socket. */
@@ -74,8 +77,8 @@ export class Activity {
 
   /** Whether the code is certain to continue without a call's result. */
   get isBusy(): boolean {
-    for (const [id, { resource, isCrypto }] of this.requests) {
-      if (isCrypto ? resource.ondone : !resource._destroyed) return true;
+    for (const [id, { resource, mayBeSync }] of this.requests) {
+      if (mayBeSync ? resource.ondone : !resource._destroyed) return true;
       this.forget(id);
     }
     return someAwaited(this.io);
@@ -161,7 +164,7 @@ export class Activity {
       return;
     }
     this.hasUsedIo ||= !isCrypto;
-    this.requests.set(id, { resource, isCrypto });
+    this.requests.set(id, { resource, mayBeSync: isCrypto && !isInWebCrypto() });
     requesters.set(id, this);
     const promise = !isCrypto && type !== "Timeout" && wrappingPromise();
     if (promise) this.explain(promise, "io");
@@ -187,6 +190,11 @@ export class Activity {
     this.requests.delete(id);
     requesters.delete(id);
   }
+}
+
+function isInWebCrypto(): boolean {
+  const frames = framesBelow(isInWebCrypto, WEB_CRYPTO_FRAMES_MAX);
+  return frames.some((frame) => frame.getFileName() === WEB_CRYPTO);
 }
 
 /** Drops the promises that have lost their races, until one has a reader again. */
