@@ -54,6 +54,19 @@ test("a variable that is not initialized yet hides no other", () => {
   const later = 1;
 });
 
+test.each([
+  ["PlainDate", "2030-01-01", "2030-01-02"],
+  ["Instant", "2030-01-01T00:00Z", "2030-01-01T00:01Z"],
+  ["Duration", "PT1H", "PT2H"],
+])("closures that capture different values of Temporal.%s differ", (type, one, other) => {
+  const digestOf = (text: string) => {
+    const value: unknown = Reflect.get(globalThis, "Temporal")[type].from(text);
+    return digestCaptures(() => use(value));
+  };
+  expect(digestOf(one)).toEqual(digestOf(one));
+  expect(digestOf(one)).not.toEqual(digestOf(other));
+});
+
 test("a list is narrowed to the item that is used, unless the index may be another", () => {
   const [items, i] = [[10, 20], 1];
   expect(captured(() => use(items[i], i))).toEqual({ i: 1, "items.1": 20 });

@@ -92,6 +92,7 @@ function describe(root: unknown): string {
     if (typeof value !== "object" || value === null) return String(value);
     if (depth === DEPTH_MAX || types.isProxy(value)) return "object";
     if (types.isDate(value) || value instanceof URL) return String(value.toJSON());
+    if (isTemporal(value)) return String(value);
     const parts: string[] = [];
     for (const item of itemsOf(value)) {
       if (budget <= 0) break;
@@ -100,6 +101,14 @@ function describe(root: unknown): string {
     return `${Array.isArray(value) ? value.length : ""}[${parts}]`;
   };
   return visit(root, 0);
+}
+
+/** These values have no fields. */
+function isTemporal(value: object): boolean {
+  const prototype: object | null = Object.getPrototypeOf(value);
+  if (!prototype || types.isProxy(prototype)) return false;
+  const tag: unknown = Object.getOwnPropertyDescriptor(prototype, Symbol.toStringTag)?.value;
+  return typeof tag === "string" && tag.startsWith("Temporal.");
 }
 
 function* itemsOf(value: object): Iterable<unknown> {
