@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use standfast_protocol::tasks::TaskView;
+use standfast_protocol::tasks::{TaskQuery, TaskView};
 use standfast_sdk::Client;
 use standfast_tests::binary::TestRng;
 use standfast_tests::wait;
@@ -24,6 +24,8 @@ const PAUSE: Duration = Duration::from_millis(1_500);
 /// How long the rest may take once everything is back: some effects may be settled only 40 s
 /// after their intent, and a task has up to six in a row.
 const COMPLETION_MAX: Duration = Duration::from_secs(480);
+/// How long the schedulers may take to read the submissions that the broker still holds.
+const INTAKE_MAX: Duration = Duration::from_secs(120);
 
 /// Runs it and prints the table; gives the number of faults.
 pub async fn run(length: Duration, seed: u64) -> usize {
@@ -91,6 +93,35 @@ async fn load(site: &ChaosInstallation, seed: u64) -> LoadGenerator {
     }
 }
 
+/// Waits until each submission that the broker has confirmed is a task. Submitting it again before
+/// that would create the task, as if the message had been lost.
+async fn wait_for_intake(load: &LoadGenerator) {
+    let mut queued = load.sent().clone();
+    queued.retain(|_, sent| sent.over_amqp && sent.acknowledged);
+    let start = Instant::now();
+    // The newest are the likeliest to be in the queue.
+    let mut names: Vec<String> = queued.into_keys().collect();
+    names.sort_by_key(|name| std::cmp::Reverse((name.len(), name.clone())));
+    for name in names {
+        let labels = vec![("name".to_owned(), name.clone())];
+        let query = TaskQuery { labels, ..TaskQuery::default() };
+        let mut was_queued = false;
+        while start.elapsed() < INTAKE_MAX {
+            match load.clients[0].list(&query).await {
+                Ok(page) if !page.tasks.is_empty() => {
+                    if was_queued {
+                        println!("{name} became a task after {} ms", start.elapsed().as_millis());
+                    }
+                    break;
+                }
+                Ok(_) => was_queued = true,
+                Err(_) => {}
+            }
+            wait::elapse(Duration::from_millis(100)).await;
+        }
+    }
+}
+
 /// Waits for the publishers, asks for every task again, and waits until all have ended.
 async fn wait_for_all_tasks(
     load: &LoadGenerator,
@@ -101,6 +132,7 @@ async fn wait_for_all_tasks(
     for publishing in publishing {
         publishing.await.unwrap();
     }
+    wait_for_intake(load).await;
     let mut draw = TestRng::from_seed(seed);
     let sent = load.sent().clone();
     let mut tasks = Vec::new();
