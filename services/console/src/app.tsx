@@ -4,7 +4,7 @@ import "./styles/shell.css";
 import "./styles/lists.css";
 import "./styles/inbox.css";
 import "./styles/pages.css";
-import { useEffect, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useState } from "preact/hooks";
 import { Route, Router } from "preact-iso";
 import { Navigation } from "./components/navigation";
 import { EmptyState } from "./components/page";
@@ -12,6 +12,7 @@ import { onSignedOut } from "./lib/api";
 import { forgetSummaries } from "./lib/input-summaries";
 import { setRevealing } from "./lib/reveal";
 import { Routing } from "./lib/router";
+import { takeLinkToken } from "./lib/session";
 import { Conversation } from "./pages/conversation";
 import { Conversations } from "./pages/conversations";
 import { Events } from "./pages/events";
@@ -25,7 +26,8 @@ import { Tasks } from "./pages/tasks";
 import { Workers } from "./pages/workers";
 
 export function App() {
-  const [signedOut, setSignedOut] = useState(false);
+  const [linkToken, setLinkToken] = useState(takeLinkToken);
+  const [signedOut, setSignedOut] = useState(linkToken !== undefined);
   const [isRevealed, setRevealed] = useState(false);
   const onReveal = (isOn: boolean) => {
     setRevealing(isOn);
@@ -37,10 +39,23 @@ export function App() {
     setSignedOut(true);
   };
   useEffect(() => onSignedOut(onSignOut), []);
+  // Opening a link in a tab that already shows the console does not reload the page.
+  useLayoutEffect(() => {
+    addEventListener("hashchange", () => {
+      const token = takeLinkToken();
+      if (token === undefined) return;
+      setLinkToken(token);
+      onSignOut();
+    });
+  }, []);
+  const onSignedIn = () => {
+    setLinkToken(undefined);
+    setSignedOut(false);
+  };
   if (signedOut) {
     return (
       <main>
-        <SignIn onSignedIn={() => setSignedOut(false)} />
+        <SignIn key={linkToken} {...{ linkToken, onSignedIn }} />
       </main>
     );
   }

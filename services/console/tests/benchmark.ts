@@ -48,8 +48,10 @@ function percentile(values: number[], share: number): number {
 }
 
 /** Opens the task with an empty browser cache. */
-async function measure(browser: Browser, url: string) {
+async function measure(browser: Browser, url: string, token: string) {
   const page = await browser.newPage({ viewport: VIEWPORT });
+  const headers = { Authorization: `Bearer ${token}` };
+  await page.request.post(url.replace(/\/tasks\/.*/, "/v1/session"), { headers });
   await page.addInitScript(watchLoading);
   await page.goto(url);
   await page.locator(".trace[aria-busy=false]").waitFor({ timeout: 120_000 });
@@ -73,10 +75,11 @@ async function measure(browser: Browser, url: string) {
   };
 }
 
-async function report(url: string): Promise<void> {
+async function report(url: string, token: string): Promise<void> {
   const browser = await launchChromium();
   try {
-    for (let run = 0; run < RUNS; run++) console.log(JSON.stringify(await measure(browser, url)));
+    for (let run = 0; run < RUNS; run++)
+      console.log(JSON.stringify(await measure(browser, url, token)));
   } finally {
     await browser.close();
   }
@@ -87,7 +90,7 @@ async function runTask(server: Server): Promise<string> {
   const id = await server.submit({ function: "long_run", input: { calls: CALLS } });
   let result = { status: "pending", state: "" };
   while (result.status === "pending") {
-    result = await (await fetch(`${server.url}/v1/tasks/${id}/result?wait_ms=30000`)).json();
+    result = await (await server.fetch(`/v1/tasks/${id}/result?wait_ms=30000`)).json();
   }
   await stopWorker();
   if (result.state !== "completed") throw new Error(`the task is ${result.state}`);
@@ -95,11 +98,11 @@ async function runTask(server: Server): Promise<string> {
 }
 
 const [, pageUrl] = process.argv;
-if (pageUrl) await report(pageUrl);
+if (pageUrl) await report(pageUrl, process.env.STANDFAST_TOKEN ?? "");
 else {
   const server = await Server.start();
   try {
-    await report(`${server.url}/tasks/${await runTask(server)}`);
+    await report(`${server.url}/tasks/${await runTask(server)}`, server.token);
   } finally {
     await server.stop();
   }

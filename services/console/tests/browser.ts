@@ -22,6 +22,7 @@ export function useBrowser(): void {
   });
   beforeEach(async () => {
     page = await browser.newPage({ baseURL: server.url, viewport: VIEWPORT });
+    await server.signIn(page.context());
     page.setDefaultTimeout(30_000);
     page.on("console", (message) => {
       // A question can be answered before the page has read it, which the browser reports.
@@ -54,14 +55,14 @@ export function row(step: string) {
   return page.locator(".trace .row").filter({ hasText: new RegExp(`^${step} `) });
 }
 
-/** Checks the current page with axe, in the light and dark schemes. */
-export async function expectAccessible(): Promise<void> {
-  await page.evaluate(await readFile("node_modules/axe-core/axe.min.js", "utf8"));
+/** Checks a page with axe, in the light and dark schemes. */
+export async function expectAccessible(shown = page): Promise<void> {
+  await shown.evaluate(await readFile("node_modules/axe-core/axe.min.js", "utf8"));
   for (const colorScheme of ["light", "dark"] as const) {
-    await page.emulateMedia({ colorScheme });
+    await shown.emulateMedia({ colorScheme });
     // Only contrast depends on the scheme.
     const runOnly = colorScheme === "light" ? '["wcag2a", "wcag2aa"]' : '["color-contrast"]';
-    const violations = await page.evaluate(`axe.run({ runOnly: ${runOnly} }).then(
+    const violations = await shown.evaluate(`axe.run({ runOnly: ${runOnly} }).then(
       ({ violations }) => violations.map(({ id, nodes }) => id + " " + nodes[0].html))`);
     expect(violations, colorScheme).toEqual([]);
   }

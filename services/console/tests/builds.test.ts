@@ -31,5 +31,6 @@ test("an old build shows its tasks, and the inbox moves them together", async ()
   await button("Rewind all to signal.paid-1").click();
   await dialog().getByRole("button", { name: "Resolve 3 tasks" }).click();
   await dialog().getByText("Resolved 3 of 3 tasks").waitFor();
+  await button("Close").click();
   await expect.poll(titles, { timeout: 30_000 }).toEqual(["newer"]);
 });

@@ -128,7 +128,7 @@ test("a limit shows its holder, and a queue can be paused", async () => {
   const id = await server.submit({ kind: "limited", steps });
   await server.post("/v1/queues/default", { max_depth: 100_000 });
   await expect
-    .poll(async () => (await fetch(`${server.url}/v1/limits`)).text(), { timeout: 10_000 })
+    .poll(async () => (await server.fetch("/v1/limits")).text(), { timeout: 10_000 })
     .toContain('"waiting":1');
   await page.goto("/workers");
   await page

@@ -19,6 +19,7 @@ import { launchChromium, VIEWPORT } from "./chromium";
 import { Server } from "./server";
 
 let server: Server;
+let tokens: string[];
 let browser: Browser;
 let context: BrowserContext;
 let page: Page;
@@ -26,8 +27,9 @@ let page: Page;
 let errors: string[];
 
 beforeAll(async () => {
-  [server, browser] = await Promise.all([Server.start(), launchChromium()]);
+  [{ server, tokens }, browser] = await Promise.all([Server.withUsers("ana"), launchChromium()]);
   context = await browser.newContext({ baseURL: server.url, viewport: VIEWPORT });
+  await server.signIn(context);
   context.setDefaultTimeout(20_000);
 });
 
@@ -57,7 +59,7 @@ const row = (text: string) => page.getByRole("row").filter({ hasText: text });
 const tab = (name: string) => page.getByRole("link", { name, exact: true });
 
 async function get<T>(path: string): Promise<T> {
-  return (await fetch(server.url + path)).json() as Promise<T>;
+  return (await server.fetch(path)).json() as Promise<T>;
 }
 
 async function expectAccessible(): Promise<void> {
@@ -162,6 +164,8 @@ test("the inbox is filtered and answered from the keyboard", async () => {
   await page.keyboard.press("a");
   await page.locator("article input:focus").waitFor();
   await page.keyboard.type("looks ok\n");
+  await page.getByText("Select the next item").waitFor();
+  await page.keyboard.press("j");
   await shows("Refund C").first().waitFor();
   await expect.poll(() => get(`/v1/tasks/${ids[1]}`)).toMatchObject({ state: "completed" });
   await page.keyboard.press("x");
@@ -169,6 +173,8 @@ test("the inbox is filtered and answered from the keyboard", async () => {
   await page.keyboard.press("Escape");
   await page.locator("article form").waitFor({ state: "detached" });
   await server.answer(ids[2] ?? "", "pay", "approve");
+  await page.getByText("Already answered by user:local").waitFor();
+  await page.keyboard.press("ArrowUp");
   await shows("Refund A").first().waitFor();
   await page.keyboard.press("o");
   await page.waitForURL(`/tasks/${ids[0]}`);
@@ -248,8 +254,8 @@ async function startProxy(outside: string[]): Promise<string> {
 
 // The server rewrites the page, so this test needs the binary's own copy of the console.
 test("under a path prefix, sign-in, links, reloads and updates stay within it", async () => {
-  const restarted = await server.restartWithToken();
-  server = restarted.server;
+  const [token = ""] = tokens;
+  await context.clearCookies();
   const outside: string[] = [];
   const base = await startProxy(outside);
   // One refusal from before the sign-in arrives after it, and must not end the new session.
@@ -259,14 +265,14 @@ test("under a path prefix, sign-in, links, reloads and updates stay within it", 
   const late = await vi.waitUntil(() => held[0], 20_000);
   const response = await late.fetch();
   expect(response.status()).toBe(401);
-  await page.getByLabel("Token").fill(restarted.token);
+  await page.getByLabel("Token").fill(token);
   await button("Sign in").click();
   await row("Second").waitFor();
   await late.fulfill({ response });
   await page.getByText("user:ana").first().waitFor();
   const cookie = { path: "/sf/v1", httpOnly: true, sameSite: "Strict" };
   expect(await context.cookies()).toMatchObject([cookie]);
-  const headers = { Authorization: `Bearer ${restarted.token}` };
+  const headers = { Authorization: `Bearer ${token}` };
   const data = asks("proxied", "Behind a proxy");
   const { id } = await (await context.request.post(`${base}/v1/tasks`, { headers, data })).json();
   await tab("Behind a proxy").click();

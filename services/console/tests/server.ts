@@ -1,11 +1,12 @@
 // Runs the real server on an empty data directory for each test file.
 
 import { type ChildProcess, execFile, spawn } from "node:child_process";
-import { mkdtemp, rm } from "node:fs/promises";
+import { mkdtemp, readFile, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
+import type { BrowserContext } from "playwright-core";
 import { preview } from "vite";
 
 const BUILT = fileURLToPath(new URL("../../../target/debug/standfast", import.meta.url));
@@ -20,16 +21,30 @@ async function pagesBefore(api: string): Promise<string> {
   return resolvedUrls?.local[0]?.replace(/\/$/, "") ?? api;
 }
 
+const newFolder = () => mkdtemp(join(tmpdir(), "standfast-console-"));
+
 export class Server {
   private constructor(
     readonly url: string,
     readonly folder: string,
+    /** The token of `user:local`, an admin. */
+    readonly token: string,
     private readonly process: ChildProcess,
   ) {}
 
   /** The options are those of `standfast dev`. */
   static async start(...options: string[]): Promise<Server> {
-    return Server.over(await mkdtemp(join(tmpdir(), "standfast-console-")), options);
+    return Server.over(await newFolder(), options);
+  }
+
+  /** Starts a server on which each user has an admin token. */
+  static async withUsers(...names: string[]): Promise<{ server: Server; tokens: string[] }> {
+    const [folder, tokens] = [await newFolder(), [] as string[]];
+    for (const name of names) {
+      const options = ["token", "create", "--role", "admin", "--principal", `user:${name}`];
+      tokens.push((await promisify(execFile)(BINARY, options, { cwd: folder })).stdout.trim());
+    }
+    return { server: await Server.over(folder), tokens };
   }
 
   private static async over(folder: string, options: string[] = []): Promise<Server> {
@@ -46,18 +61,26 @@ export class Server {
       child.on("error", failed);
       child.on("exit", () => failed(new Error(`the server has ended: ${said}`)));
     });
-    return new Server(await pagesBefore(url), folder, child);
+    const endpoint = JSON.parse(await readFile(join(folder, ".standfast", "endpoint"), "utf8"));
+    return new Server(await pagesBefore(url), folder, endpoint.token, child);
   }
 
   async stop(): Promise<void> {
-    await this.end();
-    await rm(this.folder, { recursive: true });
-  }
-
-  private async end(): Promise<void> {
     const ended = new Promise((resolve) => this.process.once("exit", resolve));
     this.process.kill("SIGTERM");
     await ended;
+    await rm(this.folder, { recursive: true });
+  }
+
+  /** Gives a browser context a session. */
+  async signIn(context: BrowserContext, token = this.token): Promise<void> {
+    const headers = { Authorization: `Bearer ${token}` };
+    await context.request.post(`${this.url}/v1/session`, { headers, failOnStatusCode: true });
+  }
+
+  fetch(path: string, init: RequestInit & { headers?: Record<string, string> } = {}) {
+    const headers = { Authorization: `Bearer ${this.token}`, ...init.headers };
+    return fetch(this.url + path, { ...init, headers });
   }
 
   /** Submits a plan; gives the task's id. */
@@ -68,7 +91,7 @@ export class Server {
   /** Answers what a step asks. */
   async answer(task: string, step: string, answer: string): Promise<void> {
     const path = `/v1/tasks/${task}/steps/${step}`;
-    const asked = await fetch(`${this.url}${path}/question`);
+    const asked = await this.fetch(`${path}/question`);
     const { digest } = (await asked.json()) as { digest: string };
     await this.post(`${path}/answers`, { answer, digest });
   }
@@ -76,17 +99,9 @@ export class Server {
   async post<T>(path: string, body: object, method: "POST" | "PUT" = "POST"): Promise<T> {
     const headers = { "Content-Type": "application/json" };
     const request = { method, headers, body: JSON.stringify(body) };
-    const answer = await fetch(this.url + path, request);
+    const answer = await this.fetch(path, request);
     const given = (await answer.json()) as T & { detail?: string };
     if (!answer.ok) throw new Error(given.detail);
     return given;
-  }
-
-  /** Starts again with a first token: from then on the server needs one. */
-  async restartWithToken(): Promise<{ server: Server; token: string }> {
-    await this.end();
-    const options = ["token", "create", "--role", "admin", "--principal", "user:ana"];
-    const made = await promisify(execFile)(BINARY, options, { cwd: this.folder });
-    return { server: await Server.over(this.folder), token: made.stdout.trim() };
   }
 }

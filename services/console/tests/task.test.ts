@@ -227,10 +227,10 @@ test("a completed task is rewound, and only as previewed", async () => {
   // The dialog refreshes its preview periodically, which must not happen while the task changes.
   const refused = page.waitForResponse((response) => response.status() === 409);
   await page.route(`**${path}/plan`, (route) => refused.then(() => route.continue()));
-  const seen = await fetch(`${server.url}${path}?to=fetch`);
+  const seen = await server.fetch(`${path}?to=fetch`);
   const { digest } = (await seen.json()) as { digest: string };
   await server.post(path, { to: "fetch", digest });
-  const state = async () => (await (await fetch(`${server.url}/v1/tasks/${id}`)).json()).state;
+  const state = async () => (await (await server.fetch(`/v1/tasks/${id}`)).json()).state;
   await expect.poll(state).toBe("completed");
   await dialog.getByRole("button", { name: "Rewind" }).click();
   await dialog.getByText("The task has changed").waitFor();

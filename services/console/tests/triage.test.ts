@@ -65,6 +65,9 @@ test("only the inputs of visible rows without a goal are read, once", async () =
 test("a failure and an approval precede idle waits, and the failure offers help", async () => {
   const waits = Array.from({ length: 21 }, (_, index) => signal(`a${index}`));
   const id = await server.submit({ kind: "mixed", steps: [...waits, ASK, FAIL] });
+  // A hold that opens later is listed below the requests that the page already shows.
+  const step = async () => (await server.fetch(`/v1/tasks/${id}/steps/fail`)).json();
+  await expect.poll(step).toMatchObject({ hold: { reason: "failures" } });
   await page.goto(`/tasks/${id}`);
   await expect
     .poll(() => page.locator(".hold h3 code").allTextContents())

@@ -46,7 +46,7 @@ async function startModel() {
 async function startBackend({ folder, url }: Server, origin: string): Promise<void> {
   await promisify(execFile)("npm", ["run", "build"], { cwd: EXAMPLE });
   const PYTHONPATH = `${resolve("../../shared/sdks/python/src")}:${EXAMPLE}`;
-  const env = { ...process.env, PYTHONPATH, STANDFAST_URL: url, TOKEN_LIFETIME: "3s" };
+  const env = { ...process.env, PYTHONPATH, PUBLIC_API_URL: url, TOKEN_LIFETIME: "3s" };
   const command = `-m uvicorn backend:api --port ${new URL(origin).port} --log-level warning`;
   const python = process.env.STANDFAST_TEST_PYTHON ?? "python3";
   const backend = spawn(python, command.split(" "), { cwd: folder, env, stdio: "inherit" });
@@ -55,10 +55,15 @@ async function startBackend({ folder, url }: Server, origin: string): Promise<vo
 }
 
 /** Starts the worker with another prompt. Returns a function that kills it. */
-async function deploy(server: Server, prompt: string, variables: Record<string, string>) {
+async function deploy(
+  server: Server,
+  prompt: string,
+  variables: Record<string, string>,
+  edit = (code: string) => code,
+) {
   const file = join(server.folder, "agent.py");
   await cp(join(EXAMPLE, "stand_ins.py"), join(server.folder, "stand_ins.py"));
-  await writeFile(file, (await source("agent.py")).replace('PROMPT = "', `$&${prompt} `));
+  await writeFile(file, edit(await source("agent.py")).replace('PROMPT = "', `$&${prompt} `));
   const kill = await startWorker(server, file, prompt, variables);
   onTestFinished(kill);
   return kill;
@@ -123,7 +128,13 @@ test("a chat survives a reload, an expired token, a killed worker and a new prom
   await click(page, "My order arrived broken");
   await page.getByRole("region", { name: "Refund" }).getByText("$49.00").waitFor();
   expect(await other.getByRole("log").textContent()).toBe("How can we help?");
+  const colleague = await browser.newPage();
+  await colleague.goto(`${origin}/?tenant=acme`);
+  await colleague.getByRole("button", { name: "Approve" }).hover();
   await click(page, "Approve");
+  await page.getByText("You approved this refund.").waitFor();
+  await colleague.getByText("Already answered").waitFor();
+  expect(await colleague.getByRole("region").getByRole("button").count()).toBe(0);
   const offer = "Sorry about your desk lamp. I can refund it in full.";
   const refund = ["My order arrived broken", `${offer}\n\nDone. Your refund is on its way.`];
   await page.getByText("Refunded $49.00").waitFor();
@@ -135,7 +146,7 @@ test("a chat survives a reload, an expired token, a killed worker and a new prom
 
   const read = async (tenant: string, path = "") => {
     const headers = { "standfast-tenant": tenant };
-    return (await fetch(`${server.url}/v1/tasks${path}`, { headers })).json();
+    return (await server.fetch(`/v1/tasks${path}`, { headers })).json();
   };
   const tasks = [{ state: "completed" }, { state: "cancelled" }];
   await expect.poll(() => read("acme")).toMatchObject({ tasks });
@@ -148,4 +159,42 @@ test("a chat survives a reload, an expired token, a killed worker and a new prom
   await other.goto(origin.replace("127.0.0.1", "localhost"));
   await other.getByRole("alert").getByText("--allow-origin http://localhost").waitFor();
   expect(errors).toEqual([]);
+});
+
+test("a changed refund does not take the place of the one under the pointer", async () => {
+  const reserved = await listen();
+  const origin = `http://127.0.0.1:${reserved.port}`;
+  const server = await Server.start("--allow-origin", origin);
+  onTestFinished(() => server.stop());
+  const browser = await launchChromium();
+  onTestFinished(() => browser.close());
+  reserved.server.close();
+  // With a second approver, a modified request stays open.
+  const terms = '"by": ["end_user", "user:local"], "quorum": 2';
+  await Promise.all([
+    deploy(server, "scripted", { MODEL: "" }, (code) => code.replace('"by": "end_user"', terms)),
+    startBackend(server, origin),
+  ]);
+  const [page, staff] = [await browser.newPage(), await browser.newPage()];
+  await page.goto(origin);
+  await click(page, "My order arrived broken");
+  const card = page.getByRole("region", { name: "Refund" });
+  await card.getByRole("button", { name: "Approve" }).hover();
+
+  await staff.goto(`${server.url}/inbox#token=${server.token}`);
+  await click(staff, "Modify");
+  await staff.getByLabel("Input (JSON)").fill('{"order": "1042", "cents": 100}');
+  await click(staff, "Confirm: modify");
+  await card.getByText("This request has changed.").waitFor();
+  const answers: string[] = [];
+  page.on("request", (it) => it.url().endsWith("/answers") && answers.push(it.method()));
+  await page.mouse.down();
+  await page.mouse.up();
+  expect(await card.locator("strong").textContent()).toBe("$49.00");
+
+  await card.getByRole("button", { name: "Review the new request" }).dblclick();
+  await card.getByText("$1.00").waitFor();
+  expect(answers).toEqual([]);
+  await click(page, "Approve");
+  await page.getByText("Refunded $1.00").waitFor();
 });

@@ -16,20 +16,18 @@ export async function startWorker(
   variables: Record<string, string> = {},
 ): Promise<() => Promise<void>> {
   const PYTHONPATH = resolve("../../shared/sdks/python/src");
-  const env = { ...process.env, PYTHONPATH, STANDFAST_URL: server.url, STANDFAST_BUILD: build };
+  const env = { ...process.env, PYTHONPATH, STANDFAST_BUILD: build };
   const python = process.env.STANDFAST_TEST_PYTHON ?? "python3";
   const worker = spawn(python, [resolve("tests", file)], {
     cwd: server.folder,
-    env: { ...env, ...variables },
+    env: { ...env, STANDFAST_URL: server.url, STANDFAST_TOKEN: server.token, ...variables },
   });
   let output = "";
   worker.stderr.on("data", (bytes) => {
     output += bytes;
   });
   await once(worker, "spawn");
-  while (
-    !(await (await fetch(`${server.url}/v1/workers`)).text()).includes(`"pid":${worker.pid},`)
-  ) {
+  while (!(await (await server.fetch("/v1/workers")).text()).includes(`"pid":${worker.pid},`)) {
     if (worker.exitCode !== null) {
       throw new Error(`${file} exited; STANDFAST_TEST_PYTHON needs Pydantic AI:\n${output}`);
     }

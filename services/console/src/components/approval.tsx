@@ -15,9 +15,11 @@ export function Diffs({ question }: { question: Question }) {
 
 function LoadedDiffs({ question: { task, step, digest } }: { question: Question }) {
   const params = { path: { id: task, step } };
-  const { value, error } = useRead(digest, () =>
+  const { value: open, error } = useRead(digest, () =>
     unwrap(client.GET("/v1/tasks/{id}/steps/{step}/question", { params })),
   );
+  // The step can have another request by now.
+  const value = open?.digest === digest ? open : undefined;
   return (
     <div class="evidence">
       <Failure error={error} />

@@ -9,14 +9,13 @@ const PAGE_SIZE = 200;
 const PAGES_MAX = 10;
 
 /** Reads the first pages of a task's side effects. */
-export function useEffects(id: string, inputs: unknown[] = []): Schemas["EffectView"][] {
+export async function readEffects(id: string): Promise<Schemas["EffectView"][]> {
   const readPage = async (cursor: { cursor?: string }) => {
     const params = { path: { id }, query: { limit: PAGE_SIZE, ...cursor } };
     const page = await unwrap(client.GET("/v1/tasks/{id}/effects", { params }));
     return { entries: page.effects, next: page.next_cursor };
   };
-  const read = () => entriesOf(PAGES_MAX * PAGE_SIZE, readPage, PAGES_MAX);
-  return useRead(id, read, inputs).value?.entries ?? [];
+  return (await entriesOf(PAGES_MAX * PAGE_SIZE, readPage, PAGES_MAX)).entries;
 }
 
 /** The request that was sent, and the one that the step would send now. */
@@ -50,9 +49,8 @@ interface HeldEffectProps {
 }
 
 export function HeldEffect({ task, step, name }: HeldEffectProps) {
-  const effect = useEffects(task)
-    .filter((it) => it.step === step && it.name === name)
-    .at(-1);
+  const { value: effects } = useRead(task, () => readEffects(task));
+  const effect = effects?.findLast((it) => it.step === step && it.name === name);
   if (!effect) return null;
   return (
     <dl class="card">

@@ -71,11 +71,9 @@ export function Navigation({ isRevealed, onReveal, onSignOut }: NavigationProps)
             <Glyph name={isRevealed ? "shown" : "hidden"} />
           </button>
         )}
-        {session?.by_token && (
-          <button type="button" onClick={signOut}>
-            Sign out
-          </button>
-        )}
+        <button type="button" onClick={signOut}>
+          Sign out
+        </button>
         <a class="button" href="/submit">
           <Glyph name="plus" />
           New task

@@ -1,6 +1,6 @@
 // Basic components and hooks shared by pages and dialogs.
 
-import type { ComponentChildren } from "preact";
+import { type ComponentChild, type ComponentChildren, Fragment } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { Action, Field, Values } from "../lib/actions";
 import { ApiError } from "../lib/api";
@@ -133,13 +133,15 @@ export function ActionButton({ action, onDone }: { action: Action; onDone: () =>
   );
 }
 
-interface ActionDialogProps {
+export interface ActionDialogProps {
   action: Action;
+  /** Replaces the buttons once the action no longer applies. */
+  ended?: ComponentChild;
   onDone: () => void;
   onClose: () => void;
 }
 
-export function ActionDialog({ action, onDone, onClose }: ActionDialogProps) {
+export function ActionDialog({ action, ended, onDone, onClose }: ActionDialogProps) {
   // Captured when the dialog opens, so that polling cannot change the form.
   const [{ title, says, fields, command, run: act, isDanger }] = useState(action);
   const [typed, setTyped] = useState<Values>({});
@@ -151,35 +153,41 @@ export function ActionDialog({ action, onDone, onClose }: ActionDialogProps) {
   const values = Object.fromEntries(changed);
   const submit = async (event: Event) => {
     event.preventDefault();
-    if (await run(() => act(values))) {
+    if (!ended && (await run(() => act(values)))) {
       onClose();
       onDone();
     }
   };
+  const failure = !ended && <Failure error={error} />;
   return (
     <Dialog title={title} onClose={onClose}>
       <form onSubmit={submit}>
         <p>{says}</p>
         {fields.map((field) => (
-          <label key={field.name}>
-            {field.label}
-            <Input
-              field={field}
-              value={typed[field.name] ?? field.initial ?? ""}
-              onValue={(value) => setTyped({ ...typed, [field.name]: value })}
-            />
-          </label>
+          <Fragment key={field.name}>
+            <label>
+              {field.label}
+              <Input
+                field={field}
+                value={typed[field.name] ?? field.initial ?? ""}
+                onValue={(value) => setTyped({ ...typed, [field.name]: value })}
+              />
+            </label>
+            {field.isJson && failure}
+          </Fragment>
         ))}
         <Command text={command(values)} />
-        <Failure error={error} />
-        <div class="buttons">
-          <button type="submit" class={isDanger ? "danger" : "primary"} disabled={busy}>
-            {title}
-          </button>
-          <button type="button" onClick={onClose}>
-            Cancel
-          </button>
-        </div>
+        {!fields.some(({ isJson }) => isJson) && failure}
+        {(!busy && ended) || (
+          <div class="buttons">
+            <button type="submit" class={isDanger ? "danger" : "primary"} disabled={busy}>
+              {title}
+            </button>
+            <button type="button" onClick={onClose}>
+              Cancel
+            </button>
+          </div>
+        )}
       </form>
     </Dialog>
   );

@@ -1,6 +1,7 @@
 // A conversation's message, and the turn that handles it.
 
 import type { ComponentChildren } from "preact";
+import { useRef } from "preact/hooks";
 import { client, type Schemas, unwrap } from "../lib/api";
 import { type ConversationView, openTurn } from "../lib/conversations";
 import { useUpdated } from "../lib/live";
@@ -13,7 +14,7 @@ import { second } from "../lib/text";
 import { Exception } from "./exception";
 import { Failure, State } from "./parts";
 import { ServerMessage } from "./server-message";
-import { Activity, ErrorAndHolds } from "./task/attention";
+import { Activity, ErrorOutsideHolds, Holds } from "./task/attention";
 import { Content } from "./task/conversation";
 import { Value } from "./value";
 
@@ -26,6 +27,10 @@ interface ExchangeProps {
 export function Exchange({ conversation, message, onChange }: ExchangeProps) {
   const { number, status, task, note } = message;
   const open = openTurn(conversation);
+  // A turn is followed past its end, so that its cards and their forms stay.
+  const followed = useRef<string>(undefined);
+  if (open?.state && task === open.task) followed.current = task ?? undefined;
+  const isFollowed = task === followed.current;
   return (
     <section class="conversation" aria-label={`Message ${number}`}>
       <div class="message" data-role="user">
@@ -48,8 +53,10 @@ export function Exchange({ conversation, message, onChange }: ExchangeProps) {
           </small>
         )}
       </div>
-      {status === "delivered" && task && task !== open?.task && <EndedTurn {...{ number, task }} />}
-      {status === "delivered" && open?.state && task === open.task && (
+      {status === "delivered" && task && !isFollowed && task !== open?.task && (
+        <EndedTurn {...{ number, task }} />
+      )}
+      {status === "delivered" && task && isFollowed && (
         <OpenTurn key={task} {...{ number, task, onChange }} />
       )}
     </section>
@@ -115,7 +122,7 @@ function Progress({ summary, onChange }: { summary: Summary; onChange: () => voi
   const { task, holds, result } = summary;
   const trace = useTrace(summary, onChange);
   const chunksOf = useChunks(task.id, !task.ended_at);
-  if (task.ended_at && result) return <Outcome result={result} />;
+  const outcome = task.ended_at ? result : undefined;
   const parts = orderedSteps(trace)
     .filter(({ skip_reason }) => skip_reason !== "withdrawn")
     .flatMap(({ id, attempt }) => chunksOf(id, attempt));
@@ -124,11 +131,12 @@ function Progress({ summary, onChange }: { summary: Summary; onChange: () => voi
   return (
     <>
       <Failure error={trace.error} />
-      {parts.map((part, index) => (
-        <Content key={index} part={part} isMarkdown isOpen={false} />
-      ))}
-      <ErrorAndHolds {...props} />
-      {holds.length === 0 && !result?.error && !isStreaming && <Activity {...props} />}
+      {!outcome &&
+        parts.map((part, index) => <Content key={index} part={part} isMarkdown isOpen={false} />)}
+      {!outcome && <ErrorOutsideHolds summary={summary} />}
+      <Holds {...props} />
+      {outcome && <Outcome result={outcome} />}
+      {!outcome && holds.length === 0 && !result?.error && !isStreaming && <Activity {...props} />}
     </>
   );
 }

@@ -67,6 +67,7 @@ export function RewindPlanForm(props: RewindPlanFormProps) {
   return (
     <form onSubmit={submit}>
       {children}
+      <Failure error={plan.error} />
       <Preview lines={plan.value && linesOf(plan.value)} />
       <Undo effects={plan.value?.effects ?? []} chosen={undo} onChoose={setUndo} />
       <Tasks tasks={plan.value?.tasks ?? []} chosen={tasks} onChoose={setTasks} />
@@ -75,7 +76,7 @@ export function RewindPlanForm(props: RewindPlanFormProps) {
         <input value={reason} onInput={(event) => setReason(event.currentTarget.value)} />
       </label>
       {plan.value && <Command text={command + options.filter(Boolean).join("")} />}
-      <Failure error={error ?? plan.error} />
+      <Failure error={error} />
       <div class="buttons">
         <button type="submit" class="primary" disabled={busy || !isKnown}>
           {title}

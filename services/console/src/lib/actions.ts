@@ -115,7 +115,7 @@ export function take(id: string, step: string): Action {
   };
 }
 
-export function settle(id: string, step: string): Action {
+export function settle(id: string, step: string, digest: string | null): Action {
   return {
     title: "Complete manually",
     says: "The step succeeds with this output, and its dependents continue.",
@@ -125,10 +125,7 @@ export function settle(id: string, step: string): Action {
     ],
     command: (values) => command("settle", `${id}/${step}`, values),
     run: async ({ output = "", ...rest }) => {
-      const body = { answer: "respond", input: parseJson(output), ...rest };
-      const path = { id, step };
-      const call = client.POST("/v1/tasks/{id}/steps/{step}/answers", { params: { path }, body });
-      await unwrap(call);
+      await sendAnswer(id, step, { answer: "respond", input: parseJson(output), digest, ...rest });
     },
   };
 }

@@ -3,6 +3,7 @@
 import { sendAnswer } from "./actions";
 import { ApiError, client, type Schemas, unwrap } from "./api";
 import { groupKey, type InboxFilter, type InboxItem, readInbox } from "./inbox";
+import { readAnswer } from "./shown-holds";
 import { plural } from "./text";
 
 type Task = Schemas["TaskView"];
@@ -71,9 +72,15 @@ export async function previewGroup({ like, filter, remedy }: HoldGroup, signal: 
     tasks: previews.map(([task]) => task),
     skipped,
     run: (options) =>
-      changeEach(previews, options, (id, { step, digest }) =>
-        sendAnswer(id, step, { answer, digest: digest ?? null, note: options.note.reason ?? null }),
-      ),
+      changeEach(previews, options, (task, hold) => {
+        const body = { answer, digest: hold.digest ?? null, note: options.note.reason ?? null };
+        return sendAnswer(task, hold.step, body).catch(async (error) => {
+          const isConflict = error instanceof ApiError && error.problem.status === 409;
+          const given = isConflict && (await readAnswer({ task, hold }));
+          if (!given) throw error;
+          throw new ApiError({ ...error.problem, detail: `Already answered by ${given.actor}` });
+        });
+      }),
   } satisfies Preview;
 }
 

@@ -1,8 +1,7 @@
 // The keyboard shortcuts of the inbox.
 
-import { useLayoutEffect, useRef } from "preact/hooks";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import type { InboxItem } from "./inbox";
-import { sentence } from "./text";
 
 /** The key of each answer. If two answers of a hold share a key, the first one has it. */
 const ANSWER_KEYS: Record<string, string> = {
@@ -15,44 +14,56 @@ const ANSWER_KEYS: Record<string, string> = {
   skip: "s",
 };
 
-/** Returns the labels of an item's answers, by key. */
+/** The keys that repeat while they are held. */
+const MOVES = /^(j|k|ArrowDown|ArrowUp)$/;
+
+/** Returns an item's answers, by key. */
 export function answerKeys(item: InboxItem | undefined): Map<string, string> {
   const keys = new Map<string, string>();
   for (const { answer } of item?.hold.answers ?? []) {
     const key = ANSWER_KEYS[answer];
-    if (key && !keys.has(key)) keys.set(key, sentence(answer));
+    if (key && !keys.has(key)) keys.set(key, answer);
   }
   return keys;
 }
 
-/** Opens the confirmation form of an answer and focuses it. A shortcut alone changes nothing. */
-export function openAnswer(detail: HTMLElement | null, label: string): void {
-  const buttons = [...(detail?.querySelectorAll("button") ?? [])];
-  buttons.find((button) => button.textContent?.trim() === label)?.click();
-  requestAnimationFrame(() => {
-    const fields = "form :is(textarea, select, input:not([type=checkbox]))";
-    detail?.querySelector<HTMLElement>(fields)?.focus();
-  });
-}
-
-/** Runs the action of a pressed key. Only Escape works in a field, and none does in a dialog. */
-export function useKeys(actions: Record<string, (() => void) | undefined>): void {
-  const latest = useRef(actions);
-  latest.current = actions;
+/**
+ * Runs the action of a pressed key. Only Escape works in a field, and none does in a dialog.
+ *
+ * A character without an action is text that has missed its field, so it pauses all character
+ * shortcuts. Escape, an arrow, a link or a button resumes them.
+ */
+export function useKeys(actions: Record<string, (() => void) | undefined>) {
+  const [isPaused, setPaused] = useState(false);
+  const latest = useRef({ actions, isPaused });
+  latest.current = { actions, isPaused };
   // An ordinary effect runs after the paint, and would miss a key that is pressed before that.
   useLayoutEffect(() => {
-    const handle = (event: KeyboardEvent) => {
+    let shortcut: string | undefined;
+    const onKey = (event: KeyboardEvent) => {
+      const { key, repeat } = event;
       const target = event.target as Element;
-      const action = latest.current[event.key];
-      if (!action || event.ctrlKey || event.metaKey || event.altKey) return;
-      if (target.closest("dialog")) return;
-      if (event.key !== "Escape" && target.closest("input, textarea, select")) return;
+      // A held shortcut neither runs again nor types into the form that it has opened.
+      if (repeat && !MOVES.test(key)) return key === shortcut && event.preventDefault();
+      shortcut = undefined;
+      if (event.ctrlKey || event.metaKey || event.altKey || target.closest("dialog")) return;
+      if (key !== "Escape" && target.closest("input, textarea, select")) return;
       // In the detail, arrows scroll.
-      if (event.key.startsWith("Arrow") && target.closest("article")) return;
+      if (key.startsWith("Arrow") && target.closest("article")) return;
+      const action = latest.current.actions[key];
+      if (/^\S$/u.test(key) && (!action || latest.current.isPaused)) return setPaused(true);
+      if (!action) return;
       event.preventDefault();
+      shortcut = key;
+      setPaused(false);
       action();
     };
-    document.addEventListener("keydown", handle);
-    return () => document.removeEventListener("keydown", handle);
+    const onClick = ({ target }: Event) =>
+      (target as Element).closest("a, button") && setPaused(false);
+    const listening = new AbortController();
+    document.addEventListener("keydown", onKey, { signal: listening.signal });
+    document.addEventListener("click", onClick, { signal: listening.signal, capture: true });
+    return () => listening.abort();
   }, []);
+  return { isPaused, setPaused };
 }

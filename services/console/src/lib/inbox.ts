@@ -1,11 +1,13 @@
 // The holds that the signed-in user can answer.
 
+import { useRef, useState } from "preact/hooks";
 import { client, type Entries, entriesOf, type Schemas, unwrap } from "./api";
 import { isIdle } from "./holds";
 import { type Live, useUpdated } from "./live";
+import { compare, useDismissed } from "./shown-holds";
 
 export type InboxItem = Schemas["InboxItem"];
-/** The oldest of some identical holds. */
+/** The oldest of some identical holds. The count is 0 for a hold that has ended. */
 export type InboxGroup = InboxItem & { count: number };
 
 export interface InboxFilter {
@@ -58,4 +60,43 @@ export function grouped(items: InboxItem[]): InboxGroup[] {
     groups.set(key, { ...first, count: first.count + 1 });
   }
   return [...groups.values()];
+}
+
+/** Identifies an item in the URL. A task can have several holds of its own. */
+export function idOf({ task, hold }: InboxItem): string {
+  return hold.step ? `${task}/${hold.step}` : `${task}:${hold.reason}`;
+}
+
+interface Selected {
+  requested: string | undefined;
+  item: InboxItem | undefined;
+  at: number;
+}
+
+/**
+ * Returns the rows and the selected item, which starts as the requested or first one. Only the user
+ * changes the selection: an item that has ended keeps its row and its card until it is dismissed.
+ */
+export function useSelection(entries: InboxItem[], requested: string | undefined) {
+  const last = useRef<Selected>({ requested, item: undefined, at: 0 });
+  const [, setReviewed] = useState<InboxItem>();
+  const { isDismissed, dismiss } = useDismissed();
+  const { item: earlier } = last.current;
+  const isKept = earlier && (requested === last.current.requested || requested === idOf(earlier));
+  const item = isKept ? earlier : entries.find((it) => !requested || idOf(it) === requested);
+  const compared = item && compare(item, entries, idOf);
+  const shown = compared && (compared.successor || !isDismissed(compared)) ? compared : undefined;
+  const live = shown?.hasEnded ? shown.successor : shown?.item;
+  const rows = grouped(entries);
+  // Without a selected row, this is the index of the next one.
+  const at = live
+    ? rows.findIndex((row) => groupKey(row) === groupKey(live))
+    : Math.min(last.current.at, rows.length);
+  if (shown && !live) rows.splice(at, 0, { ...shown.item, count: 0 });
+  last.current = { requested, item: compared?.item, at };
+  const review = (successor: InboxItem) => {
+    last.current.item = successor;
+    setReviewed(successor);
+  };
+  return { rows, at, shown, wasFound: item !== undefined, dismiss, review };
 }

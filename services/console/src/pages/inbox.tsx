@@ -1,7 +1,7 @@
 // The inbox: holds that the signed-in user can answer. Approvals come first, and identical holds
 // share a row.
 
-import type { RefObject } from "preact";
+import type { ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { useLocation } from "preact-iso";
 import { Glyph } from "../components/glyph";
@@ -19,10 +19,11 @@ import { HoldMessage } from "../components/server-message";
 import { TaskName } from "../components/task-name";
 import { BulkDialog } from "../dialogs/bulk";
 import type { HoldGroup } from "../lib/bulk";
-import { grouped, type InboxGroup, type InboxItem, useInbox } from "../lib/inbox";
-import { answerKeys, openAnswer, useKeys } from "../lib/inbox-keys";
+import { type InboxGroup, type InboxItem, idOf, useInbox, useSelection } from "../lib/inbox";
+import { answerKeys, useKeys } from "../lib/inbox-keys";
 import { useNow } from "../lib/live";
 import { linkTo } from "../lib/router";
+import { requestKey } from "../lib/shown-holds";
 import { ANSWERABLE_REASONS } from "../lib/task-filter";
 import { json, sentence } from "../lib/text";
 
@@ -42,9 +43,7 @@ export function Inbox() {
   const [enough, setEnough] = useState(PAGE);
   const { value, error, reload } = useInbox(filter, enough);
   useEffect(() => void (enough > PAGE && reload()), [enough, reload]);
-  const [resolving, setResolving] = useState<HoldGroup>();
   const search = useRef<HTMLInputElement>(null);
-  useKeys({ "/": () => search.current?.focus() });
   const change = (changes: object) => route(linkTo("/inbox", { ...filter, ...changes }), true);
   return (
     <div class="inbox">
@@ -68,23 +67,15 @@ export function Inbox() {
       </PageHeading>
       <Failure error={error} />
       {!value && !error && <Loading />}
-      {value && value.entries.length > 0 && (
+      {value && (
         <Items
-          items={grouped(value.entries)}
-          onResolve={(like, remedy) => setResolving({ like, filter, remedy })}
+          entries={value.entries}
           filter={filter}
-          onAnswered={reload}
+          onChange={reload}
+          onSearch={() => search.current?.focus()}
           onMore={value.more ? () => setEnough(enough + PAGE) : undefined}
         />
       )}
-      {resolving && (
-        <BulkDialog
-          action="resolve"
-          selection={resolving}
-          onClose={() => setResolving(undefined)}
-        />
-      )}
-      {value?.entries.length === 0 && <NoItems isFiltered={!!(text || waiting) || value.more} />}
     </div>
   );
 }
@@ -98,117 +89,146 @@ function NoItems({ isFiltered }: { isFiltered: boolean }) {
   );
 }
 
-/** Identifies an item in the URL. A task can have several holds of its own. */
-function idOf({ task, hold }: InboxItem): string {
-  return hold.step ? `${task}/${hold.step}` : `${task}:${hold.reason}`;
-}
-
-/** Returns the index of the current item. When that disappears, its successor takes over. */
-function useCurrent(items: InboxItem[], requested: string | undefined): number {
-  const last = useRef({ requested, id: requested, at: 0 });
-  const id = requested === last.current.requested ? last.current.id : requested;
-  const found = items.findIndex((item) => idOf(item) === id);
-  const at = found >= 0 ? found : Math.min(last.current.at, items.length - 1);
-  last.current = { requested, id: items[at] && idOf(items[at]), at };
-  return at;
-}
-
-/** Moves through the items and answers them from the keyboard. */
-function useInboxKeys(items: InboxItem[], at: number, hrefOf: (item: InboxItem) => string) {
-  const { route } = useLocation();
-  const current = items[at] as InboxItem;
-  const list = useRef<HTMLOListElement>(null);
-  const detail = useRef<HTMLElement>(null);
-  // Incremented to discard an open answer form.
-  const [resets, setResets] = useState(0);
-  const focusRow = (index: number) => list.current?.querySelectorAll("a")[index]?.focus();
-  const move = (by: number) => () => {
-    const next = items[at + by];
-    if (next) route(hrefOf(next), true);
-    focusRow(next ? at + by : at);
-  };
-  const answers = answerKeys(current);
-  const open = ([key, label]: [string, string]) => [key, () => openAnswer(detail.current, label)];
-  useKeys({
-    ...Object.fromEntries([...answers].map(open)),
-    j: move(1),
-    k: move(-1),
-    ArrowDown: move(1),
-    ArrowUp: move(-1),
-    o: () => route(`/tasks/${current.task}`),
-    Escape: () => {
-      setResets(resets + 1);
-      focusRow(at);
-    },
-  });
-  const isFirstRender = useRef(true);
-  useLayoutEffect(() => {
-    // The focus was in an item that has just been answered.
-    if (!isFirstRender.current && document.activeElement === document.body) focusRow(at);
-    isFirstRender.current = false;
-  }, [idOf(current)]);
-  return { list, detail, resets, answers };
-}
-
-type OnResolve = (like: InboxItem, remedy: HoldGroup["remedy"]) => void;
-
 interface ItemsProps {
-  items: InboxGroup[];
-  onResolve: OnResolve;
+  entries: InboxItem[];
   filter: Record<string, string>;
-  onAnswered: () => void;
+  onChange: () => void;
+  onSearch: () => void;
   onMore: (() => void) | undefined;
 }
 
-function Items({ items, filter, onAnswered, onResolve, onMore }: ItemsProps) {
+/** Holds the selection and its open form, and changes them from the keyboard. */
+function useItems({ entries, filter, onSearch }: ItemsProps) {
+  const { query, route } = useLocation();
+  const selection = useSelection(entries, query.item);
+  const { rows, at, shown } = selection;
+  const request = shown && requestKey(shown.item);
+  const [opened, setOpened] = useState<{ request: string | undefined; name: string | undefined }>();
+  const form = opened?.request === request ? opened?.name : undefined;
+  const onForm = (name: string | undefined) => setOpened({ request, name });
+  useLayoutEffect(() => setOpened(undefined), [request]);
+  const list = useRef<HTMLOListElement>(null);
+  const hrefOf = (item: InboxItem) => linkTo("/inbox", { ...filter, item: idOf(item) });
+  const focusRow = (index: number) => list.current?.querySelectorAll("a")[index]?.focus();
+  const moveTo = (wanted: number) => () => {
+    const index = Math.max(Math.min(wanted, rows.length - 1), 0);
+    const row = rows[index];
+    if (row && (index !== at || !shown)) route(hrefOf(row), true);
+    focusRow(index);
+  };
+  const [next, previous] = [moveTo(shown ? at + 1 : at), moveTo(at - 1)];
+  const hasEnded = shown?.hasEnded ?? false;
+  const answers = answerKeys(hasEnded ? undefined : shown?.item);
+  // A shortcut only opens a form, and none but Escape works while one is open.
+  const { isPaused, setPaused } = useKeys({
+    ...(!form && {
+      ...Object.fromEntries([...answers].map(([key, answer]) => [key, () => onForm(answer)])),
+      ...{ j: next, ArrowDown: next, k: previous, ArrowUp: previous, "/": onSearch },
+      o: shown && (() => route(`/tasks/${shown.item.task}`)),
+    }),
+    Escape: () => {
+      onForm(undefined);
+      if (shown) focusRow(at);
+      else (document.activeElement as HTMLElement | null)?.blur();
+    },
+  });
+  // The user may be about to type a note for the item that has just ended.
+  useLayoutEffect(() => setPaused(hasEnded), [hasEnded]);
+  return { ...selection, list, hrefOf, form, onForm, answers, isPaused };
+}
+
+function Items(props: ItemsProps) {
+  const { filter, onChange, onMore } = props;
+  const { rows, at, shown, list, hrefOf, form, onForm, ...state } = useItems(props);
   const { query } = useLocation();
   const now = useNow(10_000);
-  const at = useCurrent(items, query.item);
-  const current = items[at] as InboxGroup;
-  const hrefOf = (item: InboxItem) => linkTo("/inbox", { ...filter, item: idOf(item) });
-  const { list, detail, resets, answers } = useInboxKeys(items, at, hrefOf);
+  const [resolving, setResolving] = useState<HoldGroup>();
   // A phone shows either the list or the requested item.
-  const isOpen = query.item === idOf(current);
+  const isOpen = shown !== undefined && query.item === idOf(shown.item);
   useLayoutEffect(() => void (isOpen && scrollTo(0, 0)), [isOpen]);
+  const count = rows[at]?.count ?? 0;
+  const groupActions = shown && !shown.hasEnded && count > 1 && (
+    <GroupActions
+      {...{ item: shown.item, count }}
+      onResolve={(remedy) => setResolving({ like: shown.item, filter, remedy })}
+    />
+  );
+  const closeDialog = (hasRun: boolean) => {
+    if (hasRun && resolving) state.dismiss(resolving.like);
+    setResolving(undefined);
+  };
   return (
-    <div class={isOpen ? "inbox-panes surface is-open" : "inbox-panes surface"}>
-      <div class="inbox-list">
-        <ol ref={list} aria-label="Inbox items">
-          {items.map((item) => (
-            <Row key={idOf(item)} {...{ item, now }} href={hrefOf(item)} is={item === current} />
-          ))}
-        </ol>
-        {onMore && (
-          <button type="button" onClick={onMore}>
-            Show more
-          </button>
-        )}
-      </div>
-      <Detail
-        key={`${idOf(current)} ${current.hold.since} ${current.question?.digest} ${resets}`}
-        {...{ item: current, detail, onAnswered, onResolve }}
-        back={linkTo("/inbox", filter)}
-      />
-      <Shortcuts answers={answers} />
+    <>
+      {rows.length === 0 && <NoItems isFiltered={Object.keys(filter).length > 0 || !!onMore} />}
+      {rows.length > 0 && (
+        <div class={isOpen ? "inbox-panes surface is-open" : "inbox-panes surface"}>
+          <div class="inbox-list">
+            <ol ref={list} aria-label="Inbox items">
+              {rows.map((item, index) => (
+                <Row
+                  key={idOf(item)}
+                  {...{ item, now, href: hrefOf(item) }}
+                  isCurrent={shown !== undefined && index === at}
+                  isTabStop={index === Math.min(at, rows.length - 1)}
+                />
+              ))}
+            </ol>
+            {onMore && (
+              <button type="button" onClick={onMore}>
+                Show more
+              </button>
+            )}
+          </div>
+          {!shown && <NoSelection wasFound={state.wasFound} />}
+          {shown && (
+            <Detail
+              key={idOf(shown.item)}
+              item={shown.item}
+              back={linkTo("/inbox", filter)}
+              actions={groupActions}
+            >
+              <Hold
+                {...{ shown, form, onForm, onChange }}
+                onDismiss={state.dismiss}
+                onReview={state.review}
+              />
+            </Detail>
+          )}
+          <Shortcuts answers={state.answers} hasForm={!!form} isPaused={state.isPaused} />
+        </div>
+      )}
+      {resolving && <BulkDialog action="resolve" selection={resolving} onClose={closeDialog} />}
+    </>
+  );
+}
+
+function NoSelection({ wasFound }: { wasFound: boolean }) {
+  return (
+    <div class="inbox-detail" role="status">
+      <EmptyState
+        glyph={wasFound ? "check" : "search"}
+        title={wasFound ? "Done" : "That item is not in the list"}
+      >
+        Select the next item, or press <kbd>j</kbd>.
+      </EmptyState>
     </div>
   );
 }
 
-function Row({
-  item,
-  href,
-  is,
-  now,
-}: {
+interface RowProps {
   item: InboxGroup;
   href: string;
-  is: boolean;
+  isCurrent: boolean;
+  isTabStop: boolean;
   now: number;
-}) {
+}
+
+function Row({ item, href, isCurrent, isTabStop, now }: RowProps) {
   const { hold } = item;
+  const [state, label] = item.count === 0 ? ["closed", "closed"] : [hold.class, hold.reason];
   return (
     <li>
-      <a href={href} aria-current={is} tabIndex={is ? 0 : -1}>
+      <a href={href} aria-current={isCurrent} tabIndex={isTabStop ? 0 : -1}>
         <span class="inbox-title">
           {item.count > 1 ? (
             `${item.count} tasks of ${item.kind}`
@@ -218,7 +238,7 @@ function Row({
         </span>
         <Age at={hold.since} now={now} />
         <span class="inbox-summary">
-          <b class={`state-${hold.class}`}>{sentence(hold.reason)}</b> {summaryOf(item)}
+          <b class={`state-${state}`}>{sentence(label)}</b> {summaryOf(item)}
         </span>
       </a>
     </li>
@@ -234,22 +254,20 @@ function summaryOf({ hold, question }: InboxItem) {
 }
 
 interface DetailProps {
-  item: InboxGroup;
-  onResolve: OnResolve;
-  detail: RefObject<HTMLElement | null>;
+  item: InboxItem;
   back: string;
-  onAnswered: () => void;
+  actions: ComponentChildren;
+  children: ComponentChildren;
 }
 
-function Detail({ item, detail, back, onAnswered, onResolve }: DetailProps) {
-  const { task, kind, goal, owner, hold, question } = item;
+function Detail({ item: { task, kind, goal, owner }, back, actions, children }: DetailProps) {
   return (
-    <article class="inbox-detail" ref={detail}>
+    <article class="inbox-detail">
       <a class="inbox-back" href={back}>
         <Glyph name="back" />
         All items
       </a>
-      {item.count > 1 && <GroupActions {...{ item, onResolve }} />}
+      {actions}
       <h2>
         <a href={`/tasks/${task}`}>
           <TaskName task={{ id: task, kind, goal }} />
@@ -258,28 +276,34 @@ function Detail({ item, detail, back, onAnswered, onResolve }: DetailProps) {
       <p class="quiet">
         {kind} · {owner} · <code>{task}</code>
       </p>
-      <Hold {...{ task, hold, question, onAnswered }} />
+      {children}
     </article>
   );
 }
 
-function GroupActions({ item, onResolve }: { item: InboxGroup; onResolve: OnResolve }) {
+interface GroupActionsProps {
+  item: InboxItem;
+  count: number;
+  onResolve: (remedy: HoldGroup["remedy"]) => void;
+}
+
+function GroupActions({ item, count, onResolve }: GroupActionsProps) {
   const { answers = [], call } = item.hold;
   return (
     <section aria-label="Identical holds">
       <p>
-        <strong>{item.count} tasks have this hold.</strong> The oldest is shown below.
+        <strong>{count} tasks have this hold.</strong> One of them is shown below.
       </p>
       <div class="buttons">
         {call && (
-          <button type="button" onClick={() => onResolve(item, { rewindTo: call })}>
+          <button type="button" onClick={() => onResolve({ rewindTo: call })}>
             Rewind all to {call}
           </button>
         )}
         {answers
           .filter(({ answer }) => answer !== "respond")
           .map((answer) => (
-            <button type="button" key={answer.answer} onClick={() => onResolve(item, answer)}>
+            <button type="button" key={answer.answer} onClick={() => onResolve(answer)}>
               {sentence(answer.answer)} all
             </button>
           ))}
@@ -288,8 +312,18 @@ function GroupActions({ item, onResolve }: { item: InboxGroup; onResolve: OnReso
   );
 }
 
-function Shortcuts({ answers }: { answers: Map<string, string> }) {
-  const keys = [["j", "Next"], ["k", "Previous"], ...answers, ["o", "Open task"], ["/", "Search"]];
+interface ShortcutsProps {
+  answers: Map<string, string>;
+  hasForm: boolean;
+  isPaused: boolean;
+}
+
+function Shortcuts({ answers, hasForm, isPaused }: ShortcutsProps) {
+  const named = [...answers].map(([key, answer]) => [key, sentence(answer)]);
+  const keys =
+    hasForm || isPaused
+      ? [["Esc", hasForm ? "Close the form" : "Resume the paused shortcuts"]]
+      : [["j", "Next"], ["k", "Previous"], ...named, ["o", "Open task"], ["/", "Search"]];
   return (
     <ul class="shortcuts" aria-label="Keyboard shortcuts">
       {keys.map(([key, action]) => (

@@ -1,25 +1,39 @@
 // The sign-in page. The session is stored in an HttpOnly cookie.
 
-import { useState } from "preact/hooks";
+import { useLayoutEffect, useState } from "preact/hooks";
 import { Brand } from "../components/navigation";
+import { Loading } from "../components/page";
 import { Command, Failure, useChange, useTitle } from "../components/parts";
 import { ApiError, signIn } from "../lib/api";
 
 const INVALID = new Error("This token is not valid. It may have expired or been revoked.");
 
-export function SignIn({ onSignedIn }: { onSignedIn: () => void }) {
+interface SignInProps {
+  /** The token of the link that was opened. It is tried at once. */
+  linkToken: string | undefined;
+  onSignedIn: () => void;
+}
+
+export function SignIn({ linkToken, onSignedIn }: SignInProps) {
   useTitle("Sign in");
   const [token, setToken] = useState("");
   const { busy, error, run } = useChange();
-  const submit = async (event: Event) => {
+  const send = (secret: string) => run(() => signIn(secret.trim()).then(onSignedIn));
+  useLayoutEffect(() => void (linkToken && send(linkToken)), []);
+  const submit = (event: Event) => {
     event.preventDefault();
-    if (await run(() => signIn(token.trim()))) onSignedIn();
+    void send(token);
   };
+  if (linkToken && !token && !error) return <Loading />;
   return (
     <div class="sign-in-page">
       <Brand />
       <form class="surface" onSubmit={submit}>
         <h1>Sign in</h1>
+        <p>
+          Open the link that <code class="quoted">standfast dev</code> printed in its terminal when
+          it started, or enter a token.
+        </p>
         <label>
           Token
           <input
@@ -37,7 +51,7 @@ export function SignIn({ onSignedIn }: { onSignedIn: () => void }) {
           Sign in
         </button>
       </form>
-      <p class="quiet">No token? An administrator can create one:</p>
+      <p class="quiet">An administrator can also create a token:</p>
       <Command text="standfast token create --role publisher --principal user:ana" />
     </div>
   );

@@ -1,7 +1,6 @@
 // What matters now: open holds, the error or result, or the work in progress, beside the input.
 
 import type { ComponentChild } from "preact";
-import { useState } from "preact/hooks";
 import { CorrectButton } from "../../dialogs/correct";
 import { stepsBack } from "../../dialogs/rewind";
 import { client, type Schemas, unwrap } from "../../lib/api";
@@ -15,17 +14,15 @@ import { taskLink } from "../../lib/task/links";
 import { fieldsOf } from "../../lib/task/messages";
 import { useRead } from "../../lib/task/reload";
 import { json, plural, second, words } from "../../lib/text";
-import { useEffects } from "../effect";
+import { readEffects } from "../effect";
 import { Exception } from "../exception";
-import { Hold } from "../hold";
+import { HoldList } from "../hold";
 import { StateIcon } from "../icon";
 import { Failure } from "../parts";
 import { HoldMessage, ServerMessage } from "../server-message";
 import { Value } from "../value";
 import { Fact, type TaskProps } from "./header";
 
-/** Further holds are shown on request, so that they do not bury the trace. */
-const HOLDS_AT_FIRST = 3;
 const ACTIVE_MAX = 3;
 /** In display order. */
 const ACTIVE_STATES = ["running", "retrying", "ready", "held"];
@@ -52,10 +49,9 @@ export function Attention(props: AttentionProps) {
             </p>
           </section>
         )}
-        <ErrorAndHolds {...props} />
-        {task.ended_at && Boolean(explain.open.uncertain?.length) && (
-          <UncertainEffects {...props} />
-        )}
+        <ErrorOutsideHolds summary={props.summary} />
+        <Holds {...props} />
+        {task.ended_at && <UncertainEffects {...props} />}
         <Superseded task={task} />
         {task.state === "completed" && !hasContinued(task) && result && (
           <Result output={result.output} />
@@ -68,54 +64,31 @@ export function Attention(props: AttentionProps) {
   );
 }
 
-export function ErrorAndHolds(props: Omit<TaskProps, "now">) {
-  const { task, holds, result } = props.summary;
+export function ErrorOutsideHolds({ summary }: Pick<TaskProps, "summary">) {
+  const { task, holds, result } = summary;
   const error = result?.error;
   // A step's failure is displayed in its hold, together with the ways to resolve it.
   const isInHold = (error?.task ?? task.id) === task.id && !holds.every(isIdle);
-  return (
-    <>
-      {error && !isInHold && <TaskError task={task} error={error} />}
-      <Holds {...props} />
-    </>
-  );
+  return error && !isInHold ? <TaskError task={task} error={error} /> : null;
 }
 
-function Holds({ summary, trace, onChange }: Omit<TaskProps, "now">) {
+export function Holds({ summary, trace, onChange }: Omit<TaskProps, "now">) {
   const { task, explain, holds, questions } = summary;
-  const [isExpanded, setExpanded] = useState(false);
-  const shown = isExpanded ? holds : holds.slice(0, HOLDS_AT_FIRST);
   const total = explain.why.holds?.filter(needsOperator).length ?? 0;
   const errorOf = ({ step, reason }: Schemas["HoldView"]) =>
     reason === "failures" ? trace.steps.find(({ id }) => id === step)?.failure?.error : undefined;
-  return (
-    <>
-      {shown.map((hold) => (
-        <Hold
-          key={`${hold.step} ${hold.reason} ${hold.since}`}
-          {...{ task: task.id, hold, error: errorOf(hold) }}
-          question={questions.get(hold.step ?? "")}
-          onAnswered={onChange}
-        />
-      ))}
-      {total > shown.length && (
-        <p class="quiet">
-          Showing {shown.length} of {plural(total, "hold")}.{" "}
-          {holds.length > shown.length && (
-            <button type="button" onClick={() => setExpanded(true)}>
-              Show more holds
-            </button>
-          )}
-        </p>
-      )}
-    </>
-  );
+  const items = holds.map((hold) => {
+    return { task: task.id, hold, question: questions.get(hold), error: errorOf(hold) };
+  });
+  return <HoldList {...{ items, total, onChange }} />;
 }
 
 /** An ended task has no holds, but its uncertain side effects still need an answer. */
 function UncertainEffects({ summary, onChange }: TaskProps) {
-  const { task } = summary;
-  const uncertain = useEffects(task.id, [summary]).filter((it) => it.standing === "uncertain");
+  const { task, explain } = summary;
+  const read = async () => (explain.open.uncertain?.length ? readEffects(task.id) : []);
+  const { value: effects = [] } = useRead(task.id, read, [summary]);
+  const uncertain = effects.filter((it) => it.standing === "uncertain");
   const holdOf = ({
     step,
     name,
@@ -129,13 +102,8 @@ function UncertainEffects({ summary, onChange }: TaskProps) {
     message:
       "This side effect may have happened. Check the external system, and record the outcome.",
   });
-  return (
-    <>
-      {uncertain.map((effect) => (
-        <Hold key={effect.key} task={task.id} hold={holdOf(effect)} onAnswered={onChange} />
-      ))}
-    </>
-  );
+  const items = uncertain.map((effect) => ({ task: task.id, hold: holdOf(effect) }));
+  return <HoldList {...{ items, onChange }} />;
 }
 
 /** Points from an earlier generation, or one that a rewind has replaced, to the current one. */

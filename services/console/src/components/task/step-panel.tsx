@@ -6,6 +6,7 @@ import { CorrectButton } from "../../dialogs/correct";
 import { ForkButton } from "../../dialogs/fork";
 import { RewindButton, stepsBack } from "../../dialogs/rewind";
 import { amendInput, settle, stopAttempt, take } from "../../lib/actions";
+import { cardKey, compare, digestOf, type Held } from "../../lib/shown-holds";
 import { needsOperator } from "../../lib/task/follow";
 import {
   durationOf,
@@ -23,9 +24,10 @@ import { readStep, type Trace } from "../../lib/task/reader";
 import { useRead } from "../../lib/task/reload";
 import { amount, duration, json, second, sentence } from "../../lib/text";
 import { Exception } from "../exception";
-import { Hold } from "../hold";
+import { HoldList } from "../hold";
+import { HoldEnded } from "../hold-ended";
 import { Icon } from "../icon";
-import { ActionButton, Failure, State } from "../parts";
+import { ActionButton, ActionDialog, Failure, State } from "../parts";
 import { Value } from "../value";
 import { Artifact, FileContent, WORKSPACE_DIFF } from "./artifact";
 import { Attempts, Log } from "./attempts";
@@ -102,11 +104,54 @@ function Actions({ trace: { task }, id, step, onChange }: LoadedProps) {
       {step.state === "pending" && step.attempt === 0 && (
         <ActionButton action={amendInput(task.id, id)} onDone={onChange} />
       )}
-      {isManual && <ActionButton action={settle(task.id, id)} onDone={onChange} />}
+      <Settle
+        step={id}
+        item={isManual && step.hold ? { task: task.id, hold: step.hold } : undefined}
+        onDone={onChange}
+      />
       {!isManual && !isSettled(step) && (
         <ActionButton action={take(task.id, id)} onDone={onChange} />
       )}
     </div>
+  );
+}
+
+/** The dialog outlives its button, so that it can report that its hold has ended. */
+function Settle({
+  step,
+  item,
+  onDone,
+}: {
+  step: string;
+  item: Held | undefined;
+  onDone: () => void;
+}) {
+  const [opened, setOpened] = useState<Held>();
+  const shown = opened && compare(opened, item ? [item] : [], cardKey);
+  const onClose = () => setOpened(undefined);
+  return (
+    <>
+      {item && (
+        <button type="button" onClick={() => setOpened(item)}>
+          Complete manually
+        </button>
+      )}
+      {shown && (
+        <ActionDialog
+          action={settle(opened.task, step, digestOf(opened))}
+          ended={
+            shown.hasEnded && (
+              <HoldEnded shown={shown}>
+                <button type="button" onClick={onClose}>
+                  Close
+                </button>
+              </HoldEnded>
+            )
+          }
+          {...{ onDone, onClose }}
+        />
+      )}
+    </>
   );
 }
 
@@ -127,11 +172,8 @@ function Details(props: LoadedProps) {
   return (
     <>
       <Figures {...props} spans={spans} />
-      {canAnswerHere ? (
-        <Hold {...{ task, hold }} onAnswered={onChange} />
-      ) : (
-        status && <p class="notice">{status}</p>
-      )}
+      <HoldList items={canAnswerHere ? [{ task, hold }] : []} onChange={onChange} />
+      {!canAnswerHere && status && <p class="notice">{status}</p>}
       {history?.isInherited && <p class="notice">The result was copied from the source task.</p>}
       {hasFailed && (
         <Section title="Error">

@@ -1,7 +1,7 @@
 // Keeps the data of the task page up to date.
 
 import { useEffect, useMemo, useState } from "preact/hooks";
-import { client, type Schemas, unwrap } from "../api";
+import { ApiError, client, type Schemas, unwrap } from "../api";
 import { byUrgency } from "../holds";
 import { forgetSummary } from "../input-summaries";
 import { follow, type Live, sleep, useLive } from "../live";
@@ -58,13 +58,15 @@ async function readSummary(id: string, readerOf: (task: Schemas["TaskView"]) => 
   const readHolds = async () => {
     const explain = await unwrap(client.GET("/v1/tasks/{id}/explain", path));
     const clockOffset = Date.parse(explain.task.at) - Date.now();
-    const holds = (explain.why.holds ?? [])
+    const listed = (explain.why.holds ?? [])
       .filter(needsOperator)
       .sort(byUrgency)
       .slice(0, HOLDS_MAX);
-    const asking = holds.filter(({ reason }) => /^(approval|input)$/.test(reason));
-    const questions = await Promise.all(asking.map(({ step }) => questionOf(id, step ?? "")));
-    return { explain, clockOffset, holds, questions: new Map(questions) };
+    const asking = listed.filter(({ reason }) => /^(approval|input)$/.test(reason));
+    const questions = new Map(await Promise.all(asking.map((hold) => questionOf(id, hold))));
+    // Without its request, a hold has no digest to which an answer could be bound.
+    const holds = listed.filter((hold) => !asking.includes(hold) || questions.get(hold));
+    return { explain, clockOffset, holds, questions };
   };
   const readLease = () => unwrap(client.GET("/v1/tasks/{id}/lease", path));
   const [outcome, holds, lease] = await Promise.all([readOutcome(), readHolds(), readLease()]);
@@ -76,13 +78,15 @@ export function needsOperator({ reason }: Schemas["HoldView"]): boolean {
   return !/^(timer|task)$/.test(reason);
 }
 
-/** Returns a step's question, which is undefined if it has just been answered. */
-async function questionOf(id: string, step: string) {
-  const params = { path: { id, step } };
-  return [
-    step,
-    (await client.GET("/v1/tasks/{id}/steps/{step}/question", { params })).data,
-  ] as const;
+/** Returns a hold with its question, which is undefined if it has just been answered. */
+async function questionOf(id: string, hold: Schemas["HoldView"]) {
+  const params = { path: { id, step: hold.step ?? "" } };
+  const call = client.GET("/v1/tasks/{id}/steps/{step}/question", { params });
+  const question = await unwrap(call).catch((error) => {
+    if (error instanceof ApiError && [404, 409].includes(error.problem.status)) return undefined;
+    throw error;
+  });
+  return [hold, question] as const;
 }
 
 /** Returns the poll interval. Polling is needed because claims and progress produce no events. */
