@@ -18,7 +18,7 @@ def list_orders() -> dict:
     return ORDERS[current_tenant()]
 
 
-@agent.tool_plain(requires_approval=True, metadata={"standfast": {"effect": "idempotent"}})
+@agent.tool_plain(metadata={"standfast": {"effect": "idempotent", "approval": {"by": "end_user"}}})
 def refund(order: str, cents: int) -> dict:
     """Refunds an order, once the customer has confirmed the amount."""
     return send_refund(current_tenant(), order, cents, current_attempt().effect_key)

@@ -32,7 +32,7 @@ def token(tenant: str, user: Annotated[str, Depends(signed_in_user)]) -> dict[st
 
 @api.get("/api/config")
 def config() -> dict[str, str]:
-    return {"url": os.environ.get("STANDFAST_URL", "http://127.0.0.1:8080")}
+    return {"url": os.environ.get("PUBLIC_API_URL", "http://127.0.0.1:8080")}
 
 
 api.mount("/", StaticFiles(directory=Path(__file__).parent / "dist", html=True))

@@ -2,11 +2,11 @@ import { type UIMessage, useChat } from "@ai-sdk/react";
 import { StrictMode, useEffect, useState, useSyncExternalStore } from "react";
 import { createRoot } from "react-dom/client";
 import {
-  type OpenRequest,
   type ReplyMetadata,
   ScopedClient,
   StandfastChatTransport,
 } from "standfast/browser";
+import { Approvals, dollars } from "./approvals";
 import "./style.css";
 
 type Message = UIMessage<ReplyMetadata>;
@@ -27,13 +27,17 @@ const client = new ScopedClient<{ refunded_cents: number }>({
 });
 const transport = new StandfastChatTransport(client);
 
-const dollars = (cents: number) => `$${(cents / 100).toFixed(2)}`;
-
 function Chat() {
   const { messages, sendMessage, stop, status, error, setMessages, resumeStream } =
     useChat<Message>({ transport });
   useEffect(() => transport.attach(setMessages, resumeStream), [setMessages, resumeStream]);
   const { values, requests, ...scope } = useSyncExternalStore(client.subscribe, client.getSnapshot);
+  // Sending a message clears the card of an earlier request.
+  const [sent, setSent] = useState(0);
+  const send = (text: string) => {
+    if (requests.length === 0) setSent(sent + 1);
+    void sendMessage({ text });
+  };
   const isLive = scope.connection === "live";
   const isBusy = status === "submitted" || status === "streaming";
   const problem =
@@ -57,21 +61,19 @@ function Chat() {
           {messages.map((message) => (
             <Bubbles key={message.id} message={message} />
           ))}
-          {requests.map((request) => (
-            <Approval key={request.id} request={request} />
-          ))}
+          <Approvals key={sent} client={client} requests={requests} />
           {status === "submitted" && requests.length === 0 && <small>Thinking…</small>}
           {problem && <p role="alert">{problem}</p>}
         </div>
       </div>
       <div className="buttons suggestions">
         {SUGGESTIONS.map((text) => (
-          <button type="button" key={text} disabled={isBusy} onClick={() => sendMessage({ text })}>
+          <button type="button" key={text} disabled={isBusy} onClick={() => send(text)}>
             {text}
           </button>
         ))}
       </div>
-      <form action={(form) => void sendMessage({ text: String(form.get("text")) })}>
+      <form action={(form) => send(String(form.get("text")))}>
         <input name="text" aria-label="Message" placeholder="Message" autoComplete="off" required />
         {isBusy && (
           <button type="button" onClick={stop}>
@@ -93,27 +95,6 @@ function Bubbles({ message: { role, parts, metadata } }: { message: Message }) {
       {texts.length > 0 && <p className={`bubble ${role}`}>{texts.join("\n\n")}</p>}
       {metadata?.state === "cancelled" && <small>Stopped</small>}
     </>
-  );
-}
-
-function Approval({ request }: { request: OpenRequest }) {
-  const { order, cents } = request.asked.input as { order: string; cents: number };
-  const [error, setError] = useState<Error>();
-  const answer = (it: "approve" | "reject") => client.answer(request.id, it).catch(setError);
-  return (
-    <section aria-label="Refund">
-      <small>Refund for order {order}</small>
-      <strong>{dollars(cents)}</strong>
-      <div className="buttons">
-        <button type="button" className="primary" onClick={() => answer("approve")}>
-          Approve
-        </button>
-        <button type="button" onClick={() => answer("reject")}>
-          Reject
-        </button>
-      </div>
-      {error && <p role="alert">{error.message}</p>}
-    </section>
   );
 }
 
