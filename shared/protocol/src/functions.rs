@@ -118,13 +118,28 @@ pub struct FunctionCall {
     /// If `base` is a `state` call: the parts of the conversation's state that the arguments omit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<Value>,
-    /// What an inline call runs besides its arguments: `captured` values by name, and a digest of
-    /// its `code`. An approval shows and covers them. At most 16 KiB.
+    /// Declares that an inline call runs from stored data, so that it can be approved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub binds: Option<Value>,
+    pub covers: Option<CallCoverage>,
     /// The next action of the checkpoint that the call creates. At most 1 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_action: Option<String>,
+}
+
+/// The data that a tool runs from, besides its arguments. At most 64 KiB.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+#[serde(deny_unknown_fields)]
+pub struct CallCoverage {
+    /// The tool's declared context, by name. An approval shows and covers it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub context: BTreeMap<String, Value>,
+    /// The default arguments, by path. An approval shows and covers those that the call omits.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub defaults: BTreeMap<String, Value>,
+    /// A JSON Schema of the arguments, which validates an approver's changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parameters: Option<Value>,
 }
 
 /// How a call is executed.
@@ -135,7 +150,9 @@ pub enum CallKind {
     /// Like any other step.
     #[default]
     Step,
-    /// By a closure in the function's process.
+    /// By a named handler in the function's process.
+    Local,
+    /// By a closure or a tool in the function's process.
     Inline,
     /// It succeeds immediately, with its `args` as the output.
     Value,

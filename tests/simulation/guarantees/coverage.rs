@@ -180,7 +180,9 @@ pub fn commands_and_step_types() -> impl Iterator<Item = String> {
     let commands = COMMANDS.iter().map(|row| row.evidence);
     let named = commands.chain(STEP_TYPES.iter().map(|row| row.evidence)).chain(FEATURES);
     let entries = Entry::ALL.map(|entry| format!("paid after {entry:?}"));
-    named.map(str::to_owned).chain(entries).chain(Edit::ALL.map(|edit| format!("edit {edit:?}")))
+    let floors = Entry::ALL.map(|entry| format!("floor held after {entry:?}"));
+    let edits = Edit::ALL.map(|edit| format!("edit {edit:?}"));
+    named.map(str::to_owned).chain(entries).chain(floors).chain(edits)
 }
 
 /// Returns the counters that a long run must have, including one for each check of the oracle.

@@ -6,6 +6,7 @@ mod cancellations;
 mod chains;
 mod child_repeats;
 mod children;
+mod closures;
 mod concurrent_starts;
 mod decisions;
 mod failed_calls;

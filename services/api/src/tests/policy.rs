@@ -9,16 +9,16 @@ use super::scenario::{Scenario, step, with};
 use super::{JSON, TestResponse, request};
 
 /// Submits the function `other` before any worker has announced it.
-async fn start_early() -> Scenario {
+pub(super) async fn start_early() -> Scenario {
     Scenario::start(json!([{ "id": "main", "uses": "other", "function": true }])).await
 }
 
 /// Opens an installation whose only task needs no worker.
-async fn installation() -> Scenario {
+pub(super) async fn installation() -> Scenario {
     Scenario::start(json!([{ "id": "wait", "uses": "timer", "with": { "for": "1h" } }])).await
 }
 
-fn payment(id: &str, options: Value) -> Value {
+pub(super) fn payment(id: &str, options: Value) -> Value {
     let mut call = call(id, 0, json!({ "usd": 10 }));
     call["step"] = with(call["step"].take(), with(json!({ "effect": "irreversible" }), options));
     call
@@ -26,7 +26,7 @@ fn payment(id: &str, options: Value) -> Value {
 
 impl Scenario {
     /// Announces the function `other` and the step `echo` with these options.
-    async fn deploy(&self, function: Value, step: Value) {
+    pub(super) async fn deploy(&self, function: Value, step: Value) {
         let worker = json!({ "worker": "w", "queues": ["default"],
             "handlers": [{ "name": "other" }, { "name": "echo" }],
             "functions": { "other": function }, "steps": { "echo": step } });
@@ -46,7 +46,7 @@ impl Scenario {
         self.world.send(request("POST", "/v1/workers", &headers, worker.to_string())).await
     }
 
-    async fn submit(&self, body: Value) -> Self {
+    pub(super) async fn submit(&self, body: Value) -> Self {
         self.of(&self.ok("own", "/v1/tasks", body).await["id"])
     }
 
@@ -64,16 +64,16 @@ impl Scenario {
     }
 
     /// Makes a call and asks to run it here. Returns true if it started.
-    async fn starts(&self, main: &Value, call: &Value) -> bool {
+    pub(super) async fn starts(&self, main: &Value, call: &Value) -> bool {
         let body = json!({ "calls": [call], "start": [call["step"]["id"]] });
         self.report(main, "sync", body).await["claims"][0].is_object()
     }
 
-    async fn usd_limit(&self) -> Value {
+    pub(super) async fn usd_limit(&self) -> Value {
         self.get("lease").await["limits"][0]["limit_micros"].clone()
     }
 
-    async fn card(&self, step: &str) -> Value {
+    pub(super) async fn card(&self, step: &str) -> Value {
         self.question(step).await["asked"]["card"].clone()
     }
 }
@@ -236,48 +236,6 @@ async fn open_calls_ask_once_a_deployment_requires_approval() {
         assert_eq!([task.status("local").await, task.status("queued").await], ["approval"; 2]);
         task.assert_state("running").await;
     }
-}
-
-#[tokio::test]
-async fn a_call_can_waive_the_approval_but_not_the_effect_class() {
-    let task = start_early().await;
-    task.deploy(json!({}), json!({ "approval": true, "effect": "irreversible" })).await;
-    let main = task.claim("main").await;
-    task.make(&main, payment("pay", json!({ "approval": false, "effect": "none" }))).await;
-    assert_eq!(task.claim("pay").await["effect"]["class"], "irreversible");
-}
-
-#[tokio::test]
-async fn an_approved_closure_asks_again_if_anything_that_it_binds_changes() {
-    let closure = |says: &str, cents: u32| {
-        let call = payment("pay", json!({ "uses": "pay", "approval": { "says": says } }));
-        with(call, json!({ "kind": "inline", "binds": { "captured": { "cents": cents } } }))
-    };
-    let task = start_early().await;
-    let main = task.claim("main").await;
-    for (says, cents) in [("Refund", 10), ("Refund", 9000), ("Charge ${{ args.usd }}", 9000)] {
-        assert!(!task.starts(&main, &closure(says, cents)).await);
-        let evidence = [format!("captured: cents = {cents}")];
-        let says = says.replace("${{ args.usd }}", "10");
-        let card = task.card("pay").await;
-        assert_eq!((&card["says"], &card["evidence"]), (&json!(says), &json!(evidence)));
-        let why = task.get("explain").await["why"]["text"].to_string();
-        assert!(why.contains(&format!("evidence: {}", evidence[0])), "{why}");
-        task.answer("own", "pay", "approve").await;
-    }
-    assert!(task.starts(&main, &closure("Charge ${{ args.usd }}", 9000)).await);
-    task.assert_state("running").await;
-}
-
-#[tokio::test]
-async fn an_approval_from_before_captured_values_were_sent_stays_valid() {
-    let task = start_early().await;
-    let main = task.claim("main").await;
-    let call = payment("pay", json!({ "uses": "pay", "approval": true }));
-    let released = with(call, json!({ "kind": "inline" }));
-    task.make(&main, released.clone()).await;
-    task.answer("own", "pay", "approve").await;
-    assert!(task.starts(&main, &with(released, json!({ "binds": { "code": "9f2c" } }))).await);
 }
 
 #[tokio::test]

@@ -26,7 +26,7 @@ pub(crate) fn snapshot(
         let definition = request.definition.clone();
         let mut full = question::view(now, request)?;
         if let Some(Value::Array(evidence)) = full.asked.card.get_mut("evidence") {
-            definition.hide_captured_values(evidence);
+            definition.hide_context(evidence);
         }
         view.requests.push(serde_json::from_value(json!({
             "id": id,

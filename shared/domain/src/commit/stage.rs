@@ -20,7 +20,7 @@ use crate::state::index::{
 };
 use crate::state::notification::notifications;
 use crate::state::record::{
-    AddedStepsReset, CallKind, Key, Outgoing, Phase, Record, StepGroup, StepState, StepStatus,
+    AddedStepsReset, Key, Outgoing, Phase, Record, StepGroup, StepState, StepStatus,
 };
 use crate::state::view::View;
 
@@ -257,8 +257,8 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
 
 fn claim_guards(view: &View, step: &StepId) -> impl Iterator<Item = Key> {
     let own = [Key::Gate, Key::Step(step.clone()), Key::Claim(step.clone())];
-    // An inline call must not start for an attempt of its function that has ended.
-    let inline = view.definition(step).ok().filter(|it| it.is_call(CallKind::Inline));
+    // A call must not start in the process of a function whose attempt has ended.
+    let inline = view.definition(step).ok().filter(|it| it.is_in_process());
     let function = inline.and_then(|call| call.called_by().cloned()).map(Key::Step);
     own.into_iter().chain(function).chain(gates_above_step(view, step))
 }

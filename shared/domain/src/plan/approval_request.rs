@@ -1,5 +1,7 @@
 //! Parses the settings of approvals, input requests and signal waits.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -25,6 +27,10 @@ pub struct ApprovalRequestPlan {
     /// waits never default to the approvers.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub by: Vec<Principal>,
+    /// CEL conditions on the step's `args` (`if`), one from each party that requires the approval.
+    /// The step runs without asking only if there are some, and all of them are false.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub conditions: BTreeSet<String>,
     /// The number of approvals required.
     pub quorum: u32,
     /// Whether the task's owner is barred from responding.
@@ -92,6 +98,7 @@ impl Default for ApprovalRequestPlan {
     fn default() -> Self {
         Self {
             by: Vec::new(),
+            conditions: BTreeSet::new(),
             quorum: 1,
             without_owner: false,
             is_signal: false,
@@ -140,6 +147,7 @@ pub(super) fn read(
     }
     ApprovalRequestPlan {
         by: by.into_iter().map(|(_, principal)| principal).collect(),
+        conditions: fields.read("if", faults, values::expression).into_iter().collect(),
         quorum: quorum.unwrap_or(1),
         without_owner: owner == Some(false),
         is_signal: false,

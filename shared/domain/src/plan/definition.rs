@@ -1,15 +1,17 @@
 //! The definitions that workers announce for their functions and steps.
 //!
-//! A definition belongs to a queue. It supplies the options that a step or a start omits. Its lease
-//! is merged with the caller's term by term, and a caller cannot weaken its effect class.
+//! A definition belongs to a queue. It supplies the options that a step or a start omits, and is
+//! a [floor](super::floor) for those that protect something.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
+use super::faults::{FaultCollector, join};
+use super::fields::ObjectFields;
 use super::grammar::{Inherited, PLAN, STEP};
-use super::{EffectClass, FREE_HANDLERS, Plan, StepPlan};
+use super::{ApprovalRequestPlan, EffectClass, FREE_HANDLERS, Plan, StepPlan, Uses, floor};
 use crate::ids::{Build, HandlerName, Principal, Queue};
 use crate::state::lease::Lease;
 
@@ -62,50 +64,120 @@ impl HandlerDefinition {
         &self.plan.approve
     }
 
-    /// Returns the JSON Schema of a function's input, if its worker announced one.
+    /// Returns the JSON Schema of the handler's input, if its worker announced one.
     pub fn parameters(&self) -> Option<&Value> {
         self.parameters.as_ref()
     }
 
-    pub fn has_approvers(&self) -> bool {
+    /// Keeps a function's call from addressing anyone but the function's `approvers`. A call that
+    /// names nobody goes to the `task_approvers`, which the submitter may have chosen.
+    pub(crate) fn restrict_approvers(&self, call: &mut StepPlan, task_approvers: &[Principal]) {
+        let allowed = floor::approvers(task_approvers, &self.plan.approvers);
+        let named = match &mut call.uses {
+            Uses::Input(request) => Some(&mut request.by),
+            Uses::Task(children) => Some(&mut children.plan.approvers),
+            _ => call.approval.as_mut().map(|request| &mut request.by),
+        };
+        if let Some(named) = named.filter(|it| it.is_empty() && allowed != task_approvers) {
+            *named = allowed;
+        }
+    }
+
+    pub(crate) fn has_approvers(&self) -> bool {
         !self.plan.approvers.is_empty()
     }
 
-    /// Addresses a step's approval to the function's `approvers`, unless it names its own.
-    pub fn name_approvers(&self, step: &mut StepPlan) {
-        if let Some(approval) = step.approval.as_mut().filter(|approval| approval.by.is_empty()) {
-            approval.by.clone_from(&self.plan.approvers);
-        }
-    }
-
-    /// Applies the definition to a step, which has set the options for which `is_set`.
-    pub(super) fn apply_to_step(&self, step: &mut StepPlan, is_set: impl Fn(&str) -> bool) {
+    /// Raises a step's approval and effect class to those of the definition.
+    pub(crate) fn raise_guards(&self, step: &mut StepPlan) {
         let own = self.step();
-        for field in STEP.fields.iter().filter(|it| self.options.contains(it.name)) {
-            if let (Some(Inherited::Step(_, copy)), false) = (field.inherited, is_set(field.name)) {
-                copy(step, own);
-            }
-        }
         if own.effect_class() > step.effect_class() {
             step.effect.clone_from(&own.effect);
         }
+        match (&mut step.approval, self.approval()) {
+            (Some(approval), Some(floor)) => approval.raise_to(&floor),
+            (Some(_), None) => {}
+            (None, floor) => step.approval = floor.map(Box::new),
+        }
+    }
+
+    /// Returns the terms that a caller's approval must meet.
+    fn approval(&self) -> Option<ApprovalRequestPlan> {
+        let mut approval = self.step().approval.as_deref()?.clone();
+        if approval.by.is_empty() {
+            approval.by.clone_from(&self.plan.approvers);
+        }
+        Some(approval)
+    }
+
+    /// Applies the definition to a step that has set the options in `fields`.
+    ///
+    /// A term that cannot be combined with the definition's is an error, except in a call: during a
+    /// deployment its code may be older than the definition, and its worker's own applies.
+    pub(super) fn apply_to_step(
+        &self,
+        step: &mut StepPlan,
+        fields: &ObjectFields<'_>,
+        is_call: bool,
+        faults: &mut FaultCollector,
+    ) {
+        let own = self.step();
+        if let (Some(approval), Some(floor)) = (&mut step.approval, self.approval()) {
+            if let Some(why) =
+                floor::approver_conflict(&approval.by, &floor.by).filter(|_| !is_call)
+            {
+                faults.push(join(&fields.field_pointer("approval"), "by"), why);
+            }
+            approval.inherit(&floor);
+        }
+        for limit in &mut step.limits {
+            let kind = limit.terms.kind();
+            let Some(floor) = own.limits.iter().find(|it| it.terms.kind() == kind) else {
+                continue;
+            };
+            match limit.within(floor) {
+                Some(stricter) => *limit = stricter,
+                None if is_call => {}
+                None => faults.push(
+                    fields.field_pointer(kind.as_str()),
+                    format!(
+                        "the definition has its own limit with the key `{}`; keep its `key`, \
+                         `per`, `shared` and `weight`, and only lower it",
+                        floor.key
+                    ),
+                ),
+            }
+        }
+        for field in STEP.fields.iter().filter(|it| self.options.contains(it.name)) {
+            if let (Some(Inherited::Step(_, copy)), false) =
+                (field.inherited, fields.has(field.name))
+            {
+                copy(step, own);
+            }
+        }
+        self.raise_guards(step);
         step.sensitive.extend(own.sensitive.iter().cloned());
-        step.waives_approval = own.approval.is_some() && step.approval.is_none();
         step.defaults.clone_from(&own.defaults);
     }
 
-    /// Applies the definition to a task that runs nothing else, and has set the options for which
-    /// `is_set`.
-    pub(super) fn apply_to_task(&self, task: &mut Plan, is_set: impl Fn(&str) -> bool) {
+    /// Applies the definition to a task that runs nothing else, and has set the options in `fields`.
+    pub(super) fn apply_to_task(
+        &self,
+        task: &mut Plan,
+        fields: &ObjectFields<'_>,
+        faults: &mut FaultCollector,
+    ) {
         for field in PLAN.fields.iter().filter(|it| self.options.contains(it.name)) {
-            if let (Some(Inherited::Task(copy)), false) = (field.inherited, is_set(field.name)) {
+            if let (Some(Inherited::Task(copy)), false) = (field.inherited, fields.has(field.name))
+            {
                 copy(task, &self.plan);
             }
         }
-        for (meter, limit) in &mut task.lease.limits {
-            *limit = self.lease().limits.get(meter).map_or(*limit, |own| own.changed_by(*limit));
+        if let Some(why) = floor::approver_conflict(&task.approvers, &self.plan.approvers) {
+            faults.push(fields.field_pointer("approvers"), why);
         }
-        task.lease = std::mem::take(&mut task.lease).or(self.lease());
+        task.approvers = floor::approvers(&task.approvers, &self.plan.approvers);
+        task.flow.inherit_key(&self.plan.flow);
+        task.lease = task.lease.raised_to(self.lease());
         task.approve.extend(self.approve());
     }
 }

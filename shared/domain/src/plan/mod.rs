@@ -11,6 +11,7 @@ pub mod definition;
 mod effect;
 pub mod faults;
 mod fields;
+mod floor;
 pub mod flow;
 mod grammar;
 pub mod graph;
@@ -223,7 +224,7 @@ pub struct StepPlan {
     /// The approval request that must be approved before the step runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approval: Option<Box<ApprovalRequestPlan>>,
-    /// Whether `approval: false` overrides the approval in its handler's definition.
+    /// Has no effect. Formats before 25 stored it, and the digests of their records cover it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub waives_approval: bool,
     /// The default arguments of its handler. Only kept if the step requires approval.
@@ -321,7 +322,14 @@ impl StepPlan {
             let steps = children.plan.steps.iter_mut().chain(&mut children.plan.finally);
             steps.for_each(|step| step.require_approval(classes));
         } else if classes.contains(&self.effect_class()) {
-            self.approval.get_or_insert_default();
+            self.approval.get_or_insert_default().conditions.clear();
+        }
+    }
+
+    /// Makes an approved step run once, unless it declares what repeating it would do.
+    pub(crate) fn imply_effect(&mut self) {
+        if self.approval.is_some() && self.uses.handler().is_some() && !self.function {
+            self.effect.get_or_insert_with(|| EffectPlan::new(EffectClass::Irreversible));
         }
     }
 

@@ -114,7 +114,7 @@ pub(super) fn read_at(
         && step.function
         && let Some(definition) = definitions.of(step)
     {
-        definition.apply_to_task(&mut plan, |option| fields.has(option));
+        definition.apply_to_task(&mut plan, &fields, faults);
     }
     super::flow::check(&plan.flow, &fields, faults);
     plan
@@ -159,7 +159,7 @@ fn start(
         step.with = fields.value("input").cloned().unwrap_or_else(|| Value::Object(Map::new()));
         step.literal = LiteralInput::All;
     }
-    let step = steps::read_options(fields, step, definition, faults);
+    let step = steps::read_options(fields, step, definition, false, faults);
     let priority = step.priority;
     let main = ParsedStep {
         step: StepPlan { priority: None, ..step },
@@ -176,7 +176,7 @@ fn start(
     // The allow-list is meant for the function's calls.
     plan.lease.allow_handler(&plan.steps[0]);
     if let Some(definition) = definition {
-        definition.apply_to_task(&mut plan, |option| fields.has(option));
+        definition.apply_to_task(&mut plan, fields, faults);
     }
     super::flow::check(&plan.flow, fields, faults);
     plan
@@ -189,7 +189,7 @@ pub fn read_definition(
     mut options: Map<String, Value>,
 ) -> Result<HandlerDefinition, Vec<Fault>> {
     let mut faults = FaultCollector::new();
-    let parameters = is_function.then(|| options.remove("parameters")).flatten();
+    let parameters = options.remove("parameters");
     let defaults = options.remove("defaults").map_or(Ok(Map::new()), serde_json::from_value);
     let defaults = defaults.map_err(|_| faults.push("/defaults", "expected an object"));
     let fields = STEP.fields.iter().chain(PLAN.fields).filter(|it| it.is_announced(is_function));

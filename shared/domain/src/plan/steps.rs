@@ -124,11 +124,7 @@ fn read_fields(
     let definition = definition.filter(|it| !it.is_function() || is_function != Some(false));
     let function = is_function.unwrap_or(definition.is_some_and(|it| it.is_function()));
     let step = StepPlan { with, literal, function, ..StepPlan::new(id, uses, queue) };
-    let mut step = read_options(fields, step, definition, faults);
-    if let Some(definition) = definition.filter(|_| !fields.has("approval")) {
-        definition.name_approvers(&mut step);
-    }
-    step
+    read_options(fields, step, definition, site.is_some(), faults)
 }
 
 /// Returns the queue that a step names, or else `usual`, or else the default queue.
@@ -147,6 +143,7 @@ pub(super) fn read_options(
     fields: &ObjectFields<'_>,
     step: StepPlan,
     definition: Option<&HandlerDefinition>,
+    is_call: bool,
     faults: &mut FaultCollector,
 ) -> StepPlan {
     let mut step = StepPlan {
@@ -168,8 +165,9 @@ pub(super) fn read_options(
         ..step
     };
     if let Some(definition) = definition {
-        definition.apply_to_step(&mut step, |option| fields.has(option));
+        definition.apply_to_step(&mut step, fields, is_call, faults);
     }
+    step.imply_effect();
     check_function(fields, &mut step, faults);
     if step.function {
         step.note_overrides(definition.map(HandlerDefinition::step), |option| fields.has(option));

@@ -118,8 +118,7 @@ fn defined_inputs(view: &View, step: &Definition) -> Result<Vec<Value>, DecideEr
     }
     let former = view.former_versions(&step.plan.id)?.into_iter().map(|it| &it.definition);
     let mut inputs = Vec::from_iter(former.map(|it| it.plan.with.clone()));
-    let binds = step.call.as_ref().and_then(|call| call.binds.as_ref());
-    inputs.push(json!(binds)["captured"].take());
+    inputs.push(json!(step.context().map(|(_, values)| values)));
     match step.plan.uses.children() {
         Some(children) => {
             inputs.extend([children.input(&step.plan.with), step.plan.with["each"].clone()]);

@@ -38,11 +38,12 @@ type Verdict = Result<Option<Decision>, DecideError>;
 
 /// Approvers are asked only about work that the lease allows. Budgets and limits come last, so
 /// that a step reserves nothing unless it starts.
-const CHECKS: [Check; 15] = [
+const CHECKS: [Check; 16] = [
     stop,
     eligibility,
     build,
     worker_policy,
+    approved_closure,
     approval,
     lease,
     cancelled_call,
@@ -197,6 +198,26 @@ fn worker_policy(it: &mut Candidate<'_>) -> Verdict {
     policy::at_claim(it.view, it.definition, it.state, handlers.definitions(), it.given)
 }
 
+/// An approval covers stored data, so a step that needs one must run from stored data.
+fn approved_closure(it: &mut Candidate<'_>) -> Verdict {
+    let Candidate { view, definition, state, given, .. } = *it;
+    let is_starting = match it.stage {
+        Stage::Release { resolution, .. } => matches!(resolution, Resolution::Run { .. }),
+        Stage::Claim { .. } => true,
+        Stage::Intent(_) => false,
+    };
+    if !is_starting || !definition.is_approved_closure() {
+        return Ok(None);
+    }
+    let name = definition.plan.uses.as_str();
+    let why = format!(
+        "`{name}` requires approval, but it is a closure, so an approver cannot see what it would \
+         do; define a step named `{name}` outside the task, and pass it the values as arguments"
+    );
+    end_attempt::fail_permanently(view, definition, state, FailureClass::Permanent, &why, given)
+        .map(Some)
+}
+
 /// The approvals that the step relies on must be in force.
 fn approval(it: &mut Candidate<'_>) -> Verdict {
     let Candidate { view, definition, state, given, .. } = *it;
@@ -208,7 +229,8 @@ fn approval(it: &mut Candidate<'_>) -> Verdict {
         }
         Stage::Claim { .. } => ask::check_at_claim(view, definition, state, given),
         Stage::Intent(effect @ Sending { class, .. }) => {
-            if definition.approve.contains(&class) && definition.plan.approval.is_none() {
+            let asks = definition.plan.approval.is_some() && !state.is_exempt;
+            if definition.approve.contains(&class) && !asks {
                 return effect.reject(format!("{class} effects require the step to be approved"));
             }
             Ok(None)
@@ -316,7 +338,9 @@ fn changed_effect(it: &mut Candidate<'_>) -> Verdict {
             None => retries::hold_at_claim(view, definition, state, given.now)?.map(Decision::from),
         });
     }
-    let Stage::Release { resolution: Resolution::Run { with, check, description }, .. } = it.stage
+    let Stage::Release {
+        resolution: Resolution::Run { with, check, description, is_exempt }, ..
+    } = it.stage
     else {
         return Ok(None);
     };
@@ -325,7 +349,8 @@ fn changed_effect(it: &mut Candidate<'_>) -> Verdict {
         return Ok(None);
     };
     let values = [with, check, description];
-    let mut decision = transitions::resolved(view, definition, state, values, given.now)?;
+    let mut decision =
+        transitions::resolved(view, definition, state, values, *is_exempt, given.now)?;
     decision.changes.push(Change::StepHeld { step: definition.plan.id.clone(), hold });
     Ok(Some(decision))
 }
@@ -480,7 +505,7 @@ fn required_request(
     given: &DecisionContext,
 ) -> Result<Option<Decision>, DecideError> {
     let resolved = match resolution {
-        Resolution::Run { with, check, description } => ask::ResolvedApprovalRequest {
+        Resolution::Run { with, check, description, .. } => ask::ResolvedApprovalRequest {
             with: with.as_ref(),
             check: check.as_ref(),
             description: description.as_ref(),
@@ -514,7 +539,8 @@ fn required_request(
         }
     }
     let mut renewal = approvals::renewal(view, definition, state, reads)?;
-    if renewal.is_none() && definition.plan.approval_request().is_none() {
+    let is_exempt = matches!(resolution, Resolution::Run { is_exempt: true, .. });
+    if renewal.is_none() && (definition.plan.approval_request().is_none() || is_exempt) {
         // A rejected renewal stays necessary for the rest of its round.
         let rejected = state.ask.as_ref().and_then(|ask| ask.renewal.clone());
         let Some(rejected) = rejected else { return Ok(None) };

@@ -27,8 +27,11 @@ pub(super) fn at_claim(
     presented: &Definitions,
     given: &DecisionContext,
 ) -> Result<Option<Decision>, DecideError> {
-    if step.undo_of.is_some() || (step.finally && step.plan.function) {
-        return Ok(None); // a cancellation has already decided to run them
+    if step.finally && step.plan.function {
+        return Ok(None); // a cleanup continues a function that has already started
+    }
+    if step.undo_of.is_some() {
+        return at_undo_claim(view, step, state, presented.of(&step.plan), given);
     }
     let mut changes = Vec::new();
     let own = presented.of(&step.plan);
@@ -38,7 +41,7 @@ pub(super) fn at_claim(
     }
     // A function that has made calls is past the point where it could be approved.
     let own = own.filter(|_| state.function.is_none());
-    let caller = approving_caller(view, step, own, presented)?;
+    let caller = guarding_caller(view, step, own, presented)?;
     if caller.is_some() || own.is_some_and(|own| may_add_to(&step.plan, own.step())) {
         let mut next = step.clone();
         strengthen(view, &mut next, own, caller)?;
@@ -58,29 +61,51 @@ pub(super) fn at_claim(
     Ok((!changes.is_empty()).then(|| changes.into()))
 }
 
-/// Returns false if a step already has all that its definition requires, which is the usual case.
-fn may_add_to(step: &StepPlan, own: &StepPlan) -> bool {
-    (own.approval.is_some() && step.approval.is_none() && !step.waives_approval)
-        || own.effect_class() > step.effect_class()
-        || (own.undo.is_some() && step.undo.is_none())
-        || (step.approval.is_some() && !own.defaults.is_empty() && own.defaults != step.defaults)
+/// An undo runs unattended, so naming a handler as an undo must not skip its approval.
+fn at_undo_claim(
+    view: &View,
+    step: &Definition,
+    state: &StepState,
+    own: Option<&HandlerDefinition>,
+    given: &DecisionContext,
+) -> Result<Option<Decision>, DecideError> {
+    let Some(own) = own else { return Ok(None) };
+    let mut next = step.clone();
+    own.raise_guards(&mut next.plan);
+    if next.plan.approval.is_some() {
+        let handler = step.plan.uses.as_str();
+        let why = format!("`{handler}` requires approval, so it cannot be an undo");
+        let class = FailureClass::Permanent;
+        return end_attempt::fail_permanently(view, step, state, class, &why, given).map(Some);
+    }
+    let changes = replace(view, step, state, &next)?;
+    Ok((!changes.is_empty()).then(|| changes.into()))
 }
 
-/// Returns the function that made an unapproved call, if its lease requires an approval.
-fn approving_caller<'d>(
+/// Returns false if a step already has all that its definition requires, which is the usual case.
+fn may_add_to(step: &StepPlan, own: &StepPlan) -> bool {
+    own.approval.is_some()
+        || step.approval.is_some()
+        || own.effect_class() > step.effect_class()
+        || (own.undo.is_some() && step.undo.is_none())
+}
+
+/// Returns the function that made a call, if its definition may add to the call's approval.
+fn guarding_caller<'d>(
     view: &View,
     step: &Definition,
     own: Option<&HandlerDefinition>,
     presented: &'d Definitions,
 ) -> Result<Option<&'d HandlerDefinition>, DecideError> {
-    let class =
-        step.plan.effect_class().max(own.map_or(EffectClass::None, |it| it.step().effect_class()));
-    let is_exposed = class != EffectClass::None && step.plan.approval.is_none();
-    let Some(function) = step.called_by().filter(|_| is_exposed && presented.any_approves(class))
-    else {
-        return Ok(None);
-    };
-    Ok(presented.of(&view.definition(function)?.plan).filter(|it| it.approve().contains(&class)))
+    let own = own.map(HandlerDefinition::step);
+    let class = step.plan.effect_class().max(own.map_or(EffectClass::None, StepPlan::effect_class));
+    let may_ask = step.plan.approval.is_some()
+        || own.is_some_and(|it| it.approval.is_some())
+        || (class != EffectClass::None && presented.any_approves(class));
+    match step.called_by().filter(|_| may_ask) {
+        Some(function) => Ok(presented.of(&view.definition(function)?.plan)),
+        None => Ok(None),
+    }
 }
 
 /// Adds what a step's own definition and that of its calling function require.
@@ -90,32 +115,24 @@ pub(super) fn strengthen(
     own: Option<&HandlerDefinition>,
     caller: Option<&HandlerDefinition>,
 ) -> Result<(), DecideError> {
-    let had_approval = step.plan.approval.is_some();
     let plan = &mut step.plan;
-    if let Some(own) = own.map(HandlerDefinition::step) {
-        if own.effect_class() > plan.effect_class() {
-            plan.effect.clone_from(&own.effect);
-        }
+    if let Some(own) = own {
+        own.raise_guards(plan);
         if plan.undo.is_none() && !step.finally {
-            plan.undo.clone_from(&own.undo);
-        }
-        if plan.approval.is_none() && !plan.waives_approval {
-            plan.approval.clone_from(&own.approval);
+            plan.undo.clone_from(&own.step().undo);
         }
     }
     step.approve.extend(caller.iter().flat_map(|caller| caller.approve()));
     plan.require_approval(&step.approve);
+    if let Some(function) = caller.filter(|it| it.has_approvers()) {
+        function.restrict_approvers(plan, &view.meta()?.approvers);
+    }
     if plan.approval.is_none() {
-        return Ok(());
-    }
-    if let Some(own) = own.filter(|own| !own.step().defaults.is_empty()) {
+        let covers = step.call.as_mut().and_then(|call| call.covers.as_mut());
+        covers.into_iter().for_each(|covers| covers.parameters = None);
+        plan.defaults.clear();
+    } else if let Some(own) = own.filter(|own| !own.step().defaults.is_empty()) {
         plan.defaults.clone_from(&own.step().defaults);
-    }
-    let function = caller.or(own).filter(|_| step.call.is_some() || !had_approval);
-    if let Some(function) = function.filter(|it| it.has_approvers())
-        && view.meta()?.approvers.is_empty()
-    {
-        function.name_approvers(plan);
     }
     Ok(())
 }
@@ -146,20 +163,19 @@ pub(super) fn at_repeated_call(
     // Once someone has approved them, only the worker that runs the step changes its defaults.
     let is_undecided = transitions::is_unapproved(stored, &state)
         && state.ask.as_ref().is_none_or(|it| it.votes.is_empty());
-    if before.approval.is_none() || (is_undecided && !sent.defaults.is_empty()) {
+    if before.approval.is_none()
+        || sent.covers.is_some()
+        || (is_undecided && !sent.defaults.is_empty())
+    {
         policy.defaults = sent.defaults;
     }
     let class = stored.plan.effect_class();
     policy.effect = sent.effect.filter(|it| it.class >= class).or(policy.effect);
     policy.approval = sent.approval.or(policy.approval);
     policy.undo = sent.undo.or(policy.undo);
-    // Votes and requests that predate captured values stay valid until something else changes.
-    let is_as_shown = (&policy.approval, &policy.effect) == (&before.approval, &before.effect);
-    if before.binds.is_some()
-        || !is_as_shown
-        || (state.effects == 0 && state.ask.as_ref().is_none_or(|it| it.votes.is_empty()))
-    {
-        policy.binds = sent.binds.or(policy.binds);
+    if stored.is_call(CallKind::Inline) && (sent.covers.is_some() || before.covers.is_some()) {
+        policy.binds = None;
+        policy.covers = sent.covers;
     }
     let mut next = stored.clone();
     next.set_policy(policy);
@@ -178,8 +194,9 @@ fn replace(
         return Ok(Vec::new());
     }
     let input = transitions::current_input(view, step, state)?;
+    let is_decided = state.ask.is_some() || state.is_exempt;
     let voids_approval = (&policy.approval, &policy.effect) != (&before.approval, &before.effect)
-        || (state.ask.is_some() && next.bound_values(&input) != step.bound_values(&input));
+        || (is_decided && next.bound_values(&input) != step.bound_values(&input));
     let was_released = match &state.status {
         StepStatus::Ready { .. } | StepStatus::Retrying { .. } => true,
         StepStatus::Held { hold } => hold.reason == HoldReason::Approval,
@@ -191,8 +208,8 @@ fn replace(
     Ok([changed].into_iter().chain(reopened).collect())
 }
 
-/// Adds the terms of a function's lease that its task does not have. Existing terms and usage stay,
-/// because a caller, an operator or an earlier generation has set them.
+/// Narrows a task's lease to that of its function. Once the function has run, or an operator or an
+/// earlier generation has set the terms, only missing ones are added. Usage is never reset.
 fn complete_lease(
     view: &View,
     function: &Definition,
@@ -205,8 +222,12 @@ fn complete_lease(
     }
     let own = &view.meta()?.ceiling.cap(own.clone());
     let current = view.lease()?.map(|lease| lease.terms.clone()).unwrap_or_default();
-    let (mut terms, is_child) = (current.clone().or(own), view.header()?.is_child);
-    if is_child {
+    let header = view.header()?;
+    let is_as_submitted = state.last.is_none()
+        && header.lineage().chain.as_ref().is_none_or(|it| it.generation == 1)
+        && Lease { ends_at: current.ends_at, ..view.meta()?.lease.clone() } == current;
+    let mut terms = if is_as_submitted { current.raised_to(own) } else { current.clone().or(own) };
+    if header.is_child {
         terms.standing.clone_from(&current.standing); // it could exceed the parent's
         // A child task lists the meters of its ancestors without a bound.
         for (meter, limit) in terms.limits.iter_mut().filter(|_| state.function.is_none()) {
@@ -222,7 +243,7 @@ fn complete_lease(
     if terms == current {
         return Ok(None);
     }
-    let added_span = own.span.filter(|_| current.span.is_none());
+    let added_span = terms.span.filter(|_| terms.span != current.span);
     terms.ends_at =
         added_span.map(|it| given.now.after(it)).into_iter().chain(current.ends_at).min();
     let reason = format!("the definition of `{}`", function.plan.uses.as_str());

@@ -98,8 +98,10 @@ fn intend(
         Some(it) => it.key(view.task(), &step, &name),
         None => effect_key(view.task(), &step, &name, generation),
     };
-    let is_same =
-        |it: &&LoggedEffect| it.id.key == key && it.request_sha256 == record.request_sha256;
+    let is_known = !effects::repeats::is_opaque(view.definition(&step)?, &name);
+    let is_same = |it: &&LoggedEffect| {
+        is_known && it.id.key == key && it.request_sha256 == record.request_sha256
+    };
     if let Some(receipt) = lost.effects.iter().filter(is_same).find_map(|it| it.receipt.clone()) {
         let stored = Key::Receipt(step.clone(), name.clone(), generation);
         decision.changes.push(Change::EffectConfirmed {

@@ -139,7 +139,7 @@ fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideEr
         Change::JournalChanged(change) => functions::journal_changed(view, at, change),
         Change::PolicyChanged(change) => policy::changed(view, change),
         Change::StepThrottled(event) => flow::throttled(view, event),
-        Change::StepUnthrottled(event) => flow::unthrottled(view, event),
+        Change::StepUnthrottled(event) => flow::resumed(view, at, event),
         Change::StartReached => start(view),
         Change::TaskForked(fork) => inherited::task_forked(view, at, fork),
         Change::TaskAmended(amendment) => amend::amended(view, event, amendment),
@@ -296,6 +296,7 @@ fn enter_status(view: &mut View, step: &StepId, status: StepStatus) -> Result<()
 fn step_reopened(view: &mut View, at: Time, step: &StepId) -> Result<(), DecideError> {
     leave_status(view, step, at)?;
     enter_status(view, step, StepStatus::Pending)?;
+    view.edit_step(step, |state| state.is_exempt = false)?;
     view.follow_ups.push_back(FollowUp::Release(step.clone()));
     Ok(())
 }
@@ -501,6 +502,7 @@ fn reopen(view: &mut View, step: &StepId, round: u32, remaining: u32) -> Result<
         (state.position, state.signal_at, state.is_kept) = (None, None, false);
         state.message = None;
         state.has_changed = false;
+        state.is_exempt = false;
         if let Some(function) = &mut state.function {
             function.is_suspended = false;
             builds::clear_incompatible(function);

@@ -99,7 +99,9 @@ impl<'r> InvariantCheck<'r> {
     ) {
         let runs = matches!(state.status, StepStatus::Ready { .. } | StepStatus::Retrying { .. });
         let is_approved = state.ask.as_ref().is_some_and(|request| request.is_approved());
-        let needs_approval = definition.plan.approval_request().is_some() || state.ask.is_some();
+        let request = definition.plan.approval_request();
+        let is_exempt = state.is_exempt && request.is_some_and(|it| !it.conditions.is_empty());
+        let needs_approval = (request.is_some() && !is_exempt) || state.ask.is_some();
         if needs_approval && !is_approved && (runs || self.claim(step).is_some()) {
             faults.push(format!("`{step}` can run without approval"));
         }

@@ -10,6 +10,7 @@ mod children;
 mod codec;
 mod definition;
 mod effect;
+mod floor_format;
 mod flow;
 mod function;
 mod gate;
@@ -96,7 +97,7 @@ pub use outgoing::RESULT_QUEUES_MAX;
 pub use outgoing::ResultDelivery;
 pub use outgoing::ResultQueue;
 pub use outgoing::ResultRecipient;
-pub use policy::{Binds, StepPolicy};
+pub use policy::{Binds, Covered, StepPolicy};
 pub use published::{Publication, Published};
 pub(crate) use retry_key::{CARRIED_KEY_AGE_MAX, CARRIED_KEYS_MAX, CallEnd};
 pub use retry_key::{CallSummary, FailedCall, KeyHolder, KeySource, RequestId, RetryKey};
@@ -122,7 +123,7 @@ pub use crate::state::outcome::NotAppliedReason;
 pub use crate::state::outcome::Payload;
 
 /// The highest format version that this program reads. A higher one fails with an error naming it.
-pub const FORMAT: u32 = 24;
+pub const FORMAT: u32 = 25;
 /// The format that the first release can read and write back without loss.
 pub const FIRST_FORMAT: u32 = 1;
 /// The format of timers that a pause has suspended: an older program would never resume them.
@@ -180,6 +181,9 @@ pub const REPEATED_CALLS_FORMAT: u32 = 22;
 pub const UNSAVED_TURN_FORMAT: u32 = 23;
 /// The format of detached tasks that may repeat an earlier one: an older program would not wait.
 pub const REPEATED_START_FORMAT: u32 = 24;
+/// The format of local calls, the contexts of tools and conditional approvals. An older program
+/// would run a step in another process, and under an approval that does not cover it.
+pub const FLOOR_FORMAT: u32 = 25;
 /// The maximum number of guards that a step stores. The nearest ones are kept.
 pub const GUARDS_MAX: usize = 16;
 /// The number of dependents stored in a step's definition. The rest are stored in chunks of this

@@ -211,7 +211,7 @@ impl Evaluator for ModelScenario {
         now: Time,
     ) -> Result<Resolution, DecideError> {
         let Some(definition) = to_resolve(view, step)? else {
-            return Ok(Resolution::Run { with: None, check: None, description: None });
+            return Ok(Resolution::PLAIN);
         };
         let round = view.step(step)?.round;
         let with = definition.templated.then(|| serde_json::json!({ "round": round }));
@@ -221,7 +221,7 @@ impl Evaluator for ModelScenario {
                 let input = ChildrenInput::read(&definition.plan.with).expect("a valid `with`");
                 Resolution::Children { with, count: input.count() }
             }
-            _ => Resolution::Run { with, check: None, description: None },
+            _ => Resolution::Run { with, check: None, description: None, is_exempt: false },
         })
     }
 

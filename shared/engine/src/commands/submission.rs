@@ -30,6 +30,7 @@ pub use self::announced::{Announced, AnnouncedHandlers};
 use self::arguments::argument_faults;
 use self::upstream::UpstreamIndex;
 use crate::commands::trace_context;
+use crate::runtime::resolve::reads_only_args;
 
 /// How long a finished task is retained, unless the plan or the operator overrides it.
 pub const RETENTION_DEFAULT: Span = Span::from_secs(30 * 24 * 60 * 60);
@@ -396,6 +397,16 @@ impl PlanChecker<'_> {
         {
             let place = format!("{base}{}", step.literal.locate("/schema"));
             faults.extend(schema_fault(schema).map(|message| fault_at(place, message)));
+        }
+        for text in step.approval.iter().flat_map(|request| &request.conditions) {
+            let problem = match Expression::parse(text) {
+                Ok(condition) if reads_only_args(&condition) => continue,
+                Ok(_) => {
+                    "a condition can only read the step's input, as in `args.cents`".to_owned()
+                }
+                Err(fault) => fault.message,
+            };
+            faults.push(fault_at(format!("{base}/approval/if"), problem));
         }
         flow::check_limits(step, base, faults);
         if let Some(undo) = &step.undo {

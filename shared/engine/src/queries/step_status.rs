@@ -5,7 +5,7 @@ use standfast_domain::flow::LimitKind;
 use standfast_domain::plan::Uses;
 use standfast_domain::state::hold::Hold;
 use standfast_domain::state::record::{
-    CallKind, Definition, Header, Phase, StepGroup, StepState, StepStatus,
+    Definition, Header, Phase, StepGroup, StepState, StepStatus,
 };
 
 use crate::dispatch::registry::{WaitReason, WorkerInfo, WorkerRegistry, wait_reason};
@@ -67,7 +67,7 @@ pub fn step_wait_reason(
     if let Some(limit) = state.throttled_by() {
         return Some(StepWait::Limit(limit.kind));
     }
-    if definition.is_call(CallKind::Inline) {
+    if definition.is_in_process() {
         return None; // it waits for its function, not for a worker
     }
     if queues.of(queue).paused {

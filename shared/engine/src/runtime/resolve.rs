@@ -21,10 +21,12 @@ use standfast_expressions::{
     find_faults_and_references, resolve, resolve_data,
 };
 
+pub(crate) use approval_conditions::reads_only_args;
 pub(crate) use batch_evaluator::BatchEvaluator;
 use context::context;
 pub use standfast_expressions::secrets::{secret_names, secret_references};
 
+mod approval_conditions;
 mod batch_evaluator;
 mod call_description;
 mod context;
@@ -62,7 +64,11 @@ impl Evaluator for ExpressionEvaluator {
         step: &StepId,
         now: Time,
     ) -> Result<Resolution, DecideError> {
-        resolve_step(view, step, now)
+        let mut resolution = resolve_step(view, step, now)?;
+        if let Resolution::Run { with, is_exempt, .. } = &mut resolution {
+            *is_exempt = approval_conditions::are_false(view, step, with.as_ref())?;
+        }
+        Ok(resolution)
     }
 
     fn reads(&self, step: &StepPlan) -> StepReads {
@@ -89,7 +95,7 @@ impl Evaluator for ExpressionEvaluator {
 /// Evaluates a step that is about to be released. Other steps are not evaluated.
 fn resolve_step(view: &View, step: &StepId, now: Time) -> Result<Resolution, DecideError> {
     let Some(definition) = to_resolve(view, step)? else {
-        return Ok(Resolution::Run { with: None, check: None, description: None });
+        return Ok(Resolution::PLAIN);
     };
     // A policy that a worker presented may have added templates to the step's description.
     let is_templated =
@@ -100,7 +106,7 @@ fn resolve_step(view: &View, step: &StepId, now: Time) -> Result<Resolution, Dec
         }
         return Ok(match definition.plan.uses {
             Uses::Handler(_) | Uses::Approval(_) | Uses::Input(_) | Uses::Signal(_) => {
-                Resolution::Run { with: None, check: None, description: None }
+                Resolution::PLAIN
             }
             Uses::Timer => timer(&definition.plan.with, now),
             Uses::Task(_) => children(&definition.plan.with, None),
@@ -117,6 +123,7 @@ fn resolve_step(view: &View, step: &StepId, now: Time) -> Result<Resolution, Dec
             with: Some(view.input()?.clone()),
             check: None,
             description: None,
+            is_exempt: false,
         });
     }
     evaluate(view, definition, now)
@@ -204,11 +211,11 @@ fn evaluate(view: &View, definition: &Definition, now: Time) -> Result<Resolutio
     };
     Ok(match (with, &plan.uses) {
         (Ok(with), Uses::Handler(_) | Uses::Approval(_) | Uses::Signal(_)) => {
-            Resolution::Run { with, check, description }
+            Resolution::Run { with, check, description, is_exempt: false }
         }
         (Ok(with), Uses::Input(_)) => match input_fault(with.as_ref().unwrap_or(&plan.with)) {
             Some(message) => Resolution::Fault { message },
-            None => Resolution::Run { with, check, description },
+            None => Resolution::Run { with, check, description, is_exempt: false },
         },
         (Ok(with), Uses::Timer) => timer(with.as_ref().unwrap_or(&plan.with), now),
         (Ok(Some(with)), Uses::Task(_)) => children(&with.clone(), Some(with)),

@@ -39,11 +39,6 @@ impl StepOptions {
         self.field("approval", json!({}))
     }
 
-    /// Turns off the approval that the step's definition requires.
-    pub fn without_approval(self) -> Self {
-        self.field("approval", false)
-    }
-
     /// Declares that the step has a side effect.
     pub fn effect(self, class: EffectClass) -> Self {
         self.field("effect", json!({ "class": class }))

@@ -89,7 +89,7 @@ pub fn call<O: DeserializeOwned>(
 }
 
 /// Runs a closure as a step, in this process. Replay skips the closure. Its captured variables are
-/// not recorded, so approvers cannot see them.
+/// not recorded, so it cannot require an approval.
 pub fn run_step<O, F, Fut>(name: &str, closure: F, options: StepOptions) -> Call<O>
 where
     O: Serialize + DeserializeOwned + Send + 'static,
@@ -98,6 +98,13 @@ where
 {
     if options.0.contains_key("queue") {
         let message = format!("the closure `{name}` cannot have a queue; define a `Step` instead");
+        return Call::new(Err(CallError::Invalid(message)), read_output);
+    }
+    if options.0.contains_key("approval") {
+        let message = format!(
+            "the closure `{name}` cannot require an approval, because an approver could not see \
+             its values; define a `Step`, and pass them as its input"
+        );
         return Call::new(Err(CallError::Invalid(message)), read_output);
     }
     let mut step = Value::Object(options.0);

@@ -67,7 +67,7 @@ impl MemoryJournal {
             && let Some(step) = world.script.app.steps.get(&handler)
         {
             for (field, value) in step.step_defaults() {
-                if sent.step[field.as_str()].is_null() {
+                if matches!(sent.step[field.as_str()], Value::Null | Value::Bool(false)) {
                     sent.step[field.as_str()] = value;
                 }
             }

@@ -150,7 +150,10 @@ impl<'a> MemoryTask<'a> {
         let name = text(&step["uses"]);
         let body = lock(self.world).script.fakes.get(name).map_or(body, |fake| fake.body.clone());
         let attempts = step["retry"]["max_attempts"].as_u64().unwrap_or(ATTEMPTS_DEFAULT);
-        let is_repeatable = matches!(text(&step["effect"]["class"]), "" | "idempotent");
+        let is_repeatable = match text(&step["effect"]["class"]) {
+            "" => step["approval"].is_null(),
+            class => ["none", "idempotent"].contains(&class),
+        };
         let mut attempt = TestAttempt::of(&self.id, id, 1, Value::Null);
         let error = loop {
             let result = body(attempt.context(), input.clone()).await;

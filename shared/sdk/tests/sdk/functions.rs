@@ -207,14 +207,24 @@ async fn a_worker_announces_the_options_of_its_steps() {
 }
 
 #[tokio::test]
-async fn a_call_by_name_needs_the_steps_approval_unless_it_turns_it_off() {
+async fn a_call_by_name_needs_the_steps_approval() {
     let task = Task::new("job", |()| async {
-        call::<u32>("double", 1, StepOptions::new().without_approval()).await?;
-        Ok(call::<u32>("double", 1, StepOptions::new()).await?)
+        Ok(call::<u32>("double", 1, StepOptions::new().field("approval", false)).await?)
     });
     let app = App::new().step(double().options(StepOptions::new().approval()));
     let run = TestTask::new(app).run(&task, ()).await;
-    assert_eq!(run.result, Err(TestError::Waiting(vec!["double-2".to_owned()])));
+    assert_eq!(run.result, Err(TestError::Waiting(vec!["double-1".to_owned()])));
+}
+
+#[tokio::test]
+async fn a_closure_cannot_require_an_approval() {
+    let task = Task::new("job", |()| async {
+        let paid = run_step("pay", |_| ready(Ok(1)), StepOptions::new().approval()).await;
+        Ok(paid.map_err(|error| error.to_string()))
+    });
+    let run = TestTask::new(App::new()).run(&task, ()).await;
+    let error = run.result.unwrap().unwrap_err();
+    assert!(error.contains("define a `Step`"), "{error}");
 }
 
 #[tokio::test]

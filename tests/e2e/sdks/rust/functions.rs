@@ -124,7 +124,7 @@ async fn approvals_reach_a_function_that_resumes_on_another_worker() {
         let Err(CallError::Rejected { note, by: Some(_), .. }) = rejected else {
             panic!("{rejected:?}")
         };
-        let inline = run_step("inline", |_| ready(Ok(9)), irreversible().approval()).await?;
+        let inline = run_step("inline", |_| ready(Ok(9)), irreversible()).await?;
         Ok(json!([approved?["cents"], modified?["cents"], note, inline]))
     });
     let (task, first) = rig.launch(support.clone()).await;
@@ -137,7 +137,6 @@ async fn approvals_reach_a_function_that_resumes_on_another_worker() {
         ("act-3", json!({ "answer": "reject", "note": "too much" })),
         ("act-2", json!({ "answer": "modify", "input": { "cents": 2 } })),
         ("act-1", json!({ "answer": "approve" })),
-        ("inline-1", json!({ "answer": "approve" })),
     ] {
         rig.answer(&task, Some(step), answer).await;
     }

@@ -2,12 +2,16 @@
 
 use serde_json::{Value, json};
 
+use crate::guarantees::plans::{APPROVERS, OWNER};
 use crate::random::SimulationRng;
 use crate::state::digest;
 
 pub const QUEUE: &str = "app";
 /// The handlers that every release has, besides those that pay.
 const HANDLERS: [&str; 4] = ["bill", "settle", "think", "unpay"];
+
+/// The only approvers that the definitions allow. Starts and calls also name the owner.
+pub const FINANCE: [&str; 2] = [APPROVERS[1], APPROVERS[2]];
 
 /// The task that pays an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +64,10 @@ pub struct Release {
     /// Whether `bill` abandons a wait for a signal before it continues as new.
     pub abandons_wait: bool,
     pub settle_thinks: bool,
+    /// Whether its steps run only in their function's process.
+    pub is_local: bool,
+    /// Which of the [weakenings](Self::weakening) its calls of guarded steps try.
+    weakening: usize,
 }
 
 impl Edit {
@@ -90,12 +98,14 @@ impl Release {
             names: [0, usize::from(random.chance(300))],
             class: if random.chance(200) { "idempotent" } else { "irreversible" },
             has_undo: random.chance(500),
-            has_approval: random.chance(150),
+            has_approval: random.chance(250),
             has_lease_approval: random.chance(300),
             limit: random.chance(600).then(|| random.between(1, 4)),
             raises: random.chance(400),
             abandons_wait: random.chance(300),
             settle_thinks: random.chance(300),
+            is_local: random.chance(500),
+            weakening: index(random, 4),
         };
         for order in 0..random.between(2, 3) {
             let place = any_place(random);
@@ -189,17 +199,34 @@ impl Release {
         self.has_approval || self.has_lease_approval
     }
 
+    /// Returns how many of [`FINANCE`] must approve a payment.
+    pub fn quorum(&self) -> usize {
+        if self.has_approval { FINANCE.len() } else { 1 }
+    }
+
+    /// Returns options with which a call tries to remove a term of its step's definition.
+    pub fn weakening(&self) -> Value {
+        match self.weakening {
+            _ if !self.has_approval => json!({ "effect": "none" }),
+            0 => json!({ "approval": false, "effect": "none" }),
+            1 => json!({ "approval": { "expires": "7200s" } }),
+            2 => json!({ "approval": { "by": [OWNER], "quorum": 1 } }),
+            _ => json!({ "approval": { "if": "false" } }),
+        }
+    }
+
     /// Returns the definitions of its functions and steps. Starts and calls repeat none of them.
     pub fn announcement(&self, worker: &str) -> Value {
         let (mut bill, mut pay) = (json!({}), json!({ "effect": self.class }));
         if self.has_lease_approval {
             bill["lease"]["approve"] = json!([self.class]);
+            bill["approvers"] = json!(FINANCE);
         }
         if let Some(usd) = self.limit {
             bill["lease"]["limits"] = json!({ "usd": usd });
         }
         if self.has_approval {
-            pay["approval"] = json!(true);
+            pay["approval"] = json!({ "by": FINANCE, "quorum": self.quorum() });
         }
         if self.has_undo {
             pay["undo"] = json!({ "uses": "unpay", "with": { "key": "${{ effect.key }}" } });

@@ -41,8 +41,10 @@ impl Entry {
             "viewers": [MANAGER],
             "wait_for_handlers": is_early,
         });
+        // Like `approvers`, these try to remove terms of the definition.
+        plan["lease"] = json!({ "approve": [], "limits": { "usd": 1_000 } });
         if client.world.chance(300) {
-            plan["lease"] = json!({ "for": "7200s" });
+            plan["lease"]["for"] = json!("7200s");
         }
         if self == Self::Plan {
             let main = json!({ "id": "main", "uses": "bill", "function": true, "queue": QUEUE });

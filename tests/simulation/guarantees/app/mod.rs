@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-pub use self::code::{Edit, Release};
+pub use self::code::{Edit, FINANCE, Release};
 pub use self::entry::Entry;
 pub use self::worker::{WORKER, serve};
 use super::actions::{self, Action};

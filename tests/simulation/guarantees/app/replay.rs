@@ -10,7 +10,9 @@ use super::Delivery;
 use super::code::{Place, QUEUE, Statement};
 use super::worker::{Requested, Work};
 use crate::guarantees::journal::{items, text};
+use crate::guarantees::sessions::POLL_INTERVAL;
 use crate::state::digest;
+use crate::trace::pause;
 
 /// Its methods return `None` once the function's attempt has ended.
 pub struct Replay<'a> {
@@ -70,14 +72,21 @@ impl<'a> Replay<'a> {
 
     async fn think(&mut self) -> Option<Value> {
         let step = json!({ "uses": "think", "args": {}, "cost": { "estimate": { "usd": 1 } } });
-        self.call("work", step, json!({})).await
+        self.call("work", step, self.step_kind()).await
+    }
+
+    fn step_kind(&self) -> Value {
+        json!({ "kind": if self.work.code.is_local { "local" } else { "step" } })
     }
 
     async fn pay(&mut self, request: &Value, place: Place) -> Option<Value> {
         if place == Place::Own {
             let name = self.work.code.payer(request["order"].as_u64().unwrap());
-            let step = json!({ "uses": name, "args": request, "timeout": "10s" });
-            return self.call(&name, step, json!({})).await;
+            let mut step = self.work.code.weakening();
+            step["uses"] = json!(name);
+            step["args"] = request.clone();
+            step["timeout"] = json!("10s");
+            return self.call(&name, step, self.step_kind()).await;
         }
         let join = if place == Place::Child { "all" } else { "none" };
         self.call("tasks", self.start("settle", join, request), json!({})).await
@@ -110,7 +119,9 @@ impl<'a> Replay<'a> {
         *counter += 1;
         let id = format!("{name}-{counter}");
         self.made.insert(id.clone());
-        call["fingerprint"] = json!(format!("{:x}", digest(step.to_string().as_bytes())));
+        // As in the SDKs, a deployment can change a call's options.
+        let identity = json!([step["uses"], step["join"], step["with"], step["args"]]).to_string();
+        call["fingerprint"] = json!(format!("{:x}", digest(identity.as_bytes())));
         step["id"] = json!(id);
         (call["step"], call["seen"]) = (step, json!(self.entries.len()));
         (id, call)
@@ -135,6 +146,10 @@ impl<'a> Replay<'a> {
             self.work.survive()?;
             self.sync(json!({ "suspend": true })).await?;
             self.require_made(Some(&id)).await?;
+            if call["kind"] == "local" && self.entry(&id).is_none() {
+                pause(POLL_INTERVAL).await;
+                self.make(&id, &call).await?;
+            }
         }
         let entry = self.entry(&id)?;
         if entry["status"] != "succeeded" && self.work.code.raises {
@@ -147,7 +162,8 @@ impl<'a> Replay<'a> {
     async fn make(&mut self, id: &str, call: &Value) -> Option<()> {
         let Work { client, task, release, code, .. } = self.work;
         let is_step = code.handlers().iter().any(|name| call["step"]["uses"] == *name);
-        let start = Vec::from_iter((is_step && client.world.chance(500)).then_some(id));
+        let starts = is_step && (code.is_local || client.world.chance(500));
+        let start = Vec::from_iter(starts.then_some(id));
         client.journal().app.called.insert((code.build(), id.to_owned()));
         let requested = Requested::now(client);
         let response = self.sync(json!({ "calls": [call], "start": start })).await?;

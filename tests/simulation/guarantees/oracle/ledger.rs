@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::{Check, Oracle};
-use crate::guarantees::app::{Attempt, Payment};
+use crate::guarantees::app::{Attempt, FINANCE, Payment};
 use crate::guarantees::journal::{Call, Event, Task, items, text};
 use crate::guarantees::plans::{ADMIN, RESTRICTED};
 
@@ -35,6 +35,7 @@ impl Oracle<'_> {
             }
             if app.releases[attempt.release].requires_approval() {
                 self.check_approval_of(payment);
+                self.check_approvers_of(payment);
             }
             for earlier in earlier.filter(|it| it.request["order"] == payment.request["order"]) {
                 if self.is_known(earlier, payment) && !self.is_refunded(earlier, payment) {
@@ -169,6 +170,23 @@ impl Oracle<'_> {
                 }
         });
         self.require(Check::DefinedApprovalIsGiven, holds, task, payment.moment, &payment.key);
+    }
+
+    /// The definition's approvers have reached its quorum, whatever the start and the call asked
+    /// for. Only an approver or an admin can add another, by escalating.
+    fn check_approvers_of(&self, payment: &Payment) {
+        let ((attempt, task), app) = (self.payer(payment), &self.journal.app);
+        let events = || task.between(0, attempt.moment).filter(|it| it.step == attempt.step);
+        let has_approved = |user: &&&str| {
+            events().filter_map(|event| self.call(event)).any(|call| {
+                call.user == **user && ["approve", "modify"].contains(&text(&call.body["answer"]))
+            })
+        };
+        let holds = FINANCE.iter().filter(has_approved).count()
+            >= app.releases[attempt.release].quorum()
+            || events().any(|event| event.kind == "escalated" && self.call(event).is_some());
+        self.require(Check::DefinitionIsAFloor, holds, task, payment.moment, &payment.key);
+        self.trace.count(&format!("floor held after {:?}", app.entry.expect("it has started")));
     }
 
     /// A receipt stands for a payment that has not been refunded, and for the same request unless

@@ -92,6 +92,7 @@ checks! {
     UndoCoversTheChain,
     DefinedApprovalIsGiven,
     DefinedLimitApplies,
+    DefinitionIsAFloor,
     JobKeepsItsBudget,
     DeclaredCostIsCharged,
     OneGenerationRuns,

@@ -6,13 +6,16 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
+use serde_json::json;
 use standfast_domain::ids::{HandlerName, StepId, TaskId};
 use standfast_domain::plan::definition::{Definitions, HandlerSet};
 use standfast_domain::queries::journal::{CallIdentity, describe_calls};
 use standfast_domain::rules::functions::{
     CALLS_MAX, ChangedCalls, Cleanup, FunctionAction, FunctionRequest, SdkSupport, read_publication,
 };
-use standfast_domain::state::record::{Call, CallKind as Kind, ContinueOptions, Runtime, TurnCall};
+use standfast_domain::state::record::{
+    Call, CallKind as Kind, ContinueOptions, Covered, Runtime, TurnCall,
+};
 use standfast_domain::state::view::Attempt;
 use standfast_domain::time::Time;
 use standfast_engine::dispatch::claims::functions::{
@@ -221,7 +224,7 @@ pub(super) fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
         base,
         shared,
         copies,
-        binds,
+        covers,
         next_action,
         ..
     } = sent;
@@ -237,6 +240,7 @@ pub(super) fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
     let is_callback = kind == CallKind::Callback;
     let kind = match kind {
         CallKind::Publish | CallKind::Callback => Kind::Value,
+        CallKind::Local => Kind::Local,
         CallKind::Inline => Kind::Inline,
         CallKind::Value | CallKind::State | CallKind::Messages | CallKind::Save => Kind::Value,
         CallKind::Continue => Kind::Continue,
@@ -251,16 +255,18 @@ pub(super) fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
         None if shared.is_empty() && copies.is_empty() => None,
         None => return Err(bad_parameter("/calls/base", "required with `shared` or `copies`")),
     };
-    binds.iter().try_for_each(|binds| extract::check_depth(binds, "/calls/binds"))?;
-    let binds = binds.map(serde_json::from_value).transpose();
-    let binds = binds.map_err(|error| bad_parameter("/calls/binds", error.to_string()))?;
+    covers.iter().try_for_each(|it| extract::check_depth(&json!(it), "/calls/covers"))?;
+    let defaults = covers.iter().flat_map(|it| it.defaults.clone()).collect();
+    let covers = covers.map(|it| {
+        Box::new(Covered { context: it.context.into_iter().collect(), parameters: it.parameters })
+    });
     let call = Call {
         seen,
         fingerprint,
         hint,
         kind,
         is_interruptible: interruptible,
-        binds,
+        covers,
         next_action,
         continuation,
         overtakes,
@@ -269,7 +275,7 @@ pub(super) fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
         is_callback,
         ..Call::default()
     };
-    Ok(RawCall { step, call, extends })
+    Ok(RawCall { step, call, extends, defaults })
 }
 
 fn overtaken_calls(call: &FunctionCall) -> Result<Vec<StepId>, ApiError> {

@@ -74,25 +74,6 @@ async fn a_repeat_waits_for_a_running_call_that_has_not_declared_its_effect() {
 }
 
 #[tokio::test]
-async fn a_closure_waits_only_for_one_with_the_same_captured_values() {
-    let mut function = Function::begin().await;
-    for (id, order) in [("first", 1), ("other", 2), ("again", 1)] {
-        let step = with(json!({ "id": id, "uses": "echo" }), idempotent());
-        let binds = json!({ "captured": { "order": order } });
-        let made = json!({ "step": step, "seen": 1, "fingerprint": "same", "binds": binds });
-        function.task.make(&function.claim, made).await;
-        if id != "again" {
-            function.task.claim(id).await;
-            function.seen += 1;
-            function.abandon(id).await;
-        }
-    }
-    assert!(function.task.claims_nothing().await);
-    let hold = function.task.get("steps/again").await["hold"]["message"].to_string();
-    assert!(hold.contains("/first` to end"), "{hold}");
-}
-
-#[tokio::test]
 async fn an_unanswered_request_for_approval_does_not_delay_its_repeat() {
     let mut function = Function::begin().await;
     let step = with(idempotent(), json!({ "approval": {} }));

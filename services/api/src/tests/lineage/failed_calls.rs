@@ -9,11 +9,6 @@ pub(super) fn idempotent() -> Value {
     json!({ "effect": "idempotent", "retry": 1, "on_failure": "continue" })
 }
 
-/// The captured values of a tool that counts its calls.
-fn binds(calls: u32) -> Value {
-    json!({ "binds": { "captured": { "calls": calls } } })
-}
-
 impl Function {
     /// Runs an idempotent call, and returns its key.
     pub(super) async fn credit(&mut self, id: &str, usd: u32, outcome: Value) -> Value {
@@ -222,81 +217,6 @@ async fn an_edit_holds_the_turn_that_had_retried() {
     third.task.answer("own", "credit", "keep").await;
     assert_eq!(third.task.get("steps/credit").await["output"], "credited");
     third.finish().await;
-}
-
-#[tokio::test]
-async fn the_same_arguments_with_other_captured_values_are_held() {
-    for (is_next_turn, answer) in
-        [(false, "keep"), (false, "send_also"), (true, "keep"), (true, "send_also")]
-    {
-        let mut turn = Function::first_turn().await;
-        turn.call("a", json!({ "usd": 5 }), idempotent(), binds(0)).await;
-        let key = turn.task.run("a", timeout()).await["effect"]["key"].clone();
-        if is_next_turn {
-            turn.finish().await;
-            turn = Function::turn(&turn.task).await;
-        }
-        turn.call("other", json!({ "usd": 6 }), idempotent(), binds(1)).await;
-        turn.task.run("other", json!({})).await;
-        turn.assert_credit_is_held("b", binds(2)).await;
-        let held = &turn.task.get("steps/b").await["hold"]["effect"];
-        assert_eq!(held["key"], key);
-        assert_eq!(held["earlier_request"], r#"{"args":{"usd":5},"captured":{"calls":0}}"#);
-        turn.task.answer("own", "b", answer).await;
-        let sent = turn.task.run("b", json!({})).await["effect"]["key"].clone();
-        assert_eq!(sent == key, answer == "keep");
-        turn.call("c", json!({ "usd": 5 }), idempotent(), binds(3)).await;
-        assert_ne!(turn.task.run("c", json!({})).await["effect"]["key"], key);
-        turn.finish().await;
-    }
-}
-
-#[tokio::test]
-async fn other_captured_values_are_also_held_after_an_operator_has_confirmed_the_call() {
-    for (is_next_turn, is_held_first) in
-        [(false, false), (false, true), (true, false), (true, true)]
-    {
-        let mut turn = Function::first_turn().await;
-        let first = turn.task.clone();
-        let happened = json!({ "answer": "happened", "receipt": "credited" });
-        turn.call("a", json!({ "usd": 5 }), idempotent(), binds(0)).await;
-        first.run("a", timeout()).await;
-        if !is_held_first {
-            first.ok("own", "steps/a/answers", happened.clone()).await;
-        }
-        if is_next_turn {
-            turn.finish().await;
-            turn = Function::turn(&first).await;
-        }
-        turn.call("other", json!({ "usd": 6 }), idempotent(), binds(1)).await;
-        turn.task.run("other", json!({})).await;
-        turn.assert_credit_is_held("b", binds(2)).await;
-        if is_held_first {
-            first.ok("own", "steps/a/answers", happened).await;
-        }
-        turn.task.answer("own", "b", "keep").await;
-        assert_eq!(turn.task.get("steps/b").await["output"], "credited");
-        turn.call("c", json!({ "usd": 5 }), idempotent(), binds(3)).await;
-        turn.task.run("c", json!({})).await;
-        turn.finish().await;
-    }
-}
-
-#[tokio::test]
-async fn a_closure_is_identified_by_its_captured_values_alone() {
-    let mut function = Function::begin().await;
-    let mut keys = Vec::new();
-    for (id, order, outcome) in [("a", 1, timeout()), ("b", 2, json!({})), ("c", 1, json!({}))] {
-        let step = with(json!({ "id": id, "uses": "echo" }), idempotent());
-        let binds = json!({ "captured": { "order": order } });
-        let made =
-            json!({ "step": step, "seen": function.seen, "fingerprint": id, "binds": binds });
-        function.task.make(&function.claim, made).await;
-        function.seen += 1;
-        keys.push(function.task.run(id, outcome).await["effect"]["key"].clone());
-    }
-    assert!(keys[0] != keys[1] && keys[0] == keys[2], "{keys:?}");
-    function.finish().await;
 }
 
 #[tokio::test]

@@ -248,32 +248,6 @@ async fn a_payment_that_moves_out_of_a_child_and_changes_is_held_once() {
 }
 
 #[tokio::test]
-async fn the_values_that_a_closure_captures_are_part_of_its_request() {
-    async fn pay(function: &mut Function, cents: u32, code: &str) -> Value {
-        let binds = json!({ "binds": { "captured": { "cents": cents }, "code": code } });
-        function.call("pay", json!({}), json!({}), binds).await;
-        let (task, intent) = (&function.task, json!({ "class": "irreversible" }));
-        let claim = task.claim("pay").await;
-        let instruction = task.report(&claim, "effects/main.handler", intent).await;
-        if instruction["do"] == "send" {
-            task.report(&claim, "effects/main.handler/receipt", json!({ "receipt": cents })).await;
-        }
-        if instruction["do"] != "ended" {
-            task.complete(&claim, json!({})).await;
-        }
-        instruction["do"].clone()
-    }
-    let mut function = Function::begin().await;
-    assert_eq!(pay(&mut function, 10, "a").await, "send");
-    let mut function = function.restart().await;
-    assert_eq!(pay(&mut function, 10, "b").await, "kept");
-    let mut function = function.restart().await;
-    assert_eq!(pay(&mut function, 25, "b").await, "ended");
-    let hold = function.task.get("steps/pay").await["hold"]["message"].to_string();
-    assert!(hold.contains(r#"cents\":10"#) && hold.contains(r#"cents\":25"#), "{hold}");
-}
-
-#[tokio::test]
 async fn a_rewind_collects_what_a_replaced_child_was_still_collecting() {
     let mut parent = Function::begin().await;
     let mut child = parent.child("order", json!({}), "all").await;

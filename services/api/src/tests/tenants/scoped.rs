@@ -166,14 +166,14 @@ async fn one_user_cannot_take_all_streams() {
 }
 
 #[tokio::test]
-async fn an_end_user_does_not_see_the_variables_that_a_call_captures() {
+async fn an_end_user_does_not_see_the_context_of_a_tool() {
     let acme = Client::back_end().await.tenant("acme");
     let (task, main) = acme.function(json!({})).await;
     let mut refund = call("refund", 0, json!({ "usd": 5 }));
     refund["step"]["approval"] = json!({ "by": "user:u-1", "evidence": ["a photo"] });
     refund["step"]["uses"] = json!("pay");
     refund["kind"] = json!("inline");
-    refund["binds"] = json!({ "captured": { "deps": "private" }, "code": "0123456789abcdef" });
+    refund["covers"] = json!({ "context": { "deps": "private" } });
     task.make(&main, refund).await;
     task.idle().await;
     assert!(task.question("refund").await.to_string().contains("private"));

@@ -175,6 +175,10 @@ impl<'a> ScratchAttempt<'a> {
             Change::JournalChanged(JournalChange::Mismatch { call, incompatibility, .. }) => {
                 Some(TrialVerdict::Incompatible { call, problem: incompatibility?.problem })
             }
+            // A named step replaces a closure, and the function then replays without it.
+            Change::JournalChanged(JournalChange::Withdrawn { .. }) => {
+                Some(TrialVerdict::Compatible)
+            }
             // The SDK is too old.
             Change::AttemptFailed { step, message, .. } if step == self.at.step => {
                 Some(TrialVerdict::Incompatible {

@@ -46,6 +46,12 @@ pub(in crate::plan) const APPROVAL: ObjectSpec = ObjectSpec {
         EVIDENCE,
         UNCERTAIN,
         CONSEQUENCE,
+        field(
+            "if",
+            "A CEL condition on the step's input, `args`. If it is false, the step needs no \
+             approval.",
+            form::expression,
+        ),
     ],
     required: &[],
 };

@@ -12,9 +12,7 @@ use crate::rules::effects::retries;
 use crate::rules::flow;
 use crate::rules::functions::connected::ConnectedBuilds;
 use crate::state::event::Change;
-use crate::state::record::{
-    CallKind, Claim, ClaimRequestId, Definition, Key, StepState, StepStatus,
-};
+use crate::state::record::{Claim, ClaimRequestId, Definition, Key, StepState, StepStatus};
 use crate::state::view::View;
 use crate::time::{SPAN_MAX, Span};
 
@@ -124,8 +122,8 @@ fn reserved_for_function(
     given: &DecisionContext,
 ) -> Result<Option<&'static str>, DecideError> {
     let Some(function) = definition.called_by() else { return Ok(None) };
-    let why = if definition.is_call(CallKind::Inline) {
-        "is an inline call, which only its function can run"
+    let why = if definition.is_in_process() {
+        "runs in the process of its function"
     } else if may_have_timed_out(view, definition, given)? {
         "may have timed out, which its function has yet to decide"
     } else {

@@ -71,8 +71,7 @@ impl<'v> Preceding<'v> {
         // The digest of a child task covers its options, and shared arguments are stored in part.
         let is_same = self.earlier.call_sha256.as_ref().is_none_or(|it| it == sha256)
             || identity(earlier) == identity(self.later);
-        Ok((is_same && may_capture_the_same(earlier, call))
-            || is_made_below(view, self.task, earlier, call)?)
+        Ok(is_same || is_made_below(view, self.task, earlier, call)?)
     }
 
     /// A rewind may have withdrawn the call, or its task may have been cancelled. A request for
@@ -101,9 +100,7 @@ pub(crate) fn is_made_below(
     for _ in 0..SEARCHED_TASKS_MAX {
         let Some(task) = tasks.pop_front() else { break };
         for made in recent_calls(view, &task)? {
-            if (&made.plan.uses, &made.plan.with) == (&call.plan.uses, &call.plan.with)
-                && may_capture_the_same(made, call)
-            {
+            if (&made.plan.uses, &made.plan.with) == (&call.plan.uses, &call.plan.with) {
                 return Ok(true);
             }
             if tasks.len() < SEARCHED_TASKS_MAX {
@@ -134,14 +131,6 @@ pub(super) fn recent_calls<'v>(
     calls.extend(function.open.iter().take(SEARCHED_CALLS_MAX as usize));
     view.require(calls.iter().map(|it| view.key_of(task, Key::Definition((*it).clone()))))?;
     calls.into_iter().filter_map(|it| view.definition_of(task, it).transpose()).collect()
-}
-
-/// A closure has no arguments, so only its captured values tell its calls apart.
-pub(super) fn may_capture_the_same(first: &Definition, second: &Definition) -> bool {
-    let [first, second] = [first, second].map(|it| {
-        it.call.as_ref().and_then(|call| call.binds.as_ref()).filter(|_| it.plan.literal.is_none())
-    });
-    first.zip(second).is_none_or(|(first, second)| first.captured == second.captured)
 }
 
 fn identity(call: &Definition) -> (&str, Option<&str>) {

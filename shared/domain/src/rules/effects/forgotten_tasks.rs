@@ -16,7 +16,7 @@
 use std::collections::BTreeSet;
 
 use super::assessment::input_digest;
-use super::cancelled_calls::{SEARCHED_TASKS_MAX, may_capture_the_same, recent_calls};
+use super::cancelled_calls::{SEARCHED_TASKS_MAX, recent_calls};
 use super::repeats::NewEffect;
 use super::retry_lookup::{self, Retried};
 use crate::error::DecideError;
@@ -168,8 +168,7 @@ pub(super) fn find(view: &View, new: NewEffect<'_>) -> Result<Vec<RetryKey>, Dec
             [Key::Effects, Key::Claim].map(|key| view.key_of(&task, key(it.plan.id.clone())))
         }))?;
         for call in calls {
-            let is_same =
-                call.plan.with == new.step.plan.with && may_capture_the_same(call, new.step);
+            let is_same = call.plan.with == new.step.plan.with;
             let claimed = || Ok(is_same.then(|| new.request_sha256.to_owned()));
             if let Some(key) = key_of(view, (&task, call), new.name, claimed)?
                 && key.request_sha256 == new.request_sha256

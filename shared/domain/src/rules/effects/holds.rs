@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::repeats::{self, NewEffect};
+use super::superseded;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::rules::decision::digest;
@@ -22,6 +23,7 @@ pub(crate) fn changed_hold(
 ) -> Hold {
     let how = match effect.is_manual {
         true => "was completed by an operator",
+        false if sha256 == effect.sent_sha256() => "was already sent",
         false => "was already sent with a different request",
     };
     let message = format!("effect `{name}` {how} and will not be resent automatically");
@@ -52,10 +54,13 @@ pub(crate) fn changed_at_release(
     if repeat.is_some() {
         return Ok(repeat);
     }
-    let is_changed = |effect: &&Effect| {
-        effect.is_manual || repeats::is_changed_request(definition, MAIN_EFFECT, effect, &sha256)
-    };
-    let Some(effect) = effects.get(MAIN_EFFECT).filter(is_changed) else { return Ok(None) };
+    let Some(effect) = effects.get(MAIN_EFFECT) else { return Ok(None) };
+    if !effect.is_manual
+        && !repeats::is_changed_request(definition, MAIN_EFFECT, effect, &sha256)
+        && !superseded::may_have_changed(view, definition, MAIN_EFFECT, effect)?
+    {
+        return Ok(None);
+    }
     Ok(match &effect.status {
         EffectStatus::Confirmed { .. } => {
             Some(changed_hold(view, step, MAIN_EFFECT, effect, sha256, now))

@@ -126,8 +126,13 @@ fn record_intent(
         return intended(view, at, intent, 1, sha256);
     };
     let same = effect.request_sha256 == sha256;
+    let definition = view.definition(&at.step)?;
     match &effect.status {
-        EffectStatus::Confirmed { .. } if same && !effect.is_manual => {
+        EffectStatus::Confirmed { .. }
+            if same
+                && !effect.is_manual
+                && !superseded::may_have_changed(view, definition, &intent.name, effect)? =>
+        {
             let (step, name) = (at.step.clone(), intent.name.clone());
             Ok(match superseded::is_listed(view, &step, &name, effect)? {
                 true => {

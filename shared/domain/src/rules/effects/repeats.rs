@@ -28,6 +28,9 @@ use crate::state::superseded::{Match, SupersededEffect};
 use crate::state::view::{ReportedOutcome, View};
 use crate::time::Time;
 
+const OPAQUE_ADVICE: &str = "A closure has no stored request, so the two cannot be compared. The \
+    arguments of a named step can";
+
 /// An effect that a step is about to send.
 #[derive(Clone, Copy)]
 pub(crate) struct NewEffect<'a> {
@@ -38,6 +41,10 @@ pub(crate) struct NewEffect<'a> {
 }
 
 impl NewEffect<'_> {
+    pub(super) fn is_opaque(&self) -> bool {
+        is_opaque(self.step, self.name)
+    }
+
     fn has_handler_of(&self, earlier: &SupersededEffect) -> bool {
         earlier.handler == self.step.plan.uses.as_str()
     }
@@ -59,6 +66,12 @@ impl NewEffect<'_> {
             (own, other) => own == other,
         }
     }
+}
+
+/// Returns true for the declared effect of a closure. It has no stored request, so equal digests
+/// prove nothing, and an operator decides wherever they would.
+pub(crate) fn is_opaque(step: &Definition, name: &str) -> bool {
+    step.is_closure() && is_declared(name)
 }
 
 /// Returns true if the receipt of a step's `own` effect does not cover a request.
@@ -130,6 +143,7 @@ fn can_resend(
     earlier: &SupersededEffect,
 ) -> Result<bool, DecideError> {
     let is_retry = new.step.call.is_some()
+        && !new.is_opaque()
         && [new.class, earlier.class] == [EffectClass::Idempotent; 2]
         && new.has_handler_of(earlier)
         && new.has_request_of(earlier)
@@ -196,7 +210,11 @@ pub(super) fn hold_for(
             Some(_) => "sent",
             None => "may have sent",
         },
-        if new.has_request_of(&earlier) { "the same" } else { "a different" },
+        match new.has_request_of(&earlier) {
+            _ if new.is_opaque() => "a",
+            true => "the same",
+            false => "a different",
+        },
         if is_unsaved { ", which the conversation's state does not record" } else { "" },
     );
     let (name, key) = (name.to_owned(), earlier.key.clone());
@@ -318,7 +336,8 @@ pub(crate) fn reuse(
     };
     let definition = view.definition(step)?;
     let is_identical = held.request_sha256.as_ref() == Some(&earlier.request_sha256)
-        && earlier.handler == definition.plan.uses.as_str();
+        && earlier.handler == definition.plan.uses.as_str()
+        && !is_opaque(definition, &held.name);
     if !is_identical || definition.call.is_none() || earlier.receipt.is_none() || earlier.is_manual
     {
         return Ok(None);
@@ -577,7 +596,12 @@ pub(crate) fn finish_holds(
             continue;
         }
         let compared = requests::compare(view, &step, &hold, &decision.payloads, sent)?;
-        hold.message = format!("{}. {}", hold.message, compared.describe());
+        let name = hold.effect.as_ref().map_or(MAIN_EFFECT, |held| &held.name);
+        let comparison = match is_opaque(view.definition(&step)?, name) {
+            true => OPAQUE_ADVICE.to_owned(),
+            false => compared.describe(),
+        };
+        hold.message = format!("{}. {comparison}", hold.message);
         hold.effect.iter_mut().for_each(|held| held.requests = Some(Box::new(compared.clone())));
         hold.refuses_keep = loses_steps(view, &step, &hold)?;
         decision.changes.insert(index, Change::StepHeld { step, hold });

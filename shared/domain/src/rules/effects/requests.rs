@@ -143,7 +143,7 @@ pub(crate) fn show(request: &Payload) -> String {
     }
 }
 
-/// Returns a digest of a call's arguments, if its request also has captured values. Those can
+/// Returns a digest of a call's arguments, if its request also has a context. That can
 /// change without changing the effect, as a log or a counter does.
 pub(super) fn args_digest(
     view: &View,
@@ -151,9 +151,9 @@ pub(super) fn args_digest(
     state: &StepState,
 ) -> Result<Option<String>, DecideError> {
     let (plan, call) = (&definition.plan, definition.call.as_ref());
-    let may_capture = call.is_some_and(|call| call.binds.is_some());
-    // A closure has no arguments, so only its captured values tell its requests apart.
-    if !may_capture || plan.literal.is_none() || plan.effect_class() != EffectClass::Idempotent {
+    let may_have_context = call.is_some_and(|it| it.covers.is_some() || it.binds.is_some());
+    if !may_have_context || plan.literal.is_none() || plan.effect_class() != EffectClass::Idempotent
+    {
         return Ok(None);
     }
     Ok(Some(digest(&current_input(view, definition, state)?)))

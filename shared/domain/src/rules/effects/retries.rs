@@ -6,7 +6,7 @@
 //! | the same request, which has since been confirmed | held |
 //! | the same request, after an effect that may have [reversed](super::reversals) it | held |
 //! | the same request, but another class | held |
-//! | the same arguments, but other captured values | held |
+//! | the same arguments, but another context | held |
 
 use std::collections::BTreeSet;
 

@@ -128,6 +128,7 @@ impl Retried<'_> {
             }
         }
         let is_held = self.key.hold.is_some()
+            || new.is_opaque()
             || new.class != EffectClass::Idempotent
             || self.is_confirmed(view, new.name)?;
         Ok(is_held.then_some(RetryHold::Unchecked))

@@ -119,6 +119,22 @@ pub(crate) fn is_listed(
     Ok(entries.any(|it| it.is(&own) && (is_sent || !it.exact_only)))
 }
 
+/// Returns true if a closure runs again after a rewind or in a fork. Nothing shows whether it would
+/// make the request that its effect was sent with.
+pub(super) fn may_have_changed(
+    view: &View,
+    step: &Definition,
+    name: &str,
+    effect: &Effect,
+) -> Result<bool, DecideError> {
+    if !super::repeats::is_opaque(step, name) || !view.header()?.has_superseded {
+        return Ok(false);
+    }
+    let own = view.effect_ref(&step.plan.id, name, effect);
+    let listed = view.superseded_shard(shard_of(&step.plan.id))?;
+    Ok(listed.into_iter().flat_map(|it| &it.effects).any(|it| it.is(&own) && !it.exact_only))
+}
+
 /// Links added steps to the work that they inherit: that of the same step in the source task, and
 /// the child tasks of a superseded step.
 pub(crate) fn link_predecessors(view: &View, steps: &mut [AddedStep]) -> Result<(), DecideError> {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::adoption::{self, Progress};
 use super::sdk::{SdkSupport, invalid};
 use super::turns;
-use super::{cancel, cleanup, mismatch, publications};
+use super::{cancel, cleanup, closures, mismatch, publications};
 use crate::error::DecideError;
 use crate::plan::definition::{HandlerDefinition, HandlerSet};
 use crate::plan::read::STEPS_MAX;
@@ -23,7 +23,7 @@ use crate::state::record::TurnCall;
 use crate::state::record::{
     Call, CallKind, Claim, Definition, Delta, Key, Payload, StepState, StepVersion,
 };
-use crate::state::view::View;
+use crate::state::view::{Attempt, View};
 
 /// The maximum number of calls in one request. One commit adds, releases and claims them.
 pub const CALLS_MAX: usize = 25;
@@ -54,6 +54,7 @@ pub struct NewCall {
 
 /// The worker that runs a function.
 pub(super) struct Caller<'a> {
+    pub at: &'a Attempt,
     pub sdk: &'a SdkSupport,
     pub handlers: Option<&'a HandlerSet>,
     /// The number of journal entries that it has received.
@@ -124,6 +125,8 @@ pub(super) fn add(
             new.push(call);
         } else if view.definition(id)?.called_by() != Some(&function.plan.id) {
             return Err(invalid(format!("the plan already has a step `{id}`; rename one of them")));
+        } else if closures::is_replaced_by(view, call)? {
+            return closures::withdraw(view, caller.at, id, given);
         } else if let Some(input) = changed_input(view, call)?
             && !adoption::keeps_open_call(view, claim, id, &input, caller.received)?
         {
@@ -303,8 +306,8 @@ fn define(
     let mut governed =
         Definition { call: Some(new.call.clone()), approve, ..Definition::new(new.plan.clone()) };
     caller.apply_policy(view, function, &mut governed)?;
-    let Definition { mut plan, approve, .. } = governed;
-    let mut call = new.call.clone();
+    let Definition { mut plan, approve, call, .. } = governed;
+    let mut call = call.unwrap_or_default();
     call.runtime = sdk.runtime_of(view, &function.plan.id)?;
     call.pins = sdk.pins && is_first && view.function(&function.plan.id)?.is_empty();
     call.cancellations = view.function(&function.plan.id)?.cancellations;

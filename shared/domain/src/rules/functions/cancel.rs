@@ -14,7 +14,7 @@ use crate::rules::steps::step_tree::AddedStep;
 use crate::state::event::{Change, JournalChange};
 use crate::state::hold::HoldReason;
 use crate::state::outcome::{Failure, FailureClass};
-use crate::state::record::{CallEnd, CallKind, Phase, SkipReason, StepStatus};
+use crate::state::record::{CallEnd, Phase, SkipReason, StepStatus};
 use crate::state::view::View;
 
 /// The maximum number of waiting calls that one commit cancels.
@@ -140,10 +140,7 @@ pub(super) fn waits(
     let mut waiting = Vec::new();
     for call in open {
         let is_queued = matches!(view.step(call)?.status, StepStatus::Ready { .. });
-        if !is_queued
-            || view.definition(call)?.is_call(CallKind::Inline)
-            || is_interruptible(view, call)?
-        {
+        if !is_queued || view.definition(call)?.is_in_process() || is_interruptible(view, call)? {
             waiting.push(call);
         }
     }

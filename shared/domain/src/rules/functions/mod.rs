@@ -4,7 +4,7 @@
 //!   ready ──▶ running ──(returns)──▶ succeeded
 //!     ▲          │ └─(code differs from the journal)──▶ ready for other builds, or held
 //!     │          ▼
-//!     └───── suspended: until a call settles or an inline call becomes ready
+//!     └───── suspended: until a call settles or one that it must run becomes ready
 //! ```
 
 pub(super) mod adoption;
@@ -13,6 +13,7 @@ mod calls;
 pub(super) mod cancel;
 mod changed_calls;
 pub(super) mod cleanup;
+mod closures;
 pub mod connected;
 mod local_claims;
 mod mismatch;
@@ -45,7 +46,7 @@ use crate::rules::steps::transitions;
 use crate::state::ceiling::Ceiling;
 use crate::state::event::{Change, JournalChange, Suspension};
 use crate::state::outcome::{Failure, FailureClass};
-use crate::state::record::{Claim, ClaimRequestId, Definition, StepStatus};
+use crate::state::record::{CallKind, Claim, ClaimRequestId, Definition, StepStatus};
 use crate::state::view::{Attempt, View};
 use crate::time::Span;
 
@@ -169,7 +170,7 @@ fn act(
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let (at, received, handlers) = (&request.at, request.received, request.handlers.as_deref());
-    let caller = calls::Caller { sdk: &request.sdk, handlers, received };
+    let caller = calls::Caller { at, sdk: &request.sdk, handlers, received };
     match &request.action {
         FunctionAction::Call(new) => {
             match cancel::settled_overtaken(view, new.iter().flat_map(|it| &it.call.overtakes))? {
@@ -194,7 +195,7 @@ fn act(
                 Err(mismatch) => Ok(mismatch),
             }
         }
-        FunctionAction::Suspend(received) => suspend(view, at, claim, *received, given),
+        FunctionAction::Suspend(received) => suspend(view, request, claim, *received, given),
         FunctionAction::Missing { call, instead: None } => {
             mismatch::missing(view, function, claim, call, None, given)
         }
@@ -243,11 +244,12 @@ fn wait_for_newer_sdk(
 /// Suspends a function, unless it has something to do that it does not know about yet.
 fn suspend(
     view: &View,
-    at: &Attempt,
+    request: &FunctionRequest,
     claim: &Claim,
     received: u32,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
+    let at = &request.at;
     let function = view.function(&at.step)?;
     if received != function.length || function.open.is_empty() {
         return Ok(Decision::unchanged());
@@ -260,11 +262,16 @@ fn suspend(
     };
     view.require(function.inline.iter().flat_map(crate::rules::decision::step_keys))?;
     for call in &function.inline {
-        if matches!(view.step(call)?.status, StepStatus::Ready { .. })
+        let (definition, state) = (view.definition(call)?, view.step(call)?);
+        // A limit wakes the function when it is the call's turn.
+        if matches!(state.status, StepStatus::Ready { .. })
+            && state.throttled_by().is_none()
             && view.claim(call)?.is_none()
         {
-            // While the task is held, the function waits in its queue instead.
-            let (definition, state) = (view.definition(call)?, view.step(call)?);
+            // While the task is held or its queue is paused, the function waits in that queue.
+            if request.is_queue_paused && definition.is_call(CallKind::Local) {
+                return end_attempt::hand_back(view, at, "its queue is paused", given);
+            }
             return match admission::forbidden_by_task(view, definition, &view.gate()?)? {
                 Some(_) => end_attempt::hand_back(view, at, "the task is held", given),
                 // No other claim of this call would report that an ancestor's budget is used up.

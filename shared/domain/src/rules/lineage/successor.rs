@@ -12,7 +12,7 @@ use crate::rules::effects::{repeated_starts, shared_keys};
 use crate::rules::fork::Inheritance;
 use crate::rules::steps::signal::awaited;
 use crate::rules::tasks::submit::Submission;
-use crate::state::lease::{Lease, LeaseState};
+use crate::state::lease::LeaseState;
 use crate::state::record::{
     CALLBACK_SIGNAL, CarriedState, Chain, ContinuationStage, ContinueOptions, Definition,
     KeptSignal, Key, Lineage, Payload, Record, Restart, Signals, StepStatus, TaskState,
@@ -203,20 +203,8 @@ fn plan(
     };
     plan.approve.extend(&meta.approve);
     let terms = view.lease()?.map(|lease| lease.terms.clone()).unwrap_or_default();
-    plan.lease = if is_set("lease") { narrowed(&called.lease, terms) } else { terms };
+    plan.lease = if is_set("lease") { called.lease.narrowed(&terms) } else { terms };
     Ok(plan)
-}
-
-/// Applies those terms of `wanted` that are stricter than the current ones.
-fn narrowed(wanted: &Lease, current: Lease) -> Lease {
-    let mut limits = current.limits.clone();
-    for (meter, limit) in &wanted.limits {
-        let own = limits.entry(meter.clone()).or_insert(*limit);
-        own.limit = own.limit.into_iter().chain(limit.limit).min();
-        own.ask = own.ask.into_iter().chain(limit.ask).min();
-    }
-    let (span, ends_at) = (wanted.span.into_iter().chain(current.span).min(), current.ends_at);
-    Lease { limits, span, ends_at, ..wanted.clone().within(&current, None) }
 }
 
 fn carried(view: &View) -> Result<CarriedState, DecideError> {

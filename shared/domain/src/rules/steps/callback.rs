@@ -136,7 +136,7 @@ impl LaterCall<'_> {
     /// Counts the other requests that it has made.
     fn replaced(&self, view: &View) -> Result<usize, DecideError> {
         let request = |it: &Definition| {
-            json!([it.call.as_ref().map(|it| &it.fingerprint), captured(it)]).to_string()
+            json!([it.call.as_ref().map(|it| &it.fingerprint), context(it)]).to_string()
         };
         let versions = self.former.iter().chain([&self.current]).map(|it| request(it));
         let changes = BTreeSet::from_iter(versions).len() - 1;
@@ -154,13 +154,13 @@ impl LaterCall<'_> {
     }
 }
 
-fn captured(call: &Definition) -> Value {
-    json!(call.call.as_ref().map(|it| &it.binds))["captured"].take()
+fn context(call: &Definition) -> Value {
+    json!(call.context().map(|(_, values)| values))
 }
 
-/// Returns a step's arguments and captured values as JSON.
+/// Returns a step's arguments and context as JSON.
 pub(crate) fn arguments(step: &Definition) -> String {
-    json!([step.plan.with, captured(step)]).to_string()
+    json!([step.plan.with, context(step)]).to_string()
 }
 
 /// Returns true if a step runs code or child tasks, and so can send a request.

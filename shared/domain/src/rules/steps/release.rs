@@ -100,8 +100,9 @@ pub(crate) fn release(
             let class = FailureClass::Permanent;
             end_attempt::fail_permanently(view, definition, &state, class, message, given)
         }
-        Resolution::Run { with, check, description } => {
-            transitions::resolved(view, definition, &state, [with, check, description], given.now)
+        Resolution::Run { with, check, description, is_exempt } => {
+            let values = [with, check, description];
+            transitions::resolved(view, definition, &state, values, *is_exempt, given.now)
         }
     }
 }

@@ -28,6 +28,8 @@ pub enum Resolution {
         check: Option<Value>,
         /// The approval request's description and the effect's labels, if they contain templates.
         description: Option<Value>,
+        /// Whether the step's approval has conditions, and all of them are false.
+        is_exempt: bool,
     },
     /// The step is a timer.
     Timer { due: Time },
@@ -45,6 +47,12 @@ pub enum Resolution {
         /// The location and cause of the error.
         message: String,
     },
+}
+
+impl Resolution {
+    /// The resolution of a step without expressions.
+    pub const PLAIN: Self =
+        Self::Run { with: None, check: None, description: None, is_exempt: false };
 }
 
 /// Returns true if a step may progress in this phase of its task.
@@ -67,10 +75,10 @@ pub(crate) fn require_open(view: &View, definition: &Definition) -> Result<(), D
 
 /// Returns true if a step needs approval before it can run again.
 pub(crate) fn is_unapproved(definition: &Definition, state: &StepState) -> bool {
-    state
-        .ask
-        .as_ref()
-        .map_or(definition.plan.approval_request().is_some(), |request| !request.is_approved())
+    match &state.ask {
+        Some(request) => !request.is_approved(),
+        None => definition.plan.approval_request().is_some() && !state.is_exempt,
+    }
 }
 
 /// Returns the input with which the step would run.
@@ -92,6 +100,8 @@ pub(crate) fn current_input(
 pub(crate) enum ReadyReason {
     /// The step was released. Holds the digest of its resolved input, if that has templates.
     Resolved(Option<String>),
+    /// Like `Resolved`, for a step whose input meets no condition of its approval.
+    Exempt(Option<String>),
     /// The step is retried.
     NextAttempt,
     /// An answer or approval restarts the step.
@@ -108,6 +118,7 @@ pub(crate) fn ready(
     start: ReadyReason,
 ) -> Result<Change, DecideError> {
     let afresh = matches!(start, ReadyReason::Restarted);
+    let is_exempt = matches!(start, ReadyReason::Exempt(_));
     let (mut give_up_at, mut paused_ms) = (state.give_up_at, state.paused_ms);
     if afresh || state.first_ready_at.is_none() {
         paused_ms = view.gate()?.total_paused_ms(now);
@@ -123,13 +134,14 @@ pub(crate) fn ready(
         round: state.round,
         queue: definition.plan.queue.clone(),
         with_sha256: match start {
-            ReadyReason::Resolved(sha256) => sha256,
+            ReadyReason::Resolved(sha256) | ReadyReason::Exempt(sha256) => sha256,
             ReadyReason::NextAttempt | ReadyReason::Restarted => None,
         },
         give_up_at,
         paused_ms,
         start_by: definition.plan.timeout.queue.map(|span| now.after(span)),
         afresh,
+        is_exempt,
     })
 }
 
@@ -139,10 +151,12 @@ pub(crate) fn resolved(
     definition: &Definition,
     state: &StepState,
     [with, check, description]: [&Option<Value>; 3],
+    is_exempt: bool,
     now: Time,
 ) -> Result<Decision, DecideError> {
     let (step, round) = (&definition.plan.id, state.round);
-    let reason = ReadyReason::Resolved(with.as_ref().map(digest));
+    let reason = if is_exempt { ReadyReason::Exempt } else { ReadyReason::Resolved };
+    let reason = reason(with.as_ref().map(digest));
     let with = with.iter().map(|with| (Key::Resolution(step.clone(), round), with));
     let check = check.iter().map(|check| (Key::Check(step.clone(), round), check));
     let description = description.iter().map(|it| (Key::Description(step.clone(), round), it));

@@ -64,6 +64,9 @@ pub enum Change {
         /// True if the answer to a hold made it ready, which resets its count of charged attempts.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         afresh: bool,
+        /// True if it needs no approval, because the conditions of its approval are false.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_exempt: bool,
     },
     /// A step's queue timeout was extended, because its task was held in the meantime.
     StartPostponed {

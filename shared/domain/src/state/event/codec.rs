@@ -13,10 +13,10 @@ use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::FailureClass;
 use crate::state::record::{
     AGENTS_FORMAT, APPROVALS_FORMAT, BUILDS_FORMAT, CHILDREN_FORMAT, CLEANUP_FORMAT, DecodeError,
-    FIRST_FORMAT, FIRST_HASH, FLOW_FORMAT, FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT, GUARDS_FORMAT,
-    LEASE_FORMAT, LINEAGE_FORMAT, MAILBOX_FORMAT, RECOVERY_FORMAT, REPEATED_CALLS_FORMAT,
-    REPEATED_START_FORMAT, RESULTS_FORMAT, RETRY_KEYS_FORMAT, SHARED_KEYS_FORMAT,
-    SUSPENDED_TIMERS_FORMAT, SkipReason, TENANT_FORMAT, UNSAVED_TURN_FORMAT,
+    FIRST_FORMAT, FIRST_HASH, FLOOR_FORMAT, FLOW_FORMAT, FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT,
+    GUARDS_FORMAT, LEASE_FORMAT, LINEAGE_FORMAT, MAILBOX_FORMAT, RECOVERY_FORMAT,
+    REPEATED_CALLS_FORMAT, REPEATED_START_FORMAT, RESULTS_FORMAT, RETRY_KEYS_FORMAT,
+    SHARED_KEYS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason, TENANT_FORMAT, UNSAVED_TURN_FORMAT,
 };
 
 impl Event {
@@ -159,6 +159,9 @@ impl Change {
     /// Returns the lowest format version that can represent the change.
     fn format(&self) -> u32 {
         match self {
+            Self::StepReady { is_exempt: true, .. }
+            | Self::JournalChanged(JournalChange::Withdrawn { .. }) => FLOOR_FORMAT,
+            Self::PolicyChanged(change) if change.policy.needs_floor_format() => FLOOR_FORMAT,
             Self::JournalChanged(
                 JournalChange::Mismatch { incompatibility: Some(_), .. }
                 | JournalChange::Repeated { .. }

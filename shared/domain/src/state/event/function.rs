@@ -66,6 +66,8 @@ pub enum JournalChange {
     Kept { step: StepId },
     /// The code continued after it was suspended, so it needs a worker again.
     Woken { step: StepId },
+    /// An open call was removed, so that the code can make another in its place.
+    Withdrawn { step: StepId, call: StepId },
     /// The code no longer waits for a call that may have side effects, or for a child task.
     Cancelled { step: StepId, call: StepId },
     /// Like `Cancelled`, but the call continues, because it has only lost a race.

@@ -111,15 +111,7 @@ pub(super) fn repeated(
 /// Applies a rewind to added steps. The steps to withdraw have just been reopened.
 pub(super) fn reset(view: &mut View, at: Time, reset: &AddedStepsReset) -> Result<(), DecideError> {
     view.require_steps(reset.added_open.iter().map(|(step, _)| step))?;
-    for step in &reset.withdrawn {
-        enter_status(view, step, StepStatus::Skipped { at, reason: SkipReason::Withdrawn })?;
-        view.edit_header(|header| decrement(&mut header.open))?;
-        view.edit_step(step, |state| {
-            (state.remaining, state.added_open) = (0, 0);
-            (state.dependents_notified, state.notified_chunks) = (true, 1);
-            state.awaited_by.clear();
-        })?;
-    }
+    reset.withdrawn.iter().try_for_each(|step| withdraw(view, at, step))?;
     for (step, open) in &reset.added_open {
         view.edit_step(step, |state| {
             state.added_open = *open;
@@ -135,6 +127,17 @@ pub(super) fn reset(view: &mut View, at: Time, reset: &AddedStepsReset) -> Resul
         })?;
     }
     Ok(())
+}
+
+/// Frees the ID of an open step.
+pub(super) fn withdraw(view: &mut View, at: Time, step: &StepId) -> Result<(), DecideError> {
+    enter_status(view, step, StepStatus::Skipped { at, reason: SkipReason::Withdrawn })?;
+    view.edit_header(|header| decrement(&mut header.open))?;
+    view.edit_step(step, |state| {
+        (state.remaining, state.added_open) = (0, 0);
+        (state.dependents_notified, state.notified_chunks) = (true, 1);
+        state.awaited_by.clear();
+    })
 }
 
 /// Notifies the added steps that await a step which has just settled.

@@ -22,6 +22,7 @@ pub(super) fn step_ready(view: &mut View, event: &Event) -> Result<(), DecideErr
         start_by,
         paused_ms,
         afresh,
+        is_exempt,
         ..
     } = &event.change
     else {
@@ -39,6 +40,11 @@ pub(super) fn step_ready(view: &mut View, event: &Event) -> Result<(), DecideErr
     view.edit_step(step, |state| {
         state.attempt = *attempt;
         state.resolved |= with_sha256.is_some();
+        if *is_exempt {
+            state.inputs_given = state.last_modified_input();
+            state.ask = None;
+            state.is_exempt = true;
+        }
         if *afresh {
             state.charged = 0;
             state.first_ready_at = None;

@@ -5,6 +5,7 @@ use crate::flow::Rank;
 use crate::ids::StepId;
 use crate::state::event::Throttling;
 use crate::state::view::View;
+use crate::time::Time;
 
 /// Sets the rank of a step that becomes ready.
 pub(super) fn set_rank(view: &mut View, step: &StepId) -> Result<(), DecideError> {
@@ -23,7 +24,13 @@ pub(super) fn throttled(view: &mut View, event: &Throttling) -> Result<(), Decid
     })
 }
 
-pub(super) fn unthrottled(view: &mut View, event: &Throttling) -> Result<(), DecideError> {
+/// Returns a step to its queue, or to its function if only that can run it.
+pub(super) fn resumed(view: &mut View, at: Time, event: &Throttling) -> Result<(), DecideError> {
+    unthrottled(view, event)?;
+    super::functions::call_ready(view, &event.step, at)
+}
+
+fn unthrottled(view: &mut View, event: &Throttling) -> Result<(), DecideError> {
     view.edit_step(&event.step, |state| {
         let flow = state.flow.get_or_insert_default();
         flow.turn += 1;

@@ -3,7 +3,7 @@
 //! A call is journaled, and its function woken, by the same event that settles it. No wake-up can
 //! be lost between two commits.
 
-use super::{builds, enter_status, leave_status, published, timers};
+use super::{added, builds, enter_status, leave_status, published, timers};
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::Uses;
@@ -29,7 +29,7 @@ pub(super) fn call_added(view: &mut View, step: &StepId) -> Result<(), DecideErr
     let (Some(function), Some(call)) = (definition.added_by.clone(), &definition.call) else {
         return Ok(());
     };
-    let (is_inline, runtime) = (call.kind == CallKind::Inline, call.runtime);
+    let (is_inline, runtime) = (call.kind.is_in_process(), call.runtime);
     let (cleanup, build, pins) = (call.cleanup.clone(), call.build.clone(), call.pins);
     view.edit_step(step, |state| state.failure = None)?;
     edit(view, &function, |function| {
@@ -75,10 +75,10 @@ pub(super) fn cleanup_added(view: &mut View, step: &StepId) -> Result<(), Decide
     view.edit_header(|header| header.needs_cleanup.retain(|other| *other != target))
 }
 
-/// Wakes the function of an inline call, since no other worker can run it.
+/// Wakes the function of a call that no other worker can run.
 pub(super) fn call_ready(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideError> {
     let definition = view.definition(step)?;
-    match definition.called_by().filter(|_| definition.is_call(CallKind::Inline)).cloned() {
+    match definition.called_by().filter(|_| definition.is_in_process()).cloned() {
         Some(function) => wake(view, &function, at),
         None => Ok(()),
     }
@@ -229,6 +229,17 @@ pub(super) fn journal_changed(
             })
         }
         JournalChange::Woken { step } => wake(view, step, at),
+        JournalChange::Withdrawn { step, call } => {
+            leave_status(view, call, at)?;
+            added::withdraw(view, at, call)?;
+            if let Some(waiter) = view.definition(call)?.waiter().cloned() {
+                view.edit_step(&waiter, |state| super::decrement(&mut state.added_open))?;
+            }
+            edit(view, step, |function| {
+                function.open.retain(|open| open != call);
+                function.inline.retain(|open| open != call);
+            })
+        }
         JournalChange::Cancelled { step, call } => {
             let is_child = view.definition(call)?.plan.uses.children().is_some();
             discarded(view, step, call, is_child)

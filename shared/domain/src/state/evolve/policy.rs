@@ -28,5 +28,6 @@ pub(super) fn changed(view: &mut View, change: &PolicyChange) -> Result<(), Deci
     view.edit_step(step, |state| {
         state.inputs_given = state.last_modified_input();
         state.ask = None;
+        state.is_exempt = false;
     })
 }

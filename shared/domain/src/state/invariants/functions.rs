@@ -18,7 +18,7 @@ pub(super) fn check(records: &Records, header: &Header, errors: &mut Vec<String>
         check_journal(records, step, function, errors);
         let needs_function = |call: &StepId| {
             let state = records.get(&Key::Step(call.clone()));
-            matches!(state, Some(Record::Step(it)) if matches!(it.status, StepStatus::Ready { .. }))
+            matches!(state, Some(Record::Step(it)) if matches!(it.status, StepStatus::Ready { .. }) && it.throttled_by().is_none())
                 && !records.contains_key(&Key::Claim(call.clone()))
         };
         let has_work = function.open.is_empty() || function.inline.iter().any(needs_function);

@@ -94,6 +94,7 @@ impl Record {
     /// read as much as possible.
     fn format(&self) -> u32 {
         match self {
+            _ if self.needs_floor_format() => super::FLOOR_FORMAT,
             Self::Header(header) if header.lineage().repeats.is_some() => {
                 super::REPEATED_START_FORMAT
             }

@@ -315,6 +315,11 @@ impl Definition {
         self.call.as_ref().is_some_and(|call| call.kind == kind)
     }
 
+    /// Returns true for a call that only its function's process can run.
+    pub fn is_in_process(&self) -> bool {
+        self.call.as_ref().is_some_and(|call| call.kind.is_in_process())
+    }
+
     /// Returns true for a call of a step that was declared with `cleanup`.
     pub fn is_cleanup_call(&self) -> bool {
         self.call.as_ref().is_some_and(|call| call.is_cleanup)

@@ -154,12 +154,21 @@ pub enum CallKind {
     /// Like any other step.
     #[default]
     Step,
-    /// By a closure in the function's process.
+    /// By a named handler in the function's process.
+    Local,
+    /// By a closure or a tool in the function's process.
     Inline,
     /// Not at all: it records a value, such as the time.
     Value,
     /// By a new task, which takes over when the function has returned.
     Continue,
+}
+
+impl CallKind {
+    /// Returns true if only the function's own process can run the call.
+    pub fn is_in_process(self) -> bool {
+        matches!(self, Self::Local | Self::Inline)
+    }
 }
 
 /// Marks a step as a call of the function that added it.
@@ -204,9 +213,12 @@ pub struct Call {
     /// Whether cancelling it also ends its running attempt.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_interruptible: bool,
-    /// What an inline call runs besides its arguments.
+    /// Only set in formats before 25.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub binds: Option<Box<super::Binds>>,
+    /// Set if an inline call runs from stored data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub covers: Option<Box<super::Covered>>,
     /// The next action of the checkpoint that it creates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_action: Option<String>,

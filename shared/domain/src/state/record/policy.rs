@@ -5,14 +5,26 @@ use std::borrow::Cow;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::{Definition, Record};
+use super::{CallKind, Definition, Record};
 use crate::plan::{ApprovalRequestPlan, EffectPlan, StepPlan, UndoPlan};
 
-/// What an inline call runs besides its arguments. An approval of the call covers it.
+/// Declares that an inline call, such as an agent's tool, runs from stored data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default)]
+pub struct Covered {
+    /// The values that it receives besides its arguments, by name. An approval covers them.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    pub context: Map<String, Value>,
+    /// The JSON Schema of its arguments. Only kept if it requires approval.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parameters: Option<Value>,
+}
+
+/// What formats before 25 stored about an inline call. Their requests and digests contain it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Binds {
-    /// The values that the closure captures, by name.
+    /// The values that the closure captured, by name.
     #[serde(skip_serializing_if = "Map::is_empty")]
     pub captured: Map<String, Value>,
     /// A digest of the closure's code.
@@ -34,6 +46,8 @@ pub struct StepPolicy {
     pub defaults: Map<String, Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub binds: Option<Box<Binds>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub covers: Option<Box<Covered>>,
 }
 
 impl Definition {
@@ -45,15 +59,17 @@ impl Definition {
             undo: self.plan.undo.clone(),
             defaults: self.plan.defaults.clone(),
             binds: self.call.as_ref().and_then(|call| call.binds.clone()),
+            covers: self.call.as_ref().and_then(|call| call.covers.clone()),
         }
     }
 
     pub(crate) fn set_policy(&mut self, policy: StepPolicy) {
-        let StepPolicy { approval, effect, undo, defaults, binds } = policy;
+        let StepPolicy { approval, effect, undo, defaults, binds, covers } = policy;
         (self.plan.approval, self.plan.defaults) = (approval, defaults);
         (self.plan.effect, self.plan.undo) = (effect, undo);
         if let Some(call) = &mut self.call {
             call.binds = binds;
+            call.covers = covers;
         }
     }
 
@@ -65,37 +81,56 @@ impl Definition {
         Cow::Owned(added)
     }
 
-    /// Returns the request of the step's declared effect. A closure gets its values by capturing
-    /// them, so they are part of it. Its code is not, because a deployment would change that.
+    /// Returns true for a call that runs code and data which only its function's process has. It
+    /// cannot be approved, and its request cannot be compared with another.
+    pub fn is_closure(&self) -> bool {
+        self.call.as_ref().is_some_and(|it| it.kind == CallKind::Inline && it.covers.is_none())
+    }
+
+    /// Returns true for a closure that requires approval. It cannot run, but formats before 25 have
+    /// such calls, so a named step with the same name may take its place.
+    pub(crate) fn is_approved_closure(&self) -> bool {
+        self.is_closure() && self.plan.approval.is_some()
+    }
+
+    /// Returns the stored values that a call receives besides its arguments, and their label.
+    pub(crate) fn context(&self) -> Option<(&'static str, &Map<String, Value>)> {
+        let call = self.call.as_ref()?;
+        let context = call.covers.as_ref().map(|it| ("context", &it.context));
+        let captured = call.binds.as_ref().map(|it| ("captured", &it.captured));
+        context.or(captured).filter(|(_, values)| !values.is_empty())
+    }
+
+    /// Returns the request of the step's declared effect: its input and its context.
     pub fn request<'a>(&self, input: &'a Value) -> Cow<'a, Value> {
-        match self.call.as_ref().and_then(|call| call.binds.as_ref()) {
-            Some(binds) if !binds.captured.is_empty() => {
-                Cow::Owned(json!({ "args": input, "captured": binds.captured }))
-            }
-            _ => Cow::Borrowed(input),
+        match self.context() {
+            Some((label, values)) => Cow::Owned(json!({ "args": input, label: values })),
+            None => Cow::Borrowed(input),
         }
     }
 
     /// Describes the values that will run although `input` does not contain them.
     pub fn bound_values(&self, input: &Value) -> Vec<String> {
         let defaults = self.plan.defaults.iter().filter(|(name, _)| omits(input, name));
-        let mut lines =
-            Vec::from_iter(defaults.map(|(name, value)| format!("default: {name} = {value}")));
-        if let Some(binds) = self.call.as_ref().and_then(|call| call.binds.as_ref()) {
-            let captured = binds.captured.iter();
-            lines.extend(captured.map(|(name, value)| format!("captured: {name} = {value}")));
-            lines.extend(binds.code.iter().map(|digest| format!("code: {digest}")));
+        let defaults = defaults.map(|(name, value)| format!("default: {name} = {value}"));
+        defaults.chain(self.context_lines()).collect()
+    }
+
+    fn context_lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if let Some((label, values)) = self.context() {
+            lines.extend(values.iter().map(|(name, value)| format!("{label}: {name} = {value}")));
         }
+        let code = self.call.as_ref().and_then(|call| call.binds.as_ref()?.code.as_ref());
+        lines.extend(code.map(|digest| format!("code: {digest}")));
         lines
     }
 
-    /// Removes the captured values and the code digest from evidence that ends with
-    /// [`Self::bound_values`]. An end user must not see the server's variables.
-    pub fn hide_captured_values(&self, evidence: &mut Vec<Value>) {
-        let Some(binds) = self.call.as_ref().and_then(|call| call.binds.as_ref()) else { return };
-        let hidden = binds.captured.len() + binds.code.iter().len();
-        evidence.truncate(evidence.len().saturating_sub(hidden));
-        if !binds.captured.is_empty() {
+    /// Removes the context from evidence that ends with [`Self::bound_values`]. An end user must not
+    /// see the application's data.
+    pub fn hide_context(&self, evidence: &mut Vec<Value>) {
+        evidence.truncate(evidence.len().saturating_sub(self.context_lines().len()));
+        if self.context().is_some() {
             evidence.push("This action also uses application data that is not shown here.".into());
         }
     }

@@ -309,6 +309,9 @@ pub struct StepState {
     /// The message that it has received from a mailbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<Box<super::MessageRef>>,
+    /// Whether the conditions of its approval were false for its input, so that it needs none.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_exempt: bool,
     /// For a call, whether an operator kept it although the code has changed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_kept: bool,
@@ -380,6 +383,7 @@ impl StepState {
             cancellation: None,
             signal_at: None,
             message: None,
+            is_exempt: false,
             is_kept: false,
             has_changed: false,
             flow: None,

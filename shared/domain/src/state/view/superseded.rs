@@ -187,7 +187,8 @@ impl View {
         }
         let key = key_in(effect.ledger.as_ref(), Key::Definition(effect.step.clone()));
         Ok(matches!(self.get(&key)?, Some(Record::Definition(step))
-            if step.is_call(CallKind::Step) && step.plan.effect.is_some()))
+            if (step.is_call(CallKind::Step) || step.is_call(CallKind::Local))
+                && step.plan.effect.is_some()))
     }
 
     /// Returns how any task of the job has matched an entry.

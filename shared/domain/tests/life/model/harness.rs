@@ -295,7 +295,7 @@ impl Evaluator for SeededEvaluator {
         now: Time,
     ) -> Result<Resolution, DecideError> {
         let Some(definition) = to_resolve(view, step)? else {
-            return Ok(Resolution::Run { with: None, check: None, description: None });
+            return Ok(Resolution::PLAIN);
         };
         let round = view.step(step)?.round;
         let drawn = seeded_number(self.seed, &[step.as_str(), &round.to_string()]);
@@ -319,9 +319,9 @@ impl Evaluator for SeededEvaluator {
             Uses::Handler(_) if definition.templated => {
                 // Some rounds repeat an earlier request, and others change it.
                 let with = Some(json!({ "round": drawn % 2 }));
-                Resolution::Run { with, check: None, description: None }
+                Resolution::Run { with, check: None, description: None, is_exempt: false }
             }
-            _ => Resolution::Run { with: None, check: None, description: None },
+            _ => Resolution::PLAIN,
         })
     }
 

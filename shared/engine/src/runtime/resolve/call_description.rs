@@ -19,7 +19,7 @@ use super::DESCRIPTION_BYTES_MAX;
 pub(super) fn resolve(view: &View, call: &Definition) -> Result<Resolution, DecideError> {
     let plan = &call.plan;
     if plan.approval.is_none() && plan.effect.is_none() {
-        return Ok(Resolution::Run { with: None, check: None, description: None });
+        return Ok(Resolution::PLAIN);
     }
     let input = view.defined_input(call)?;
     let mut shown = plan.approval.as_ref().map_or_else(|| json!({}), |it| it.card.clone());
@@ -41,6 +41,7 @@ pub(super) fn resolve(view: &View, call: &Definition) -> Result<Resolution, Deci
         with: is_delta.then(|| input.into_owned()),
         check: None,
         description: description.filter(|it| json_bytes(it) <= DESCRIPTION_BYTES_MAX),
+        is_exempt: false,
     })
 }
 

@@ -131,7 +131,12 @@ fn a_release_reevaluates_its_step_and_ignores_a_stale_resolution() {
     view.load(state, Some(Record::Step(again)), Some(CommitId(1)));
     view.load(Key::Gate, None, None);
     view.load(resolution.clone(), None, None);
-    let stale = Resolution::Run { with: Some(json!({"n": 1})), check: None, description: None };
+    let stale = Resolution::Run {
+        with: Some(json!({"n": 1})),
+        check: None,
+        description: None,
+        is_exempt: false,
+    };
     decided(&mut view, &Command::ReleaseStep { step, resolution: stale, reads: Box::default() }, 2);
     let found = view.get(&resolution).expect("the record is loaded");
     assert_eq!(found, Some(&Record::Value(json!({"n": 7}))));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use async_recursion::async_recursion as boxed;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{HandlerName, Queue, StepId, TaskId};
 use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
@@ -23,8 +23,8 @@ use crate::dispatch::claims::ClaimService;
 /// The steps that no worker runs.
 const WAITS: [&str; 5] = ["timer", "signal", "input", "approval", "task"];
 
-/// The maximum size of a call's captured values. Approvers have to read them.
-const BINDS_BYTES_MAX: usize = 16 * 1024;
+/// The maximum size of a tool's context, defaults and schema, which each of its calls stores.
+const COVERS_BYTES_MAX: usize = 64 * 1024;
 
 /// A call as the worker sent it.
 #[derive(Clone, Debug)]
@@ -34,6 +34,8 @@ pub struct RawCall {
     /// The call's kind, fingerprint and journal position.
     pub call: Call,
     pub extends: Option<SharedArguments>,
+    /// The default arguments of a tool. Those of a named step are in its definition.
+    pub defaults: Map<String, Value>,
 }
 
 /// The fields of a [`Delta`] that say where the omitted arguments are.
@@ -66,7 +68,7 @@ impl FunctionContext {
     /// Parses a call only to compare it with its record. Nothing is validated or registered.
     pub fn read_for_trial(
         &self,
-        RawCall { step, call, extends }: RawCall,
+        RawCall { step, call, extends, .. }: RawCall,
     ) -> Result<NewCall, EngineError> {
         let id = call_id(&step["id"], &self.steps.by)?;
         let delta = extends.map(|extends| delta(extends, &step, &call));
@@ -120,7 +122,7 @@ impl ClaimService {
         &self,
         task: &TaskId,
         context: &FunctionContext,
-        RawCall { mut step, mut call, extends }: RawCall,
+        RawCall { mut step, mut call, extends, defaults }: RawCall,
     ) -> Result<NewCall, EngineError> {
         let id = call_id(&step["id"], &context.steps.by)?;
         if call.kind == CallKind::Value {
@@ -130,17 +132,20 @@ impl ClaimService {
             }
             return Ok(NewCall { plan, templated: false, call, delta: None });
         }
-        if call.binds.as_ref().is_some_and(|it| json_bytes(&json!(it)) > BINDS_BYTES_MAX) {
-            return Err(invalid(id.as_str(), "`binds` must have at most 16 KiB"));
+        if call
+            .covers
+            .as_ref()
+            .is_some_and(|it| json_bytes(&json!([it, defaults])) > COVERS_BYTES_MAX)
+        {
+            let message = "a tool's context, defaults and schema must have at most 64 KiB together";
+            return Err(invalid(id.as_str(), message));
         }
         context.pass_on_options(&mut step);
         let (uses, is_inline) =
             (step["uses"].as_str().unwrap_or_default(), call.kind == CallKind::Inline);
         let is_built_in =
             WAITS.contains(&uses) || self.handlers.check(uses, &Value::Null).is_some();
-        if is_inline {
-            check_inline(&step, is_built_in, context).map_err(|why| invalid(id.as_str(), why))?;
-        }
+        check_kind(&step, &call, is_built_in, context).map_err(|why| invalid(id.as_str(), why))?;
         let mut delta = extends.map(|extends| delta(extends, &step, &call));
         // Built-in steps are validated, and their effects classified, by their whole input.
         if let Some(delta) = delta.take_if(|_| is_built_in || step.get("with").is_some()) {
@@ -162,6 +167,9 @@ impl ClaimService {
         if is_inline {
             // Only the workspace's limit applies, not those of a step with the same name.
             plan.limits.truncate(usize::from(plan.workspace));
+        }
+        if call.covers.is_some() {
+            plan.defaults = defaults;
         }
         let steps = std::slice::from_ref(&plan);
         if let Some(error) = self.engine.durability_faults(&nested_steps(steps, "")).await?.first()
@@ -195,16 +203,22 @@ fn call_id(id: &Value, function: &StepId) -> Result<StepId, EngineError> {
         .map_err(|error| invalid(id, &format!("`id`: {error}")))
 }
 
-fn check_inline(
+fn check_kind(
     step: &Value,
+    call: &Call,
     is_built_in: bool,
     context: &FunctionContext,
 ) -> Result<(), &'static str> {
-    if is_built_in || step.get("queue").is_some_and(|it| it != context.queue.as_str()) {
-        return Err("an inline step cannot have a built-in name or a queue");
+    let is_inline = call.kind == CallKind::Inline;
+    let has_other_queue = step.get("queue").is_some_and(|it| it != context.queue.as_str());
+    if call.kind.is_in_process() && (is_built_in || has_other_queue) {
+        return Err("a step in its function's process cannot have a built-in name or a queue");
     }
-    if ["concurrency", "rate"].iter().any(|name| step.get(name).is_some()) {
+    if is_inline && ["concurrency", "rate"].iter().any(|name| step.get(name).is_some()) {
         return Err("an inline step cannot have limits; use a named step");
+    }
+    if !is_inline && call.covers.is_some() {
+        return Err("only an inline call can have `covers`");
     }
     Ok(())
 }

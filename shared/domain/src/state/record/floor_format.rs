@@ -1,0 +1,44 @@
+//! Detects the fields that [`super::FLOOR_FORMAT`] introduced.
+
+use super::{CallKind, Definition, Record, StepPolicy};
+use crate::plan::{ApprovalRequestPlan, StepPlan};
+
+impl Record {
+    pub(super) fn needs_floor_format(&self) -> bool {
+        match self {
+            Self::Definition(step) => step.needs_floor_format(),
+            Self::Step(state) => state.is_exempt,
+            Self::Revision(revision) => {
+                revision.after.iter().any(|it| it.definition.needs_floor_format())
+            }
+            Self::Inherited(step) => {
+                let mut added = step.result.iter().flat_map(|result| &result.added);
+                step.call.as_deref().is_some_and(Definition::needs_floor_format)
+                    || added.any(|it| it.definition.needs_floor_format())
+            }
+            _ => false,
+        }
+    }
+}
+
+impl Definition {
+    fn needs_floor_format(&self) -> bool {
+        self.call.as_ref().is_some_and(|it| it.kind == CallKind::Local || it.covers.is_some())
+            || has_condition(&self.plan)
+    }
+}
+
+impl StepPolicy {
+    pub(crate) fn needs_floor_format(&self) -> bool {
+        self.covers.is_some() || self.approval.as_deref().is_some_and(is_conditional)
+    }
+}
+
+fn is_conditional(request: &ApprovalRequestPlan) -> bool {
+    !request.conditions.is_empty()
+}
+
+fn has_condition(step: &StepPlan) -> bool {
+    let mut below = step.uses.children().into_iter().flat_map(|it| &it.plan.steps);
+    step.approval.as_deref().is_some_and(is_conditional) || below.any(has_condition)
+}
