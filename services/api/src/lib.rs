@@ -61,8 +61,7 @@ pub struct ApiSettings {
     pub access: AuthMode,
     /// Whether a submission may set `plan_dir`. Requires that clients and workers share a machine.
     pub plan_dir_allowed: bool,
-    /// Host names that requests may name besides loopback ones, without port; empty: any, as
-    /// long as they carry a token.
+    /// Host names that requests may name besides loopback ones, without port; empty: any.
     pub public_hosts: Vec<String>,
     /// How browsers and outside systems reach the API.
     pub web: WebSettings,

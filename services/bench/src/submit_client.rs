@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use serde_json::Value;
 use standfast_api::admin::AdminEndpoints;
-use standfast_api::auth::AuthMode;
+use standfast_api::auth::{AuthMode, OwnerToken};
 use standfast_api::{Api, ApiDependencies, ApiSettings, DeploymentMode, serve};
 use standfast_domain::ids::TaskId;
 use standfast_domain::state::ceiling::Ceiling;
@@ -15,7 +15,7 @@ use standfast_engine::Engine;
 use standfast_engine::commands::submission::RETENTION_DEFAULT;
 use standfast_engine::dispatch::claims::{CLAIM_DURATION, ClaimService};
 use standfast_engine::dispatch::registry::WorkerRegistry;
-use standfast_engine::installation::tokens::{Identity, TokenService, sha256_hex};
+use standfast_engine::installation::tokens::TokenService;
 use standfast_scheduler::{Intake, IntakeGauges};
 use standfast_sdk::{AmqpPublisher, Client};
 use standfast_worker::BuiltinHandlers;
@@ -84,8 +84,7 @@ impl SubmitClient {
         let token = uuid::Uuid::new_v4().simple().to_string();
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(unreachable_error)?;
         let url = format!("http://{}", listener.local_addr().map_err(unreachable_error)?);
-        let identity = Identity::local();
-        let access = AuthMode::Fixed { token_sha256: sha256_hex(&token), identity };
+        let access = AuthMode::Owner(OwnerToken::new(&token));
         let settings = ApiSettings {
             deployment: DeploymentMode::Processes,
             access,

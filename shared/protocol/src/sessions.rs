@@ -10,6 +10,6 @@ pub struct SessionView {
     pub principal: String,
     /// The caller's roles, such as `admin` or `publisher`.
     pub roles: Vec<String>,
-    /// Whether the caller authenticated with a token. False for unauthenticated local access.
+    /// Always true, because every caller needs a token.
     pub by_token: bool,
 }

@@ -51,7 +51,7 @@ impl Endpoint {
             handlers: Arc::new(parts.handlers.clone()),
             admin: AdminEndpoints::default(),
             settings: ApiSettings {
-                access: AuthMode::Tokens { open_if_none: false },
+                access: AuthMode::Tokens,
                 plan_dir_allowed: false,
                 public_hosts: Vec::new(),
                 web: Default::default(),

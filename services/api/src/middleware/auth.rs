@@ -14,30 +14,52 @@ use standfast_domain::rules::permissions::Permission;
 use standfast_domain::schedule::Creator;
 use standfast_domain::state::record::Meta;
 use standfast_engine::RequestError;
-use standfast_engine::installation::tokens::{Credential, Identity};
+use standfast_engine::installation::tokens::{Credential, Identity, sha256_hex};
 use standfast_engine::queries::access::{may_see, require_on_task, require_visible};
 use standfast_engine::queries::records::{TaskRecords, find_meta, find_task};
 use standfast_protocol::problem::{Fault, ProblemKind};
+use subtle::ConstantTimeEq;
 
 use crate::Api;
 use crate::middleware::extract::PathParams;
 use crate::middleware::problems::ApiError;
 
-/// How callers are known.
+/// Which tokens are accepted. No mode admits a caller without one.
 #[derive(Clone, Debug)]
 pub enum AuthMode {
-    /// Embedded mode: a single generated token, whose holder may act as any principal.
-    Fixed {
-        /// SHA-256 of the token, in hex.
-        token_sha256: String,
-        /// Whom it names.
-        identity: Identity,
-    },
-    /// The installation's tokens.
-    Tokens {
-        /// Treats requests as the local user until the first token is created. Loopback only.
-        open_if_none: bool,
-    },
+    /// The installation's stored tokens.
+    Tokens,
+    /// Only the token of the data directory's owner.
+    Owner(OwnerToken),
+    /// Both.
+    OwnerOrTokens(OwnerToken),
+}
+
+impl AuthMode {
+    pub(crate) fn owner(&self) -> Option<&OwnerToken> {
+        match self {
+            Self::Tokens => None,
+            Self::Owner(token) | Self::OwnerOrTokens(token) => Some(token),
+        }
+    }
+}
+
+/// The token that an embedded server generates when it starts. Its holder is the local user, and
+/// may act as any principal.
+#[derive(Clone, Debug)]
+pub struct OwnerToken {
+    sha256: String,
+}
+
+impl OwnerToken {
+    /// Keeps only the secret's digest.
+    pub fn new(secret: &str) -> Self {
+        Self { sha256: sha256_hex(secret) }
+    }
+
+    pub(crate) fn matches(&self, secret: &str) -> bool {
+        sha256_hex(secret).as_bytes().ct_eq(self.sha256.as_bytes()).into()
+    }
 }
 
 /// The rights that routes name, as types.
@@ -69,7 +91,7 @@ pub(crate) mod required {
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     pub identity: Identity,
-    /// The caller's stored token, if it used one.
+    /// The caller's stored token. `None` for the [`OwnerToken`].
     pub credential: Option<Credential>,
 }
 
@@ -90,16 +112,11 @@ impl Caller {
 
     /// Revalidates the token, which may have expired or been revoked during a wait.
     pub async fn refresh(&self, api: &Api) -> Result<Self, ApiError> {
+        let Some(credential) = &self.credential else { return Ok(self.clone()) };
         let over = || ApiError::new(ProblemKind::Unauthorized, "the token is no longer valid");
-        match (&self.credential, &api.settings().access) {
-            (Some(credential), _) => {
-                let found = api.tokens().refresh(credential).await?.ok_or_else(over)?;
-                let identity = found.identity.clone().delegated(&self.identity.delegation())?;
-                Ok(Self { identity, credential: Some(found) })
-            }
-            (None, AuthMode::Tokens { .. }) if api.tokens().any_issued().await? => Err(over()),
-            (None, AuthMode::Tokens { .. } | AuthMode::Fixed { .. }) => Ok(self.clone()),
-        }
+        let found = api.tokens().refresh(credential).await?.ok_or_else(over)?;
+        let identity = found.identity.clone().delegated(&self.identity.delegation())?;
+        Ok(Self { identity, credential: Some(found) })
     }
 
     /// True if the caller may see a task.

@@ -1,8 +1,7 @@
 //! Checks each request's host, origin and token, and adds security headers to the response.
 //!
-//! While no token is required (a new installation on a loopback address), `Host` must be a
-//! loopback name to prevent DNS rebinding. Changes must come from the API's own origin. Only the
-//! routes for scoped tokens, which authenticate their callers themselves, accept other origins.
+//! Changes must come from the API's own origin. Only the routes for scoped tokens, which
+//! authenticate their callers themselves, accept other origins.
 
 use std::panic::AssertUnwindSafe;
 
@@ -18,11 +17,10 @@ use futures::FutureExt;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::rules::permissions::delegation::Delegation;
 use standfast_engine::installation::refusals::RefusedCommand;
-use standfast_engine::installation::tokens::{Identity, SCOPED_PREFIX, TokenStatus, sha256_hex};
+use standfast_engine::installation::tokens::{Identity, SCOPED_PREFIX, TokenStatus};
 use standfast_protocol::headers::{ACT_AS, TENANT, USER, USER_GROUPS};
 use standfast_protocol::paths;
 use standfast_protocol::problem::ProblemKind;
-use subtle::ConstantTimeEq;
 
 use crate::Api;
 use crate::middleware::auth::{AuthMode, Caller};
@@ -141,52 +139,38 @@ async fn authenticate(api: &Api, head: &Head) -> Result<Caller, ApiError> {
     if !is_safe(&head.method) || head.uri.path() == paths::WORKER_CONNECT {
         check_origin(&head.headers, host)?;
     }
-    let secret = match bearer(&head.headers)? {
-        Some(secret) => Some(secret),
-        None => session_token(api, &head.headers, host).await?,
-    };
-    if secret.is_some_and(|it| it.starts_with(SCOPED_PREFIX)) {
+    let access = &api.settings().access;
+    let secret = bearer(&head.headers)?.or_else(|| cookies::token(&head.headers, host));
+    let secret = secret.ok_or_else(|| unauthorized(access))?;
+    if secret.starts_with(SCOPED_PREFIX) {
         let detail = format!("a scoped token is valid only for the paths below {}", paths::SCOPE);
         return Err(ApiError::new(ProblemKind::Unauthorized, detail));
     }
     let another = acting_as(&head.headers)?;
-    let caller = match (&api.settings().access, secret) {
-        (AuthMode::Fixed { token_sha256, identity }, Some(secret)) => {
-            let same = sha256_hex(secret).as_bytes().ct_eq(token_sha256.as_bytes());
-            let principal = another.unwrap_or_else(|| identity.principal.clone());
-            let identity = Identity { principal, ..identity.clone() };
-            return match bool::from(same) {
-                true => Ok(Caller { identity, credential: None }),
-                false => Err(unauthorized()),
-            };
-        }
-        (AuthMode::Fixed { .. }, None) => None,
-        (AuthMode::Tokens { .. }, Some(secret)) => match api.tokens().token_status(secret).await? {
-            TokenStatus::Valid(credential) => {
-                let identity = credential.identity.clone();
-                Some(Caller { identity, credential: Some(credential) })
-            }
-            TokenStatus::Expired => {
-                let detail = "the token has expired; ask an admin for a new one";
-                return Err(ApiError::new(ProblemKind::Unauthorized, detail));
-            }
-            TokenStatus::Unknown => None,
-        },
-        (AuthMode::Tokens { open_if_none }, None) => {
-            let open = *open_if_none && !api.tokens().any_issued().await?;
-            if open && !is_loopback(host) {
-                return Err(bad_host());
-            }
-            open.then(|| Caller { identity: Identity::local(), credential: None })
-        }
-    };
-    let caller = caller.ok_or_else(unauthorized)?;
-    if another.is_some() {
-        let detail = "acting as another principal is only supported in embedded mode; use that \
-            principal's token";
-        return Err(ApiError::new(ProblemKind::Forbidden, detail));
+    if access.owner().is_some_and(|token| token.matches(secret)) {
+        let principal = another.unwrap_or_else(Principal::local);
+        let identity = Identity { principal, ..Identity::local() };
+        return Ok(Caller { identity, credential: None });
     }
-    Ok(caller)
+    let status = match access {
+        AuthMode::Tokens | AuthMode::OwnerOrTokens(_) => api.tokens().token_status(secret).await?,
+        AuthMode::Owner(_) => TokenStatus::Unknown,
+    };
+    match status {
+        TokenStatus::Valid(_) if another.is_some() => {
+            let detail = "acting as another principal is only supported in embedded mode; use \
+                that principal's token";
+            Err(ApiError::new(ProblemKind::Forbidden, detail))
+        }
+        TokenStatus::Valid(credential) => {
+            Ok(Caller { identity: credential.identity.clone(), credential: Some(credential) })
+        }
+        TokenStatus::Expired => {
+            let detail = "the token has expired; ask an admin for a new one";
+            Err(ApiError::new(ProblemKind::Unauthorized, detail))
+        }
+        TokenStatus::Unknown => Err(unauthorized(access)),
+    }
 }
 
 /// Applies the tenant and end user that a request names.
@@ -211,20 +195,18 @@ pub(crate) async fn refuse_delegation(request: Request, next: Next) -> Response 
     next.run(request).await
 }
 
-/// Returns the session cookie's token. A stale cookie is ignored while no token is required.
-async fn session_token<'h>(
-    api: &Api,
-    headers: &'h HeaderMap,
-    host: &str,
-) -> Result<Option<&'h str>, ApiError> {
-    let Some(secret) = cookies::token(headers, host) else { return Ok(None) };
-    let open = matches!(api.settings().access, AuthMode::Tokens { open_if_none: true });
-    Ok(if open && !api.tokens().any_issued().await? { None } else { Some(secret) })
-}
-
-fn unauthorized() -> ApiError {
-    let detail = "send `Authorization: Bearer TOKEN`; an admin can create a token with \
-        `standfast token create`";
+fn unauthorized(access: &AuthMode) -> ApiError {
+    let source = match access.owner() {
+        Some(_) => {
+            "`standfast dev` prints a link with the current token, and the CLI and SDKs read it \
+             from `.standfast/endpoint` if they are given no URL or token"
+        }
+        None => {
+            "to create one, run `standfast token create --role admin --principal user:NAME` with \
+             this server's Redis settings"
+        }
+    };
+    let detail = format!("send a valid token as `Authorization: Bearer TOKEN`; {source}");
     ApiError::new(ProblemKind::Unauthorized, detail)
 }
 

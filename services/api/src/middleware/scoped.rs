@@ -65,9 +65,11 @@ pub(crate) async fn identity(api: &Api, grant: &ScopedGrant) -> Result<Identity,
             TokenStatus::Valid(found) => Some(found.identity),
             TokenStatus::Expired | TokenStatus::Unknown => None,
         },
-        // Access without a token ends with the installation's first one.
-        None if api.tokens().any_issued().await? => None,
-        None => Some(Identity { principal: grant.issuer.clone(), ..Identity::local() }),
+        None => {
+            let has_owner = api.settings().access.owner().is_some();
+            let is_valid = has_owner || api.tokens().honours_local_grants().await?;
+            is_valid.then(|| Identity { principal: grant.issuer.clone(), ..Identity::local() })
+        }
     };
     let detail = "the token has expired, or its issuer's access has ended; request a new one";
     let expired = || ApiError::new(ProblemKind::Unauthorized, detail);

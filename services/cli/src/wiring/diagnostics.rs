@@ -20,7 +20,7 @@ use super::brokers::{self, AnyBrokerArgs};
 use super::dependencies::blobs_error;
 use super::embedded;
 use super::endpoint;
-use super::stores::{self, StoreArgs};
+use super::stores::{self, DurabilityArgs, StoreArgs};
 use crate::failure::CliError;
 use crate::output;
 use crate::show::quantities::{count, span};
@@ -34,7 +34,12 @@ const REJECTED: &str = "rejected messages";
 const DEAD_STEPS: &str = "dead step messages";
 
 /// Checks the store and its contents.
-pub async fn store(args: &StoreArgs, blobs: Option<&str>, counts: bool) -> Vec<DoctorCheck> {
+pub async fn store(
+    args: &StoreArgs,
+    durability: DurabilityArgs,
+    blobs: Option<&str>,
+    counts: bool,
+) -> Vec<DoctorCheck> {
     if args.redis.is_none()
         && let Some(endpoint) = endpoint::find_answering(&args.data).await
     {
@@ -54,7 +59,7 @@ pub async fn store(args: &StoreArgs, blobs: Option<&str>, counts: bool) -> Vec<D
         Ok(engine) => engine,
         Err(failure) => return vec![fault("store", failure)],
     };
-    let mut checks = store_health(&engine).await;
+    let mut checks = store_health(&engine, durability).await;
     if checks.iter().any(|check| !check.ok && check.severity == Severity::Error) {
         return checks;
     }
@@ -102,9 +107,9 @@ pub async fn broker(args: &AnyBrokerArgs) -> Vec<DoctorCheck> {
     checks
 }
 
-async fn store_health(engine: &Engine) -> Vec<DoctorCheck> {
+async fn store_health(engine: &Engine, durability: DurabilityArgs) -> Vec<DoctorCheck> {
     match engine.store().health().await {
-        Ok(health) => health_checks(health),
+        Ok(health) => health_checks(health, durability),
         Err(error) => {
             let advice = "check that the store is running and reachable at this address";
             vec![problem("store", Severity::Error, format!("failed to {error}"), advice)]
@@ -112,9 +117,9 @@ async fn store_health(engine: &Engine) -> Vec<DoctorCheck> {
     }
 }
 
-fn health_checks(health: StoreHealth) -> Vec<DoctorCheck> {
+fn health_checks(health: StoreHealth, args: DurabilityArgs) -> Vec<DoctorCheck> {
     let mut checks =
-        vec![passed_check("store", health.product), durability(&health.durability_risks)];
+        vec![passed_check("store", health.product), durability(&health.durability_risks, args)];
     let risk = |found| problem("durability", Severity::Warning, found, "");
     let fault = |found| problem("store", Severity::Error, found, "");
     let warning = |found| problem("store", Severity::Warning, found, "");
@@ -174,18 +179,17 @@ async fn recovery(engine: &Engine) -> DoctorCheck {
 }
 
 /// Reports whether acknowledged writes are durable.
-fn durability(risks: &[String]) -> DoctorCheck {
+fn durability(risks: &[String], args: DurabilityArgs) -> DoctorCheck {
     if risks.is_empty() {
-        return passed_check(
-            "durability",
-            "full: the record of a side effect is safe before it is sent".to_owned(),
-        );
+        return passed_check("durability", "full: acknowledged work survives a crash".to_owned());
     }
-    let found = "relaxed: the store may lose acknowledged writes, so steps with checkable or \
-                 irreversible side effects are rejected";
-    let advice = "fix the settings below, or accept duplicate side effects by starting the API, \
-                  schedulers and workers with --accept-relaxed-durability";
-    problem("durability", Severity::Warning, found.to_owned(), advice)
+    let found = "relaxed: a crash or failover can lose tasks and repeat side effects".to_owned();
+    if args.accept_relaxed_durability {
+        return problem("durability", Severity::Warning, found, "");
+    }
+    let advice = "services refuse this Redis: fix the settings below, or accept such losses with \
+                  --accept-relaxed-durability";
+    problem("durability", Severity::Error, found, advice)
 }
 
 async fn clock(engine: &Engine) -> DoctorCheck {
@@ -414,15 +418,17 @@ mod tests {
         let health = StoreHealth {
             product: "redis 7.0.15".into(),
             durability_risks: vec!["set appendfsync always".into()],
-            faults: vec!["set maxmemory-policy noeviction".into()],
+            faults: vec!["point the URL at the primary".into()],
             warnings: vec!["raise maxmemory".into()],
             ..StoreHealth::default()
         };
-        let checks = health_checks(health);
+        let accepted = DurabilityArgs { accept_relaxed_durability: true };
+        assert_eq!(health_checks(health.clone(), accepted)[1].severity, Severity::Warning);
+        let checks = health_checks(health, DurabilityArgs::default());
         let severities: Vec<_> = checks.iter().map(|check| (check.ok, check.severity)).collect();
         let expected = [
             (true, Severity::Info),
-            (false, Severity::Warning),
+            (false, Severity::Error),
             (false, Severity::Warning),
             (false, Severity::Error),
             (false, Severity::Warning),
@@ -484,10 +490,10 @@ mod tests {
             data: dir.path().join("state"),
         };
         let blobs = dir.path().join("blobs").display().to_string();
-        let checks = store(&args, Some(&blobs), true).await;
+        let checks = store(&args, DurabilityArgs::default(), Some(&blobs), true).await;
         assert_eq!((checks.len(), checks[0].ok, args.data.exists()), (1, false, false));
         drop(stores::folder(args.data.clone()).await.expect("a folder can be made"));
-        let checks = store(&args, Some(&blobs), true).await;
+        let checks = store(&args, DurabilityArgs::default(), Some(&blobs), true).await;
         assert!(checks.iter().all(|check| check.ok), "{checks:?}");
         let names: Vec<&str> = checks.iter().map(|check| check.name.as_str()).collect();
         assert_eq!(

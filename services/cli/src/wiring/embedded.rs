@@ -4,7 +4,7 @@
 //! ```text
 //! DIR/standfast.redb   the records        DIR/blobs      large outputs, artifacts, logs
 //! DIR/standfast.lock   held while open    DIR/attempts   folders of running attempts
-//! DIR/endpoint         API address        DIR/artifacts  files saved by `run`
+//! DIR/endpoint         address and token  DIR/artifacts  files saved by `run`
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -14,11 +14,10 @@ use std::time::Duration;
 use clap::Args;
 use standfast_api::WebSettings;
 use standfast_api::admin::AdminEndpoints;
-use standfast_api::auth::AuthMode;
+use standfast_api::auth::{AuthMode, OwnerToken};
 use standfast_api::{DeploymentMode, serve, serve_owner};
 use standfast_brokers::in_process::InProcessBroker;
 use standfast_domain::ids::{Queue, WorkerId};
-use standfast_engine::installation::tokens::{Identity, sha256_hex};
 use standfast_engine::ports::RandomSource;
 use standfast_engine::runtime::time::SystemRandom;
 use standfast_engine::{Engine, EngineError};
@@ -218,14 +217,6 @@ async fn start(
             tasks.push(serve_admin(address, admin.clone(), &shutdown).await?);
         }
     }
-    if let Some((listener, web)) = public {
-        parts.web = web;
-        let access = AuthMode::Tokens { open_if_none: true };
-        tasks.push(spawn_api(serve(
-            listener,
-            parts.api(access, true, admin.clone(), shutdown.clone()),
-        )));
-    }
     let listening = |error| CliError::new(format!("failed to listen on 127.0.0.1: {error}"));
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(listening)?;
     let endpoint = Endpoint {
@@ -234,13 +225,19 @@ async fn start(
         pid: std::process::id(),
         works: work.is_some(),
     };
-    let access =
-        AuthMode::Fixed { token_sha256: sha256_hex(&endpoint.token), identity: Identity::local() };
-    let api = parts.api(access, true, admin, shutdown.clone());
+    let owner = OwnerToken::new(&endpoint.token);
+    let (public, web) = public.unzip();
+    parts.web = web.unwrap_or_default();
+    let api = parts.api(AuthMode::Owner(owner.clone()), true, admin.clone(), shutdown.clone());
     tasks.push(spawn_api(serve_owner(listener, api, super::snapshot::handler(store))));
     let endpoint_file = endpoint::write(&data, &endpoint).map_err(|error| {
         CliError::new(format!("failed to write {}/endpoint: {error}", data.display()))
     })?;
+    // Last, so that the token can be read as soon as this address responds.
+    if let Some(listener) = public {
+        let api = parts.api(AuthMode::OwnerOrTokens(owner), true, admin, shutdown.clone());
+        tasks.push(spawn_api(serve(listener, api)));
+    }
     let idle_engine = work.is_none().then(|| parts.engine.clone());
     Ok(EmbeddedInstallation {
         endpoint,

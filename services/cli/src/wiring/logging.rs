@@ -32,6 +32,13 @@ pub struct LogArgs {
     log_format: LogFormat,
 }
 
+impl LogArgs {
+    /// Returns true if standard error is meant for a log collector.
+    pub fn is_structured(&self) -> bool {
+        matches!(self.log_format, LogFormat::Json)
+    }
+}
+
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum LogFormat {
     /// Human-readable lines

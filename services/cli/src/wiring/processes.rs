@@ -9,7 +9,7 @@ use clap::Args;
 use standfast_api::admin::AdminEndpoints;
 use standfast_brokers::rabbitmq::RabbitBroker;
 use standfast_engine::ports::{Broker, Store, StoreError};
-use standfast_stores::redis::{RedisStartupError, RedisStore};
+use standfast_stores::redis::{RedisOptions, RedisStartupError, RedisStore};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -60,12 +60,10 @@ pub struct InstallationArgs {
     /// directory
     #[arg(long, env = "STANDFAST_BLOBS", value_name = "URL", hide_env_values = true)]
     blobs: String,
-    /// Allow side effects that are not idempotent even if Redis can lose acknowledged writes. They
-    /// may then be repeated after a crash or failover
-    #[arg(long, env = "STANDFAST_ACCEPT_RELAXED_DURABILITY", hide_env_values = true)]
-    accept_relaxed_durability: bool,
+    #[command(flatten)]
+    durability: stores::DurabilityArgs,
     /// Acknowledge submissions, signals and messages before the replicas have them. This is faster,
-    /// but a failover can lose the last ones
+    /// but a failover can lose the last ones, so it requires --accept-relaxed-durability
     #[arg(long, env = "STANDFAST_REDIS_UNCONFIRMED_SUBMISSIONS", hide_env_values = true)]
     redis_unconfirmed_submissions: bool,
     #[command(flatten)]
@@ -108,9 +106,6 @@ impl InstallationProcess {
         };
         if args.redis_unconfirmed_submissions {
             parts.engine.skip_confirming_submissions();
-        }
-        if args.accept_relaxed_durability {
-            parts.engine.accept_relaxed_durability();
         }
         let (shutdown, force_shutdown) = (CancellationToken::new(), CancellationToken::new());
         tokio::spawn(forward_signals(interrupts, shutdown.clone(), force_shutdown.clone()));
@@ -156,17 +151,20 @@ async fn connect(
     wait: Option<Duration>,
     allow_private_addresses: bool,
 ) -> Result<(ServiceDependencies, Arc<RabbitBroker>), CliError> {
-    let store = Arc::new(stores::redis(&args.redis, &args.redis_prefix, args.replicas)?);
-    if store.can_fail_over()
-        && args.replicas.redis_replicas.is_none()
-        && !args.accept_relaxed_durability
-    {
+    let requires_durability = !args.durability.accept_relaxed_durability;
+    if requires_durability && args.redis_unconfirmed_submissions {
+        let message = "--redis-unconfirmed-submissions can lose acknowledged work";
+        return Err(CliError::usage(message).and("remove it, or add --accept-relaxed-durability"));
+    }
+    let options = stores::redis_options(&args.redis, &args.redis_prefix, args.replicas)?;
+    let store = Arc::new(stores::open_redis(&RedisOptions { requires_durability, ..options })?);
+    if requires_durability && store.can_fail_over() && args.replicas.redis_replicas.is_none() {
         let missing = "--redis-replicas is required with Sentinel and Redis Cluster";
         return Err(
             CliError::usage(missing).and("set it to the number of replicas of each primary")
         );
     }
-    wait_for_redis(&store, START_WAIT).await?;
+    wait_for_redis(&store, args.durability).await?;
     let settings = brokers::settings(&args.broker)
         .map_err(|fault| CliError::usage(format!("failed to {fault}")))?;
     let broker = RabbitBroker::connect(settings, wait).await.map_err(brokers::failure)?;
@@ -181,11 +179,15 @@ async fn connect(
 }
 
 /// Waits for Redis to become available. Configuration errors fail immediately.
-async fn wait_for_redis(store: &RedisStore, wait: Duration) -> Result<(), CliError> {
-    let deadline = Instant::now() + wait;
+async fn wait_for_redis(
+    store: &RedisStore,
+    durability: stores::DurabilityArgs,
+) -> Result<(), CliError> {
+    let deadline = Instant::now() + START_WAIT;
     let check = || async {
         store.check_startup().await?;
-        store.now().await.map_err(RedisStartupError::Store)
+        store.now().await?;
+        durability.check(store).await.map_err(RedisStartupError::Store)
     };
     let mut logged = false;
     let retrying = check
@@ -200,7 +202,7 @@ async fn wait_for_redis(store: &RedisStore, wait: Duration) -> Result<(), CliErr
             }
         });
     match retrying.await {
-        Ok(_) => Ok(()),
+        Ok(()) => Ok(()),
         Err(RedisStartupError::Store(error)) => Err(stores::failure(error.into())),
         Err(error) => Err(CliError::new(format!("failed to {error}"))),
     }

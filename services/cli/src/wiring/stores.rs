@@ -6,7 +6,7 @@ use std::sync::Arc;
 use clap::Args;
 use standfast_brokers::in_process::InProcessBroker;
 use standfast_engine::installation::Installation;
-use standfast_engine::ports::{ListableStore, Store};
+use standfast_engine::ports::{ListableStore, Store, StoreError};
 use standfast_engine::runtime::time::{SystemClock, SystemRandom};
 use standfast_engine::{Engine, EngineError};
 use standfast_stores::redb::{RedbOpenError, RedbStore};
@@ -45,6 +45,22 @@ enum ConfirmArg {
     #[default]
     All,
     Quorum,
+}
+
+/// The way past the durability check.
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub struct DurabilityArgs {
+    /// Use a Redis that can lose acknowledged writes. A crash or failover may then lose tasks and
+    /// repeat side effects
+    #[arg(long, env = "STANDFAST_ACCEPT_RELAXED_DURABILITY", hide_env_values = true)]
+    pub accept_relaxed_durability: bool,
+}
+
+impl DurabilityArgs {
+    /// Fails if Redis could lose acknowledged writes, unless that is accepted.
+    pub async fn check(self, store: &RedisStore) -> Result<(), StoreError> {
+        if self.accept_relaxed_durability { Ok(()) } else { store.check_durability().await }
+    }
 }
 
 /// Store connection options.
@@ -98,9 +114,23 @@ pub async fn check_configuration(args: &StoreArgs) -> Result<(), CliError> {
     }
 }
 
-/// Creates a Redis store without connecting.
+/// Creates a Redis store for an admin command, without connecting.
 pub fn redis(url: &str, prefix: &str, replicas: ReplicaArgs) -> Result<RedisStore, CliError> {
-    let options = RedisOptions {
+    open_redis(&redis_options(url, prefix, replicas)?)
+}
+
+/// Creates a Redis store without connecting.
+pub fn open_redis(options: &RedisOptions) -> Result<RedisStore, CliError> {
+    RedisStore::open(options).map_err(|error| CliError::new(format!("failed to {error}")))
+}
+
+/// Converts the Redis arguments.
+pub fn redis_options(
+    url: &str,
+    prefix: &str,
+    replicas: ReplicaArgs,
+) -> Result<RedisOptions, CliError> {
+    Ok(RedisOptions {
         prefix: prefix.to_owned(),
         replicas: replicas.redis_replicas,
         confirm: match replicas.redis_confirm {
@@ -112,8 +142,7 @@ pub fn redis(url: &str, prefix: &str, replicas: ReplicaArgs) -> Result<RedisStor
         },
         is_managed: replicas.redis_managed,
         ..RedisOptions::new(url)
-    };
-    RedisStore::open(&options).map_err(|error| CliError::new(format!("failed to {error}")))
+    })
 }
 
 /// Opens a data directory, creating it with owner-only permissions if necessary.

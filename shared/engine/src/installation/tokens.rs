@@ -64,7 +64,6 @@ impl std::fmt::Debug for IssuedToken {
 pub struct TokenService {
     engine: Engine,
     credential_cache: Mutex<HashMap<String, (Duration, Credential)>>,
-    any_issued_cache: Mutex<Option<(Duration, bool)>>,
     refusals: RefusalLog,
     signatures: SenderSignatures,
 }
@@ -72,13 +71,7 @@ pub struct TokenService {
 impl TokenService {
     pub fn new(engine: Engine) -> Self {
         let (refusals, signatures) = (RefusalLog::default(), SenderSignatures::default());
-        Self {
-            engine,
-            credential_cache: Mutex::default(),
-            any_issued_cache: Mutex::default(),
-            refusals,
-            signatures,
-        }
+        Self { engine, credential_cache: Mutex::default(), refusals, signatures }
     }
 
     /// Returns this process's log of permission errors.
@@ -208,7 +201,11 @@ impl TokenService {
                     format!("the limit of {TOKENS_MAX} active tokens is reached; revoke one first");
                 return Err(StoreError::ReadOnly(text).into());
             }
-            let count = TokenCount { made: count.made + 1, alive: count.alive + 1 };
+            let count = TokenCount {
+                made: count.made + 1,
+                alive: count.alive + 1,
+                keeps_local_grants: count.honours_local_grants(),
+            };
             let write = self.engine.new_commit(Scope::Installation);
             let write = write.put(field(&token.sha256), encode(token));
             let write = write.change_indexes([IndexChange::add(token.index_entry())]);

@@ -25,7 +25,6 @@ use tokio::sync::{broadcast, mpsc, watch};
 use self::limiter::Limiter;
 use crate::archive::ArchivingStore;
 use crate::blobs::BlobBackedStore;
-use crate::dispatch::claims::effects::DurabilityCache;
 use crate::installation::webhooks::KnownWebhooks;
 use crate::ports::crash;
 use crate::ports::{
@@ -155,7 +154,6 @@ pub(crate) struct EngineCore {
     pub observers: Observers,
     /// The outcomes of the attempts that this process has stored.
     pub statistics: AttemptStatistics,
-    pub durability: DurabilityCache,
     pub recovery: RecoveryState,
     pub drivers: ActiveDrivers,
     /// True if commits emit notifications for webhooks and event subscribers.
@@ -173,7 +171,7 @@ impl EngineCore {
         let (later, later_receiver) = mpsc::unbounded_channel();
         let (changed, _) = broadcast::channel(CHANGED_BUFFER);
         let (time, counters) = (StoreClock::default(), EngineCounters::default());
-        let (durability, (outbox, entries)) = (DurabilityCache::default(), Outbox::new());
+        let (outbox, entries) = Outbox::new();
         let (limiter, limit_operations) = Limiter::new();
         let standing = Arc::new(StoreMonitor::default());
         let noted = MonitoredStore { store, clock: clock.clone(), monitor: standing.clone() };
@@ -201,7 +199,6 @@ impl EngineCore {
             counters,
             observers: Observers::default(),
             statistics: AttemptStatistics::default(),
-            durability,
             recovery: RecoveryState::default(),
             drivers: ActiveDrivers::default(),
             notifies: AtomicBool::new(false),

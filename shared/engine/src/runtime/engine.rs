@@ -249,7 +249,6 @@ impl Engine {
 
     /// Rejects a submission that the installation cannot accept now, and declares its queues.
     pub(crate) async fn prepare(&self, submission: &Submission) -> Result<(), EngineError> {
-        self.check_durability(submission).await?;
         if !submission.outgoing.is_empty() {
             self.core.check_outbox_capacity().await?;
         }

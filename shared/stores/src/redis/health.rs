@@ -17,6 +17,10 @@ const MEMORY_WARNING_PERCENT: u8 = 75;
 /// How far Redis's clock may lag behind the latest time given before it is worth a sentence.
 const CLOCK_LAG_MAX: Span = Span::from_secs(5);
 
+/// The one risk that ends without an operator.
+pub(super) const WRITING_FIRST_FILE: &str = "Redis is still writing its first append-only file: \
+    wait until `INFO persistence` shows aof_rewrite_in_progress:0";
+
 /// What was found out.
 pub(super) struct RedisHealthInput<'a> {
     /// The text that `INFO` gave.
@@ -35,6 +39,8 @@ pub(super) struct RedisHealthInput<'a> {
     pub(super) is_managed: bool,
     /// Whether confirmations can wait for the disk.
     pub(super) has_waitaof: bool,
+    /// Whether this server passed the last check, and so already has an append-only file.
+    pub(super) was_durable: bool,
 }
 
 /// Turns findings into sentences.
@@ -129,13 +135,13 @@ fn judge_role(info: &BTreeMap<&str, &str>, health: &mut StoreHealth) {
 
 fn judge_memory(info: &BTreeMap<&str, &str>, health: &mut StoreHealth) {
     match info.get("maxmemory_policy").copied() {
-        Some(policy) if policy.starts_with("allkeys-") => health.faults.push(format!(
+        Some(policy) if policy.starts_with("allkeys-") => health.durability_risks.push(format!(
             "maxmemory-policy is {policy}, which evicts tasks when memory runs out: {}",
             set("maxmemory-policy", "noeviction")
         )),
         // The others remove only keys with an expiry, and none of ours has one.
         Some(_) => {}
-        None => health.warnings.push(unknown("maxmemory-policy", "INFO")),
+        None => health.durability_risks.push(unknown("maxmemory-policy", "INFO")),
     }
     if let Some(percent) = health.memory_used_percent.filter(|it| *it >= MEMORY_WARNING_PERCENT) {
         health.warnings.push(format!(
@@ -153,13 +159,11 @@ fn judge_persistence(
 ) {
     let syncs = findings.settings.get("appendfsync").is_none_or(|setting| setting != "no");
     if findings.has_waitaof && syncs && info.get("aof_enabled") == Some(&"1") {
-        judge_file(info, health);
+        judge_file(info, findings.was_durable, health);
     } else if !findings.is_managed || findings.replicas.unwrap_or(0) == 0 {
-        judge_file(info, health);
+        judge_file(info, findings.was_durable, health);
         judge_syncing(&findings.settings, health);
         if findings.settings.is_empty() && findings.replicas.is_some_and(|count| count > 0) {
-            // Earlier versions ran on such a service, and must still become ready.
-            health.faults.retain(|fault| !fault.starts_with("appendonly is off"));
             health.durability_risks.push(
                 "if this service always promotes a replica, and never restarts its primary with \
                  older data, declare that with `--redis-managed`"
@@ -170,24 +174,20 @@ fn judge_persistence(
 }
 
 /// Looks at the append-only file, without which a restart loses everything.
-fn judge_file(info: &BTreeMap<&str, &str>, health: &mut StoreHealth) {
+fn judge_file(info: &BTreeMap<&str, &str>, was_durable: bool, health: &mut StoreHealth) {
     let is = |name, value| info.get(name) == Some(&value);
     let rewriting = is("aof_rewrite_in_progress", "1") || is("aof_rewrite_scheduled", "1");
     match info.get("aof_enabled").copied() {
-        // Until the first file is whole, a restart finds none.
-        Some("1") if rewriting && is("aof_base_size", "0") => health.durability_risks.push(
-            "Redis is still writing its first append-only file: wait until `INFO persistence` \
-             shows aof_rewrite_in_progress:0"
-                .into(),
-        ),
-        Some("1") => {}
-        Some(_) => {
-            health.faults.push(format!(
-                "appendonly is off, so a Redis restart loses accepted tasks: {}",
-                set("appendonly", "yes")
-            ));
-            health.durability_risks.push("appendonly is off".into());
+        // Until the first file is whole, a restart finds none. The first rewrite of a Redis that
+        // started empty looks the same.
+        Some("1") if rewriting && is("aof_base_size", "0") && !was_durable => {
+            health.durability_risks.push(WRITING_FIRST_FILE.into());
         }
+        Some("1") => {}
+        Some(_) => health.durability_risks.push(format!(
+            "appendonly is off, so a Redis restart loses accepted tasks: {}",
+            set("appendonly", "yes")
+        )),
         None => health.durability_risks.push(unknown("appendonly", "INFO")),
     }
     let failed = |name| info.get(name).is_some_and(|status| *status != "ok");
@@ -314,6 +314,7 @@ mod tests {
             replica_marker: None,
             replicas: None,
             has_waitaof: false,
+            was_durable: false,
             confirm: ConfirmMode::All,
             is_managed: false,
         })
@@ -328,8 +329,6 @@ mod tests {
     #[test]
     fn each_fault_is_one_sentence_that_says_what_to_do() {
         for (from, to, wanted) in [
-            ("noeviction", "allkeys-lru", "CONFIG SET maxmemory-policy noeviction"),
-            ("aof_enabled:1", "aof_enabled:0", "CONFIG SET appendonly yes"),
             ("role:master", "role:slave", "point the URL at the primary"),
             ("7.0.15", "6.0.9", "use Redis 6.2 or newer"),
             ("status:ok", "status:err", "free disk space"),
@@ -337,7 +336,7 @@ mod tests {
             let health = of(&SOUND.replace(from, to), settings("always"));
             assert_eq!(health.faults.len(), 1, "{to}: {health:?}");
             assert!(health.faults[0].contains(wanted), "{to}: {health:?}");
-            assert_eq!(health.durability_risks.is_empty(), to != "aof_enabled:0", "{to}");
+            assert!(health.durability_risks.is_empty(), "{to}: {health:?}");
         }
     }
 
@@ -345,7 +344,7 @@ mod tests {
     fn a_policy_that_only_removes_keys_with_an_expiry_is_none_of_our_business() {
         for policy in ["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"] {
             let health = of(&SOUND.replace("noeviction", policy), settings("always"));
-            assert!(health.faults.is_empty() && health.warnings.is_empty(), "{health:?}");
+            assert_eq!(health, of(SOUND, settings("always")));
         }
     }
 
@@ -355,6 +354,8 @@ mod tests {
         paused.insert("no-appendfsync-on-rewrite".into(), "yes".into());
         let with = |more: &str| format!("{SOUND}{more}\r\n");
         let first = with("aof_rewrite_in_progress:1\r\naof_base_size:0");
+        let volatile = SOUND.replace("aof_enabled:1", "aof_enabled:0");
+        let evicting = SOUND.replace("noeviction", "allkeys-lru");
         for (info, settings, wanted) in [
             (SOUND, settings("everysec"), "appendfsync is everysec"),
             (
@@ -366,6 +367,8 @@ mod tests {
             (SOUND, BTreeMap::new(), "appendfsync is unknown"),
             (&with("connected_slaves:1"), settings("always"), "Redis has a replica"),
             (&first, settings("always"), "wait until"),
+            (&volatile, settings("always"), "CONFIG SET appendonly yes"),
+            (&evicting, settings("always"), "CONFIG SET maxmemory-policy noeviction"),
         ] {
             let health = of(info, settings);
             assert_eq!(health.durability_risks.len(), 1, "{wanted}: {health:?}");
@@ -397,6 +400,7 @@ mod tests {
                 replica_marker: Some("marker".to_owned()),
                 replicas: Some(replicas),
                 has_waitaof,
+                was_durable: false,
                 confirm: ConfirmMode::All,
                 is_managed: replicas == 3,
             });
@@ -428,7 +432,7 @@ mod tests {
     fn what_is_hidden_is_called_unknown() {
         let health = of("", BTreeMap::new());
         assert!(health.faults.is_empty(), "{health:?}");
-        assert_eq!((health.warnings.len(), health.durability_risks.len()), (3, 2), "{health:?}");
+        assert_eq!((health.warnings.len(), health.durability_risks.len()), (2, 3), "{health:?}");
         let mut all = health.warnings.iter().chain(&health.durability_risks);
         assert!(all.all(|text| text.contains("is unknown: allow")), "{health:?}");
     }
@@ -443,6 +447,7 @@ mod tests {
             replica_marker: None,
             replicas: None,
             has_waitaof: false,
+            was_durable: false,
             confirm: ConfirmMode::All,
             is_managed: false,
         };

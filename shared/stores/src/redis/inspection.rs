@@ -61,6 +61,7 @@ impl RedisStore {
             confirm: self.options.confirm,
             is_managed: self.options.is_managed,
             has_waitaof: report.has_waitaof,
+            was_durable: self.passed_at().is_some(),
         }))
     }
 

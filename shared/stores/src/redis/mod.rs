@@ -16,6 +16,7 @@ mod cluster_clock;
 mod confirmation;
 mod connection;
 mod contents;
+mod durability;
 mod health;
 mod inspection;
 mod keys;
@@ -52,6 +53,7 @@ use self::cluster_clock::ClusterClock;
 pub use self::confirmation::ConfirmMode;
 use self::confirmation::Confirmations;
 use self::connection::{RedisConnection, SharedRedisConnection};
+use self::durability::DurabilityGate;
 use self::keys::{RedisKey, RedisKeyPrefix};
 use self::link::{Commands, Connector};
 use self::primaries::Primaries;
@@ -82,6 +84,8 @@ pub struct RedisOptions {
     pub confirm: ConfirmMode,
     /// Whether the service always promotes a replica, and never restarts a primary with older data.
     pub is_managed: bool,
+    /// Whether commits are refused while Redis could lose them.
+    pub requires_durability: bool,
 }
 
 impl RedisOptions {
@@ -95,6 +99,7 @@ impl RedisOptions {
             replicas: None,
             confirm: ConfirmMode::All,
             is_managed: false,
+            requires_durability: false,
         }
     }
 }
@@ -120,6 +125,7 @@ pub struct RedisStore {
     primaries: Primaries,
     options: RedisOptions,
     confirmations: Confirmations,
+    durability: DurabilityGate,
     promotions: Promotions,
     polls: Mutex<polls::PollCache>,
     /// Present in a cluster.
@@ -155,6 +161,7 @@ impl RedisStore {
             primaries: Primaries::default(),
             options: options.clone(),
             confirmations: Confirmations::default(),
+            durability: DurabilityGate::default(),
             promotions: Promotions::default(),
             polls: Mutex::default(),
             memory: Mutex::default(),
@@ -379,12 +386,14 @@ impl Store for RedisStore {
         if commits.is_empty() {
             return Ok((self.now().await?, Vec::new()));
         }
+        let reconnects = self.admit_commit().await?;
         let results = match self.is_cluster() {
             true => Box::pin(self.commit_by_partition(commits)).await?,
             false => {
                 self.commit_in_order(IndexScope::Installation, &Vec::from_iter(commits)).await?
             }
         };
+        self.acknowledge_commit(reconnects).await?;
         Ok((self.monotonic_time(Time(0)), results))
     }
 

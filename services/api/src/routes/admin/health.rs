@@ -90,9 +90,9 @@ impl AdminEndpoints {
         Self { engine: Some(engine.clone()), ..self }
     }
 
-    async fn durability_risks(&self) -> Option<Arc<[String]>> {
-        let risks = self.engine.as_ref()?.durability_risks();
-        tokio::time::timeout(CHECK_TIME_MAX, risks).await.ok()?.ok()
+    async fn durability_risks(&self) -> Option<Vec<String>> {
+        let health = self.engine.as_ref()?.store().health();
+        Some(tokio::time::timeout(CHECK_TIME_MAX, health).await.ok()?.ok()?.durability_risks)
     }
 }
 
@@ -134,8 +134,8 @@ pub(crate) struct Ready {
     ok: bool,
     /// The dependencies that were checked.
     checks: Vec<String>,
-    /// The durability of acknowledged writes. With `relaxed`, `checkable` and `irreversible` side
-    /// effects are rejected unless the operator has accepted the risk.
+    /// The durability of acknowledged writes. With `relaxed`, writes are rejected unless the
+    /// operator has accepted the risk.
     #[serde(skip_serializing_if = "Option::is_none")]
     durability: Option<Durability>,
     /// The reasons for `relaxed` durability, each with its fix.
@@ -171,7 +171,7 @@ pub(crate) async fn ready(admin: &AdminEndpoints) -> Response {
         true => Durability::Full,
         false => Durability::Relaxed,
     });
-    let durability_risks = risks.map(|risks| risks.to_vec()).unwrap_or_default();
+    let durability_risks = risks.unwrap_or_default();
     Json(Ready { ok: true, checks, durability, durability_risks }).into_response()
 }
 

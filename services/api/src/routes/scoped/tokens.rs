@@ -36,10 +36,6 @@ pub(crate) async fn create(
     body: Body,
 ) -> Result<Json<ScopedToken>, ApiError> {
     let request: ScopedTokenRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
-    if caller.credential.is_none() && api.tokens().any_issued().await? {
-        let detail = "this installation has tokens; use one with the role `delegate`";
-        return Err(ApiError::forbidden(Permission::Delegate, detail));
-    }
     let can = capabilities(&request)?;
     let scope = match (&request.task, &request.conversation) {
         (Some(task), None) => task_scope(&api, &caller, task, &request, &can).await?,

@@ -68,6 +68,8 @@ pub struct RestoreArgs {
     /// Discard the store's current contents
     #[arg(long)]
     replace: bool,
+    #[command(flatten)]
+    durability: stores::DurabilityArgs,
 }
 
 impl Locations {
@@ -153,9 +155,11 @@ async fn now(store: &dyn Store) -> Result<Time, CliError> {
 }
 
 /// Replaces the store with a backup, in recovery mode.
-pub async fn restore(RestoreArgs { locations, replace }: RestoreArgs) -> Result<Exit, CliError> {
+pub async fn restore(
+    RestoreArgs { locations, replace, durability }: RestoreArgs,
+) -> Result<Exit, CliError> {
     let (blobs, (backup, manifest)) = (locations.blobs()?, locations.verified().await?);
-    let target = open_target(&locations.store, replace).await?;
+    let target = open_target(&locations.store, replace, durability).await?;
     let scratch = locations.scratch()?;
     let copy = scratch.path().join("store");
     backup.restore(&manifest, &copy.join(STORE_FILE), &blobs).await.map_err(failure)?;
@@ -183,8 +187,13 @@ pub async fn restore(RestoreArgs { locations, replace }: RestoreArgs) -> Result<
 async fn open_target(
     args: &StoreArgs,
     may_replace: bool,
+    durability: stores::DurabilityArgs,
 ) -> Result<Arc<dyn ListableStore>, CliError> {
     stores::check_configuration(args).await?;
+    if let Some(url) = &args.redis {
+        let redis = stores::redis(url, &args.redis_prefix, args.replicas)?;
+        durability.check(&redis).await.map_err(|error| stores::failure(error.into()))?;
+    }
     if args.redis.is_none()
         && may_replace
         && embedded::exists(&args.data)

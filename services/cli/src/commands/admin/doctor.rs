@@ -9,7 +9,7 @@ use crate::output::{self, OutputStyle, Tone};
 use crate::text;
 use crate::wiring::brokers::AnyBrokerArgs;
 use crate::wiring::diagnostics;
-use crate::wiring::stores::StoreArgs;
+use crate::wiring::stores::{DurabilityArgs, StoreArgs};
 
 /// The arguments of `standfast doctor`.
 #[derive(Args, Debug)]
@@ -29,6 +29,8 @@ pub struct DoctorArgs {
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
+    durability: DurabilityArgs,
+    #[command(flatten)]
     broker: AnyBrokerArgs,
     /// Blob storage location, such as file:///var/lib/standfast/blobs
     #[arg(long, env = "STANDFAST_BLOBS", hide_env_values = true, value_name = "URL")]
@@ -37,7 +39,8 @@ pub struct DoctorArgs {
 
 /// Runs the checks and prints the findings.
 pub async fn execute(args: DoctorArgs) -> Result<Exit, CliError> {
-    let mut checks = diagnostics::store(&args.store, args.blobs.as_deref(), args.counts).await;
+    let mut checks =
+        diagnostics::store(&args.store, args.durability, args.blobs.as_deref(), args.counts).await;
     checks.extend(diagnostics::broker(&args.broker).await);
     let report = DoctorReport { checks };
     match args.json {

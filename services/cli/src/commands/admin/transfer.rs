@@ -59,6 +59,8 @@ pub struct ImportArgs {
     redis: String,
     #[command(flatten)]
     replicas: stores::ReplicaArgs,
+    #[command(flatten)]
+    durability: stores::DurabilityArgs,
     /// Prefix for Redis keys
     #[arg(long, env = "STANDFAST_REDIS_PREFIX", hide_env_values = true, value_name = "NAME")]
     #[arg(default_value = stores::PREFIX)]
@@ -116,6 +118,7 @@ pub async fn import(args: ImportArgs) -> Result<Exit, CliError> {
     require_data(&args.directory)?;
     let target = stores::redis(&args.redis, &args.redis_prefix, args.replicas)?;
     target.check_startup().await.map_err(|error| CliError::new(format!("failed to {error}")))?;
+    args.durability.check(&target).await.map_err(|error| stores::failure(error.into()))?;
     let source: Arc<dyn ListableStore> = Arc::new(stores::folder(args.directory.clone()).await?);
     let transfer = Transfer::begin(&*source, &target, false).await.map_err(failure)?;
     let id = &transfer.installation.id;

@@ -11,7 +11,6 @@ use crate::failure::CliError;
 use crate::wiring::claims::ClaimArgs;
 use crate::wiring::processes::{InstallationArgs, InstallationProcess, listen};
 use crate::wiring::retention::RetainArgs;
-use crate::wiring::stores;
 use crate::wiring::web::WebArgs;
 
 /// The arguments of `standfast api`.
@@ -21,7 +20,8 @@ Example:
   standfast api --redis redis://127.0.0.1:6379 --amqp amqp://127.0.0.1:5672/%2f \\
       --blobs file:///var/lib/standfast/blobs
 
-To listen on a non-loopback address, first create a token with `standfast token create`.")]
+Every caller needs a token. Create the first one with the same Redis settings:
+  standfast token create --role admin --principal user:NAME")]
 pub struct ApiArgs {
     /// Address to listen on
     #[arg(long, env = "STANDFAST_LISTEN", value_name = "[HOST:]PORT", hide_env_values = true)]
@@ -52,17 +52,10 @@ pub async fn execute(args: ApiArgs) -> Result<Exit, CliError> {
     process.dependencies.public_hosts = args.public_hosts;
     process.dependencies.web = args.web.into();
     let loopback = args.listen.ip().is_loopback();
-    if !loopback && !process.dependencies.tokens.any_issued().await.map_err(stores::failure)? {
-        let message =
-            format!("cannot listen on non-loopback address {}: no token exists", args.listen);
-        let advice = "standfast token create --role admin --principal user:NAME";
-        return Err(CliError::new(message).and(format!("create one first: {advice}")));
-    }
     let listener = listen(args.listen).await?;
     let address = listener.local_addr().unwrap_or(args.listen); // port 0 is any that is free
-    let access = AuthMode::Tokens { open_if_none: loopback };
     let admin = process.start_monitoring().await?;
-    let api = process.dependencies.api(access, loopback, admin, process.shutdown.clone());
+    let api = process.dependencies.api(AuthMode::Tokens, loopback, admin, process.shutdown.clone());
     tracing::info!(%address, "API listening");
     let served = tokio::select! {
         served = serve(listener, api) => served,

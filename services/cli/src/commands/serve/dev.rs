@@ -38,8 +38,9 @@ Examples:
   standfast dev
   standfast submit examples/release-notes.yaml --wait    # in another terminal
 
-Commands that use the same data directory connect to this server automatically. The API at --listen
-requires no authentication until the first token is created.
+Commands that use the same data directory connect to this server automatically. Other clients need a
+token: the console's sign-in link and the file `endpoint` in the data directory have one, which is
+valid until the server stops.
 
 The worker receives STANDFAST_URL and STANDFAST_TOKEN. It restarts when it crashes, and when a
 source file or .env file under the current directory changes. Hidden directories, virtual
@@ -79,8 +80,14 @@ pub async fn execute(args: DevArgs) -> Result<Exit, CliError> {
     web.public_url.get_or_insert_with(|| format!("http://{address}"));
     let embedded = embedded::work(&args.data, args.work, Some((listener, web))).await?;
     let data = args.data.display();
+    let token = match args.log.is_structured() {
+        true => format!("TOKEN, with the token in {data}/endpoint"),
+        false => embedded.endpoint().token.clone(),
+    };
+    // Browsers do not send a fragment, so the token appears in no access log.
     output::note(&format!(
-        "console and API at http://{address} · data in {data} · press Ctrl-C to stop"
+        "console and API at http://{address} · data in {data} · press Ctrl-C to stop\n\
+         sign in to the console: http://{address}/#token={token}"
     ));
     let shutdown = CancellationToken::new();
     let serve = async {

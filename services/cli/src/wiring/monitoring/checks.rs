@@ -119,6 +119,9 @@ async fn check_settings(engine: &Engine, last: &Mutex<StoreHealth>) {
         true => tracing::info!("store configuration is safe again"),
         false => tracing::warn!(faults = health.faults.join("; "), "the store may lose data"),
     }
+    if !health.durability_risks.is_empty() && health.durability_risks != last.durability_risks {
+        tracing::warn!(risks = health.durability_risks.join("; "), "durability is relaxed");
+    }
     if health.replicas_missing > last.replicas_missing {
         tracing::warn!(missing = health.replicas_missing, "Redis replicas are offline");
     }

@@ -1,15 +1,12 @@
 //! Records side effect intents and outcomes, and returns those of earlier attempts.
 
-use std::sync::Arc;
-
 use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{HandlerName, Principal, StepId, TaskId};
 use standfast_domain::json::{DEPTH_MAX, check_value};
-use standfast_domain::plan::{Fault, StepPlan, nested_steps};
-use standfast_domain::rules::{Command, EffectReporter, Intent, Submission};
+use standfast_domain::rules::{Command, EffectReporter, Intent};
 use standfast_domain::state::outcome::EffectResult;
 use standfast_domain::state::record::{
     Definition, Effect, EffectClass, EffectStatus, Effects, Key, MAIN_EFFECT, NotAppliedReason,
@@ -19,8 +16,8 @@ use standfast_domain::state::view::Attempt;
 use standfast_domain::time::Span;
 
 use super::ClaimService;
+use crate::EngineError;
 use crate::ports::StoreError;
-use crate::{Engine, EngineError};
 
 /// The default time after its intent within which an effect may be sent. It is long enough for a
 /// slow response to the intent, and short enough not to delay a retry much.
@@ -123,12 +120,6 @@ impl ClaimService {
         intended: EffectIntentRequest,
         actor: Principal,
     ) -> Result<EffectInstruction, EngineError> {
-        if intended.class.needs_durable_store()
-            && let Some(why) = self.engine().intent_refusal_reason().await?
-        {
-            let (step, name) = (at.step.clone(), intended.name.clone());
-            return Err(CommandRejection::EffectRejected { step, name, why }.into());
-        }
         let (name, step) = (intended.name.clone(), at.step.clone());
         let request_sha256 = intended.request.as_ref().map(digest_hex);
         let request = match intended.request {
@@ -297,93 +288,6 @@ impl ClaimService {
             check,
             is_repeated,
         }))
-    }
-}
-
-/// How long the store's durability risks are cached.
-const DURABILITY_CACHE_TTL: std::time::Duration = std::time::Duration::from_secs(30);
-
-/// The store's cached durability risks, and whether the operator has accepted them.
-#[derive(Debug, Default)]
-pub(crate) struct DurabilityCache {
-    relaxed_accepted: std::sync::atomic::AtomicBool,
-    /// The monotonic time of the last health check, and the risks that it reported.
-    cached: std::sync::Mutex<Option<(std::time::Duration, Arc<[String]>)>>,
-}
-
-impl Engine {
-    /// Allows intents on a store that may lose acknowledged writes. The operator must opt in.
-    pub fn accept_relaxed_durability(&self) {
-        self.core().durability.relaxed_accepted.store(true, std::sync::atomic::Ordering::Relaxed);
-    }
-
-    /// Rejects a plan whose effects need intents that the store could lose.
-    pub(crate) async fn check_durability(
-        &self,
-        submission: &Submission,
-    ) -> Result<(), EngineError> {
-        let mut lists = nested_steps(&submission.plan.steps, "/steps");
-        lists.push((&submission.plan.finally, "/finally".to_owned()));
-        let faults = self.durability_faults(&lists).await?;
-        if faults.is_empty() {
-            return Ok(());
-        }
-        Err(CommandRejection::InvalidPlan(faults).into())
-    }
-
-    /// Returns an error for each step whose effect needs an intent that the store could lose. Each
-    /// list of steps is paired with its JSON pointer. The store is queried only if a step needs it.
-    pub(crate) async fn durability_faults(
-        &self,
-        lists: &[(&[StepPlan], String)],
-    ) -> Result<Vec<Fault>, EngineError> {
-        let all = lists.iter().flat_map(|(steps, base)| {
-            steps.iter().enumerate().map(move |(n, step)| (format!("{base}/{n}/effect"), step))
-        });
-        let affected: Vec<_> =
-            all.filter(|(_, step)| step.effect_class().needs_durable_store()).collect();
-        if affected.is_empty() {
-            return Ok(Vec::new());
-        }
-        let Some(why) = self.intent_refusal_reason().await? else { return Ok(Vec::new()) };
-        let fault = |(pointer, step): (String, &StepPlan)| Fault {
-            pointer,
-            message: format!("`{}` is not allowed: {why}", step.effect_class()),
-        };
-        Ok(affected.into_iter().map(fault).collect())
-    }
-
-    /// Returns why intents must be rejected, or `None` if the store is durable or the operator has
-    /// accepted the risk.
-    pub(crate) async fn intent_refusal_reason(&self) -> Result<Option<String>, EngineError> {
-        if self.core().durability.relaxed_accepted.load(std::sync::atomic::Ordering::Relaxed) {
-            return Ok(None);
-        }
-        let risks = self.durability_risks().await?;
-        Ok((!risks.is_empty()).then(|| {
-            format!(
-                "the store could lose the record of the side effect: {}; or accept the risk with \
-                 `--accept-relaxed-durability`",
-                risks.join("; ")
-            )
-        }))
-    }
-
-    /// Returns the reasons why the store may lose acknowledged writes, one sentence each. The list
-    /// is empty if the store is durable.
-    #[boxed]
-    pub async fn durability_risks(&self) -> Result<Arc<[String]>, EngineError> {
-        let durability = &self.core().durability;
-        let now = self.clock().monotonic();
-        let cached = durability.cached.lock().expect("no panic while held").clone();
-        if let Some((at, risks)) = cached
-            && now.saturating_sub(at) < DURABILITY_CACHE_TTL
-        {
-            return Ok(risks);
-        }
-        let risks: Arc<[String]> = self.store().health().await?.durability_risks.into();
-        *durability.cached.lock().expect("no panic while held") = Some((now, risks.clone()));
-        Ok(risks)
     }
 }
 

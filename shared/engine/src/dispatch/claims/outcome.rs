@@ -9,7 +9,7 @@ use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, StepId, TaskId, check_name};
 use standfast_domain::json::{DEPTH_MAX, OUTPUT_INLINE_BYTES_MAX, check_value};
 use standfast_domain::plan::faults::added_steps_message;
-use standfast_domain::plan::{Fault, StepPlan, nested_steps};
+use standfast_domain::plan::{Fault, StepPlan};
 use standfast_domain::rules::{AddedStepInfo, Command};
 use standfast_domain::state::outcome::{
     ARTIFACTS_MAX, Artifact, ErrorDetails, Failure, FailureClass, Outcome, Success,
@@ -266,13 +266,7 @@ impl ClaimService {
     ) -> Result<Result<(Vec<StepPlan>, Vec<AddedStepInfo>), Vec<Fault>>, EngineError> {
         let handlers = &*self.handlers;
         let check = |announced: &dyn Announced| prepare_added_steps(then, of, handlers, announced);
-        let mut prepared = self.registry.check(check).await?;
-        if let Ok((steps, _)) = &prepared {
-            let faults = self.engine.durability_faults(&nested_steps(steps, "/then")).await?;
-            if !faults.is_empty() {
-                prepared = Err(faults);
-            }
-        }
+        let prepared = self.registry.check(check).await?;
         if let Ok((steps, _)) = &prepared {
             self.engine.register_queues_of(steps).await?;
         }

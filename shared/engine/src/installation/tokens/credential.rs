@@ -145,19 +145,9 @@ impl TokenService {
         known.insert(sha256.to_owned(), (monotonic, credential));
     }
 
-    /// Returns whether the installation has ever issued a token. Once true it stays true: revoking
-    /// the last token must not open the installation to everyone.
+    /// Returns whether the scoped tokens that the local user has issued are still valid.
     #[boxed]
-    pub async fn any_issued(&self) -> Result<bool, EngineError> {
-        let now = self.engine.clock().monotonic();
-        let cached = *lock(&self.any_issued_cache);
-        if let Some((at, any)) = cached
-            && (any || now.saturating_sub(at) < CACHE_TTL)
-        {
-            return Ok(any);
-        }
-        let any = self.count().await?.0.made > 0;
-        *lock(&self.any_issued_cache) = Some((now, any));
-        Ok(any)
+    pub async fn honours_local_grants(&self) -> Result<bool, EngineError> {
+        Ok(self.count().await?.0.honours_local_grants())
     }
 }

@@ -11,7 +11,7 @@ use standfast_domain::rules::permissions::{Groups, Identity, Role};
 use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::time::Time;
 
-use super::{TokenService, lock};
+use super::TokenService;
 use crate::EngineError;
 use crate::ports::{BATCH_MAX, IndexRange, LoadRequest, StoreError};
 
@@ -87,6 +87,16 @@ fn one_or_more<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeSet<Role>, D::
 pub(super) struct TokenCount {
     pub made: u64,
     pub alive: u64,
+    /// False if an earlier release created the first token. That revoked the scoped tokens of the
+    /// local user, and they must stay revoked.
+    #[serde(default)]
+    pub keeps_local_grants: bool,
+}
+
+impl TokenCount {
+    pub fn honours_local_grants(self) -> bool {
+        self.made == 0 || self.keeps_local_grants
+    }
 }
 
 impl TokenService {
@@ -105,11 +115,7 @@ impl TokenService {
         version: Option<CommitId>,
     ) -> Result<bool, EngineError> {
         let commit = token.guard(COUNT, version).put(COUNT, encode(&count));
-        let applied = self.engine.commit_raw(commit).await?;
-        if applied {
-            *lock(&self.any_issued_cache) = None;
-        }
-        Ok(applied)
+        self.engine.commit_raw(commit).await
     }
 
     /// Loads the tokens whose index entries start with `prefix`.

@@ -10,7 +10,7 @@ use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
 use standfast_domain::patch::SharedPart;
 use standfast_domain::plan::definition::Definitions;
 use standfast_domain::plan::read::{CallSite, read_call, read_checkpoint};
-use standfast_domain::plan::{Fault, StepPlan, Uses, nested_steps};
+use standfast_domain::plan::{Fault, StepPlan, Uses};
 use standfast_domain::rules::functions::NewCall;
 use standfast_domain::state::record::{Call, CallKind, Delta, Key};
 use standfast_domain::time::Time;
@@ -163,12 +163,7 @@ impl ClaimService {
             // Only the workspace's limit applies, not those of a step with the same name.
             plan.limits.truncate(usize::from(plan.workspace));
         }
-        let steps = std::slice::from_ref(&plan);
-        if let Some(error) = self.engine.durability_faults(&nested_steps(steps, "")).await?.first()
-        {
-            return Err(invalid(id.as_str(), &format!("`effect`: {}", error.message)));
-        }
-        self.engine.register_queues_of(steps).await?;
+        self.engine.register_queues_of(std::slice::from_ref(&plan)).await?;
         Ok(NewCall { plan, templated, call, delta })
     }
 }
