@@ -41,6 +41,9 @@ pub fn to_input<'p>(
         let message = "expected either `arguments` or `input`".to_owned();
         return Err(vec![Fault { pointer: "/arguments".to_owned(), message }]);
     }
+    if let Some(message) = definitions.ambiguity(name).filter(|_| plan["queue"].is_null()) {
+        return Err(vec![Fault { pointer: "/queue".to_owned(), message }]);
+    }
     // An unknown function is rejected as such. Its arguments may be valid once it has types.
     if has_handler(name) || plan["wait_for_handlers"] == true {
         let schema = parameters(plan, definitions).unwrap_or(&Value::Null);

@@ -200,6 +200,10 @@ name! {
     Queue
 }
 name! {
+    /// The name of an app, which owns its handlers on their queues, and its schedules.
+    AppName
+}
+name! {
     /// The name of a handler, the code that a step's `uses` refers to.
     HandlerName
 }

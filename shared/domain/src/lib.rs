@@ -7,6 +7,7 @@
 //! pending commands of a task.
 
 pub mod amounts;
+pub mod apps;
 pub mod arguments;
 pub mod callback_urls;
 pub mod canonical;

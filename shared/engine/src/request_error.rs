@@ -1,5 +1,6 @@
 //! The error type of the use cases in `commands` and `queries`.
 
+use standfast_domain::apps::NameConflict;
 use standfast_domain::error::{CommandRejection, DecideError};
 use standfast_domain::ids::TaskId;
 use standfast_domain::plan::Fault;
@@ -91,6 +92,12 @@ impl From<StoreError> for RequestError {
 impl From<CommandRejection> for RequestError {
     fn from(rejection: CommandRejection) -> Self {
         Self::Engine(rejection.into())
+    }
+}
+
+impl From<NameConflict> for RequestError {
+    fn from(conflict: NameConflict) -> Self {
+        Self::NotApplicable(conflict.to_string())
     }
 }
 

@@ -126,6 +126,8 @@ pub const SESSION: &str = "/v1/session";
 pub const WORKERS: &str = "/v1/workers";
 /// A worker's WebSocket connection.
 pub const WORKER_CONNECT: &str = "/v1/workers/connect";
+/// A named app.
+pub const APP: &str = "/v1/apps/{name}";
 /// The queues, [`crate::queues::QueueList`].
 pub const QUEUES: &str = "/v1/queues";
 /// Changes a queue's settings, [`crate::queues::QueueChange`].

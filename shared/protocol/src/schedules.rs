@@ -36,6 +36,19 @@ pub struct ScheduleRequest {
     /// Fields of each run's input. Templates can read `schedule.time` and `schedule.name`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub input: Option<Value>,
+    /// The queue of the function.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queue: Option<String>,
+    /// Set by SDKs for `cron`. The schedule is deleted once the app's newest connected build does
+    /// not announce it. It needs `function` and `queue`, and the name `FUNCTION` or `APP.FUNCTION`.
+    #[serde(default, skip_serializing_if = "crate::is_false")]
+    pub declared: bool,
+    /// The named app that declares it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app: Option<String>,
+    /// The build that declares it. The definition of the newest connected build applies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build: Option<String>,
 }
 
 /// A schedule and its state.
@@ -107,7 +120,7 @@ pub struct BackfillResponse {
     pub runs: Vec<ScheduledRun>,
 }
 
-/// The result of deleting a schedule or trigger.
+/// The result of deleting a schedule, trigger or app.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct DeleteResponse {

@@ -48,6 +48,14 @@ pub struct Announcement {
     /// The version of the worker's code: up to 128 ASCII characters without spaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub build: Option<String>,
+    /// The name of the worker's app, written like a queue's. A handler on a queue belongs to the
+    /// first named app that announces it, and other workers are refused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app: Option<String>,
+    /// The names of all schedules that the worker's code declares. Its app's other declared
+    /// schedules are deleted. Without this field, none are.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedules: Option<Vec<String>>,
 }
 
 /// Claims an attempt over HTTP.
@@ -108,6 +116,9 @@ pub struct WorkerView {
     /// The version of the worker's code, if it announces one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub build: Option<String>,
+    /// The name of the worker's app, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app: Option<String>,
 }
 
 /// The online workers, ordered by ID.

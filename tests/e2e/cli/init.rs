@@ -28,6 +28,8 @@ fn the_python_project_passes_its_tests() {
     init(directory.path(), &["--python", "new/agent"], 0);
     let rules = fs::read_to_string(directory.path().join("new/agent/AGENTS.md")).unwrap();
     assert!(rules.contains("patched") && rules.contains("@app.step"), "{rules}");
+    let code = fs::read_to_string(directory.path().join("new/agent/app.py")).unwrap();
+    assert!(code.contains(r#"App(name="agent")"#), "{code}");
     let mut python = python_with_pika();
     python.current_dir(directory.path().join("new/agent")).args(["-B", "-m", "unittest"]);
     let text = expect_exit(python.env("PYTHONPATH", sdks().join("python/src")), 0);

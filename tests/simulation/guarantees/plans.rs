@@ -236,8 +236,11 @@ impl Generator {
                 0 => plan["priority"] = json!(self.random.between(1, 9)),
                 1 | 2 => plan["fairness"] = json!(format!("tenant-{}", self.random.below(2))),
                 3 => plan["start"] = json!(format!("{START_DELAY}ms")),
-                4 => plan["debounce"] = json!(format!("{START_DELAY}ms")),
-                5 => plan["singleton"] = json!("join"),
+                4 => {
+                    let period = format!("{START_DELAY}ms");
+                    plan["debounce"] = json!({ "key": "default", "period": period });
+                }
+                5 => plan["singleton"] = json!({ "key": "default", "mode": "join" }),
                 _ => {}
             }
         }

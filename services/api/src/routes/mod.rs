@@ -167,6 +167,7 @@ routes! {
         paths::WEBHOOK_ROTATE => post webhooks::rotate,
         paths::WORKERS => get registration::list,
         paths::WORKERS => post registration::announce,
+        paths::APP => delete registration::forget_app,
         paths::BUILDS => get builds::list,
         paths::FUNCTIONS => get builds::open_functions,
         paths::WORKER_CONNECT => get connection::connect,

@@ -393,3 +393,21 @@ async fn an_approved_step_runs_on_a_local_worker_but_not_under_its_approver() {
         worker.run(1).await;
     }
 }
+
+#[tokio::test]
+async fn a_connection_is_refused_or_closed_if_its_names_belong_to_another_app() {
+    let world = TestApi::open().await;
+    let of_app = |app: &str| {
+        let mut hello = hello(app, "echo");
+        hello["body"]["app"] = json!(app);
+        hello
+    };
+    let mut unnamed = TestWorker::connect(&world, hello("unnamed", "echo"), 1).await;
+    let _owner = TestWorker::connect(&world, of_app("shop"), 1).await;
+    let mut other = TestWorker::open(&world, of_app("hr"), None).await;
+    for worker in [&mut other, &mut unnamed] {
+        let error = worker.receive("error").await;
+        assert_eq!(error["status"], 409);
+        assert!(error["body"]["detail"].to_string().contains("belongs to app `shop`"), "{error}");
+    }
+}

@@ -263,7 +263,34 @@ async fn a_debounced_task_is_replaced_until_it_starts() {
     api.api.engine().finish_follow_ups(std::time::Duration::from_secs(60)).await;
     assert_eq!(api.task(&first).await["state"], "cancelled");
     let explained = api.get(&format!("/v1/tasks/{second}/explain")).await.json().to_string();
-    assert!(explained.contains("unless a newer task with debounce key"), "{explained}");
+    assert!(explained.contains("unless a newer task with the same arguments"), "{explained}");
+}
+
+#[tokio::test]
+async fn without_a_key_a_task_stands_only_for_one_with_the_same_arguments() {
+    for options in [
+        json!({ "debounce": "1h" }),
+        json!({ "singleton": "join" }),
+        json!({ "singleton": "replace" }),
+    ] {
+        let api = TestApi::open().await;
+        let start = |input: &str, args: &str| {
+            let options = with(options.clone(), json!({ "input": { "document": input } }));
+            plan(json!({ "with": { "document": args } }), options)
+        };
+        let first = api.submit(&start("a", "a")).await;
+        api.submit(&start("b", "a")).await;
+        api.submit(&start("a", "b")).await;
+        let task = api.task(&first).await;
+        assert_eq!(json!([task["state"], task["key"]]), json!(["queued", null]));
+        let again = api.post("/v1/tasks", &start("a", "a")).await.json();
+        api.api.engine().finish_follow_ups(Duration::from_secs(60)).await;
+        assert!(again["id"] == first || api.task(&first).await["state"] == "cancelled");
+    }
+    let api = TestApi::open().await;
+    let start = |id: u32| plan(json!({}), json!({ "singleton": true, "input": { "id": id } }));
+    api.submit(&start(1)).await;
+    assert_eq!(api.post("/v1/tasks", &start(2)).await.problem(), "already_running");
 }
 
 #[tokio::test]

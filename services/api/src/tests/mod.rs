@@ -3,6 +3,7 @@
 mod access;
 mod added_steps;
 mod approvals;
+mod apps;
 mod args;
 mod attempts;
 mod automation;

@@ -28,6 +28,8 @@ pub(crate) fn schedule(schedule: &Schedule) -> ScheduleView {
     definition.jitter = (spec.jitter.0 > 0).then(|| spec.jitter.to_string());
     (definition.plan, definition.input) =
         (Some(spec.target.plan.clone()), spec.target.input.clone());
+    definition.declared = schedule.declaration.is_some();
+    definition.app = schedule.app().map(ToString::to_string);
     view.name.clone_from(&schedule.name);
     view.starts = spec.target.name().to_owned();
     (view.created_by, view.paused) = (schedule.creator.principal.to_string(), schedule.paused);

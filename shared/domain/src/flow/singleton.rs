@@ -30,10 +30,19 @@ pub enum Exclusion {
 /// A task's singleton or debounce key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SingletonKey {
-    /// The key. It is scoped to the submitter and the task's kind.
+    /// The key. It is scoped to the submitter, and the task's app and kind.
     pub key: String,
     /// How tasks with this key exclude each other.
     pub exclusion: Exclusion,
+    /// Whether the key is the digest of the task's arguments, which is set when it is created.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_by_arguments: bool,
+}
+
+impl SingletonKey {
+    pub fn new(key: String, exclusion: Exclusion) -> Self {
+        Self { key, exclusion, is_by_arguments: false }
+    }
 }
 
 /// A task that has requested a key. The creation time distinguishes it from a later task with the

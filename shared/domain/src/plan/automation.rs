@@ -7,8 +7,10 @@ use super::faults::{FaultCollector, found};
 use super::fields::ObjectFields;
 use super::grammar::SCHEDULE;
 use super::{Fault, values};
-use crate::ids::HandlerName;
-use crate::schedule::{Calendar, CatchUp, Overlap, Recurrence, ScheduleSpec, Target, Timing};
+use crate::ids::{AppName, Build, HandlerName, Queue};
+use crate::schedule::{
+    Calendar, CatchUp, Declarer, Overlap, Recurrence, Schedule, ScheduleSpec, Target, Timing,
+};
 use crate::time::{Span, Time};
 
 /// The shortest interval of a schedule.
@@ -32,10 +34,43 @@ pub fn read_schedule(value: &Value, now: Time) -> Result<(ScheduleSpec, Calendar
     let overlap = fields.read("overlap", errors, |value| values::one_of(value, &overlaps));
     let (overlap, catch_up) = (overlap.unwrap_or(usual), catch_up.unwrap_or(CatchUp::Latest));
     let jitter = fields.read("jitter", errors, values::span).unwrap_or_default();
-    let (target, timing) = (target(&fields, errors), timing(&fields, now, errors));
+    let (mut target, timing) = (target(&fields, errors), timing(&fields, now, errors));
+    if let Some(queue) = fields.read("queue", errors, |value| values::name(value, Queue::new)) {
+        match target.function() {
+            Some(_) => target.plan["queue"] = queue.as_str().into(),
+            None => errors.push("/queue", "needs `function`; set it on the steps of a plan"),
+        }
+    }
     let errors = collector.into_sorted();
     let (timing, calendar) = timing.filter(|_| errors.is_empty()).ok_or(errors)?;
     Ok((ScheduleSpec { timing, overlap, catch_up, jitter, target }, calendar))
+}
+
+/// Returns the code that declares a valid schedule, or `None` if a user applies it.
+pub fn read_declarer(
+    name: &str,
+    value: &Value,
+    target: &Target,
+) -> Result<Option<Declarer>, Vec<Fault>> {
+    let mut collector = FaultCollector::new();
+    let errors = &mut collector;
+    let fields = ObjectFields::open(value, String::new(), &SCHEDULE, errors);
+    let app = fields.read("app", errors, |value| values::name(value, AppName::new));
+    let build = fields.read("build", errors, |value| values::name(value, Build::new));
+    let is_declared = fields.read("declared", errors, values::boolean) == Some(true);
+    let expected = target.function().map(|it| Schedule::declared_name(app.as_ref(), it));
+    match expected.filter(|_| target.plan["queue"].is_string()) {
+        _ if !is_declared && (app.is_some() || build.is_some()) => {
+            errors.push("/declared", "must be true with `app` or `build`");
+        }
+        None if is_declared => errors.push("/declared", "needs `function` and `queue`"),
+        Some(expected) if is_declared && expected != name => {
+            errors.push("/name", format!("expected `{expected}` for a declared schedule"));
+        }
+        Some(_) | None => {}
+    }
+    let errors = collector.into_sorted();
+    if errors.is_empty() { Ok(is_declared.then_some(Declarer { app, build })) } else { Err(errors) }
 }
 
 fn timing(

@@ -246,10 +246,12 @@ fn child_plan(
         }
     }
     let mut plan = read::read_at(value, at, definitions, faults);
+    plan.flow.app.take_if(|_| plan.flow.singleton.is_none()); // it has no other key to scope
     plan.flow = match join {
         Join::None => TaskFlow { fairness: None, ..plan.flow },
         _ => TaskFlow {
             priority: plan.flow.priority,
+            app: plan.flow.app,
             singleton: plan.flow.singleton.filter(|it| !it.exclusion.is_debounce()),
             ..TaskFlow::default()
         },

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use super::grammar::{Inherited, PLAN, STEP};
 use super::{EffectClass, FREE_HANDLERS, Plan, StepPlan};
-use crate::ids::{Build, HandlerName, Principal, Queue};
+use crate::ids::{AppName, Build, HandlerName, Principal, Queue};
 use crate::state::lease::Lease;
 
 /// The options of a function or step, as its worker announced them.
@@ -33,6 +33,19 @@ impl HandlerDefinition {
         plan.steps[0].priority = plan.flow.priority;
         plan.steps[0].defaults = defaults;
         Self { plan, options, parameters }
+    }
+
+    /// Scopes the keys that follow from the handler's name to an app. `options` are its own.
+    #[must_use]
+    pub fn in_app(mut self, app: &AppName, options: &Map<String, Value>) -> Self {
+        self.plan.steps[0].scope_default_limits(app, |option| options.get(option));
+        self.plan.flow.app = Some(app.clone());
+        self
+    }
+
+    /// Returns the app that its keys are scoped to.
+    pub(super) fn key_app(&self) -> Option<&AppName> {
+        self.plan.flow.app.as_ref()
     }
 
     /// Returns the step that runs the handler with only its own options.
@@ -107,6 +120,7 @@ impl HandlerDefinition {
         }
         task.lease = std::mem::take(&mut task.lease).or(self.lease());
         task.approve.extend(self.approve());
+        task.flow.app = self.key_app().cloned();
     }
 }
 
@@ -122,6 +136,8 @@ struct Served {
     queue: Queue,
     /// `None` for a handler without options.
     definition: Option<Arc<HandlerDefinition>>,
+    /// The named app that owns the handler on this queue.
+    app: Option<AppName>,
 }
 
 impl Definitions {
@@ -140,7 +156,34 @@ impl Definitions {
 
     /// Adds a queue that serves a handler. The first receives the starts that name no queue.
     pub fn add(&mut self, name: &str, queue: Queue, definition: Option<Arc<HandlerDefinition>>) {
-        self.served.entry(name.to_owned()).or_default().push(Served { queue, definition });
+        self.add_owned(name, queue, definition, None);
+    }
+
+    /// Like [`Self::add`], for a handler that a named app may own on that queue.
+    pub fn add_owned(
+        &mut self,
+        name: &str,
+        queue: Queue,
+        definition: Option<Arc<HandlerDefinition>>,
+        app: Option<AppName>,
+    ) {
+        self.served.entry(name.to_owned()).or_default().push(Served { queue, definition, app });
+    }
+
+    /// Returns the named app that owns a handler on a queue.
+    pub fn owner(&self, name: &str, queue: &Queue) -> Option<&AppName> {
+        self.served.get(name)?.iter().find(|it| it.queue == *queue)?.app.as_ref()
+    }
+
+    /// Returns why a start or step must name its queue, if several named apps have its handler.
+    pub fn ambiguity(&self, name: &str) -> Option<String> {
+        let all = self.served.get(name)?.iter().rev();
+        let owners = BTreeMap::from_iter(all.filter_map(|it| Some((it.app.as_ref()?, &it.queue))));
+        let each = owners.iter().map(|(app, queue)| format!("app `{app}` on queue `{queue}`"));
+        (owners.len() > 1).then(|| {
+            let owners = Vec::from_iter(each).join(" and by ");
+            format!("`{name}` is ambiguous: it is defined by {owners}; set `queue` to choose one")
+        })
     }
 
     /// Returns the definition of a handler on a queue.
@@ -159,10 +202,11 @@ impl Definitions {
         first.definition.as_ref()?.is_function().then_some(&first.queue)
     }
 
-    /// Returns the queue that the definition of a step names.
+    /// Returns the queue that the definition of a step names, or else that of its named app.
     pub fn step_queue(&self, name: &str) -> Option<&Queue> {
         let first = self.served.get(name)?.first().filter(|_| !FREE_HANDLERS.contains(&name))?;
-        first.definition.as_ref().filter(|it| !it.is_function())?.queue()
+        let named = first.definition.as_ref().filter(|it| !it.is_function())?.queue();
+        named.or(first.app.as_ref().map(|_| &first.queue))
     }
 
     /// Returns true if a function requires approval for effects of this class.

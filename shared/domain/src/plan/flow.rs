@@ -7,17 +7,18 @@ use super::conversation::{self, ConversationOptions};
 use super::faults::{FaultCollector, found};
 use super::fields::ObjectFields;
 use super::grammar::{CONCURRENCY, DEBOUNCE, RATE, SINGLETON, START};
-use super::{Fault, StepPlan, TimeSpec, values};
+use super::{Fault, Plan, StepPlan, TimeSpec, values};
+use crate::canonical::digest_hex;
 use crate::flow::{
     CONCURRENCY_MAX, Exclusion, LimitId, LimitKind, LimitRequest, PRIORITY_MAX, Rank, RateTerms,
     SingletonKey, Terms, check_key,
 };
-use crate::ids::{Principal, Tenant};
+use crate::ids::{AppName, Principal, Tenant};
 use crate::time::{Span, Time};
 
 /// The highest rate limit and weight.
 pub const RATE_MAX: u32 = 1_000_000_000;
-/// The key of a singleton or debounce that names none: all tasks of a kind share it.
+/// The key of a singleton that skips and names no key: all tasks of a kind share it.
 const DEFAULT_KEY: &str = "default";
 
 const DEBOUNCE_CONFLICT: &str = "cannot be combined with `singleton` or a start time";
@@ -63,7 +64,30 @@ impl LimitPlan {
     }
 }
 
+impl Plan {
+    /// Sets a key that stands for the task's arguments. `item` is a child task's part of a list.
+    pub fn set_arguments_key(&mut self, item: Option<&Value>) {
+        if let Some(key) = self.flow.singleton.as_mut().filter(|it| it.is_by_arguments) {
+            let steps = Vec::from_iter(self.steps.iter().map(|step| &step.with));
+            key.key = digest_hex(&json!([self.input, item, steps]));
+        }
+    }
+}
+
 impl StepPlan {
+    /// Scopes the limits whose `option` names no key to an app.
+    pub(super) fn scope_default_limits<'v>(
+        &mut self,
+        app: &AppName,
+        option: impl Fn(&str) -> Option<&'v Value>,
+    ) {
+        for limit in &mut self.limits {
+            if option(limit.terms.kind().as_str()).is_some_and(|it| it["key"].is_null()) {
+                limit.key = format!("{app}/{}", limit.key);
+            }
+        }
+    }
+
     /// Copies one kind of limit from a definition. A concurrency limit is passed first.
     pub(super) fn inherit_limit(&mut self, definition: &Self, kind: LimitKind) {
         self.limits.retain(|it| it.terms.kind() != kind);
@@ -100,6 +124,9 @@ pub struct TaskFlow {
     /// The singleton or debounce key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub singleton: Option<SingletonKey>,
+    /// The named app that the keys which follow from its function's name are scoped to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub app: Option<AppName>,
     /// The business key that a trigger, a conversation or an earlier generation has given it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
@@ -131,7 +158,7 @@ impl TaskFlow {
 
     /// Returns the business key by which messages reach the task.
     pub fn task_key(&self) -> Option<&String> {
-        let singleton = self.singleton.as_ref().map(|it| &it.key);
+        let singleton = self.singleton.as_ref().filter(|it| !it.is_by_arguments).map(|it| &it.key);
         self.key.as_ref().or(singleton.filter(|key| *key != DEFAULT_KEY))
     }
 
@@ -317,8 +344,7 @@ pub(super) fn check(flow: &TaskFlow, plan: &ObjectFields<'_>, errors: &mut Fault
 fn singleton(plan: &ObjectFields<'_>, errors: &mut FaultCollector) -> Option<SingletonKey> {
     let value = plan.value("singleton")?;
     if let Value::Bool(is_set) = value {
-        let key = DEFAULT_KEY.to_owned();
-        return is_set.then_some(SingletonKey { key, exclusion: Exclusion::Skip });
+        return is_set.then(|| SingletonKey::new(DEFAULT_KEY.to_owned(), Exclusion::Skip));
     }
     let modes =
         [("skip", Exclusion::Skip), ("replace", Exclusion::Replace), ("join", Exclusion::Join)];
@@ -329,22 +355,23 @@ fn singleton(plan: &ObjectFields<'_>, errors: &mut FaultCollector) -> Option<Sin
     let at = plan.field_pointer("singleton");
     let fields = ObjectFields::open_or_shorthand(value, at, &SINGLETON, field, errors);
     let mode = fields.read("mode", errors, |value| values::one_of(value, &modes));
-    Some(SingletonKey {
-        key: task_key(&fields, errors),
-        exclusion: mode.unwrap_or(Exclusion::Skip),
-    })
+    Some(task_key(fields.read("key", errors, key_template), mode.unwrap_or(Exclusion::Skip)))
 }
 
 fn debounce(plan: &ObjectFields<'_>, errors: &mut FaultCollector) -> Option<SingletonKey> {
     let (value, at) = (plan.value("debounce")?, plan.field_pointer("debounce"));
     let fields = ObjectFields::open_or_shorthand(value, at, &DEBOUNCE, "period", errors);
-    let (key, max) = (task_key(&fields, errors), fields.read("max", errors, values::positive_span));
+    let key = fields.read("key", errors, key_template);
+    let max = fields.read("max", errors, values::positive_span);
     let period = fields.read("period", errors, values::positive_span)?;
-    Some(SingletonKey { key, exclusion: Exclusion::Debounce { period, max } })
+    Some(task_key(key, Exclusion::Debounce { period, max }))
 }
 
-fn task_key(fields: &ObjectFields<'_>, errors: &mut FaultCollector) -> String {
-    fields.read("key", errors, key_template).unwrap_or_else(|| DEFAULT_KEY.to_owned())
+/// Every mode but `skip` lets one task stand for another without telling its submitter. Without a
+/// key, that is safe only if both have the same arguments.
+fn task_key(key: Option<String>, exclusion: Exclusion) -> SingletonKey {
+    let is_by_arguments = key.is_none() && exclusion != Exclusion::Skip;
+    SingletonKey { key: key.unwrap_or_else(|| DEFAULT_KEY.to_owned()), exclusion, is_by_arguments }
 }
 
 pub(super) fn key_template(value: &Value) -> Result<String, String> {

@@ -59,7 +59,7 @@ pub use effect::{EFFECT_LABELS_FIELD, EffectLabels};
 pub const TASK_INPUT: &str = "${{ input }}";
 /// Handlers that are assumed to cost nothing. Only a step can know the cost of the program or
 /// request that they run.
-pub(crate) const FREE_HANDLERS: [&str; 2] = ["exec", "http"];
+pub const FREE_HANDLERS: [&str; 2] = ["exec", "http"];
 
 /// A validation error in a plan or another request body, found before anything is stored.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

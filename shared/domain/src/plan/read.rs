@@ -96,6 +96,7 @@ pub(super) fn read_at(
 ) -> Plan {
     if let Some(name) = started_handler(value) {
         let fields = open_start(value, at, faults);
+        steps::require_unambiguous(&fields, name, definitions, faults);
         let queue = steps::queue(
             &fields,
             definitions.route(name).or_else(|| definitions.step_queue(name)),

@@ -112,6 +112,9 @@ fn read_fields(
         is_function = Some(false); // a function may have the same name
     }
     let handler = uses.handler().map(HandlerName::as_str);
+    if let Some(name) = handler.filter(|_| site.is_none()) {
+        require_unambiguous(fields, name, definitions, faults);
+    }
     let usual_queue = match site {
         Some(site) => site.queue,
         None => handler.and_then(|name| {
@@ -129,6 +132,20 @@ fn read_fields(
         definition.name_approvers(&mut step);
     }
     step
+}
+
+/// Rejects a start or step without a queue if several named apps have its handler.
+pub(super) fn require_unambiguous(
+    fields: &ObjectFields<'_>,
+    name: &str,
+    definitions: &Definitions,
+    faults: &mut FaultCollector,
+) {
+    if !fields.has("queue")
+        && let Some(message) = definitions.ambiguity(name)
+    {
+        faults.push(fields.field_pointer("queue"), message);
+    }
 }
 
 /// Returns the queue that a step names, or else `usual`, or else the default queue.
@@ -167,6 +184,9 @@ pub(super) fn read_options(
         encoding: fields.read("encoding", faults, plain_name),
         ..step
     };
+    if let Some(app) = definition.and_then(HandlerDefinition::key_app) {
+        step.scope_default_limits(app, |option| fields.value(option));
+    }
     if let Some(definition) = definition {
         definition.apply_to_step(&mut step, |option| fields.has(option));
     }

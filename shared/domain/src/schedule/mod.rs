@@ -3,11 +3,13 @@
 //! A run is identified by its *slot*, the instant that the schedule names. Its idempotency key
 //! contains the slot, so it starts once however many schedulers try.
 
+mod declaration;
 mod target;
 mod timing;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::declaration::{Declaration, Declarer, DeclaringWorker};
 pub use self::target::Target;
 pub use self::timing::{Calendar, Recurrence, Timing};
 use crate::flow::{Exclusion, SingletonKey, hash};
@@ -92,6 +94,9 @@ pub struct Schedule {
     /// The principal that its runs' keys belong to, once another one has applied it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_owner: Option<Principal>,
+    /// Set if an app's code declares it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declaration: Option<Declaration>,
     /// The first slot that has not been handled. `None` while paused, or after the last slot.
     pub next: Option<Time>,
     /// The last slot that was handled.
@@ -116,11 +121,13 @@ impl Schedule {
             paused: false,
             owner: None,
             key_owner: None,
+            declaration: None,
             next,
             last: None,
         };
         let Some(previous) = previous else { return new };
-        let is_unchanged = previous.paused || previous.spec.timing == new.spec.timing;
+        let is_unchanged = previous.paused
+            || (previous.spec.timing == new.spec.timing && !previous.is_withdrawn());
         let next = if is_unchanged { previous.next } else { next };
         let other = |known: &Option<Principal>| {
             let first = known.as_ref().unwrap_or(&previous.creator.principal);
@@ -136,7 +143,11 @@ impl Schedule {
     /// Returns true if the local user has declared it in code that a worker now deploys, as after
     /// an import from `standfast dev`.
     pub fn is_adopted_by(&self, declared: &ScheduleSpec) -> bool {
-        let runs_own_function = |spec: &ScheduleSpec| spec.target.plan["function"] == *self.name;
+        let runs_own_function = |spec: &ScheduleSpec| {
+            spec.target
+                .function()
+                .is_some_and(|it| Self::declared_name(self.app(), it) == self.name)
+        };
         self.creator.token.is_none()
             && self.owner.is_none()
             && runs_own_function(&self.spec)
@@ -198,7 +209,7 @@ impl Schedule {
             Overlap::Replace => Exclusion::Replace,
             Overlap::Allow => return None,
         };
-        Some(SingletonKey { key: format!("schedule/{}", self.name), exclusion })
+        Some(SingletonKey::new(format!("schedule/{}", self.name), exclusion))
     }
 }
 

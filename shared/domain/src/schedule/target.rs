@@ -25,8 +25,13 @@ impl Target {
         plan
     }
 
+    /// Returns the function that it starts by name.
+    pub fn function(&self) -> Option<&str> {
+        self.plan["function"].as_str()
+    }
+
     /// Returns the function's name or the plan's kind.
     pub fn name(&self) -> &str {
-        self.plan["function"].as_str().or(self.plan["kind"].as_str()).unwrap_or_default()
+        self.function().or(self.plan["kind"].as_str()).unwrap_or_default()
     }
 }

@@ -1,5 +1,6 @@
 //! Starts tasks for schedules and event triggers, with their creators' permissions.
 
+mod declared;
 mod events;
 mod schedules;
 mod signatures;

@@ -92,7 +92,7 @@ pub fn prepare_submission(
         wait_for_handlers: plan.wait_for_handlers,
     };
     let expressions = check.plan(&mut plan, "", &mut faults);
-    flow::evaluate_keys(&mut plan, &mut faults);
+    flow::evaluate_keys(&mut plan, None, &mut faults);
     let key = reconcile_keys(submitted.key, plan.idempotency_key.clone(), &mut faults);
     if !faults.is_empty() {
         faults.sort();

@@ -1,5 +1,6 @@
 //! Tracks online workers and all handlers that have been registered.
 
+mod apps;
 mod builds;
 mod handlers;
 
@@ -10,13 +11,13 @@ use std::time::Duration;
 use async_recursion::async_recursion as boxed;
 use serde::{Deserialize, Serialize};
 use standfast_domain::commit::{CommitId, IndexChange, Scope};
-use standfast_domain::ids::{Build, HandlerName, Principal, Queue, WorkerId};
+use standfast_domain::ids::{AppName, Build, HandlerName, Principal, Queue, WorkerId};
 use standfast_domain::plan::definition::Definitions;
 use standfast_domain::rules::functions::connected::ConnectedBuilds;
 use standfast_domain::state::record::StepState;
 use standfast_domain::time::{Span, Time};
 
-pub use self::handlers::{DefinedHandler, Definer, Options};
+pub use self::handlers::{DefinedHandler, Definer, KeyApps, Options};
 use crate::commands::submission::AnnouncedHandlers;
 use crate::ports::{BATCH_MAX, LoadRequest};
 use crate::{Engine, EngineError, retry_on_conflict};
@@ -59,6 +60,11 @@ pub struct WorkerProcess {
     pub pid: Option<u32>,
     #[serde(skip_serializing_if = "Build::is_default")]
     pub build: Build,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub app: Option<AppName>,
+    /// The schedules that its code declares, if it announces them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schedules: Option<Vec<String>>,
     /// True if it also receives steps whose message another consumer has acknowledged.
     pub receives_referrals: bool,
     /// The API connection that announces it.

@@ -210,6 +210,10 @@ impl Submitter<'_> {
             }
         }
         let plan = &mut submission.plan;
+        // A trigger derives its receiver's key from the function's name.
+        if let Some(app) = plan.flow.app.as_ref().filter(|_| scope.is_trigger) {
+            submission.idempotency_key = submission.idempotency_key.map(|it| format!("{app}/{it}"));
+        }
         if new.to.is_some() && *plan.owner.get_or_insert_with(|| scope.owner.clone()) != scope.owner
         {
             plan.viewers.push(scope.owner.clone());
@@ -273,7 +277,7 @@ fn take_key(submission: &mut Submission, key: &str) -> Result<(), RequestError> 
         );
         return Err(RequestError::invalid("/start", why));
     }
-    flow.singleton = Some(SingletonKey { key: key.to_owned(), exclusion: Exclusion::Join });
+    flow.singleton = Some(SingletonKey::new(key.to_owned(), Exclusion::Join));
     flow.key = Some(key.to_owned());
     Ok(())
 }

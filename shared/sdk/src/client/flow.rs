@@ -148,6 +148,12 @@ impl Client {
             .await
     }
 
+    /// Releases the names of an app that has no workers, and deletes its declared schedules.
+    /// Returns false if it did not exist.
+    pub async fn forget_app(&self, name: &str) -> Result<bool, Error> {
+        self.delete_named(paths::APP, name).await
+    }
+
     async fn delete_named(&self, path: &str, name: &str) -> Result<bool, Error> {
         let call = self.http.call(Method::DELETE, &fill(path, &[name]));
         let response: DeleteResponse =

@@ -64,7 +64,7 @@ impl Oracle<'_> {
             // Cancelling a task before its start runs its `finally` steps.
             if is_submitted
                 && role(&claim.step) != "finally"
-                && (plan["start"].is_string() || plan["debounce"].is_string())
+                && (plan["start"].is_string() || plan["debounce"].is_object())
             {
                 let holds = started_at(claim) >= task.events[0].time() + START_DELAY;
                 self.require(Check::StartIsDelayed, holds, task, claim.moment, &claim.step);

@@ -106,6 +106,7 @@ impl Criteria {
         located.extend(queue.iter().map(|queue| ("/queue".to_owned(), queue)));
         caller.require_within_ceiling(&located, &placed("/handlers", &handlers))?;
         queues.extend(queue);
+        api.registry().require_own_handlers(&worker, &queues, &handlers).await?;
         // The digest has a fixed length and contains no index separator.
         let id = key.map(|key| digest_hex(&json!([worker.as_str(), key])));
         let request = id.map(|id| ClaimRequestId { id, indexed: named.is_none() });

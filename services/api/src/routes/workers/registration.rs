@@ -8,22 +8,26 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use serde_json::{Map, Value};
-use standfast_domain::ids::{Build, HandlerName, NameError, Principal, Queue, WorkerId};
+use standfast_domain::ids::{
+    AppName, Build, HandlerName, NameError, Principal, Queue, WorkerId, check_name,
+};
+use standfast_domain::plan::FREE_HANDLERS;
 use standfast_domain::plan::definition::HandlerSet;
 use standfast_engine::dispatch::registry::{
-    ANNOUNCEMENT_TTL, DefinedHandler, Definer, Options, WorkerAnnouncement, WorkerInfo, WorkerLoad,
-    WorkerProcess,
+    ANNOUNCEMENT_TTL, DefinedHandler, Definer, KeyApps, Options, WorkerAnnouncement, WorkerInfo,
+    WorkerLoad, WorkerProcess,
 };
 use standfast_engine::queries::step_status::online_workers;
 use standfast_protocol::claims::AnnounceResponse;
 use standfast_protocol::limits::{ANNOUNCED_MAX, REQUEST_BYTES_MAX};
 use standfast_protocol::paths;
 use standfast_protocol::problem::{Fault, ProblemKind};
+use standfast_protocol::schedules::DeleteResponse;
 use standfast_protocol::workers::{Announcement, WorkerList, WorkerView};
 
 use crate::Api;
 use crate::middleware::auth::{Authorized, Caller, required};
-use crate::middleware::extract;
+use crate::middleware::extract::{self, PathParams};
 use crate::middleware::problems::ApiError;
 use crate::views::text::line;
 
@@ -55,7 +59,22 @@ fn view(info: WorkerInfo) -> WorkerView {
         host: info.process.host,
         pid: info.process.pid,
         build: (!info.process.build.is_default()).then(|| info.process.build.to_string()),
+        app: info.process.app.map(|app| app.to_string()),
     }
+}
+
+/// Releases the names of an app that has no workers, and deletes its declared schedules.
+#[utoipa::path(delete, path = paths::APP, tag = "workers",
+    params(("name" = String, Path, description = "The app's name")),
+    responses((status = 200, body = DeleteResponse, description = "The app does not exist")))]
+pub(crate) async fn forget_app(
+    State(api): State<Api>,
+    _: Authorized<required::Administer>,
+    path: PathParams,
+) -> Result<Json<DeleteResponse>, ApiError> {
+    let mut response = DeleteResponse::default();
+    response.deleted = api.automation().forget_app(path.name()).await?;
+    Ok(Json(response))
 }
 
 /// Announces or withdraws a worker. Its ID belongs to the caller until the announcement expires.
@@ -81,9 +100,11 @@ pub(crate) async fn announce(
         let _ = api.left_workers.send(registration.worker); // it may have no open poll here
     } else {
         registration.process.receives_referrals = api.dispatcher().is_polling(&registration.worker);
-        registration.define_functions(&api).await?;
+        let key_apps = registration.define_functions(&api).await?;
         registration.announce(&api, load).await?;
-        api.registry().store_presented(&registration.worker, &registration.definer).await?;
+        let Registration { worker, definer, .. } = &registration;
+        api.registry().store_presented(worker, definer, &key_apps).await?;
+        registration.reconcile_schedules(&api).await?;
     }
     Ok(Json(AnnounceResponse {
         principal: caller.principal().to_string(),
@@ -110,15 +131,32 @@ impl Registration {
         let handlers = request.handlers.into_iter().map(|handler| HandlerName::new(handler.name));
         let handlers = names.all("/handlers", handlers);
         let build = names.build(request.build);
+        let app = request.app.and_then(|app| names.one("/app", AppName::new(app)));
+        let schedules = request.schedules.map(|all| {
+            names.all("/schedules", all.into_iter().map(|name| check_name(&name).map(|()| name)))
+        });
         let Some(worker) = worker else { return Err(names.into_fail()) };
-        let defined = read_definitions(request.functions, request.steps, &handlers, &mut names.0);
+        let (functions, mut steps) = (request.functions, request.steps);
+        // A handler's definition carries its app, so each of a named app needs one.
+        for name in handlers.iter().filter(|_| app.is_some()) {
+            if !functions.contains_key(name.as_str()) && !FREE_HANDLERS.contains(&name.as_str()) {
+                steps.entry(name.to_string()).or_default();
+            }
+        }
+        let defined = read_definitions(functions, steps, &handlers, &mut names.0);
         names.check()?;
         let host = request.host.map(|host| line(&host, HOST_CHARS_MAX));
-        let process = WorkerProcess { host, pid: request.pid, build, ..WorkerProcess::default() };
+        let pid = request.pid;
+        let process = WorkerProcess { host, pid, build, app, schedules, ..Default::default() };
         let (principal, ceiling) = (caller.principal().clone(), caller.identity.ceiling.clone());
-        let build = process.build.clone();
-        let definer =
-            Definer { queues: queues.clone(), handlers: handlers.clone(), defined, ceiling, build };
+        let definer = Definer {
+            queues: queues.clone(),
+            handlers: handlers.clone(),
+            defined,
+            ceiling,
+            build: process.build.clone(),
+            app: process.app.clone(),
+        };
         let registration = Self { worker, queues, handlers, process, definer, principal };
         registration.require_within_ceiling(caller)?;
         Ok(registration)
@@ -144,7 +182,7 @@ impl Registration {
         api.registry().announce(announcement).await?.then_some(()).ok_or_else(|| self.id_in_use())
     }
 
-    pub async fn define_functions(&self, api: &Api) -> Result<(), ApiError> {
+    pub async fn define_functions(&self, api: &Api) -> Result<KeyApps, ApiError> {
         Ok(api.registry().define(&self.definer).await?)
     }
 
@@ -153,11 +191,19 @@ impl Registration {
         Ok(api.registry().redefine(&self.definer).await?)
     }
 
+    /// Updates the declared schedules of an announced worker's app.
+    pub async fn reconcile_schedules(&self, api: &Api) -> Result<(), ApiError> {
+        match self.process.schedules {
+            Some(_) => Ok(api.automation().reconcile_schedules(&self.definer).await?),
+            None => Ok(()),
+        }
+    }
+
     /// Returns what the worker presents with its claims.
-    pub fn handler_set(&self) -> HandlerSet {
+    pub fn handler_set(&self, key_apps: &KeyApps) -> HandlerSet {
         let names = HandlerSet::from_iter(self.handlers.iter().cloned());
         let build = self.process.build.clone();
-        names.with_definitions(Arc::new(self.definer.definitions())).with_build(build)
+        names.with_definitions(Arc::new(self.definer.definitions(key_apps))).with_build(build)
     }
 
     fn id_in_use(&self) -> ApiError {

@@ -1,6 +1,6 @@
 //! Explains waits for a limit or a start time.
 
-use standfast_domain::flow::{LimitId, LimitKind};
+use standfast_domain::flow::{LimitId, LimitKind, SingletonKey};
 use standfast_domain::state::record::Header;
 use standfast_protocol::flow::LimitView;
 
@@ -53,15 +53,19 @@ pub(super) fn limit_lines(facts: &ExplainContext<'_>, step: &str, id: &LimitId) 
 /// Describes the start time and expiry of a task that has not started.
 pub(super) fn start_lines(facts: &ExplainContext<'_>, header: &Header) -> Vec<String> {
     let (now, key) = (facts.now(), facts.summary.records.meta.flow.singleton.as_ref());
+    let describe = |kind: &str, key: &SingletonKey| match key.is_by_arguments {
+        true => "the same arguments".to_owned(),
+        false => format!("{kind} key `{}`", key.key),
+    };
     let start = header.pending_start().map(|at| match key {
         Some(key) if key.exclusion.is_debounce() => plain(&format!(
-            "starts at {}, unless a newer task with debounce key `{}` replaces it",
+            "starts at {}, unless a newer task with {} replaces it",
             clock(at, now),
-            key.key
+            describe("debounce", key)
         )),
         Some(key) if at <= now => plain(&format!(
-            "starts once the previous task with singleton key `{}` has ended",
-            key.key
+            "starts once the previous task with {} has ended",
+            describe("singleton", key)
         )),
         Some(_) | None => format!("starts at {}", clock(at, now)),
     });

@@ -19,6 +19,7 @@ use crate::text;
 Examples:
   standfast workers
   standfast workers --build v41      # the tasks that are still on that build
+  standfast workers --forget billing # after that app was renamed or retired
   standfast workers --json | jq '.workers[] | select(.running == .concurrency)'
 
 LOAD is the number of running attempts and the worker's concurrency. TASKS is the number of open
@@ -27,6 +28,9 @@ pub struct WorkersArgs {
     /// List the open tasks on this build instead, and why they have not moved
     #[arg(long)]
     build: Option<String>,
+    /// Release the names of an app that has no workers, and delete its declared schedules
+    #[arg(long, value_name = "APP", conflicts_with_all = ["build", "json"])]
+    forget: Option<String>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -38,12 +42,20 @@ pub struct WorkersArgs {
 pub async fn execute(args: WorkersArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     connection.index_functions().await?;
-    let listed = match &args.build {
-        Some(build) => list_tasks(&connection.client, build, args.json).await,
-        None => list_workers(&connection.client, args.json).await,
+    let listed = match (&args.forget, &args.build) {
+        (Some(app), _) => forget(&connection.client, app).await,
+        (None, Some(build)) => list_tasks(&connection.client, build, args.json).await,
+        (None, None) => list_workers(&connection.client, args.json).await,
     };
     connection.close().await;
     listed.map(|()| Exit::Completed)
+}
+
+async fn forget(client: &Client, app: &str) -> Result<(), CliError> {
+    match client.forget_app(app).await? {
+        true => output::line(&format!("forgot app {app}")),
+        false => Err(CliError::new(format!("failed to find app `{app}`"))),
+    }
 }
 
 async fn list_workers(client: &Client, json: bool) -> Result<(), CliError> {
@@ -109,6 +121,7 @@ fn build_table(builds: &[BuildView]) -> Table {
 fn table(workers: &[WorkerView]) -> Table {
     let mut table = Table::new(&[
         ("WORKER", 40),
+        ("APP", 40),
         ("HOST", 40),
         ("PID", 10),
         ("BUILD", 40),
@@ -124,6 +137,7 @@ fn table(workers: &[WorkerView]) -> Table {
         });
         table.row(vec![
             worker.worker.clone(),
+            worker.app.as_deref().unwrap_or("-").to_owned(),
             worker.host.as_deref().unwrap_or("-").to_owned(),
             number(worker.pid),
             worker.build.as_deref().unwrap_or("-").to_owned(),
@@ -146,7 +160,7 @@ mod tests {
     fn missing_details_are_dashes() {
         let workers: Vec<WorkerView> = from_value(json!([
             { "worker": "w-019ad0c5e2f87a31b6c4d2e8f0a1b3c5", "host": "build-1", "pid": 4711,
-              "build": "v41",
+              "build": "v41", "app": "billing",
               "running": 3, "concurrency": 8, "queues": ["default"], "handlers": ["pay", "mail"] },
             { "worker": "script", "queues": ["gpu"], "handlers": ["train"] },
         ]))

@@ -35,6 +35,11 @@ pub struct InitArgs {
     directory: PathBuf,
 }
 
+/// The name of the app in the templates, which stands for that of the project.
+const APP_PLACEHOLDER: &str = "\"my-app\"";
+/// Leaves room for a function's name in `APP.FUNCTION`, the name of its schedule.
+const APP_NAME_BYTES_MAX: usize = 24;
+
 /// A file's name and content.
 type Template = (&'static str, &'static str);
 
@@ -109,18 +114,31 @@ pub fn execute(args: &InitArgs) -> Result<Exit, CliError> {
     Ok(Exit::Completed)
 }
 
+/// Derives a valid app name from the name of a directory.
+fn app_name(directory: &Path) -> String {
+    let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
+    let text = directory.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    let words = text.split(|it: char| !it.is_ascii_alphanumeric()).filter(|it| !it.is_empty());
+    let mut name = Vec::from_iter(words).join("-");
+    name.truncate(APP_NAME_BYTES_MAX);
+    match name.trim_end_matches('-') {
+        "" => "app".to_owned(),
+        name => name.to_owned(),
+    }
+}
+
 /// Creates all of the files or none, so that the command can be repeated after an error.
 fn write_all(directory: &Path, files: &[&Template]) -> Result<(), CliError> {
     let failure = |path: &Path, error: io::Error| {
         CliError::new(format!("failed to create {}: {error}", path.display()))
     };
     fs::create_dir_all(directory).map_err(|error| failure(directory, error))?;
-    let mut created = Vec::new();
+    let (mut created, app) = (Vec::new(), format!("\"{}\"", app_name(directory)));
     for (name, content) in files {
         let path = directory.join(name);
         let written = File::create_new(&path).and_then(|mut file| {
             created.push(path.clone());
-            file.write_all(content.as_bytes())
+            file.write_all(content.replace(APP_PLACEHOLDER, &app).as_bytes())
         });
         if let Err(error) = written {
             for path in created {
@@ -131,4 +149,26 @@ fn write_all(directory: &Path, files: &[&Template]) -> Result<(), CliError> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use standfast_domain::ids::AppName;
+
+    use super::*;
+
+    #[test]
+    fn every_directory_gives_a_valid_app_name() {
+        let long = "a".repeat(23) + " b";
+        for (directory, expected) in [
+            ("/missing/My Agent (v2)", "my-agent-v2"),
+            ("/missing/.hidden\"", "hidden"),
+            ("/missing/支付", "app"),
+            ("/", "app"),
+            (&long, &long[..23]),
+        ] {
+            assert_eq!(app_name(Path::new(directory)), expected);
+            assert!(AppName::new(expected).is_ok());
+        }
+    }
 }

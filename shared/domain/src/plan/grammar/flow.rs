@@ -3,10 +3,11 @@
 use super::{ObjectSpec, field, form};
 
 const LIMIT_KEY: &str = "The key that steps share, across all tasks. Templates can read the \
-    step's input as `args`. Defaults to the handler's name.";
+    step's input as `args`. Defaults to the handler's name, or `APP/NAME` in a named app.";
 const LIMIT_SHARED: &str = "Applies one limit to all tenants together, instead of one to each.";
-const TASK_KEY: &str = "The key, which may contain templates. It is scoped to the submitter and \
-    the task's `kind`. By default, all tasks of the kind share one.";
+const TASK_KEY: &str = "The key, which may contain templates. It is scoped to the submitter, and \
+    the task's app and `kind`. It defaults to the task's arguments, except that all tasks of a \
+    singleton with the mode `skip` share one.";
 
 pub(in crate::plan) const CONCURRENCY: ObjectSpec = ObjectSpec {
     what: "a concurrency limit",
@@ -85,6 +86,10 @@ pub(in crate::plan) const SCHEDULE: ObjectSpec = ObjectSpec {
         field("function", "The function to start.", form::name),
         field("plan", "The plan to start.", form::any_object),
         field("input", "The input of each run. May contain templates.", form::any_object),
+        field("queue", "The queue of the function.", form::name),
+        field("declared", "Set by SDKs: it exists while the code declares it.", form::boolean),
+        field("app", "The named app that declares it.", form::name),
+        field("build", "The build that declares it.", form::text),
     ],
     required: &[],
 };

@@ -7,14 +7,14 @@ use async_recursion::async_recursion as boxed;
 use serde_json::{Value, json};
 use standfast_domain::commit::{CommitId, IndexChange, IndexScope, Scope};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::plan::automation::read_schedule;
+use standfast_domain::plan::automation::{read_declarer, read_schedule};
 use standfast_domain::plan::flow::KeyScope;
 use standfast_domain::recovery::StorePause;
 use standfast_domain::rules::Submission;
 use standfast_domain::rules::permissions::{Identity, Permission};
 use standfast_domain::schedule::{Calendar, Creator, RunOutcome, Schedule};
 use standfast_domain::state::index::{SEPARATOR, time_key};
-use standfast_domain::state::record::{FLOW_FORMAT, MAILBOX_FORMAT};
+use standfast_domain::state::record::{FLOW_FORMAT, FORMAT, MAILBOX_FORMAT};
 use standfast_domain::time::{Span, Time};
 
 use super::templates::{SCHEDULE, evaluate_input, run_body};
@@ -25,7 +25,7 @@ use crate::runtime::versioned;
 use crate::{EngineError, RequestError, retry_on_conflict};
 
 /// The index of all schedules, by name.
-const NAMES: &str = "schedules";
+pub(super) const NAMES: &str = "schedules";
 /// The index of active schedules, by the time of their next run: `DUE|NAME`.
 const DUE: &str = "schedules-due";
 /// The maximum number of schedules per installation. They are listed in one response.
@@ -34,7 +34,7 @@ const SCHEDULES_MAX: u64 = 10_000;
 const BACKFILL_MAX: usize = 1_000;
 
 /// A stored schedule and its record version.
-type Stored = (Option<Schedule>, Option<CommitId>);
+pub(super) type Stored = (Option<Schedule>, Option<CommitId>);
 
 impl Automation<'_> {
     /// Validates a schedule and, unless `is_preview`, creates or replaces it.
@@ -53,9 +53,19 @@ impl Automation<'_> {
         let mut errors = Vec::new();
         SCHEDULE.check_target(&spec.target, &mut errors);
         require_valid(errors)?;
+        let declarer =
+            read_declarer(name, definition, &spec.target).map_err(RequestError::Invalid)?;
         retry_on_conflict(|| async {
             let stored = self.read_schedule(name).await?;
-            match &stored.0 {
+            let previous = stored.0.clone().filter(|it| declarer.is_some() || !it.is_withdrawn());
+            match &previous {
+                Some(other)
+                    if let (Some(owner), Some(by)) = (other.app(), &declarer)
+                        && by.app.as_ref() != Some(owner) =>
+                {
+                    let message = format!("schedule `{name}` belongs to app `{owner}`");
+                    return Err(RequestError::NotApplicable(message));
+                }
                 Some(other)
                     if caller.has_permission(Permission::Work) && other.is_adopted_by(&spec) => {}
                 Some(other) if !may_manage(caller, other) => {
@@ -65,8 +75,8 @@ impl Automation<'_> {
                 Some(_) => {}
                 None => self.require_capacity().await?,
             }
-            let schedule = Schedule::apply(
-                stored.0.clone(),
+            let mut schedule = Schedule::apply(
+                previous.clone(),
                 name.to_owned(),
                 spec.clone(),
                 creator.clone(),
@@ -74,6 +84,9 @@ impl Automation<'_> {
                 now,
             );
             self.prepare_run(caller, &schedule, now, None).await?;
+            if let Some(by) = &declarer {
+                schedule = self.declare(schedule, by, previous.as_ref(), now).await?;
+            }
             let is_done = is_preview || self.write_schedule(name, &stored, Some(&schedule)).await?;
             Ok(is_done.then_some(schedule))
         })
@@ -97,7 +110,7 @@ impl Automation<'_> {
         for names in self.engine.installation_members(NAMES).await?.chunks(BATCH_MAX) {
             let reads: Vec<_> = names.iter().map(|name| self.read_schedule(name)).collect();
             let found = futures::future::try_join_all(reads).await?;
-            all.extend(found.into_iter().filter_map(|it| it.0).filter(|it| may_manage(caller, it)));
+            all.extend(found.into_iter().filter_map(|it| it.0).filter(|it| is_visible(caller, it)));
         }
         Ok(all)
     }
@@ -230,7 +243,15 @@ impl Automation<'_> {
             return Ok(None);
         }
         let calendar = calendar(&schedule)?;
-        if let Some(slot) = schedule.catch_up(&calendar, self.engine.now().await?) {
+        let now = self.engine.now().await?;
+        let slot = schedule.catch_up(&calendar, now);
+        if let Some(slot) = slot
+            && let Some(successor) = self.successor(&schedule).await?
+        {
+            let why = format!("paused, because schedule `{successor}` starts the same function");
+            schedule.record(slot, RunOutcome::Failed(why), &calendar);
+            schedule.set_paused(true, &calendar, now);
+        } else if let Some(slot) = slot {
             match self.start_run(&schedule, slot, Some(schedule.run_key(slot)), true).await {
                 Ok(outcome) => schedule.record(slot, outcome, &calendar),
                 // The slot stays due until the queue or the store has room.
@@ -310,12 +331,12 @@ impl Automation<'_> {
         Ok(submission)
     }
 
-    async fn read_schedule(&self, name: &str) -> Result<Stored, EngineError> {
+    pub(super) async fn read_schedule(&self, name: &str) -> Result<Stored, EngineError> {
         self.engine.load_shared(Scope::Installation, &field(name)).await
     }
 
     /// Replaces or removes a schedule, unless it has changed since it was read.
-    async fn write_schedule(
+    pub(super) async fn write_schedule(
         &self,
         name: &str,
         (before, version): &Stored,
@@ -333,14 +354,12 @@ impl Automation<'_> {
             commit.change_indexes(removed).change_indexes(new.into_iter().map(IndexChange::add));
         let commit = match after {
             Some(schedule) => {
-                let is_plain = schedule.key_owner.is_none() && schedule.owner.is_none();
-                commit.put(
-                    field(name),
-                    versioned::encode(
-                        if is_plain { FLOW_FORMAT } else { MAILBOX_FORMAT },
-                        schedule,
-                    ),
-                )
+                let format = match schedule {
+                    Schedule { declaration: Some(_), .. } => FORMAT,
+                    Schedule { key_owner: None, owner: None, .. } => FLOW_FORMAT,
+                    _ => MAILBOX_FORMAT,
+                };
+                commit.put(field(name), versioned::encode(format, schedule))
             }
             None => commit.remove(field(name)),
         };
@@ -358,15 +377,19 @@ fn may_manage(caller: &Identity, schedule: &Schedule) -> bool {
         || schedule.owner.as_ref() == Some(&caller.principal)
 }
 
+fn is_visible(caller: &Identity, schedule: &Schedule) -> bool {
+    !schedule.is_withdrawn() && may_manage(caller, schedule)
+}
+
 fn visible<'s>(
     caller: &Identity,
     name: &str,
     stored: &'s Stored,
 ) -> Result<&'s Schedule, RequestError> {
-    let found = stored.0.as_ref().filter(|schedule| may_manage(caller, schedule));
+    let found = stored.0.as_ref().filter(|schedule| is_visible(caller, schedule));
     found.ok_or_else(|| RequestError::not_found(format!("failed to find schedule `{name}`")))
 }
 
-fn calendar(schedule: &Schedule) -> Result<Calendar, RequestError> {
+pub(super) fn calendar(schedule: &Schedule) -> Result<Calendar, RequestError> {
     schedule.spec.timing.calendar().map_err(|(_, message)| RequestError::corrupt(message))
 }

@@ -180,7 +180,8 @@ async fn create_cancelled(
 /// error as the reason.
 fn evaluate_key(submission: &mut Submission, now: Time) {
     let mut faults = Vec::new();
-    evaluate_keys(&mut submission.plan, &mut faults);
+    let item = submission.parent.as_ref().and_then(|parent| parent.item.as_ref());
+    evaluate_keys(&mut submission.plan, item, &mut faults);
     if let Some(Fault { pointer, message, .. }) = faults.first() {
         let inherited = submission.inherited.get_or_insert_default();
         inherited.cancelled.get_or_insert(format!("cannot evaluate `{pointer}`: {message}"));

@@ -50,8 +50,10 @@ pub(crate) fn check_references(
     }
 }
 
-/// Replaces the templates in a task's fairness, singleton and debounce keys.
-pub(crate) fn evaluate_keys(plan: &mut Plan, errors: &mut Vec<Fault>) {
+/// Evaluates a task's fairness, singleton and debounce keys. `item` is a child task's part of a
+/// list.
+pub(crate) fn evaluate_keys(plan: &mut Plan, item: Option<&Value>, errors: &mut Vec<Fault>) {
+    plan.set_arguments_key(item);
     for (at, key) in plan.flow.keys_mut() {
         let (template, before) = (Value::from(key.as_str()), errors.len());
         check_template(&template, at, "args", "`input`", errors);

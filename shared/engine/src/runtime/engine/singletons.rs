@@ -7,6 +7,7 @@ use standfast_domain::flow::{
     Admission, Contender, Exclusion, Liveness, SingletonKey, SingletonState, partition_of,
 };
 use standfast_domain::ids::{PARTITIONS, Principal, TaskId, TaskKind};
+use standfast_domain::plan::flow::TaskFlow;
 use standfast_domain::rules::flow::FlowCommand;
 use standfast_domain::rules::{Command, Submission};
 use standfast_domain::state::record::{FLOW_FORMAT, Header, Key, Meta, Record, StopMode};
@@ -32,13 +33,15 @@ struct KeyRecord {
 }
 
 impl KeyRecord {
-    fn new(submitter: &Principal, kind: &TaskKind, key: &SingletonKey) -> Self {
+    fn new(submitter: &Principal, flow: &TaskFlow, kind: &TaskKind, key: &SingletonKey) -> Self {
+        let kind =
+            flow.app.as_ref().map_or_else(|| kind.to_string(), |app| format!("{app}:{kind}"));
         let prefix = if key.exclusion.is_debounce() { "debounce" } else { "singleton" };
         Self { field: format!("{prefix}/{submitter}/{kind}/{}", key.key), exclusion: key.exclusion }
     }
 
     fn of(meta: &Meta, key: &SingletonKey) -> Self {
-        Self::new(&meta.flow.key_owner(&meta.submitted_by), &meta.kind, key)
+        Self::new(&meta.flow.key_owner(&meta.submitted_by), &meta.flow, &meta.kind, key)
     }
 
     fn scope(&self) -> Scope {
@@ -69,7 +72,7 @@ impl Engine {
     ) -> Result<ExecutionResult, EngineError> {
         let (by, plan) = (submission.submitted_by.clone(), &submission.plan);
         let key = plan.flow.singleton.as_ref().expect("the caller has checked it");
-        let key = KeyRecord::new(&submission.key_owner(), &plan.kind, key);
+        let key = KeyRecord::new(&submission.key_owner(), &plan.flow, &plan.kind, key);
         let partition = usize::from(partition_of(&key.field).number());
         let _lock = self.shared.key_locks.0[partition].lock().await;
         let (status, now) = (self.read_key(&key).await?, self.now().await?);
@@ -95,10 +98,10 @@ impl Engine {
         &self,
         submission: &Submission,
     ) -> Result<Option<TaskId>, EngineError> {
-        let Some(key) = &submission.plan.flow.singleton else { return Ok(None) };
-        let status = self
-            .read_key(&KeyRecord::new(&submission.key_owner(), &submission.plan.kind, key))
-            .await?;
+        let plan = &submission.plan;
+        let Some(key) = &plan.flow.singleton else { return Ok(None) };
+        let key = KeyRecord::new(&submission.key_owner(), &plan.flow, &plan.kind, key);
+        let status = self.read_key(&key).await?;
         let open = status.state.as_ref().filter(|it| status.liveness(&it.owner) == Liveness::Open);
         Ok(open.map(|it| it.owner.task.clone()))
     }

@@ -86,10 +86,11 @@ impl Session {
         let concurrency =
             concurrency.ok_or_else(|| bad_parameter("/concurrency", "expected at least 1"))?;
         let mut registration = Registration::read(caller, hello.body)?;
+        let key_apps = registration.define_functions(&api).await?;
         let claimant = Claimant {
             worker: registration.worker.clone(),
             principal: caller.principal().clone(),
-            handlers: Arc::new(registration.handler_set()),
+            handlers: Arc::new(registration.handler_set(&key_apps)),
             length: api.settings().claim_length,
         };
         let claims = ConnectionClaims::new(api.engine(), &claimant);
@@ -111,8 +112,8 @@ impl Session {
             draining: CancellationToken::new(),
             attempts: Mutex::default(),
         });
-        session.registration.define_functions(&session.api).await?;
         session.registration.announce(&session.api, Some(session.load())).await?;
+        session.registration.reconcile_schedules(&session.api).await?;
         let ping_ms = session.ping_interval().as_millis() as u64;
         let principal = caller.principal().to_string();
         session.writer.send(&ServerMessage::Welcome { principal, ping_ms });

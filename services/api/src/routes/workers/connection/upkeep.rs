@@ -79,6 +79,7 @@ async fn keep_announced(session: &Session, mut caller: Authorized<required::Work
             let connected = session.api.registry().connected_builds().await?;
             if session.is_serving() && (is_due || builds.as_ref() != Some(&connected)) {
                 session.registration.redefine_functions(&session.api).await?;
+                session.registration.reconcile_schedules(&session.api).await?;
                 builds = Some(connected);
             }
             Ok::<(), ApiError>(())

@@ -4,7 +4,8 @@ import asyncio
 
 from standfast import App
 
-app = App()
+# The name is also the app's queue, so other apps never run its tasks.
+app = App(name="my-app")
 
 
 # Steps do the I/O. Their results are stored, so a finished step is not repeated after a crash.

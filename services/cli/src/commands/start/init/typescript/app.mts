@@ -2,7 +2,8 @@
 
 import { App } from "standfast";
 
-export const app = new App();
+// The name is also the app's queue, so other apps never run its tasks.
+export const app = new App({ name: "my-app" });
 
 type Decision = { action: "lookUp" | "refund"; order: string } | { action: "reply"; text: string };
 
