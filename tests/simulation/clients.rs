@@ -181,6 +181,7 @@ fn done_by_hand(step: &StepId) -> ApprovalDecision {
         note: None,
         groups: Groups::All,
         may_answer: true,
+        has_link: false,
     }
 }
 
@@ -205,6 +206,7 @@ async fn answer_question(world: &Simulation, task: &TaskId, step: &StepId) {
         note: None,
         groups: Groups::All,
         may_answer: true,
+        has_link: false,
     };
     let what = said.verdict.answer();
     let command = Command::DecideApproval(Box::new(said));

@@ -34,6 +34,7 @@ pub async fn approve(world: &TestInstallation, task: &TaskId, step: &str) {
         note: None,
         groups: Groups::All,
         may_answer: true,
+        has_link: false,
     };
     assert!(world.execute(task, Command::DecideApproval(Box::new(said))).await.unwrap());
 }

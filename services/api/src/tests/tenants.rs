@@ -2,6 +2,7 @@
 
 mod budgets;
 mod callbacks;
+mod end_users;
 mod matrix;
 mod published;
 mod scoped;

@@ -13,8 +13,27 @@ use compact_str::format_compact;
 use super::{NameError, PARTITION_CHARS, Principal, TaskId, Tenant};
 
 const VIA: &str = " via ";
+const END_USER: &str = "end_user";
 
 impl Principal {
+    /// Returns the placeholder with which a request names the user for whom its task was started.
+    /// It has no kind, so no caller can have it as a name.
+    pub fn end_user() -> Self {
+        Self(END_USER.into())
+    }
+
+    pub fn is_end_user(&self) -> bool {
+        self.0 == END_USER
+    }
+
+    /// Parses user input that names who may answer a request, which may be `end_user`.
+    pub fn from_approver_input(text: impl AsRef<str>) -> Result<Self, NameError> {
+        match text.as_ref() {
+            END_USER => Ok(Self::end_user()),
+            text => Self::from_input(text),
+        }
+    }
+
     /// Parses user input that names an owner, which may end in `/TENANT`.
     pub fn from_owner_input(text: impl AsRef<str>) -> Result<Self, NameError> {
         match text.as_ref().split_once('/') {
@@ -28,6 +47,7 @@ impl Principal {
         Self::new(text).or_else(|error| match text.split_once(VIA) {
             Some((user, rest)) => Ok(Self::from_owner_input(rest)?.for_user(&Self::new(user)?)),
             None if text.contains('/') => Self::from_owner_input(text),
+            None if text == END_USER => Ok(Self::end_user()),
             None => Err(error),
         })
     }

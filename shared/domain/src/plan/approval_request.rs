@@ -123,7 +123,7 @@ pub(super) fn read(
     faults: &mut FaultCollector,
 ) -> ApprovalRequestPlan {
     let fields = ObjectFields::open(value, at, shape, faults);
-    let by = fields.list("by", "principals", faults, values::principal);
+    let by = fields.list("by", "principals", faults, values::approver);
     let quorum = fields.read("quorum", faults, |value| values::integer(value, 1..=QUORUM_MAX));
     let owner = fields.read("owner", faults, values::boolean);
     let unattended = fields.read("unattended", faults, values::boolean);
@@ -155,7 +155,7 @@ fn on_expiry(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<O
     let value = fields.value("on_expiry")?;
     if value.is_object() {
         let to = ObjectFields::open(value, fields.field_pointer("on_expiry"), &ESCALATION, faults);
-        return to.read("escalate", faults, values::principal).map(OnExpiry::Escalate);
+        return to.read("escalate", faults, values::approver).map(OnExpiry::Escalate);
     }
     fields.read("on_expiry", faults, |value| match value.as_str() {
         Some("fail") => Ok(OnExpiry::Fail),

@@ -73,7 +73,14 @@ pub(super) fn name<T>(
 }
 
 pub(super) fn principal(value: &Value) -> Result<Principal, String> {
-    name(value, Principal::from_input)
+    Some(approver(value)?).filter(|it| !it.is_end_user()).ok_or_else(|| {
+        "only a step can name `end_user`; write `approval: {by: end_user}` on the step".to_owned()
+    })
+}
+
+/// Reads a principal or `end_user`.
+pub(super) fn approver(value: &Value) -> Result<Principal, String> {
+    name(value, Principal::from_approver_input)
 }
 
 /// Reads a duration.

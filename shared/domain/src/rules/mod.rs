@@ -58,6 +58,7 @@ pub use crate::callback_urls::CallbackId;
 pub use approvals::ask::ApprovalDecision;
 pub use approvals::ask::Verdict;
 pub use approvals::ask::approval_request_content;
+pub use approvals::audience::{is_for_staff, names_approvers};
 pub use approvals::corrections::require_corrector;
 pub use approvals::escalate::Escalation;
 pub use approvals::forecast::steps_to_approve;

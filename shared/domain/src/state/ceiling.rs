@@ -187,6 +187,7 @@ impl PrincipalPattern {
     pub fn matches(&self, principal: &Principal) -> bool {
         match self {
             Self::Any => true,
+            Self::Kind(kind) if principal.is_end_user() => kind == "user:",
             Self::Kind(kind) => principal.as_str().starts_with(kind.as_str()),
             Self::One(one) => one == principal,
         }

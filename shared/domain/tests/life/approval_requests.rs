@@ -137,7 +137,7 @@ fn escalate(world: &mut DomainHarness, to: &str) -> CommandResult {
 }
 
 #[test]
-fn an_approver_can_escalate_without_changing_the_quorum() {
+fn only_an_admin_can_add_an_approver_to_a_quorum() {
     let ana = Principal::new("user:ana").unwrap();
     let plan =
         ApprovalRequestPlan { by: vec![ana.clone()], quorum: 2, ..ApprovalRequestPlan::default() };
@@ -147,7 +147,12 @@ fn an_approver_can_escalate_without_changing_the_quorum() {
     assert!(matches!(refused, Err(CommandRejection::NotApprover(_))), "{refused:?}");
     assert_eq!(approve(&mut world, "a", "user:ana"), Ok(true));
     world.person = ana.clone();
-    assert_eq!(escalate(&mut world, "user:boss"), Ok(true));
+    let refused = escalate(&mut world, "user:boss");
+    assert!(matches!(refused, Err(CommandRejection::NotApprover(_))), "{refused:?}");
+    assert_eq!(
+        world.run(0, escalation(id("a"), Principal::new("user:boss").unwrap(), true)),
+        Ok(true)
+    );
     assert_eq!(escalate(&mut world, "user:boss"), Ok(false), "idempotent");
     assert_eq!(held_for(&world), [HoldReason::Approval]);
     assert_eq!(approve(&mut world, "a", "user:boss"), Ok(true));

@@ -515,6 +515,7 @@ fn decide_approval(state: &ModelState, step: StepId, verdict: Verdict) -> Comman
         note,
         groups,
         may_answer,
+        has_link: false,
     }))
 }
 

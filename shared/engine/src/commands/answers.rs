@@ -339,6 +339,7 @@ async fn approval_decision(
         note: request.note,
         groups: caller.acting_groups(),
         may_answer: caller.has_task_permission(Permission::Answer, &principals),
+        has_link: caller.has_link,
     })
 }
 

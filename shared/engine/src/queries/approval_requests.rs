@@ -5,7 +5,9 @@ use serde_json::Value;
 use standfast_domain::ids::StepId;
 use standfast_domain::queries::repeats::{EarlierEffects, earlier_effects};
 use standfast_domain::rules::permissions::Identity;
-use standfast_domain::rules::{approval_request_content, holds_after_end};
+use standfast_domain::rules::{
+    approval_request_content, holds_after_end, is_for_staff, names_approvers,
+};
 use standfast_domain::state::hold::{Hold, HoldReason};
 use standfast_domain::state::record::{
     ApprovalRequestState, Definition, Key, Record, StepState, StepStatus, WORKSPACE_DIFF,
@@ -191,7 +193,9 @@ async fn inbox_entries(
             }
             None => None,
         };
-        items.push(item(Some(&live.step), hold, approval_request));
+        if approval_request.as_ref().is_none_or(|it| it.is_for_caller) {
+            items.push(item(Some(&live.step), hold, approval_request));
+        }
     }
     Ok(items)
 }
@@ -255,8 +259,10 @@ pub(crate) async fn own_approval_request(
         &description,
         state.input_modified_by(),
     );
+    let is_named = names_approvers(definition, request, hold, &base.meta);
+    let may_decide = caller.has_link || !is_for_staff(&caller.principal, hold.reason, is_named);
     Ok(Some(PendingApprovalRequest {
-        is_for_caller: may_see(caller, &base.meta) && is_for(caller, base, hold),
+        is_for_caller: may_decide && may_see(caller, &base.meta) && is_for(caller, base, hold),
         records: base.clone(),
         definition: definition.clone(),
         hold: Hold::clone(hold),

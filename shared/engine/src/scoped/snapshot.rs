@@ -69,14 +69,14 @@ impl ScopedCaller {
         let mut held = Vec::new();
         for it in &summary.active_steps {
             let hold = open_hold(&of.header.phase, it.step_group, &it.state);
-            held.extend(hold.map(|hold| (of, &it.step, &it.state, hold.reason)));
+            held.extend(hold.map(|hold| (of, &it.step, &it.state, hold)));
         }
         for it in summary.blocked_children.values().flat_map(|it| &it.approval_requests) {
-            held.push((&it.records, &it.step, &it.state, it.hold.reason));
+            held.push((&it.records, &it.step, &it.state, &it.hold));
         }
-        for (task, step, state, reason) in held {
-            snapshot.waiting_for.insert(reason.as_str());
-            if self.grant.answers(reason).is_empty() || snapshot.requests.len() == REQUESTS_MAX {
+        for (task, step, state, hold) in held {
+            snapshot.waiting_for.insert(hold.reason.as_str());
+            if !self.grant.reaches(hold) || snapshot.requests.len() == REQUESTS_MAX {
                 continue;
             }
             let definition = read_definition(engine, &task.task, step).await?;

@@ -9,8 +9,8 @@ use axum::http::HeaderMap;
 use standfast_domain::flow::check_key;
 use standfast_domain::ids::check_name;
 use standfast_domain::plan::read::read_duration;
-use standfast_domain::rules::permissions::Permission;
 use standfast_domain::rules::permissions::scoped::{Capability, ScopedGrant, TokenScope};
+use standfast_domain::rules::permissions::{Identity, Permission};
 use standfast_engine::installation::tokens::SCOPED_PREFIX;
 use standfast_engine::mailboxes::queries::ConversationRef;
 use standfast_engine::queries::approval_requests::step_approval_request;
@@ -102,8 +102,9 @@ async fn task_scope(
     let found = AuthorizedTask::<required::View>::find(api, caller.clone(), task).await?.records;
     if let Some(step) = &request.step {
         let step = extract::step_id(step)?;
-        let open = step_approval_request(api.engine(), &caller.identity, &found, &step).await?;
-        if !open.awaits(api.engine(), &caller.identity).await? {
+        let holder = Identity { has_link: true, ..caller.identity.clone() };
+        let open = step_approval_request(api.engine(), &holder, &found, &step).await?;
+        if !open.awaits(api.engine(), &holder).await? {
             let who = "an approver who has yet to answer; set `user`, and the user's `groups`";
             return Err(ApiError::new(ProblemKind::Forbidden, format!("a link needs {who}")));
         }

@@ -22,11 +22,11 @@ fn text(events: &[Value]) -> String {
 }
 
 impl Client {
-    async fn request_id(&self) -> Value {
+    pub(super) async fn request_id(&self) -> Value {
         self.get("/v1/scope").await["requests"][0]["id"].clone()
     }
 
-    async fn answer(&self, request: &Value, answer: &str) -> u16 {
+    pub(super) async fn answer(&self, request: &Value, answer: &str) -> u16 {
         self.status("/v1/scope/answers", json!({ "request": request, "answer": answer })).await
     }
 }

@@ -2,8 +2,11 @@
 
 use super::{FieldSpec, ObjectSpec, field, form};
 
-const BY: FieldSpec =
-    field("by", "Principals who can answer. Defaults to the task's approvers.", form::principals);
+const BY: FieldSpec = field(
+    "by",
+    "Who can answer: principals or `end_user`. Defaults to the task's approvers.",
+    form::principals,
+);
 const OWNER: FieldSpec =
     field("owner", "Set to `false` to prevent the task's owner from answering.", form::boolean);
 const UNATTENDED: FieldSpec =

@@ -53,6 +53,8 @@ pub struct ApprovalDecision {
     pub groups: Groups,
     /// True if the caller is the task's owner, an operator or an admin.
     pub may_answer: bool,
+    /// True if the caller holds an approval link for this request.
+    pub has_link: bool,
 }
 
 /// The possible responses to an approval or input request.
@@ -113,6 +115,9 @@ pub(crate) fn decide(
         return Err(CommandRejection::answer_not_applicable(answer, hold.reason).into());
     };
     require_approver(hold, &decision.groups, decision.may_answer, given)?;
+    if !decision.has_link {
+        audience::require_named_user(view, definition, request, hold, given)?;
+    }
     require_other_than_owner(view, request, &decision.groups, given)?;
     // The timer may not have fired yet, for example because no scheduler is running.
     if let Some(due) = view.gate()?.hold_ends_at(hold, given.now).filter(|due| *due <= given.now) {
@@ -136,14 +141,7 @@ fn vote(
 ) -> Result<Decision, DecideError> {
     let (mut result, answer) = (Decision::default(), decision.verdict.answer());
     if decision.verdict == Verdict::ApproveAlways {
-        result.changes.extend(standing::grant(
-            view,
-            definition,
-            state,
-            request,
-            &decision.groups,
-            given,
-        )?);
+        result.changes.extend(standing::grant(view, definition, state, request, decision, given)?);
     }
     if answer == Answer::Approve && request.has_vote_of(&given.actor) {
         return Ok(result);
@@ -233,15 +231,16 @@ fn require_approver(
         return Ok(());
     }
     let names: Vec<String> = hold.asked.iter().map(ToString::to_string).collect();
-    let why = match names.is_empty() {
-        true => "only the task's owner and operators can answer".to_owned(),
-        false => format!("only {} can answer", names.join(" or ")),
+    let why = match &hold.asked[..] {
+        [] => "only the task's owner and operators can answer".to_owned(),
+        [only] if only.is_end_user() => format!("the step {}", hold.message),
+        _ => format!("only {} can answer", names.join(" or ")),
     };
     Err(CommandRejection::NotApprover(why).into())
 }
 
 /// Rejects the task's current and former owners if the request excludes them.
-fn require_other_than_owner(
+pub(super) fn require_other_than_owner(
     view: &View,
     request: &ApprovalRequestState,
     groups: &Groups,
@@ -325,11 +324,10 @@ pub(crate) fn expired(
         }
         Some(OnExpiry::Escalate(to)) => {
             let next = ApprovalRequestPlan { on_expiry: OnExpiry::Fail, ..plan };
-            let by = vec![to.clone()];
-            let hold = audience::hold(view, &next, hold.reason, by, given)?;
             view.require([Key::Owner, Key::Meta])?;
-            let added =
-                AddedApprover { step: step.clone(), to: to.clone(), quorum: 1, reason: None };
+            let to = audience::resolve(to, view.meta()?);
+            let hold = audience::hold(view, &next, hold.reason, vec![to.clone()], given)?;
+            let added = AddedApprover { step: step.clone(), to, quorum: 1, reason: None };
             Ok(vec![Change::Escalated(added), Change::StepHeld { step, hold }].into())
         }
         Some(OnExpiry::Fail) | None => {

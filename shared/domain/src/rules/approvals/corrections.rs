@@ -3,12 +3,13 @@
 //! The output of an approval step is not restricted: correcting it approves nothing, and the steps
 //! that it guards ask again.
 
-use super::audience::{matches_actor, step_approvers};
+use super::audience::{is_for_staff, matches_actor, step_approvers};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::plan::{ApprovalRequestPlan, Uses};
 use crate::rules::decision::DecisionContext;
 use crate::rules::permissions::Groups;
+use crate::state::hold::HoldReason;
 use crate::state::record::{Definition, Key};
 use crate::state::view::View;
 
@@ -23,7 +24,12 @@ pub fn require_corrector(
     given: &DecisionContext,
 ) -> Result<(), DecideError> {
     view.require([Key::Header, Key::Meta, Key::Owner, Key::Definition(step.clone())])?;
-    let Some(request) = deciding_request(view, view.definition(step)?)? else { return Ok(()) };
+    let definition = view.definition(step)?;
+    let Some(request) = deciding_request(view, definition)? else { return Ok(()) };
+    let reason = match definition.plan.uses {
+        Uses::Handler(_) => HoldReason::Approval,
+        _ => HoldReason::Input,
+    };
     let named = step_approvers(view, request)?;
     let is_actor = |principal| matches_actor(principal, groups, given);
     let owner = view.owner()?;
@@ -31,6 +37,8 @@ pub fn require_corrector(
         format!("{} approvers together", request.quorum)
     } else if !named.is_empty() && !named.iter().any(is_actor) {
         Vec::from_iter(named.iter().map(ToString::to_string)).join(" or ")
+    } else if is_for_staff(&given.actor, reason, !request.by.is_empty()) {
+        "staff".to_owned()
     } else if request.without_owner && owner.all_owners(view.meta()?).any(is_actor) {
         "someone other than the task's owner".to_owned()
     } else {

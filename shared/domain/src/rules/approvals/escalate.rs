@@ -1,10 +1,11 @@
 //! Adds an approver to a pending request.
 //!
-//! The quorum and existing votes are unchanged. Only a current approver can add another.
+//! The quorum and existing votes are unchanged. Only an admin or a current approver can add
+//! another. If the step names its approvers, that approver must be able to decide alone.
 
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{Principal, StepId};
-use crate::rules::approvals::audience;
+use crate::rules::approvals::{ask, audience};
 use crate::rules::decision::{Decision, DecisionContext};
 use crate::rules::permissions::Groups;
 use crate::rules::steps::transitions;
@@ -12,7 +13,7 @@ use crate::rules::stop;
 use crate::state::event::{AddedApprover, Change};
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::outcome::truncate;
-use crate::state::record::{Key, StepStatus};
+use crate::state::record::{ApprovalRequestState, Definition, Key, StepStatus};
 use crate::state::view::View;
 
 /// A request to add an approver to a step.
@@ -54,9 +55,8 @@ pub(crate) fn decide(
     if current.contains(&wanted.to) {
         return Ok(Decision::unchanged());
     }
-    if !wanted.is_admin && !audience::is_approver(hold, &wanted.groups, wanted.may_answer, given) {
-        let why = "only an approver of this step can add another".to_owned();
-        return Err(CommandRejection::NotApprover(why).into());
+    if !wanted.is_admin {
+        require_decider(view, definition, pending, hold, wanted, given)?;
     }
     let approvers: Vec<Principal> = current.into_iter().chain([wanted.to.clone()]).collect();
     let message = audience::waits_for(hold.reason, &approvers);
@@ -70,6 +70,32 @@ pub(crate) fn decide(
     let remind_at = every.map(|span| given.now.after(span));
     let hold = Hold { asked: approvers, message, remind_at, reminders: 0, ..(**hold).clone() };
     Ok(vec![escalated, Change::StepHeld { step: step.clone(), hold }].into())
+}
+
+/// Rejects a caller whose added approver could decide more than the caller can.
+fn require_decider(
+    view: &View,
+    definition: &Definition,
+    request: &ApprovalRequestState,
+    hold: &Hold,
+    wanted: &Escalation,
+    given: &DecisionContext,
+) -> Result<(), DecideError> {
+    let refuse = |why: String| Err(CommandRejection::NotApprover(why).into());
+    if !audience::is_approver(hold, &wanted.groups, wanted.may_answer, given) {
+        return refuse("only an approver of this step can add another".to_owned());
+    }
+    audience::require_named_user(view, definition, request, hold, given)?;
+    let meta = view.meta()?;
+    if meta.approvers.is_empty() && !audience::names_approvers(definition, request, hold, meta) {
+        return Ok(()); // the owner chooses who decides
+    }
+    match request.quorum {
+        ..=1 => ask::require_other_than_owner(view, request, &wanted.groups, given),
+        quorum => {
+            refuse(format!("the step needs {quorum} approvers, so only an admin can add one"))
+        }
+    }
 }
 
 /// Returns the current approvers. If the plan names none, they are the task's owner and operators.

@@ -2,15 +2,14 @@
 //!
 //! They are stored in the gate, so no claim can slip past a revocation.
 
-use super::approvers;
+use super::ask::ApprovalDecision;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::HandlerName;
 use crate::plan::Uses;
 use crate::rules::approvals::audience;
 use crate::rules::decision::{Decision, DecisionContext};
-use crate::rules::permissions::Groups;
 use crate::state::event::{Change, StandingChange};
-use crate::state::hold::Answer;
+use crate::state::hold::{Answer, HoldReason};
 use crate::state::record::{
     ApprovalGuard, ApprovalRequestState, Definition, Key, StandingApproval, StepState, Vote,
 };
@@ -38,7 +37,8 @@ fn subject(
             "the task does not permit a standing approval for `{tool}`; add it to `lease.standing`"
         )));
     }
-    Ok(Ok((tool.clone(), approvers(plan, &audience::step_approvers(view, plan)?))))
+    let by = audience::step_approvers(view, plan)?;
+    Ok(Ok((tool.clone(), ApprovalGuard { by, ..super::approvers(plan, &[]) })))
 }
 
 /// Extends the actor's vote for a step to all later calls of its tool.
@@ -47,14 +47,15 @@ pub(super) fn grant(
     definition: &Definition,
     state: &StepState,
     request: &ApprovalRequestState,
-    groups: &Groups,
+    decision: &ApprovalDecision,
     given: &DecisionContext,
 ) -> Result<Option<Change>, DecideError> {
     let refuse =
         |why| CommandRejection::AnswerNotApplicable { answer: Answer::Approve, why }.into();
     let (tool, approvers) = subject(view, definition, state, request)?.map_err(refuse)?;
     let (named, standing) = (&approvers.by, view.gate()?.standing);
-    if !named.is_empty() && !named.iter().any(|it| audience::matches_actor(it, groups, given)) {
+    let is_named = named.iter().any(|it| audience::matches_actor(it, &decision.groups, given));
+    if !(is_named || (named.is_empty() && decision.may_answer)) {
         return Err(refuse("an escalation covers only this request".to_owned()));
     }
     if votes_for(&standing, &tool, &approvers).any(|vote| vote.by.is_same_person(&given.actor)) {
@@ -89,6 +90,8 @@ pub(super) fn approve(
     let Ok((tool, approvers)) = subject(view, definition, state, request)? else { return Ok(None) };
     let mut votes: Vec<Vote> = votes_for(&standing, &tool, &approvers).cloned().collect();
     let ApprovalGuard { quorum, without_owner, .. } = approvers;
+    let is_named = definition.plan.approval.as_ref().is_some_and(|it| !it.by.is_empty());
+    votes.retain(|vote| !audience::is_for_staff(&vote.by, HoldReason::Approval, is_named));
     if without_owner {
         let (ownership, meta) = (view.owner()?, view.meta()?);
         votes

@@ -234,6 +234,8 @@ pub struct Identity {
     pub groups: Groups,
     /// The groups of the end user, if `principal` has one.
     pub user_groups: BTreeSet<Principal>,
+    /// Whether it holds an approval link, which reaches one request.
+    pub has_link: bool,
     /// Restricts its plans, its claims and the owners that it may assign.
     pub ceiling: Arc<Ceiling>,
 }
@@ -246,6 +248,7 @@ impl Identity {
             roles: BTreeSet::from([role]),
             groups: Groups::Named(BTreeSet::new()),
             user_groups: BTreeSet::new(),
+            has_link: false,
             ceiling: Arc::default(),
         }
     }

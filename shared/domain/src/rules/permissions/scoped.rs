@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use super::delegation::Delegation;
 use super::{Identity, Permission};
 use crate::ids::{Principal, StepId, TaskId};
-use crate::state::hold::{Answer, HoldReason};
+use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::time::{Span, Time};
 
 /// What the holder of a scoped token may do.
@@ -95,7 +95,17 @@ pub struct ScopedGrant {
 impl ScopedGrant {
     /// Returns the identity of its holder, who never has more permissions than the issuer has now.
     pub fn identity(&self, issuer: Identity) -> Option<Identity> {
-        issuer.delegated(&self.delegation).ok().filter(|it| it.has_permission(Permission::Delegate))
+        let has_link = matches!(self.scope, TokenScope::Request { .. });
+        let holder = Identity { has_link, ..issuer }.delegated(&self.delegation).ok();
+        holder.filter(|it| it.has_permission(Permission::Delegate))
+    }
+
+    /// Returns true if the holder of a task's or conversation's token may see a request that
+    /// addresses its identity. Without a user that identity is the back end's, whose approvals and
+    /// groups are not the browser's.
+    pub fn reaches(&self, hold: &Hold) -> bool {
+        let is_for_anyone = hold.reason == HoldReason::Input && hold.asked.is_empty();
+        !self.answers(hold.reason).is_empty() && (self.delegation.user.is_some() || is_for_anyone)
     }
 
     /// Returns the answers that its holder may give. None of them is an operator's.

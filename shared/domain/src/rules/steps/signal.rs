@@ -63,8 +63,7 @@ pub(crate) fn take_kept(
 ) -> Result<Option<Decision>, DecideError> {
     view.require([Key::Signals, Key::Meta])?;
     let (wanted, signals) = (awaited(with), view.signals()?);
-    let senders = audience::step_approvers(view, plan)?;
-    let fits = |kept: &&KeptSignal| kept.signal == wanted && kept.is_from(&senders);
+    let fits = |kept: &&KeptSignal| kept.signal == wanted && kept.is_from(&plan.by);
     signals.kept.iter().find(fits).map(|kept| take(view, definition, state, kept)).transpose()
 }
 
@@ -229,6 +228,6 @@ fn only_from(hold: &Hold) -> String {
 
 /// Returns the task's allowed senders that match the actor or one of its groups.
 fn names(meta: &Meta, sent: &Signal, given: &DecisionContext) -> Vec<Principal> {
-    let names = meta.senders.iter().filter(|name| matches_actor(name, &sent.groups, given));
-    names.cloned().collect()
+    let is_actor = |name| matches_actor(&audience::resolve(name, meta), &sent.groups, given);
+    meta.senders.iter().filter(|name| is_actor(name)).cloned().collect()
 }

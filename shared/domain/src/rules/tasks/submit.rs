@@ -244,7 +244,7 @@ fn viewers(plan: &Plan) -> Vec<Principal> {
         .flat_map(|request| request.approvers())
     {
         let named = [&viewers, &plan.operators, &plan.approvers];
-        if !named.into_iter().any(|named| named.contains(approver)) {
+        if !approver.is_end_user() && !named.into_iter().any(|named| named.contains(approver)) {
             viewers.push(approver.clone());
         }
     }

@@ -31,7 +31,9 @@ pub(super) fn handed_over(view: &mut View, change: &HandOver) -> Result<(), Deci
 pub(super) fn add_approver(view: &mut View, who: &Principal) -> Result<(), DecideError> {
     let (mut owner, meta) = (view.owner()?, view.meta()?);
     let named = [&meta.operators, &meta.approvers, &meta.viewers, &owner.asked];
-    if *who == owner.submitted_by || named.into_iter().any(|named| named.contains(who)) {
+    // The end user sees the task through its back end.
+    let is_submitter = *who == owner.submitted_by || who.is_end_user();
+    if is_submitter || named.into_iter().any(|named| named.contains(who)) {
         return Ok(());
     }
     owner.asked.push(who.clone());

@@ -31,6 +31,7 @@ pub fn answer_to(step: StepId, verdict: Verdict, digest: Option<String>) -> Comm
         note,
         groups,
         may_answer: true,
+        has_link: false,
     }))
 }
 

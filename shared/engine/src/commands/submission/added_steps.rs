@@ -45,6 +45,7 @@ impl AddedStepsContext {
             principals: named
                 .chain([&meta.owner, &meta.submitted_by])
                 .map(Principal::person)
+                .chain([Principal::end_user()])
                 .collect(),
         }
     }

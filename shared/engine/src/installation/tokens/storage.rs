@@ -62,6 +62,7 @@ impl AccessToken {
             principal: self.principal.clone(),
             roles: self.roles.clone(),
             user_groups: BTreeSet::new(),
+            has_link: false,
             groups: Groups::Named(self.groups.clone()),
             ceiling: Arc::new(self.ceiling.clone()),
         }

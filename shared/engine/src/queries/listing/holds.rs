@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use standfast_domain::commit::IndexScope;
 use standfast_domain::ids::TaskId;
+use standfast_domain::rules::is_for_staff;
 use standfast_domain::rules::permissions::{Identity, Permission, TaskPrincipals};
 use standfast_domain::state::hold::{Hold, HoldReason};
 use standfast_domain::state::index::{held_member, parse_held_member, time_key};
@@ -70,6 +71,7 @@ pub(crate) fn is_for(caller: &Identity, base: &TaskRecords, hold: &Hold) -> bool
         return false;
     }
     match hold.asked.is_empty() {
+        true if is_for_staff(&caller.principal, hold.reason, false) && !caller.has_link => false,
         true => {
             let principals = TaskPrincipals::of(&base.meta.owner, &base.meta);
             caller.has_task_permission(Permission::Answer, &principals)
