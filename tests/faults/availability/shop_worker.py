@@ -34,7 +34,7 @@ async def quote() -> int:
     return 500
 
 
-@app.step(approval=True, retry=ATTEMPTS)
+@app.step(approval=True, effect="none", retry=ATTEMPTS)
 async def review() -> None:
     pass
 

@@ -24,7 +24,7 @@ async def pay(order: str, item: int) -> None:
     record(f"paid {order} {item}")
 
 
-@app.step(approval=True, retry=20)
+@app.step(approval=True, effect="none", retry=20)
 async def review() -> None:
     pass
 

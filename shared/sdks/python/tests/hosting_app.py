@@ -1,6 +1,6 @@
 """An application that runs a worker beside its own work. It is a program, not a test.
 
-Usage: hosting_app.py (direct | host | alone)
+Usage: hosting_app.py (host | alone)
 """
 
 from __future__ import annotations
@@ -14,16 +14,6 @@ import standfast as sf
 app = sf.App(queue=sys.argv[1])
 
 
-@app.step(approval=True, effect="irreversible")
-def refund() -> str:
-    return sf.current_attempt().idempotency_key
-
-
-@app.step
-def look_up() -> bool:
-    return sf.in_task()
-
-
 @app.step
 async def outlast_signal() -> str:
     """Finishes only if the worker drains."""
@@ -31,10 +21,6 @@ async def outlast_signal() -> str:
     while not worker._is_stopped:
         await asyncio.sleep(0.01)
     return "drained"
-
-
-@app.task
-def support() -> None: ...
 
 
 async def host() -> None:
@@ -57,8 +43,6 @@ async def alone() -> None:
 
 worker = app.worker()
 match sys.argv[1]:
-    case "direct":
-        print(len({refund() for _ in range(2)}), look_up(), support(), support.function())
     case "host":
         asyncio.run(host())
     case "alone":

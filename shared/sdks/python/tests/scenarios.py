@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import standfast as sf
-from standfast.testing._durations import parse_duration
+from standfast._durations import parse_duration
 from standfast.types import Json
 
 FILE = json.loads((Path(__file__).parents[2] / "vectors/scenarios.json").read_text())

@@ -204,22 +204,22 @@ class Calls(FunctionTest):
         self.finish(handle)
         self.assertEqual(self.runs, ["stop", "next"])
 
-    def test_step_options_apply_everywhere_unless_a_call_overrides_them(self) -> None:
+    def test_step_options_apply_everywhere(self) -> None:
         @self.app.step(approval=True, effect="irreversible", undo=self.echo)
         def pay() -> bool:
             return bool(sync.current_attempt().effect_key)
 
         @self.app.task
         def pays() -> bool:
-            return pay.options(approval=False)() and sync.call("pay")
+            return sync.call("pay", approval=False)
 
         early = self.client.start(pay, wait_for_handlers=True)
         self.answer(early, "main", "approve")
         self.serve()
         named, called = self.client.start("pay", queue=self.queue), pays.start()
         self.answer(named, "main", "approve")
-        self.answer(called, "pay-2", "approve")
-        for handle in (early, named, called, self.client.start(pay.options(approval=False))):
+        self.answer(called, "pay-1", "approve")
+        for handle in (early, named, called):
             self.assertTrue(self.finish(handle))
 
     def test_a_reached_limit_is_logged_without_a_traceback(self) -> None:

@@ -102,16 +102,6 @@ class Hosting(FunctionTest):
         charged = [self.client.step(handle.id, id)["charged"] for id in ("main", "forever-1")]
         self.assertEqual(charged, [0, 0])
 
-    def test_direct_calls_warn_once_outside_a_test(self) -> None:
-        output, errors = self.launch("direct").communicate(timeout=PATIENCE_SECONDS)
-        self.assertEqual(output, "2 False None None\n")
-        guarded, attempt, task = errors.splitlines()
-        self.assertRegex(guarded, r"`refund` .* skips its `approval`, `effect`.*hosting_app.py:\d")
-        self.assertIn("`current_attempt()` was called outside a task", attempt)
-        self.assertIn("use `support.start(…)`", task)
-        with self.assertNoLogs("standfast", logging.WARNING):
-            self.app.step(name="pay", approval=True)(lambda: sf.current_attempt())()
-
     def test_each_line_is_logged_once_with_its_task(self) -> None:
         logger, output = self.logger(logging.INFO)
 

@@ -1,5 +1,6 @@
 """Sensitive values reach the code, but no operator's view and no worker's log."""
 
+import logging
 import subprocess
 from dataclasses import dataclass
 from decimal import Decimal
@@ -67,6 +68,24 @@ class SensitiveTest(FunctionTest):
         for text in *views, self.client.logs(handle.id, "charge-1"), "".join(logs.output):
             self.assertNotIn(SECRET, text)
             self.assertIn("[masked]", text)
+
+    def test_the_worker_does_not_print_the_log_of_a_sensitive_step(self) -> None:
+        @self.app.step(sensitive=["number"])
+        def charge(number: str) -> None:
+            error = ValueError(number)
+            logging.getLogger("shop").error(
+                "declined %s", number, exc_info=error, extra={"card": number}
+            )
+
+        @self.app.task
+        def pay() -> None:
+            charge(SECRET)
+
+        self.serve()
+        with self.assertLogs("shop") as logs:
+            self.finish(pay.start())
+        self.assertEqual([it.getMessage() for it in logs.records], ["[masked]"])
+        self.assertNotIn(SECRET, str(vars(logs.records[0])))
 
     def test_a_mask_is_never_used_as_a_value(self) -> None:
         @self.app.task(sensitive=True)

@@ -35,16 +35,10 @@ def sensitive_field(value: Any) -> bool | list[str]:
     return sorted(names)
 
 
-def overridden(defined: Mapping[str, Any], given: Mapping[str, Any]) -> Json:
-    """Merges options. Sensitive fields add up, so that a caller cannot unmask one."""
-    merged = {**defined, **given}
-    if given.get("approval") in (True, {}) and isinstance(defined.get("approval"), Mapping):
-        merged["approval"] = defined["approval"]  # Requiring it must not drop its approvers.
-    if defined.get("sensitive"):
-        old, new = (sensitive_field(it.get("sensitive") or []) for it in (defined, given))
-        is_whole = isinstance(old, bool) or isinstance(new, bool)
-        merged["sensitive"] = is_whole or sorted({*_names(old), *_names(new)})
-    return merged
+def combined(defined: Any, given: Any) -> bool | list[str]:
+    """Sensitive fields add up, so that a caller cannot unmask one."""
+    old, new = (sensitive_field(it or []) for it in (defined, given))
+    return isinstance(old, bool) or isinstance(new, bool) or sorted({*_names(old), *_names(new)})
 
 
 def field_names(options: Mapping[str, Any]) -> set[str]:
@@ -53,7 +47,8 @@ def field_names(options: Mapping[str, Any]) -> set[str]:
 
 
 def with_names(options: Mapping[str, Any], names: set[str]) -> Json:
-    return overridden(options, {"sensitive": sorted(names)} if names else {})
+    more = {"sensitive": combined(options.get("sensitive"), names)} if names else {}
+    return {**options, **more}
 
 
 def _names(option: Any) -> list[str]:

@@ -6,7 +6,6 @@ import asyncio
 import uuid
 from typing import cast
 
-from ._direct import is_under_test, warn_once
 from ._worker.handoffs import owner
 from ._worker.state import AttemptState
 from .attempt import AsyncAttempt, Attempt
@@ -22,7 +21,7 @@ def current_attempt() -> AsyncAttempt:
     """Returns the attempt of the current step, for its cost, logs, artifacts and idempotency key.
 
     In a task's own code it returns the task's attempt. Where `in_task()` is false, it returns an
-    attempt that stores nothing, and logs a warning unless a test is running.
+    attempt that stores nothing.
     """
     kind = AsyncAttempt if asyncio._get_running_loop() else Attempt
     running = owner()
@@ -35,11 +34,6 @@ def current_attempt() -> AsyncAttempt:
 
 def _unrecorded() -> AttemptState:
     state = LocalAttempt(None, {})
-    if not is_under_test():
-        warn_once(
-            "`current_attempt()` was called outside a task, so its costs, logs and effects are "
-            "not recorded; check `standfast.in_task()` first"
-        )
-        # With a constant key, another system would take all such calls for one.
-        state.claim["task"] = f"direct-{uuid.uuid4().hex}"
+    # With a constant key, another system would take all such calls for one.
+    state.claim["task"] = f"direct-{uuid.uuid4().hex}"
     return state

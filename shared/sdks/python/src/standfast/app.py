@@ -17,12 +17,14 @@ from ._codec import encode
 from ._functions.acceptance import Acceptance, AcceptingHandler
 from ._functions.binding import DefinedStep, injected_parameters, is_method
 from ._functions.cache import CACHE_BYTES, CACHE_SIZE, Cache
+from ._functions.defaults import check_defaults
 from ._functions.handlers import StepHandler, TaskHandler
-from ._functions.steps import check_flag, step_defaults
+from ._functions.steps import check_flag, needs_approval, step_defaults
 from ._functions.turns import ConversationHandler
 from ._worker.chain import Layer, as_layer
 from ._worker.costs import NAME
-from ._worker.schedules import DeclaredSchedules
+from ._worker.handoffs import owner
+from ._worker.schedules import DeclaredApp
 from .client import Client
 from .conversations import Conversation
 from .definitions import Method, Step, Task
@@ -38,6 +40,7 @@ R_co = TypeVar("R_co", covariant=True)
 M = TypeVar("M", bound=Callable[[CallInfo], Any])
 
 _BUILT_IN = ("approval", "exec", "http", "input", "signal", "task", "timer")
+_NAME_FORM = "a letter or digit, then up to 63 letters, digits, `.`, `_` or `-`"
 
 
 class WorkerOptions(TypedDict, total=False):
@@ -97,11 +100,12 @@ class _ConversationDecorator(Protocol):
 class App:
     """A set of tasks and steps. It connects on first use.
 
-    `url` and `token` have the same defaults as for `Client`. `queue` is the tasks' default queue.
-    `build` names the version of the code, as for `Worker`.
+    An app with a `name` owns its tasks, steps and schedules: the server refuses the workers of
+    another app that announces one of them on the same queue. Apps without a name count as one app.
 
-    Any worker of a queue that has a step's name can run that step, which lets you deploy steps
-    separately. Give unrelated apps their own queues, so that equal names do not mix their steps.
+    `queue` is the tasks' default queue, and defaults to the name or else to `default`. `url` and
+    `token` have the same defaults as for `Client`. `build` names the version of the code, as for
+    `Worker`.
     """
 
     def __init__(
@@ -109,14 +113,17 @@ class App:
         url: str | None = None,
         token: str | None = None,
         *,
-        queue: str = "default",
+        name: str | None = None,
+        queue: str | None = None,
         build: str | None = None,
     ) -> None:
+        if name is not None and not (isinstance(name, str) and NAME.fullmatch(name)):
+            raise ValueError(f"invalid app name {name!r}: use {_NAME_FORM}")
         cover_pydantic_ai()
         cover_openai_agents()
         cover_langchain()
-        self._build = build
-        self._url, self._token, self._queue = url, token, queue
+        self._name, self._build = name, build
+        self._url, self._token, self._queue = url, token, queue or name or "default"
         self._handlers: dict[str, StepHandler] = {}
         self._middleware: list[Layer] = []
         self._schedules: dict[str, Json] = {}
@@ -165,11 +172,11 @@ class App:
 
         def define(function: Callable[P, R]) -> Step[P, R]:
             handler = DefinedStep(_undecorated_method(function), name)
-            handler.is_cleanup = cleanup
+            handler.is_cleanup, handler.is_of_task = cleanup, owner() is not None
             step: Step[P, R] = (Method if handler.is_method else Step)(self, handler, options)
             if isinstance(step, Method):
                 step._is_class_method = isinstance(function, classmethod)
-            handler.step_defaults = step_defaults(step._fields) | handler.announced_defaults()
+            handler.step_defaults = step_defaults(step._fields)
             self._register(handler, step, options.get("queue"))
             return step
 
@@ -234,11 +241,13 @@ class App:
             defaults |= handler.checked(defaults, self._handlers.values())
             handler.is_pinned = pinned
             handler.injected = injected_parameters(handler.signature.parameters.values())
+            if needs_approval(defaults):
+                check_defaults(f"task {handler.name}", handler.signature)
             task: Task[P, R] = Task(self, handler, defaults)
             schedule = None if cron is None else _schedule(handler, cron)
             self._register(handler, task, defaults["queue"])
             if schedule:
-                self._schedules[handler.name] = schedule
+                self._declare(handler.name, schedule | {"queue": defaults["queue"]})
             return task
 
         return define if function is None else define(function)
@@ -336,16 +345,17 @@ class App:
         self._middleware.append(as_layer(function))
         return function
 
+    def _declare(self, task: str, schedule: Json) -> None:
+        name, app = (f"{self._name}.{task}", {"app": self._name}) if self._name else (task, {})
+        self._schedules[name] = {**schedule, **app, "declared": True}
+
     def _register(self, handler: StepHandler, definition: object, queue: str | None) -> None:
         name = handler.name
         if not NAME.fullmatch(name):
-            raise ValueError(
-                f"invalid name {name!r}: pass `name=` with a letter or digit, "
-                "then up to 63 letters, digits, `.`, `_` or `-`"
-            )
+            raise ValueError(f"invalid name {name!r}: pass `name=` with {_NAME_FORM}")
         if name in self._handlers or name in _BUILT_IN:
-            owner = "a built-in step" if name in _BUILT_IN else "another task or step"
-            raise ValueError(f"{name!r} is the name of {owner}; choose another with `name=`")
+            holder = "a built-in step" if name in _BUILT_IN else "another task or step"
+            raise ValueError(f"{name!r} is the name of {holder}; choose another with `name=`")
         handler.middleware = self._middleware
         handler.register([queue or self._queue], definition)
         self._handlers[name] = handler
@@ -360,9 +370,8 @@ class App:
         worker = Worker(self._url, self._token, build=self._build, **given)
         worker._handlers.update(self._handlers)
         worker._cache = cache
-        if self._schedules:
-            target = self.client._operations._connections.target
-            worker._schedules = DeclaredSchedules(target, dict(self._schedules))
+        target = self.client._operations._connections.target
+        worker._app = DeclaredApp(self._name, target, dict(self._schedules))
         self._workers.add(worker)
         return worker
 

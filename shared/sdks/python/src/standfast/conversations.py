@@ -15,9 +15,10 @@ from ._client.conversations import Mailbox
 from ._client.delegating import binds_at_call
 from ._client.message_ids import message_id, refuse_in_task
 from ._client.operations import Operations
-from ._client.plans import function_fields, merge_fields
+from ._client.plans import function_fields
 from ._client.results import output_of
 from ._codec import Channel, pack
+from ._floor import overridden
 from ._functions.states import decode_state
 from ._functions.turns import ConversationHandler
 from ._functions.values import start_encoding
@@ -128,7 +129,7 @@ class Conversation(Generic[S, M, R]):
         fields = function_fields(options)
         if self._handler and self._app:
             fields = self._handler.checked(fields, self._app._handlers.values())
-        other._fields = merge_fields(self._fields, fields)
+        other._fields = overridden(self._fields, fields)
         return other
 
     def of(self, owner: str) -> Self:

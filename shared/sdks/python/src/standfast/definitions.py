@@ -32,27 +32,28 @@ from ._client.plans import (
     check_options,
     function_fields,
     idempotency_key,
-    merge_fields,
 )
-from ._direct import refuse_lost_call, refuse_on_unknown_thread, warn_once
-from ._functions.approvals import Binding, may_need_approval
-from ._functions.binding import NO_INSTANCE, DefinedStep
+from ._direct import refuse_lost_call
+from ._floor import overridden
+from ._functions.binding import NO_INSTANCE, DefinedStep, variable_of
 from ._functions.calls import Call
 from ._functions.context import execution_for, make
 from ._functions.decorators import wrapper_frame
+from ._functions.defaults import check_defaults
 from ._functions.execution import Execution
 from ._functions.handlers import StepHandler
 from ._functions.steps import (
     check_cleanup,
     child_call,
+    effect_of,
     guards,
     ignored_options,
     needs_approval,
+    refuse_approval,
     remote_option,
     step_fields,
 )
 from ._functions.values import call_encoding, released_form, start_encoding
-from ._sensitive import overridden
 from ._transport.loops import block_on
 from ._worker.state import current
 from .errors import CodecError, UsageError
@@ -106,16 +107,13 @@ class _Definition(ABC, Generic[P, R]):
     def _check_direct_call(self) -> None:
         if isinstance(sys.exc_info()[1], GeneratorExit) and self._app._is_serving():
             raise asyncio.CancelledError  # A discarded generator is finalized.
-        warning = self._direct_call_warning()
-        refuse_lost_call(self.name, is_guarded=bool(warning))
-        if (needs_approval(self._fields) or "effect" in self._fields) and self._app._is_serving():
-            refuse_on_unknown_thread(self.name)
-        if warning:
-            warn_once(f"{warning}, or call `{self.name}.function(…)` if that is intended")
+        refuse_lost_call(self.name)
+        if problem := self._direct_call_problem():
+            raise UsageError(f"{problem}. To run only its code, call `{self.name}.function(…)`")
 
     @abstractmethod
-    def _direct_call_warning(self) -> str | None:
-        """Describes what a call outside a task skips, unless that is harmless."""
+    def _direct_call_problem(self) -> str | None:
+        """Describes what a call outside a task would skip, unless that is harmless."""
 
     def _call_with(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Call:
         return self._call(self._handler.arguments(args, kwargs))
@@ -125,11 +123,11 @@ class _Definition(ABC, Generic[P, R]):
 
 
 class Step(_Definition[P, R]):
-    """Inside a task, a call runs as a durable step. Elsewhere it is a plain function call.
+    """Inside a task, a call runs as a durable step.
 
-    Up to 16 steps run in their task's worker slot at a time, and further ones go through the queue.
-    A step sees its caller's context variables only in the process that has the task in memory, so
-    pass the values that it depends on as arguments.
+    A step runs in its task's process and sees its caller's context variables, unless it names a
+    `queue`. Then any worker of that queue runs it, without them. Up to 16 steps share their task's
+    worker slot, and further ones use the worker's free slots.
 
     **Methods.** `@app.step` can decorate a method. The instance is not stored: a replay creates it
     again, so the step always runs in its task's process. A method or class method therefore cannot
@@ -138,23 +136,23 @@ class Step(_Definition[P, R]):
     level. A Pydantic model with steps needs
     `model_config = ConfigDict(ignored_types=(standfast.Step,))`.
 
+    A method can have an `approval` only if its instance is a global variable of its own module or
+    of the task's. The approval then covers that variable's name.
+
     A step fails if it changes the data of an instance that the task created, because a replay skips
     the step and would lose the change. Return the value, and assign it in the task. Objects at
     module level can change.
 
-    **Other decorators.** A decorator below `@app.step` runs with each attempt, on any worker, so
-    put transactions there. One above it is part of the task's code. If that one adds an object such
-    as a connection, the object is not stored, and the call has the limits of a method. Data that it
+    **Other decorators.** A decorator below `@app.step` runs with each attempt, so put transactions
+    there. One above it is part of the task's code. If that one adds an object such as a connection,
+    the object is not stored, so the call has the limits of a method and no `approval`. Data that it
     adds is stored like any argument, unless the parameter's default is `INJECTED`.
 
-    **Calls outside a task.** Calling a task, or a step with `approval`, `effect`, `concurrency` or
-    `rate`, logs one warning per call site, unless pytest or unittest is running a test. To call it
-    without a warning, write `step.function(…)`.
+    **Calls outside a task.** A step with `approval`, `effect`, `concurrency` or `rate` raises
+    `UsageError` there. Any other step is a plain function call. Tests can call `step.function(…)`.
 
     **Threads.** A step that a task calls through its own thread, process or pool cannot be
-    recorded, so it raises `UsageError`. A thread that your application feeds through a queue cannot
-    be traced to a task at all. In a process that runs a worker, a direct call of a step with
-    `approval` or `effect` is therefore refused on every thread but the main one.
+    recorded, so it raises `UsageError`.
     """
 
     _handler: DefinedStep
@@ -168,18 +166,39 @@ class Step(_Definition[P, R]):
         self._options, self._fields = options, step_fields(options)
         if self._handler.is_cleanup:
             check_cleanup(self.name, self._fields)
+        if self._handler.is_of_task:
+            self._refuse_guards()
+        if options.get("approval") is not None:
+            check_defaults(f"step {self.name}", self._handler.signature)
+
+    def _refuse_guards(self) -> None:
+        if found := guards(self._fields):
+            raise UsageError(
+                f"step {self.name} is defined inside a running task, so it cannot have "
+                f"`{found[0]}`; define it at module level, and pass the task's values as arguments"
+            )
+
+    def _with_fields(self, fields: Json) -> Self:
+        """Returns a copy for an agent's call, whose options are already merged."""
+        step = copy.copy(self)
+        step._configure(self._options | {k: fields[k] for k in fields.keys() & {"approval"}})
+        step._fields = fields
+        return step
 
     def options(self, **options: Unpack[StepOptions]) -> Self:
-        """Returns a copy with other options: `refund.options(approval=cents > 500)(…)`."""
+        """Returns a copy with further options: `refund.options(approval={"expires": "1h"})(…)`.
+
+        The definition is a floor. An option that would weaken it raises `UsageError`.
+        """
         step = copy.copy(self)
         step._configure(overridden(self._options, self._handler.checked(options)))
         return step
 
-    def _direct_call_warning(self) -> str | None:
+    def _direct_call_problem(self) -> str | None:
         if skipped := guards(self._fields):
             return (
-                f"step `{self.name}` was called outside a task, which skips its "
-                f"`{'`, `'.join(skipped)}`; call it from a task"
+                f"step `{self.name}` was called outside a task, which would skip its "
+                f"`{'`, `'.join(skipped)}`; call it in a task, and start that with `.start(…)`"
             )
         return None
 
@@ -204,14 +223,18 @@ class Step(_Definition[P, R]):
                 f"argument `{min(dependencies)}` does not exist; supply that in an "
                 "@app.middleware, or in a decorator below @app.step"
             )
-        kind = "inline" if is_inline else "step"
+        if dependencies:
+            refuse_approval(
+                self._options,
+                f"this call of {self.name}, whose argument `{min(dependencies)}` is not stored,",
+                "supply that in an @app.middleware, or in a decorator below @app.step",
+            )
+        kind = "inline" if is_inline else "step" if "queue" in step else "local"
         call = Call(self.name, self.name, args, step, self._handler.result, kind)
-        call.closure, call.local = (handler, None) if is_inline else (None, handler)
-        if is_inline and may_need_approval(step):
-            given = functools.partial(handler.function, **dependencies or {})
-            task = execution_for(self.name).definition.function
-            supplied = {*args, *handler.signature.parameters}  # Its worker announces the defaults.
-            call.binding = Binding(given, supplied, with_code=False, task=task)
+        if is_inline:
+            call.closure = handler
+        elif kind == "local":
+            call.local = handler
         call.is_cleanup = self._handler.is_cleanup
         call.is_interruptible = self._options.get("interruptible", False)
         return call
@@ -279,7 +302,24 @@ class Method(Step[P, R]):
     def _call(self, args: Json, dependencies: Mapping[str, Any] | None = None) -> Call:
         if self._instance is NO_INSTANCE:
             raise UsageError(f"{self.name} is a method; call it on an instance")
-        return super()._call(args, dependencies)
+        call = super()._call(args, dependencies)
+        if dependencies or (effect_of(self._fields) == "none" and "approval" not in self._options):
+            return call
+        task = execution_for(self.name).definition.function
+        if variable := variable_of(self._instance, self._handler.function, task):
+            call.fields["covers"] = {
+                "context": {"self": variable},
+                **self._handler.announced_input(),
+            }
+        else:
+            method = self.name.rpartition(".")[2]
+            refuse_approval(
+                self._options,
+                f"method {self.name} of an object that is not a global variable",
+                "pass the object's data to a function with @app.step, or create the object at "
+                f"module level and write `{method} = app.step(approval=True)(shop.{method})`",
+            )
+        return call
 
     def _refuse(self) -> NoReturn:
         raise TypeError(
@@ -292,7 +332,7 @@ class Method(Step[P, R]):
 
 @binds_at_call
 class Task(_Definition[P, R]):
-    """Inside a task, a call runs as a child task. Elsewhere it is a plain function call.
+    """Inside a task, a call runs as a child task. Elsewhere, use `start`: a call raises.
 
     A task is a function or a static method, either `async def` or `def`. Both kinds can call both
     kinds of step. For `def` tasks, see `standfast.sync`.
@@ -341,11 +381,14 @@ class Task(_Definition[P, R]):
     def options(self, *, key: str | None = None, **options: Unpack[TaskOptions]) -> Self:
         """Returns a copy with other options: `support.options(key="ticket-17").start(…)`.
 
-        Repeating a `key` with the same arguments returns a handle for the existing task.
+        Repeating a `key` with the same arguments returns a handle for the existing task. An option
+        that would weaken the definition, such as a higher limit, raises `UsageError`.
         """
         task = copy.copy(self)
         fields = self._handler.checked(function_fields(options), self._app._handlers.values())
-        task._fields, task._key = merge_fields(self._fields, fields), key or self._key
+        task._fields, task._key = overridden(self._fields, fields), key or self._key
+        if needs_approval(fields):
+            check_defaults(f"task {self.name}", self._handler.signature)
         task._root_options |= {name for name in ROOT_OPTIONS if fields.get(name)}
         return task
 
@@ -450,13 +493,13 @@ class Task(_Definition[P, R]):
 
     def _start_arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Json:
         if current.get() is None:
-            refuse_lost_call(f"{self.name}.start", is_guarded=False)
+            refuse_lost_call(f"{self.name}.start")
         return self._handler.arguments(args, kwargs)
 
-    def _direct_call_warning(self) -> str:
+    def _direct_call_problem(self) -> str:
         return (
-            f"task `{self.name}` was called directly, so it is not durable and its options do "
-            f"not apply; use `{self.name}.start(…)`"
+            f"task `{self.name}` was called outside a task, where it would not be durable and its "
+            f"options would not apply; use `{self.name}.start(…)`"
         )
 
     def _as_plan(self) -> Json:

@@ -21,12 +21,11 @@ from ._client.continuations import CONTINUED_AS
 from ._client.plans import FUNCTION_OPTIONS, NO_INPUT, business_key, duration_field
 from ._codec import clip, encode, pack
 from ._functions.acceptance import proposals
-from ._functions.approvals import Binding, may_need_approval
 from ._functions.calls import Call
 from ._functions.context import dispatch, execution_for, make, scopes
 from ._functions.handlers import ClosureHandler, InlineHandler
 from ._functions.identity import valid_name
-from ._functions.steps import child_call, step_fields
+from ._functions.steps import child_call, refuse_approval, step_fields
 from ._functions.turns import running
 from ._functions.values import external_decoder, external_input
 from ._worker.state import AttemptState, Returned, current
@@ -270,9 +269,9 @@ def run_step(
 ) -> Pending[Any]:
     """Runs a closure as a step, in the task's process.
 
-    The result is decoded as `result_type` or the closure's return annotation. An approval shows
-    and covers the values that the closure captures, and is requested again if they or its code
-    change. Use `@app.step` for values that an approver should be able to edit.
+    The result is decoded as `result_type` or the closure's return annotation. The values that it
+    captures are not stored, so it cannot have an `approval`: use `@app.step` for that. With an
+    `effect`, it is held for an operator wherever Standfast would have to compare its request.
     """
     if not callable(closure):
         raise UsageError('`run_step` takes a function: run_step("name", lambda: work(…))')
@@ -280,13 +279,16 @@ def run_step(
         raise UsageError("a closure cannot run on another `queue`; define it with @app.step")
     if options.keys() & {"concurrency", "rate"}:
         raise UsageError("a closure cannot have `concurrency` or `rate`; define it with @app.step")
+    refuse_approval(
+        options,
+        f"closure {name}",
+        f'define `@app.step(name="{name}", approval=True)` on a module-level function, and pass '
+        "the values as arguments",
+    )
     handler = ClosureHandler(closure, name, result_type)
     step = {"uses": valid_name(name), **step_fields(options)}
     inline = Call(name, f"inline:{name}", None, step, handler.result, "inline")
     inline.closure, inline.is_interruptible = handler, bool(options.get("interruptible"))
-    if may_need_approval(step):
-        task = execution_for(name).definition.function
-        inline.binding = Binding(closure, with_code=True, task=task)
     return _make(inline)
 
 

@@ -29,7 +29,7 @@ from ._worker.link import Link
 from ._worker.log_capture import wrap_logging
 from ._worker.process import SIGNALS, close_loop, run_until, signals_without_host, stop_on_signals
 from ._worker.runner import Runner
-from ._worker.schedules import DeclaredSchedules
+from ._worker.schedules import DeclaredApp
 from ._worker.slots import Slots
 
 GRACE_SECONDS = 20.0
@@ -68,7 +68,8 @@ class Worker:
     `[TASK/STEP]`, unless their format uses `standfast_task` or `standfast_step`. Give such a
     formatter `defaults` for records outside tasks. Your levels and filters apply, with one
     exception: if a logger inherits the root's default level, `WARNING`, your code's `info` records
-    are still stored, although your handlers do not receive them.
+    are still stored, although your handlers do not receive them. Once a task has sensitive values,
+    your handlers receive its records with the message `[masked]`.
 
     **Automatic concurrency.** With `concurrency="auto"`, a worker starts with 32 slots and keeps
     between 8 and 10,000. While they are full, it doubles them up to 20 times a second, by at most
@@ -109,7 +110,7 @@ class Worker:
         self._build = chosen_build(build)
         self._handlers: dict[str, Handler] = {}
         self._cache = Cache()
-        self._schedules: DeclaredSchedules | None = None
+        self._app: DeclaredApp | None = None
         self._is_stopped = self._is_running = False
         self._active: tuple[Mailbox, Runner] | None = None
 
@@ -247,7 +248,7 @@ class Worker:
         link.captures_logs, link.is_stopped = self._captures_logs, lambda: self._is_stopped
         link.build, link.owns_process = self._build, owns_process
         try:
-            runner = Runner(link, self._handlers, self._queues, self._cache, self._schedules)
+            runner = Runner(link, self._handlers, self._queues, self._cache, self._app)
             self._active = mailbox, runner
             if not self._is_stopped:
                 await runner.run(self._grace)

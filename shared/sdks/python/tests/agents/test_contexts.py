@@ -22,6 +22,7 @@ from pydantic import BaseModel, PrivateAttr, SecretStr
 
 from harness import PATIENCE_SECONDS
 from standfast import App, StepFailed, TaskBlocked, current_attempt
+from standfast._agents.covers import running_on
 from standfast._agents.failures import Declined
 from standfast._agents.results import pack_result, unpack_result
 from standfast._agents.runs import ToolCall, call_tool
@@ -56,12 +57,13 @@ class Cart:
 
 async def use(name: str, context: Any, function: Any, **options: Any) -> Any:
     async def body(_: Any) -> Any:
-        is_async = asyncio.iscoroutinefunction(function)
-        return await (function(context) if is_async else asyncio.to_thread(function, context))
+        with running_on(call.copy, ctx := SimpleNamespace(deps=context), "deps"):
+            is_async = asyncio.iscoroutinefunction(function)
+            return await (function(ctx.deps) if is_async else asyncio.to_thread(function, ctx.deps))
 
     is_blocking = not asyncio.iscoroutinefunction(function)
     call = ToolCall(f"{name}-1", name, {}, options, context=context, is_blocking=is_blocking)
-    call.code, call.readers = function, [functools.partial(function, context)]
+    call.code, call.received = function, {"deps": context}
     return await call_tool(call, {}, body)
 
 

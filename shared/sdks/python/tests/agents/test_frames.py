@@ -72,7 +72,7 @@ def test_a_frame_survives_every_crash(world: World) -> None:
     assert crash_test(world.task(run), {"prompt": ""}).output == sales().to_csv()
 
 
-def test_an_approval_lists_a_frame_as_not_covered(world: World) -> None:
+def test_an_approval_covers_a_frame_by_its_digest(world: World) -> None:
     async def run(_: str) -> None:
         deps = SimpleNamespace(sales=sales(), tables={"q1": sales()}, weights=np.ones(2))
 
@@ -83,7 +83,7 @@ def test_an_approval_lists_a_frame_as_not_covered(world: World) -> None:
 
     card = world.hold(world.start(run, ""), "approval")["question"]["asked"]["card"]
     for name in ("sales", "q1", "weights"):
-        assert re.search(rf"{name}\W+not covered by this approval", str(card))
+        assert re.search(rf"{name}\W+a (DataFrame|ndarray) \([0-9a-f]+\)", str(card))
 
 
 def test_a_change_in_place_fails_the_first_run(world: World) -> None:

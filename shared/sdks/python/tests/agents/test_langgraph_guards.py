@@ -29,7 +29,6 @@ from harness import PATIENCE_SECONDS, PROGRAM, until
 from langchain_cases import THREAD, chat_model
 from standfast import UsageError, request_input, scope
 from standfast._agents import prices
-from standfast._agents.access import Access
 from standfast.httpx import ModelTransport
 from standfast.langgraph import START, StateGraph, durable, entrypoint, task
 from standfast.langgraph._runs import Recording
@@ -175,18 +174,13 @@ def test_a_receipt_covers_the_context(world: World) -> None:
 
 @pytest.mark.parametrize("node", [from_runtime, fetched])
 def test_an_approved_node_waits_for_a_writer_and_asks_again(world: World, node: Any) -> None:
-    is_writing, is_claimed, attempt = threading.Event(), threading.Event(), Access.attempt
+    is_writing, is_approved = threading.Event(), threading.Event()
     answered: set[str] = set()
 
     def raise_price(state: Any, runtime: Any) -> None:
         is_writing.set()
-        assert is_claimed.wait(PATIENCE_SECONDS)
+        assert is_approved.wait(PATIENCE_SECONDS)
         runtime.context["price"] = 9999
-
-    def observed(access: Access) -> Any:
-        if access.step == "bill-1":
-            is_claimed.set()
-        return attempt(access)
 
     def request(step: str) -> Any:
         items = (it for it in world.client.inbox() if it["task"] == handle.id)
@@ -204,13 +198,13 @@ def test_an_approved_node_waits_for_a_writer_and_asks_again(world: World, node: 
         builder.add_node(name, code, metadata={"standfast": {"approval": True}})
         builder.add_edge(START, name)
     graph: Any = builder.compile()
-    with mock.patch.object(Access, "attempt", observed):
-        handle = world.start(lambda _: graph.ainvoke({"notes": []}, context={"price": 5}), "")
-        approve("write-1")
-        assert is_writing.wait(PATIENCE_SECONDS)
-        approve("bill-1")
-        assert "9999" in approve("bill-1")
-        assert world.finish(handle) == {"notes": [9999]}
+    handle = world.start(lambda _: graph.ainvoke({"notes": []}, context={"price": 5}), "")
+    approve("write-1")
+    assert is_writing.wait(PATIENCE_SECONDS)
+    approve("bill-1")
+    is_approved.set()
+    assert "9999" in approve("bill-1")
+    assert world.finish(handle) == {"notes": [9999]}
 
 
 @pytest.mark.parametrize("count", [0, 2])

@@ -13,9 +13,9 @@ import gc
 import sys
 import weakref
 from collections import Counter, deque
-from collections.abc import Collection, Container, Iterable, Iterator
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from itertools import islice
-from types import CellType, CodeType, FunctionType, MethodType
+from types import CellType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 from .._codec.annotations import PRIMITIVES
@@ -60,11 +60,63 @@ def variables_of(execution: Execution, code: Any) -> dict[str, Any]:
     return found
 
 
-def worker_ids(execution: Execution) -> Container[int]:
-    """Returns the IDs of the cells and objects that belong to the worker."""
-    if execution not in _searched:
+def task_variable(execution: Execution, functions: Iterable[Any]) -> str | None:
+    """Returns the name of a value that a tool has from its task, through a closure or `self`.
+
+    Whatever cannot be found from the modules or the task's function counts as the task's.
+    """
+    pending, seen = list(functions), set[int]()
+    if pending and execution not in _searched:
         _search(execution, ())
-    return _worker_objects(execution.definition.function)
+    shared = _worker_objects(execution.definition.function)
+    for code in pending:
+        module = getattr(sys.modules.get(getattr(code, "__module__", "")), "__dict__", {})
+        if id(code) in shared or id(code) in seen or any(it is code for it in [*module.values()]):
+            continue
+        seen.add(id(code))
+        for name, value in _bound_values(code):
+            content = next(_children(value), None) if type(value) is CellType else value
+            if id(value) in shared or isinstance(content, (type, ModuleType)):
+                continue
+            if type(content) in (FunctionType, MethodType, functools.partial):
+                pending.append(content)
+            elif not _is_framework_part(content) and (
+                name != "self" or _has_own_state(value, shared)
+            ):
+                return name
+    return None
+
+
+def _bound_values(code: Any) -> Iterator[tuple[str, Any]]:
+    if type(code) is FunctionType:
+        if not code.__globals__.get("__name__", "").startswith((*_FRAMEWORKS, "standfast.")):
+            yield from zip(code.__code__.co_freevars, code.__closure__ or (), strict=True)
+            yield from (("a default", it) for it in code.__defaults__ or () if has_parts(it))
+    elif type(code) is functools.partial:
+        yield from (("func", code.func), *(("args", it) for it in code.args))
+        yield from code.keywords.items()
+    elif type(code) is MethodType:
+        yield from (("self", code.__self__), ("func", code.__func__))
+    elif code is not None:
+        yield "self", code
+
+
+def _is_framework_part(value: Any) -> bool:
+    """Agents, models and tools are configuration, like the code itself."""
+    return is_of_framework(value) or _module(value).startswith("standfast.")
+
+
+def _has_own_state(instance: Any, shared: Mapping[int, Any]) -> bool:
+    """A framework copies tools and toolsets, so an equal object of the worker counts too."""
+
+    def state(value: Any) -> dict[str, int]:
+        attributes = parts_of(value).attributes.items()
+        is_own = {k: v for k, v in attributes if not k.startswith(("__", "_step_", "_was_"))}
+        return {k: id(v) for k, v in is_own.items() if k not in ("wrapped", "metadata")}
+
+    own, kinds = state(instance), type(instance).__mro__
+    twins = (it for it in list(shared.values()) if type(it) in kinds[:-1])
+    return bool(own) and not any(state(it) == own for it in twins)
 
 
 def _search(execution: Execution, variables: Collection[str]) -> None:

@@ -30,7 +30,6 @@ from typing import Any
 from .._codec import dumps
 from .._codec.markers import mark, unmark
 from .._codec.warnings import warn_once
-from .._functions.approvals.objects import innermost
 from .._functions.calls import Call
 from .._functions.execution import Execution
 from .._worker.state import current
@@ -39,7 +38,7 @@ from ..types import Json
 from .closures import is_foreign, module_level_values, variables_of
 from .frames import is_tabular
 from .langchain_hook import fail_task
-from .objects import Reader, has_parts, is_application, note_task_package
+from .objects import Reader, has_parts, innermost, is_application, note_task_package
 from .randomness import seed_of
 from .resets import note_changes, refuse_reset
 from .snapshots import (
@@ -53,7 +52,6 @@ from .snapshots import (
     load_edit,
 )
 from .supplied import SuppliedChanges, applied_in_process, note_applied
-from .watches import own_changes
 
 HEAD_START_SECONDS = 0.1
 """Threads start one after another, at most this far apart, to tell their changes apart."""
@@ -93,13 +91,13 @@ async def with_changes(
     may_write: Callable[[], bool] | None = None,
     updates_state: Callable[[], bool] = lambda: False,
     is_writer: Callable[[], bool] = lambda: True,
-    may_make: Callable[[list[Edit]], bool] = lambda _: False,
+    may_race: Callable[[], bool] = lambda: False,
     seed: str = "",
 ) -> Any:
     """Passes `call` a body that adds its changes to the output, and removes them from it again.
 
     `code` is the application's function or tool. `is_skipped` says that a replay skips the caller
-    of the step, whose own variables therefore do not exist. `may_make` says whether the step's
+    of the step, whose own variables therefore do not exist. `may_race` says whether the step's
     thread can be the author of edits that appear while the task's code runs. An operator who
     supplies the result of `tool` has to state its changes, if it `may_write` or `updates_state`.
     `seed` identifies the run in replays and forks, if the call does not record `seed_of`.
@@ -114,7 +112,7 @@ async def with_changes(
     if is_shared:
         supplied.shared_seed = seed or seed_of(execution)
     for log in logs:
-        log.is_writer[step], log.may_make[step] = is_writer, may_make
+        log.is_writer[step], log.may_race[step] = is_writer, may_race
         log.code[step] = code
         body = functools.partial(log.attempt, step, body, is_blocking=is_blocking)
 
@@ -144,7 +142,7 @@ async def with_changes(
 
 
 def _leave(logs: list[_ChangeLog], step: str, changes: dict[bool, Json], is_skipped: bool) -> None:
-    with own_changes(), contextlib.ExitStack() as stack:
+    with contextlib.ExitStack() as stack:
         for log in logs:
             stack.callback(log.leave, step, changes.get(log._is_shared), is_skipped)
         # A deployment may have moved the context into or out of a module.
@@ -194,6 +192,15 @@ def discard_changes(execution: Execution, step: str) -> None:
             log._revert(step)
 
 
+def revert_attempt(execution: Execution, step: str) -> None:
+    """Reverts what a failed attempt has changed, as the step's next attempt would."""
+    for log in execution.observers:
+        if isinstance(log, _ChangeLog) and step in log._edits and step not in log._running:
+            if step not in log._confused:
+                log._observe()
+                log._revert(step)
+
+
 def _split(output: Any) -> tuple[Any, dict[bool, Json]]:
     """Removes the logs, and returns them by whether they are of a module-level context."""
     body, marker = unmark(output)
@@ -235,7 +242,7 @@ class _ChangeLog:
         self._next_thread = asyncio.Lock()
         self.code: dict[str, Any] = {}
         self.is_writer: dict[str, Callable[[], bool]] = {}
-        self.may_make: dict[str, Callable[[list[Edit]], bool]] = {}
+        self.may_race: dict[str, Callable[[], bool]] = {}
         #: For each running step, whether it has a thread now, and the states of opaque objects.
         self._has_thread: dict[str, Callable[[], bool]] = {}
         self._opaque: dict[str, dict[int, Any]] = {}
@@ -442,7 +449,7 @@ class _ChangeLog:
             steps = [it for it in steps if self.is_writer[it]()] or steps
         author, among = steps[-1] if steps else _TASK, steps if len(steps) > 1 else []
         threads = [it for it in self._threaded if author == _TASK and it in self._running]
-        if suspects := [it for it in threads if self.may_make[it](edits)]:
+        if suspects := [it for it in threads if self.may_race[it]()]:
             among = [*suspects, "the task's code"]
         self._confused |= dict.fromkeys(among, among)
         if author == _TASK:

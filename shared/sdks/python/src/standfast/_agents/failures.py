@@ -106,6 +106,17 @@ def stored_failure(
     return with_original(failure, error)
 
 
+def without_retry(error: Exception) -> Exception:
+    """Returns the failure of a tool that gets one attempt. Standfast's errors stay as they are."""
+    if isinstance(error, Permanent) or (
+        isinstance(error, StandfastError) and "raised" not in vars(error)
+    ):
+        return error
+    failure = renamed(Permanent, type(error).__name__)(str(error))
+    vars(failure).update((name, it) for name, it in vars(error).items() if name != FAILURE)
+    return failure if "raised" in vars(error) else with_original(failure, error)
+
+
 def with_original(failure: Exception, error: Exception) -> Exception:
     vars(failure).pop("raised", None)
     with contextlib.suppress(Exception):  # Reading attributes runs the library's code.

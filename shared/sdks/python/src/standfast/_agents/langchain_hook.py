@@ -13,12 +13,12 @@ from contextvars import Context, ContextVar
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
-from .._functions.approvals.objects import instance_attributes
 from .._functions.execution import Execution
 from .._worker.handoffs import owner
 from .._worker.state import Returned
 from ..errors import UsageError
 from .imports import after_import
+from .objects import instance_attributes
 
 if TYPE_CHECKING:
     from .langchain_steps import StepUsage

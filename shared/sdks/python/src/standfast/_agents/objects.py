@@ -13,7 +13,7 @@ import sys
 from collections import UserDict, UserList, defaultdict, deque
 from collections.abc import Callable, Mapping
 from enum import Enum
-from types import CellType, MemberDescriptorType, SimpleNamespace
+from types import CellType, MemberDescriptorType, MethodType, SimpleNamespace
 from typing import Any, NamedTuple
 
 from .._codec import Channel, decode, pack, records
@@ -60,6 +60,29 @@ def _is_library(package: str) -> bool:
     return package in sys.stdlib_module_names or "-packages" in str(
         own.get("__file__") or own.get("__path__")
     )
+
+
+def instance_attributes(value: Any) -> Json:
+    """Reads an object without calling its `__getattr__`."""
+    try:
+        found = object.__getattribute__(value, "__dict__")
+    except AttributeError:
+        return {}
+    return found if isinstance(found, dict) else {}
+
+
+def innermost(function: Any) -> Any:
+    """Returns the function below partial applications, instances and decorators."""
+    for _ in range(sys.getrecursionlimit()):
+        if issubclass(type(function), functools.partial):
+            function = function.func
+        elif type(function) is MethodType:
+            function = function.__func__
+        elif (inner := instance_attributes(function).get("__wrapped__")) is not None:
+            function = inner
+        else:
+            break
+    return function
 
 
 def has_parts(value: Any) -> bool:

@@ -9,12 +9,11 @@ from types import CodeType, FrameType, FunctionType, ModuleType
 from typing import Any
 
 from .. import durable, sync
-from .._functions.approvals.objects import innermost
 from .._functions.context import execution_for
 from .._functions.execution import Execution
 from .._worker.state import current
 from ..definitions import Step, Task
-from .objects import is_application, note_task_package
+from .objects import innermost, is_application, note_task_package
 
 
 def predates_coverage() -> bool:
@@ -27,7 +26,7 @@ def makes_durable_calls(function: Any) -> bool:
     return any(
         issubclass(type(it), (Step, Task))
         or (type(it) is FunctionType and it.__module__ in modules)
-        for _, it in _references([function])
+        for _, it in references([function])
     )
 
 
@@ -42,10 +41,10 @@ def callers_use(*names: str) -> bool:
             used.update(own := list(_names(frame.f_code)))
             functions += map(frame.f_globals.get, own)
         frame = frame.f_back
-    return not used.union(name for name, _ in _references(functions)).isdisjoint(names)
+    return not used.union(name for name, _ in references(functions)).isdisjoint(names)
 
 
-def _references(functions: Iterable[Any]) -> Iterator[tuple[str, Any]]:
+def references(functions: Iterable[Any]) -> Iterator[tuple[str, Any]]:
     """Yields the names in the application's functions and their helpers, and any known values."""
     note_task_package()
     queue, seen = list(functions), set[int]()

@@ -17,19 +17,26 @@ from collections.abc import (
     Sequence,
 )
 from contextvars import ContextVar
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from .._codec import clip, encode
 from .._codec.warnings import warn_once
-from .._functions.approvals import may_need_approval
+from .._floor import overridden
 from .._functions.calls import Call
 from .._functions.context import execution_for, make, scopes
 from .._functions.execution import Execution
 from .._functions.handlers import InlineHandler
 from .._functions.identity import canonical, digest, valid_name
-from .._functions.steps import needs_approval, step_fields
-from .._sensitive import field_names, overridden, tool_options, with_names
+from .._functions.steps import (
+    NO_EFFECT,
+    effect_of,
+    guards,
+    needs_approval,
+    refuse_approval,
+    step_fields,
+)
+from .._sensitive import field_names, tool_options, with_names
 from .._worker.costs import COUNTED
 from .._worker.handoffs import owner
 from .._worker.state import AttemptState
@@ -38,16 +45,15 @@ from ..definitions import Step, Task
 from ..errors import UsageError
 from ..types import Json
 from .access import Access
-from .bindings import ToolBinding, binding_of_all
 from .contexts import shared_state, with_changes
+from .covers import Copy, Covers
+from .failures import without_retry
 from .metering import has_budget, limited_meters, upper_estimate
 from .prices import ModelName
 from .randomness import seed_of
 from .references import makes_durable_calls
 from .results import split_details, with_details
 from .tokens import Parts, measure, most_tokens
-from .watches import Watch
-from .worker_state import WorkerState
 
 MODEL = "model"
 FRAMEWORK = "agent"
@@ -95,16 +101,31 @@ class ToolCall:
     is_blocking: bool = False
     #: The application's function or tool. Its changes to the task's variables are recorded too.
     code: Any = None
-    #: The functions whose reads an approval or an effect covers, if not `code`. See `binding_of`.
-    readers: Sequence[Any] | None = None
+    #: Further functions of the application that it runs, such as those of toolsets.
+    wrappers: Sequence[Any] = ()
     #: Further data that the run's tools share. The adapter records its changes.
     metadata: Any = None
+    #: The parts of `context` and `metadata` that the framework passes to this tool, by name.
+    received: Mapping[str, Any] = field(default_factory=dict)
+    #: The JSON Schema of its arguments.
+    schema: Mapping[str, Any] | None = None
+    #: True if its step only asks for the approval, and the tool runs afterwards.
+    is_admission: bool = False
+    #: The copy of `received` on which the current attempt runs, if it was approved.
+    copy: Copy | None = None
+    approved_digest: str | None = None
+
+    def covers(self) -> Covers:
+        functions = [self.code, *self.wrappers]
+        return Covers(self.name, self.received, self.schema, self.sent, functions=functions)
 
     def fields(self, declared: Json | None = None) -> Json:
         fields = overridden(declared or {}, step_fields(self.options))
         if self.is_flagged and not needs_approval(fields):
             fields |= step_fields({"approval": True})
-        return fields
+        elif self.is_flagged:
+            fields = overridden(fields, {"approval": True})  # Whatever its condition says.
+        return fields | NO_EFFECT if self.is_admission and needs_approval(fields) else fields
 
     @property
     def fingerprint(self) -> str:
@@ -112,7 +133,7 @@ class ToolCall:
 
     @property
     def has_effect(self) -> bool:
-        return bool(self.fields().get("effect", {}).get("class", "none") != "none")
+        return effect_of(self.fields()) != "none"
 
 
 def check_step_options(owner: str, options: Mapping[str, Any]) -> None:
@@ -121,6 +142,29 @@ def check_step_options(owner: str, options: Mapping[str, Any]) -> None:
     if names := options.keys() & {"queue", "concurrency", "rate"}:
         raise UsageError(f"{owner} cannot have `{min(names)}`, which needs an @app.step")
     step_fields(options)
+
+
+def check_model_options(owner: str, options: Mapping[str, Any]) -> None:
+    check_step_options(owner, options)
+    refuse_approval(options, owner, "put it on a tool, or on an @app.step that calls the model")
+
+
+def is_retried(options: Mapping[str, Any], effect: str) -> bool:
+    """Whether the server decides what follows a tool's exception. Otherwise the agent gets it."""
+    return "retry" in options or effect not in ("none", "idempotent")
+
+
+def tool_fields(fields: Json) -> Json:
+    """A tool that exceeds its own `timeout` is not repeated either."""
+    return {"retry": {"max_attempts": 1}, **fields} if "timeout" in fields else fields
+
+
+def check_outside_task(name: str, options: Mapping[str, Any]) -> None:
+    if owner() is None and (skipped := guards(step_fields(options))):
+        raise UsageError(
+            f"{name} was called outside a task, which would skip its `{skipped[0]}`; run its agent "
+            "in an @app.task, and start that with `.start(…)` or `standfast.testing.run_task`"
+        )
 
 
 def check_nested(name: str, options: Mapping[str, Any]) -> str | None:
@@ -225,10 +269,9 @@ class Run:
             return await send()
 
         shown = {"model": models[0].name, **self._shown}
-        is_interruptible = options.get("interruptible", True)
-        output = await run_step(
-            id, MODEL, [id, self._prompt], shown, fields, body, is_interruptible
-        )
+        call = _inline(id, MODEL, [id, self._prompt], shown, fields)
+        call.is_interruptible = options.get("interruptible", True)
+        output = await _run_step(call, body)
         if parts is not None and (counted := counted_tokens(output)):
             self._counted[models] = parts, counted
         return output
@@ -237,88 +280,105 @@ class Run:
         self, name: str, work: Callable[[], Awaitable[Any]], *, context: Any = None
     ) -> Any:
         id = self.next_id(name)
-        return await run_step(id, FRAMEWORK, id, None, {}, lambda _: work(), context=context)
+        return await framework_step(id, lambda _: work(), context)
 
 
-async def call_tool(call: ToolCall, args: Json, body: Body, defaults: Json | None = None) -> Any:
+async def call_tool(call: ToolCall, args: Json, body: Body) -> Any:
     """Runs a tool as a step. `body` receives `args`, or the approver's version of them.
 
-    An approval also covers the `defaults` of the arguments that the model omitted.
+    It runs on `call.copy` if that is set.
     """
     check_step_options(f"tool {call.name}", call.options)
     try:
-        call = replace(call, options=tool_options(call.name, call.options, call.code))
+        call.options = tool_options(call.name, call.options, call.code)
     except ValueError as error:
         raise UsageError(str(error)) from None
-    uses, is_interruptible = _handler_name(call.name), call.options.get("interruptible", False)
-    return await run_step(
-        call.id,
-        uses,
-        call.sent,
-        args,
-        call.fields(),
-        body,
-        is_interruptible,
-        defaults,
-        context=call.context,
-        is_blocking=call.is_blocking,
-        code=call.code,
-        readers=[call.code] if call.readers is None else call.readers,
-        metadata=call.metadata,
-    )
+    uses, fields, covers = _handler_name(call.name), tool_fields(call.fields()), call.covers()
+    execution, made = execution_for(uses), _inline(call.id, uses, call.sent, args, fields)
+    made.is_interruptible = call.options.get("interruptible", False)
+    if is_guarded := needs_approval(fields) or call.has_effect:
+        covers.stored_args = args
+        covers.attach(execution, made)
+    received = (call.context, call.metadata) if call.received else (None, None)
+    state = functools.partial(shared_state, execution, received[0], call.code, received[1])
+    access = Access(execution, call.id, state, call.is_blocking, is_guarded, needs_approval(fields))
+
+    async def attempt(given: Any) -> Any:
+        call.copy = covers.for_attempt(is_approved=needs_approval(fields))
+        call.approved_digest = covers.digest if call.copy else None
+        try:
+            return await body(given)
+        except Exception as error:
+            if (
+                is_retried(call.options, effect_of(fields))
+                or (last := without_retry(error)) is error
+            ):
+                raise
+            raise last from error
+
+    async with access.call(made):
+        return await with_changes(
+            execution,
+            call.id,
+            call.context,
+            attempt,
+            functools.partial(_make, made),
+            is_blocking=call.is_blocking,
+            code=call.code,
+            tool=made,
+            is_writer=lambda: access.is_writer,
+            may_race=lambda: access.is_writer,
+        )
 
 
 async def admit(call: ToolCall, args: Json) -> Json:
     """Applies the lease and the approval to a sub-agent. Returns its arguments."""
-    async with admitted(replace(call, context=None, code=None), args) as approved:
+    async with admitted(replace(call, context=None, code=None, received={}), args) as (approved, _):
         return approved
 
 
 @contextlib.asynccontextmanager
-async def admitted(call: ToolCall, args: Json) -> AsyncIterator[Json]:
-    """Applies the lease and the approval to a tool that is not a step. Yields its arguments."""
+async def admitted(call: ToolCall, args: Json) -> AsyncIterator[tuple[Json, Copy | None]]:
+    """Applies the lease and the approval to a tool that is not a step.
+
+    Yields its arguments, and the copy of the context on which it has to run.
+    """
     if names := call.options.keys() - {"approval", "sensitive"}:
         raise UsageError(f"tool {call.name} does not run as a step, so remove `{min(names)}`")
+    call = replace(call, is_admission=True)
     if not needs_approval(call.fields()):
         call = replace(call, context=None, code=None, metadata=None)
-    execution = execution_for(call.name)
 
     async def unchanged(given: Json) -> Any:
-        return with_details(given, approved_values(execution, call))
+        return with_details(given, approved_values(call))
 
     approved, details = split_details(await call_tool(call, args, unchanged))
-    with in_task(call, details):
-        yield approved
+    yield approved, approved_copy(call, details)
 
 
-def _approval_of(execution: Execution, call: ToolCall) -> ToolBinding | None:
-    readers = call.readers if needs_approval(call.fields()) else None
-    binding = binding_of_all(execution, readers or (), None)
-    return binding if isinstance(binding, ToolBinding) else None
+def approved_values(call: ToolCall) -> Json:
+    """Returns the fields that a step has to store for `approved_copy`."""
+    return (
+        {"covers": call.approved_digest}
+        if call.approved_digest is not None and call.received
+        else {}
+    )
 
 
-def approved_values(execution: Execution, call: ToolCall) -> Json:
-    """Returns the fields that a step has to store for `in_task`."""
-    bound = _approval_of(execution, call)
-    return {"binds": digest(canonical("", bound.current()))} if bound else {}
-
-
-@contextlib.contextmanager
-def in_task(call: ToolCall, stored: Json) -> Iterator[None]:
-    """Protects the approved values of a tool that runs in the task's code, after its step."""
-    execution = execution_for(call.name)
-    if "binds" not in stored or not (bound := _approval_of(execution, call)):
-        yield
-        return
-    if not execution.is_replaying and approved_values(execution, call)["binds"] != stored["binds"]:
-        raise UsageError(
-            f"other code changed the values of {call.id} after its approval, so it did not run; "
-            "rewind the task to that step"
+def approved_copy(call: ToolCall, stored: Json) -> Copy | None:
+    """Returns the approved context of a tool that runs in the task's code, after its step."""
+    if "covers" not in stored:
+        return None
+    execution, covers = execution_for(call.name), call.covers()
+    if covers.digest != stored["covers"]:
+        error = UsageError(
+            f"the context of {call.id} has changed since its approval, so the tool cannot "
+            "continue; rewind the task to that step"
         )
-    state = functools.partial(shared_state, execution, call.context, call.code, call.metadata)
-    access = Access(execution, call.id, state, call.readers, call.is_blocking, True, True)
-    with Watch(access, bound).running():
-        yield
+        if not execution.is_replaying:
+            raise error
+        execution.refused_scopes[call.id] = error  # It may have finished already.
+    return covers.taken()
 
 
 def kept_in_task(call: ToolCall, code: Any) -> ToolCall | None:
@@ -343,8 +403,8 @@ async def call_definition(
     """Runs a tool that is an `@app.step` or an `@app.task`."""
     given = definition._handler.arguments((), args)
     if isinstance(definition, Step):
-        made = definition._call(given)
-        made.id, made.step = call.id, made.step | _estimated(call.fields(definition._fields))
+        made = definition._with_fields(_estimated(call.fields(definition._fields)))._call(given)
+        made.id = call.id
         made.is_interruptible = call.options.get("interruptible", made.is_interruptible)
     elif call.is_flagged or call.options:
         made = definition._call(await admit(call, given))
@@ -382,67 +442,37 @@ class _BodyHandler(InlineHandler):
         return functools.partial(self.function, value)
 
 
-async def run_step(
-    id: str,
-    uses: str,
-    identity: Any,
-    args: Any,
-    fields: Json,
-    body: Body,
-    is_interruptible: bool = False,
-    defaults: Json | None = None,
-    *,
-    context: Any = None,
-    is_blocking: bool = False,
-    code: Any = None,
-    readers: Sequence[Any] | None = None,
-    metadata: Any = None,
-) -> Any:
-    """Runs `body` as an inline step, and records its changes to `context` and `code`."""
+def _inline(id: str, uses: str, identity: Any, args: Any, fields: Json) -> Call:
     step = {"uses": uses, **({} if args is None else {"args": args}), **_estimated(fields)}
     call = Call(uses, f"inline:{uses}", identity, step, lambda output: output, "inline")
-    call.id, call.is_interruptible = id, is_interruptible
-    execution = execution_for(uses)
-    if may_need_approval(step):
-        call.binding = binding_of_all(execution, readers or (), defaults)
-    bound = call.binding if isinstance(call.binding, ToolBinding) else None
-    state = functools.partial(shared_state, execution, context, code, metadata)
-    access = Access(execution, id, state, readers, is_blocking, bool(bound), needs_approval(step))
+    call.id = id
+    return call
 
-    async def checked(given: Any) -> Any:
-        if bound:
-            bound.check()
-        worker = WorkerState(execution, readers or (), state)
-        try:
-            output = await body(given)
-        except Exception as error:
-            worker.check(error=error)
-            raise
-        worker.check(output)
-        return output
 
-    async def perform(recorded: Body) -> Any:
-        async def attempt(given: Any) -> Any:
-            async with access.attempt():
-                if not bound:
-                    return await recorded(given)
-                with Watch(access, bound).running() as watch:
-                    watch.output = await recorded(given)
-                return watch.output
+async def _make(call: Call, body: Body) -> Any:
+    async def attempt(given: Any) -> Any:
+        return await body(given)
 
-        call.closure, call.label = _BodyHandler(attempt, uses), seed_of(execution)
-        return await make(call)
+    call.closure, call.label = _BodyHandler(attempt, call.name), seed_of(execution_for(call.name))
+    return await make(call)
 
-    async with access.call():
+
+async def framework_step(id: str, body: Body, context: Any) -> Any:
+    return await _run_step(_inline(id, FRAMEWORK, id, None, {}), body, context)
+
+
+async def _run_step(call: Call, body: Body, context: Any = None) -> Any:
+    """Runs the framework's own work as an inline step, and records its changes to `context`."""
+    execution = execution_for(call.name)
+    state = functools.partial(shared_state, execution, context, None, None)
+    access = Access(execution, call.id, state, False, False, False)
+    async with access.call(call):
         return await with_changes(
             execution,
-            id,
+            call.id,
             context,
-            checked,
-            perform,
-            is_blocking=is_blocking,
-            code=code,
-            tool=None if readers is None else call,
-            is_writer=lambda: access.is_writer,
-            may_make=access.may_make,
+            body,
+            functools.partial(_make, call),
+            is_blocking=False,
+            may_race=lambda: True,
         )

@@ -158,6 +158,11 @@ class Snapshot:
         common = (self.nodes[it] for it in self.nodes.keys() & other.nodes.keys())
         return any(it.parts and not isinstance(it.value, (tuple, frozenset)) for it in common)
 
+    def is_mutable(self) -> bool:
+        """Whether code that has the roots can make a change that a step would record."""
+        nodes = (it for it in self.nodes.values() if it.key != "__pydantic_fields_set__")
+        return any(it.parts and not _is_frozen(it.value) for it in nodes)
+
     def edits_to(self, later: Snapshot) -> Iterator[Edit]:
         for id, (value, old, *_) in self.nodes.items():
             if old and id in later.nodes and (new := later.nodes[id].parts):
@@ -220,6 +225,13 @@ class Snapshot:
     def classes(self) -> dict[str, type]:
         values = (it.value for it in self.nodes.values() if it.parts or isinstance(it.value, Enum))
         return {name_of(cls): cls for cls in set(map(type, values))}
+
+
+def _is_frozen(value: Any) -> bool:
+    cls = type(value)
+    is_frozen_class = getattr(getattr(cls, "__dataclass_params__", None), "frozen", False)
+    is_frozen_model = getattr(cls, "model_config", {}).get("frozen", False)
+    return bool(is_frozen_class or is_frozen_model or issubclass(cls, (tuple, frozenset)))
 
 
 def _suffix(parent: Any, is_attribute: bool, key: Any) -> str:

@@ -11,7 +11,6 @@ from typing import Any
 
 from .._codec import clip, dumps, encode
 from .._codec.exceptions import attributes_of, is_sensitive, safe_data
-from .._functions.approvals.redaction import environment_secrets, is_secret, redacted
 from ..types import Json
 
 BYTES_MAX = 7 << 10
@@ -25,7 +24,7 @@ _DETAIL = ((4, 4096), (4, 512), (2, 256), (1, 64))
 
 _HTTP_PACKAGES = ("httpx", "httpx2")
 _CREDENTIAL_HEADER = re.compile(
-    r"(?<!idempotency-)key$|token$|session|signature|assertion|authentication|cookie", re.IGNORECASE
+    r"(?<!idempotency-)key$|token$|session|signature|assertion|auth|jwt", re.IGNORECASE
 )
 ENCODING_HEADERS = ("content-encoding", "content-length", "transfer-encoding")
 """These do not apply to a body that has been decoded."""
@@ -33,12 +32,11 @@ ENCODING_HEADERS = ("content-encoding", "content-length", "transfer-encoding")
 
 def safe_headers(headers: Mapping[str, str], bytes_max: int | None = None) -> dict[str, str]:
     """Leaves out credentials, and then the longest headers until the rest fit."""
-    secrets = environment_secrets()
     kept = {
         name: value
         for name, value in headers.items()
-        if isinstance(name, str) and isinstance(value, str) and redacted(value, secrets) == value
-        if not (is_secret(name, value) or _CREDENTIAL_HEADER.search(name))
+        if isinstance(name, str) and isinstance(value, str)
+        if not (is_sensitive(name) or _CREDENTIAL_HEADER.search(name))
     }
     while bytes_max and len(json.dumps(kept)) > bytes_max:
         del kept[max(kept, key=lambda name: len(name + kept[name]))]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import math
 import os
 import re
 from collections.abc import Callable, Mapping
@@ -12,8 +11,10 @@ from types import MappingProxyType
 from typing import Any
 
 from .._codec import encode, pack
+from .._durations import duration_field as duration_field
+from .._floor import overridden
 from .._handlers import Handler
-from .._sensitive import overridden, sensitive_field
+from .._sensitive import sensitive_field
 from ..errors import ApiError
 from ..types import Json, ScheduleDefinition, StartOptions, TaskOptions
 from ..types._options import STEP_FIELDS
@@ -75,7 +76,7 @@ class HandlerCall:
         args = pack(value, self._input_type, "input")
         if self._function:
             given = {k: v for k, v in (self._plan | self._step).items() if k not in ("id", "uses")}
-            return {**merge_fields(self._function, given), "input": args}
+            return {**overridden(self._function, given), "input": args}
         return {**self._plan, "steps": [{**self._step, "args": args}]}
 
 
@@ -88,25 +89,6 @@ def function_fields(options: Mapping[str, Any]) -> Json:
     """Converts `TaskOptions` to the fields of a function's plan."""
     check_options(options, TaskOptions)
     return {k: encode(_expand(k, v), k) for k, v in options.items() if v is not None}
-
-
-def merge_fields(defined: Json, given: Json) -> Json:
-    """Overrides a definition's fields, and merges the leases as the server does."""
-    fields, old, new = overridden(defined, given), defined.get("lease"), given.get("lease")
-    if not isinstance(old, dict) or not isinstance(new, dict):
-        return fields
-    lease = fields["lease"] = old | new
-    if "approve" in old and "approve" in new:
-        classes = ([it] if isinstance(it, str) else it for it in (old["approve"], new["approve"]))
-        lease["approve"] = list(dict.fromkeys(name for names in classes for name in names or ()))
-    if isinstance(old.get("limits"), dict) and isinstance(new.get("limits"), dict):
-        lease["limits"] = old["limits"] | new["limits"]
-        for meter in old["limits"].keys() & new["limits"].keys():
-            limits = [it[meter] for it in (old["limits"], new["limits"])]
-            if any(isinstance(it, dict) for it in limits):
-                first, second = (it if isinstance(it, dict) else {"limit": it} for it in limits)
-                lease["limits"][meter] = first | second
-    return fields
 
 
 def _function_definition(handler: str | Callable[..., Any]) -> Json | None:
@@ -227,10 +209,3 @@ def time_field(value: Any) -> Any:
     """A naive `datetime` is in local time."""
     is_time = isinstance(value, datetime)
     return value.astimezone().isoformat(timespec="milliseconds") if is_time else value
-
-
-def duration_field(value: Any) -> Any:
-    if isinstance(value, timedelta):
-        value = value.total_seconds()
-    is_seconds = type(value) in (int, float) and math.isfinite(value)
-    return f"{round(value * 1000)}ms" if is_seconds else value

@@ -17,7 +17,7 @@ from .calls import Call
 from .context import make
 from .handlers import InlineHandler, TaskHandler
 from .identity import canonical
-from .steps import step_fields
+from .steps import NO_EFFECT, step_fields
 from .values import Stored
 
 ROUNDS = 3
@@ -140,7 +140,9 @@ class Proposals:
         if self._acceptance.check is None:
             return None
         call = self._acceptance.check(Stored(result))
-        entry = await make(_CheckCall(call.name, call.name, call.step["args"], call.step, _ignore))
+        check = _CheckCall(call.name, call.name, call.step["args"], call.step, _ignore, call.kind)
+        check.local = call.local
+        entry = await make(check)
         verdict, self._is_check_kept = entry.get("output"), not entry.get("fingerprint")
         if verdict is None or verdict is True:
             return None
@@ -155,9 +157,9 @@ class Proposals:
         if self._acceptance.review is None:
             return None
         args = {"result": result}
-        step = {"uses": REVIEW_STEP, "args": args, **self._acceptance.review}
+        step = {"uses": REVIEW_STEP, "args": args, **self._acceptance.review, **NO_EFFECT}
         call = Call(REVIEW_STEP, f"inline:{REVIEW_STEP}", args, step, lambda it: it, "inline")
-        call.closure = InlineHandler(_approved_input, REVIEW_STEP)
+        call.closure, call.fields["covers"] = InlineHandler(_approved_input, REVIEW_STEP), {}
         try:
             approved = await make(call)
         except Rejected as error:

@@ -170,20 +170,20 @@ class Listeners:
         return None if is_quiet else "an asyncio task that its reader woke"
 
     def _is_related(self, thread: _Earlier) -> bool:
-        from .._agents.worker_state import task_uses  # It imports the scheduler.
-
         shared = {id(it) for it in thread.variables() if issubclass(type(it), _SHARED) and it != ""}
-        uses = task_uses(self._background.function) if self._background.function else ()
-        return any(id(it.value) in shared for each in uses for it in each.places())
+        return not shared.isdisjoint(map(id, _named_values(self._background.function)))
+
+
+def _named_values(function: Any) -> list[Any]:
+    from .._agents.references import references  # It imports the scheduler.
+
+    return [value for _, value in references([function])]
 
 
 @functools.lru_cache(maxsize=256)
 def _shared_queues(function: Any) -> list[Any]:
     """Returns the worker's queues that a task names. Any thread or event loop may read them."""
-    from .._agents.worker_state import task_uses  # It imports the scheduler.
-
-    places = (it for uses in task_uses(function) for it in uses.places()) if function else ()
-    return [it.value for it in places if issubclass(type(it.value), _QUEUES)]
+    return [it for it in _named_values(function) if issubclass(type(it), _QUEUES)]
 
 
 def _outside_threads() -> set[int]:

@@ -12,26 +12,21 @@ import dataclasses
 import functools
 import inspect
 import itertools
-import weakref
 from collections.abc import Callable, Collection, Iterable, Mapping
 from types import FrameType
 from typing import Any
 
 from .._codec import encode
-from .._handlers import Handler
+from .._handlers import _closure, _innermost
 from ..errors import CodecError, Permanent
 from ..middleware import INJECTED
 from ..types import Json
 from .context import execution_for
 from .decorators import inserted_positions, was_passed_to
-from .execution import Execution
 from .handlers import StepHandler
 from .instances import unchanged
 
 NO_INSTANCE: Any = object()
-
-# The functions that this process has in memory, by task and step.
-_callers: weakref.WeakValueDictionary[tuple[str, str], Execution] = weakref.WeakValueDictionary()
 
 
 def is_method(function: Any) -> bool:
@@ -45,6 +40,18 @@ def is_method(function: Any) -> bool:
         return False
 
 
+def variable_of(instance: object, method: Any, task: Any) -> str | None:
+    """Returns the variable that holds an instance in its method's or its task's module.
+
+    That name identifies the instance in every process. A task's closure counts as its module.
+    """
+    scopes = [getattr(_innermost(it), "__globals__", {}) for it in (method, task)]
+    for scope in (*scopes, _closure(_innermost(task))):
+        if names := [name for name, value in list(scope.items()) if value is instance]:
+            return str(min(names))
+    return None
+
+
 def injected_parameters(parameters: Iterable[inspect.Parameter]) -> list[inspect.Parameter]:
     return [p for p in parameters if p.default is INJECTED]
 
@@ -54,6 +61,9 @@ class DefinedStep(StepHandler):
 
     #: Whether the step can run after its task was cancelled or has failed.
     is_cleanup = False
+
+    #: Whether a running task has defined it, so that it may capture values of that task.
+    is_of_task = False
 
     _instance: Any = NO_INSTANCE
     _dependencies: Mapping[str, Any] = {}
@@ -115,8 +125,6 @@ class DefinedStep(StepHandler):
         handler.context = contextvars.copy_context()
         handler._instance, handler._dependencies = instance, dependencies
         execution = execution_for(self.name)
-        claim = execution.attempt.claim
-        _callers[claim["task"], claim["step"]] = execution
         if instance is not NO_INSTANCE:
             handler.function = functools.partial(self.function, instance)
             handler.middleware = (
@@ -144,19 +152,6 @@ class DefinedStep(StepHandler):
             self.signature.parameters.values(),
         )
         return functools.partial(_call_with, self.function, [p.name for p in leading], **keywords)
-
-
-def handler_for(claim: Json, handler: Handler) -> Handler:
-    """Returns the handler of the call behind a queued claim, if its task waits in this process."""
-    parts = claim["step"].split(".")
-    for function in ("main", *(".".join(parts[:count]) for count in range(1, len(parts)))):
-        execution = _callers.get((claim["task"], function))
-        call = execution.calls.get(claim["step"]) if execution else None
-        # After a rewind on another worker, the same ID can belong to a different call.
-        if call and call.local and getattr(call.local, "_definition_handler", None) is handler:
-            if call.step.get("args") == claim.get("input"):
-                return call.local
-    return handler
 
 
 def _call_with(function: Callable[..., Any], positional: list[str], /, **keywords: Any) -> Any:

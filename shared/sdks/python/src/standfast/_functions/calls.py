@@ -10,7 +10,6 @@ from .._codec import dumps
 from .._handlers import Handler
 from ..errors import CallError, ChildFailed, Expired, Rejected, Skipped, StepFailed
 from ..types import Json
-from .approvals import Binding
 from .captures import Captures
 from .identity import canonical, digest
 from .patches import share_state
@@ -78,15 +77,17 @@ class Call:
         )
         #: The closure of an inline call.
         self.closure: Handler | None = None
-        #: What an approval of the closure covers besides its arguments.
-        self.binding: Binding | None = None
+        #: Updates `fields` before each message, for a call that covers a tool's context.
+        self.refresh: Callable[[], None] | None = None
+        #: Whether it must not run at the same time as another call.
+        self.excludes: Callable[[Call], bool] | None = None
         #: Further fields of its message.
         self.fields: Json = {}
         #: Whether cancelling the call also ends its running attempt.
         self.is_interruptible = False
         #: Whether the call can be made after the task was cancelled or has failed.
         self.is_cleanup = False
-        #: Replaces the worker's handler if the call runs in this process.
+        #: The handler of a local call, which has the caller's context variables.
         self.local: Handler | None = None
         #: How many of an adapter's nodes or tools are waiting around it.
         self.depth = 0
@@ -99,7 +100,7 @@ class Call:
         self.lists_changes = False
         self.hint = ""
         self.seen = 0
-        self.is_cancelled = False
+        self.is_cancelled = self.has_run = False
         #: The pending child tasks that have lost a race. Only its first message names them.
         self.overtakes: list[str] = []
         #: True for a cleanup step that was pending when the function was cancelled.
@@ -131,12 +132,12 @@ class Call:
 
     def message(self) -> Json:
         """Returns the call as an item of a sync request."""
+        if self.refresh:
+            self.refresh()
         step = {"id": self.id, **self.step}
         message = {"step": step, "seen": self.seen, "fingerprint": self.fingerprint, **self.fields}
         if self.kind != "step":
             message.setdefault("kind", self.kind)
-        if self.binding:
-            message["binds"] = self.binding.current()
         if self.hint:
             message["hint"] = self.hint
         if self.overtakes:

@@ -36,7 +36,7 @@ BATCH_BYTES = 1 << 20
 """A request takes no further call that would make it larger than this."""
 
 LOCAL_CALLS_MAX = 16
-"""How many calls run in a function's own slot. Further calls go through the queue."""
+"""How many calls run in a function's own slot. Further steps use the worker's free slots."""
 
 Local = Mapping[str, tuple[Handler, Any]]
 """The handler and the arguments of each call to start, by ID."""
@@ -53,6 +53,9 @@ class Host(Protocol):
     handlers: Mapping[str, Handler]
     is_draining: bool
     driver: Driver | None
+
+    @property
+    def free_slots(self) -> int: ...
 
     def sync(self, request: Json, local: Local) -> Awaitable[Json]:
         """Sends a request, runs the claimed calls, and reports each to `Driver.call_ended`."""
@@ -79,7 +82,7 @@ class Driver:
         self._use(self._new_code())
         self._running: set[str] = set()
         self._ended: deque[tuple[str, Json]] = deque()
-        #: Inline calls that the server has declined to start since the last poll.
+        #: Inline and local calls that the server has declined to start since the last poll.
         self._declined: set[str] = set()
         self._is_behind = False
         self._is_root: bool | None = None
@@ -254,9 +257,9 @@ class Driver:
         elif batch := self._batch():
             await self._send(batch)
         elif code.inline and (local := self._startable_inline()):
-            # A closure's variables may have changed while it waited for its approval.
-            bound = [call.message() for id in local if (call := code.inline[id]).binding]
-            await self._sync({"calls": bound} if bound else {}, local)
+            # A tool's context may have changed while it waited for its approval.
+            tools = [call.message() for id in local if (call := code.inline[id]).refresh]
+            await self._sync({"calls": tools} if tools else {}, local)
         else:
             return await self._rest()
         return None
@@ -299,8 +302,9 @@ class Driver:
             if id not in code.open:
                 continue
             call = code.calls[id]
-            if call.binding:
-                call.binding.attempt_ended()
+            call.has_run = True
+            if "concurrency" in call.step:
+                self._offer_next(call)
             # Only the journal has the fingerprint of a call whose arguments have changed.
             if response.get("position") == code.received and id not in code.replay.ids:
                 entry = {"step": id, "status": "succeeded", "fingerprint": call.fingerprint}
@@ -309,6 +313,12 @@ class Driver:
                 self._is_behind = True
                 if call.is_cancelled:  # It could not be cancelled while it ran.
                     code.cancelled.add(id)
+
+    def _offer_next(self, ended: Call) -> None:
+        """Lets the oldest call that waits for the same limit start without a poll."""
+        for id, call in self.code.inline.items():
+            if id in self._declined and call.name == ended.name and id not in self._running:
+                return self._declined.remove(id)
 
     def _due_event(self) -> Event | None:
         code = self.code
@@ -420,16 +430,21 @@ class Driver:
         for call in batch:
             self._attach_starts(call)
             del self.code.unsent[call.id]
-            handler = (
-                call.closure or call.local or self._host.handlers.get(call.step.get("uses", ""))
-            )
-            # The server declines the calls that belong to another queue.
-            if handler and handler.defaults is None:
+            if call.id not in self.code.replay.ids and call.path[0] in self.code.refused_scopes:
+                raise self.code.refused_scopes[call.path[0]]
+            if handler := call.closure or call.local or self._named_handler(call):
                 ready.append((call, handler))
         await self._sync({"calls": [call.message() for call in batch]}, self._admit(ready))
         if not own_kind(batch[-1].id):
             self._pacing.progressed()
             self._refusals = 0
+
+    def _named_handler(self, call: Call) -> Handler | None:
+        """Returns this worker's step for a call by name, unless a queue has to deliver it."""
+        handler = self._host.handlers.get(call.step.get("uses", ""))
+        if not handler or handler.defaults is not None:
+            return None
+        return None if "queue" in call.step or "queue" in (handler.step_defaults or {}) else handler
 
     def _attach_starts(self, call: Call) -> None:
         """The server keeps the first hint of a call, so only a new call can store a start."""
@@ -439,10 +454,10 @@ class Driver:
 
     def _startable_inline(self) -> Local:
         ready = (
-            (call, call.closure)
+            (call, handler)
             for id, call in self.code.inline.items()
-            if call.closure and id in self.code.open and id not in self._declined
-            if id not in self._running
+            if id in self.code.open and id not in self._declined and id not in self._running
+            if (handler := call.closure or call.local)
         )
         return self._admit(ready)
 
@@ -451,12 +466,19 @@ class Driver:
         calls, has_depths = self.code.calls, self.code.waits.has(Wait.UNFINISHED)
         used = Counter(calls[id].depth if id in calls else 0 for id in self._running)
         local: dict[str, tuple[Handler, Any]] = {}
+        spare = self._host.free_slots
         for call, handler in ready:
-            if used[call.depth] < LOCAL_CALLS_MAX and len(local) < LOCAL_CALLS_MAX:
-                used[call.depth] += 1
-                local[call.id] = handler, call.step.get("args")
-            elif not has_depths:
+            has_room = used[call.depth] < LOCAL_CALLS_MAX
+            if len(local) == BATCH_CALLS_MAX or not (has_room or has_depths or spare > 0):
                 break
+            if not (has_room or (call.local and spare > 0)):
+                continue
+            others = (calls[id] for id in itertools.chain(self._running, local) if id in calls)
+            if call.excludes and any(map(call.excludes, others)):
+                continue
+            used[call.depth] += 1
+            spare -= not has_room
+            local[call.id] = handler, call.step.get("args")
         return local
 
     async def _rest(self) -> Returned | None:
@@ -476,7 +498,7 @@ class Driver:
             elif await self._pacing.pause() and code.open:
                 self._is_behind = True
                 self._declined.clear()
-        elif not code.returned or code.inline or code.unsent or code.is_cleaning_up:
+        elif not code.returned or self._has_calls_to_run() or code.unsent or code.is_cleaning_up:
             if not self._record_timers():
                 await self._suspend()
         elif code.events.unrecorded and (code.open or min(code.events.unrecorded) < code.seen):
@@ -488,6 +510,13 @@ class Driver:
         else:
             return code.returned
         return None
+
+    def _has_calls_to_run(self) -> bool:
+        """Returning withdraws a named step only if it waits for an approval or a retry."""
+        return any(
+            call.closure or not (call.has_run or call.step.get("approval", False) is not False)
+            for call in self.code.inline.values()
+        )
 
     def _may_record_starts(self) -> bool:
         """Whether a timer's start would be lost if the worker died during a running step.

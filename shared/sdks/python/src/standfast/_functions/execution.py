@@ -71,6 +71,7 @@ class Execution(Scheduler):
         #: call is in `replay` until it is known which record it belongs to, if any.
         self.calls: dict[str, Call] = {}
         self.unsent: OrderedDict[str, Call] = OrderedDict()
+        #: The inline and local calls, which only this code can start.
         self.inline: dict[str, Call] = {}
         self.cancelled: set[str] = set()
         #: The unreported IDs of abandoned calls, and of cancelled ones that settled anyway.
@@ -95,6 +96,8 @@ class Execution(Scheduler):
         self.run: object = None
         #: The most calls that the server has reported, by which it detects lost writes.
         self.recorded = 0
+        #: The scopes in which a new call is an error, because their approval is outdated.
+        self.refused_scopes: dict[str, UsageError] = {}
         self.patches: dict[tuple[str, ...], bool] = {}
         self.returned: Returned | None = None
         #: True until the code has reached the end of what earlier attempts recorded.
@@ -351,7 +354,7 @@ class Execution(Scheduler):
 
     def _add(self, call: Call) -> None:
         self.calls[call.id] = self.unsent[call.id] = call
-        if call.closure:
+        if call.closure or call.local:
             self.inline[call.id] = call
         if call.is_cancelled:
             self.cancelled.add(call.id)

@@ -19,7 +19,7 @@ from .._sensitive import Fields
 from .._worker.state import AttemptState, current
 from ..errors import Permanent, UsageError
 from ..types import Json
-from .approvals import default_arguments
+from .defaults import default_arguments
 from .driver import Driver, Host
 from .execution import Execution
 from .task_middleware import around_task
@@ -65,20 +65,30 @@ class StepHandler(Handler):
         names = fields.checked(self.name, options["sensitive"], has_calls=has_calls)
         return {**options, "sensitive": names}
 
-    def announced_defaults(self) -> Json:
-        """Returns the default arguments, which an approval shows and covers."""
-        defaults = default_arguments(self.function, self.signature)
-        return {"defaults": defaults} if defaults else {}
-
     @functools.cached_property
     def announced_step(self) -> Json:
-        """Adds the defaults of fields. A stored argument lacks those that a release has added."""
-        return (self.step_defaults or {}) | self._all_defaults()
+        return (self.step_defaults or {}) | self.announced_input()
 
-    def _all_defaults(self) -> Json:
+    def announced_input(self) -> Json:
+        """Returns the input's schema, and the defaults that an approval shows and covers.
+
+        Those include the defaults of fields, which a stored argument lacks if a release adds them.
+        """
+        named = [p for p in self.signature.parameters.values() if p.name != self._rest]
+        schema = {
+            "properties": {p.name: self._schema(p) for p in named},
+            "required": [p.name for p in named if p.default is p.empty],
+            "additionalProperties": bool(self._rest),
+        }
         fields = (it for name, kind in self._types.items() for it in field_defaults(kind, name))
-        defaults = default_arguments(self.function, self.signature, fields)
-        return {"defaults": defaults} if defaults else {}
+        defaults = default_arguments(self.signature, fields)
+        return {"parameters": schema, **({"defaults": defaults} if defaults else {})}
+
+    def _schema(self, parameter: inspect.Parameter) -> Json:
+        schema = json_schema(self._types.get(parameter.name, Any))
+        if parameter.default is None and "null" not in schema.get("type", ["null"]):
+            return {"type": [*schema["type"], "null"]}  # As in `limit: int = None`.
+        return schema
 
     def arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Json:
         """Encodes a call. Defaults are omitted, so adding a parameter does not break replay."""
@@ -189,14 +199,7 @@ class TaskHandler(StepHandler):
         self.is_async = True
 
     def announced_options(self) -> Json:
-        """Adds the schema with which the server converts the arguments of `standfast start`."""
-        named = [p for p in self.signature.parameters.values() if p.name != self._rest]
-        schema = {
-            "properties": {p.name: json_schema(self._types.get(p.name, Any)) for p in named},
-            "required": [p.name for p in named if p.default is p.empty],
-            "additionalProperties": bool(self._rest),
-        }
-        return {**self.defaults, "parameters": schema, **self._all_defaults()}
+        return self.defaults | self.announced_input()
 
     def output(self, value: Any, claim: Json) -> Any:
         return value  # `_main` has packed it.

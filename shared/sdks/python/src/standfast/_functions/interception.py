@@ -8,19 +8,15 @@ import contextvars
 import functools
 import importlib
 import sys
-import weakref
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
-from .._worker.state import AttemptState, current
+from .._worker.state import current
 from .background import spawned
 from .streams import is_background
 
 if TYPE_CHECKING:
     from .execution import Execution
-
-observed: weakref.WeakValueDictionary[tuple[int, str], Execution] = weakref.WeakValueDictionary()
-"""The functions that can have `callback_hooks`, by the IDs of their loop and task."""
 
 
 def intercept(loop: asyncio.AbstractEventLoop) -> None:
@@ -59,8 +55,6 @@ def _wrap_anyio() -> None:
             owner, work = _owner(), run(*args, **kwargs)
             if owner and owner.events.is_durable and owner.loop is asyncio.get_running_loop():
                 work = owner.events.await_thread(work, args)
-            elif isinstance(step := current.get(), AttemptState):
-                step.has_other_threads = True
             return await work
 
         module.AsyncIOBackend.run_sync_in_worker_thread = classmethod(run_in_thread)
@@ -101,17 +95,10 @@ def _wrap_loop(loop: Any) -> None:
         is_function = getattr(owner, "is_scheduler", False)
         return owner if is_function and owner.loop is loop else None
 
-    def hooked(callback: Any, context: contextvars.Context | None) -> Any:
-        step = current.get() if context is None else context.get(current)
-        if isinstance(step, AttemptState) and observed:
-            if execution := observed.get((id(loop), step.claim["task"])):
-                return functools.partial(_run_hooked, execution, step, callback)
-        return callback
-
     def call_soon(callback: Any, *args: Any, context: Any = None) -> Any:
         if owner := owner_of(context):
             return owner.call_soon(callback, args, context)
-        return soon(hooked(callback, context), *args, context=context)
+        return soon(callback, *args, context=context)
 
     def call_later(delay: float, callback: Any, *args: Any, context: Any = None) -> Any:
         owner = owner_of(context)
@@ -124,7 +111,7 @@ def _wrap_loop(loop: Any) -> None:
             now = time()
             elapsed = owner.clock.since_reading(now)
             timer = owner.call_later(when - now, callback, args, context, elapsed)
-        return timer or at(when, hooked(callback, context), *args, context=context)
+        return timer or at(when, callback, *args, context=context)
 
     def time() -> float:
         now: float = clock()
@@ -148,16 +135,6 @@ def _wrap_loop(loop: Any) -> None:
 
     for method in (call_soon, call_later, call_at, time, create_task, run_in_executor):
         setattr(loop, method.__name__, method)
-
-
-def _run_hooked(execution: Execution, step: AttemptState, callback: Any, *args: Any) -> None:
-    for hook in list(execution.callback_hooks):
-        hook.before_callback(step)
-    try:
-        callback(*args)
-    finally:
-        for hook in list(execution.callback_hooks):
-            hook.after_callback(step)
 
 
 def _set(items: Iterable[Any] = ()) -> set[Any]:

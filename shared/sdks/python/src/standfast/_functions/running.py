@@ -20,7 +20,7 @@ from .._worker.socket import now_ms
 from ..errors import ApiError, Permanent, StandfastError
 from ..types import Json
 from .cache import Cache
-from .driver import Driver, Local
+from .driver import LOCAL_CALLS_MAX, Driver, Local
 
 StartCall = Callable[[Handler, Json, Callable[[Json], None]], None]
 """Runs a claim without a slot. The callback receives the response to its completion."""
@@ -60,12 +60,17 @@ class RunningFunction(RunningAttempt):
         self.is_draining = False
         self.driver: Driver | None = None
         self._start_call = start_call
-        self._calls = 0
+        #: The running calls, and how many of the worker's other slots they use.
+        self._calls = self._borrowed = 0
         self._has_woken = False
 
     @property
     def is_full(self) -> bool:
         return self._link.slots.free <= 0
+
+    @property
+    def free_slots(self) -> int:
+        return self._link.slots.free
 
     def sync(self, request: Json, local: Local) -> asyncio.Future[Json]:
         """Called on the application's event loop."""
@@ -147,6 +152,9 @@ class RunningFunction(RunningAttempt):
             if self.is_sensitive:
                 claim["sensitive"] = True
             self._calls += 1
+            if self._calls > LOCAL_CALLS_MAX:
+                self._borrowed += 1
+                self._link.slots.used += 1
             self._start_call(handler, claim, functools.partial(self._call_ended, claim["step"]))
         if response["status"] == "running":
             if response.get("entries"):
@@ -157,6 +165,9 @@ class RunningFunction(RunningAttempt):
 
     def _call_ended(self, id: str, response: Json) -> None:
         self._calls -= 1
+        if self._borrowed:
+            self._borrowed -= 1
+            self._link.release_slot()
         self._progressed()
         if self._machine.is_over:
             self._release_slot()

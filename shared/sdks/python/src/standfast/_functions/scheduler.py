@@ -13,7 +13,6 @@ from abc import ABC, abstractmethod
 from collections import deque
 from typing import Any, Protocol
 
-from .._worker.state import AttemptState
 from .background import Background
 from .clock import Clock
 from .interception import intercept
@@ -41,14 +40,6 @@ class Observer(Protocol):
     def after_code(self) -> None: ...
 
 
-class CallbackHook(Protocol):
-    """Is notified around the event loop's callbacks of the task's steps and graphs."""
-
-    def before_callback(self, step: AttemptState) -> None: ...
-
-    def after_callback(self, step: AttemptState) -> None: ...
-
-
 class Scheduler(ABC):
     """Owns the callbacks and tasks that are created while `current` is this object."""
 
@@ -60,7 +51,6 @@ class Scheduler(ABC):
         self.tasks: dict[FunctionTask, None] = {}
         self.waits = Waits()
         self.observers: list[Observer] = []
-        self.callback_hooks: list[CallbackHook] = []
         #: Set when the driver has something to do.
         self.changed = asyncio.Event()
         #: For callbacks that act on the function from outside.

@@ -7,10 +7,14 @@ from typing import Any
 
 from .._client.plans import check_options, expand_step
 from .._codec import encode
+from ..errors import UsageError
 from ..types import Json, StepOptions
 from ..types._options import ANNOUNCED_OPTIONS
 from .calls import Call
 from .values import call_encoding, start_encoding
+
+NO_EFFECT: Json = {"effect": {"class": "none"}}
+"""For a step that only asks for an approval, and so is safe to repeat."""
 
 
 def step_fields(options: Mapping[str, Any]) -> Json:
@@ -58,6 +62,22 @@ def needs_approval(fields: Json) -> bool:
     return fields.get("approval", False) is not False
 
 
+def effect_of(fields: Json) -> str:
+    """Returns the effect's class. An approved step runs once, unless it declares another."""
+    return str(
+        fields.get("effect", {}).get("class", "irreversible" if needs_approval(fields) else "none")
+    )
+
+
+def refuse_approval(options: Mapping[str, Any], subject: str, rewrite: str) -> None:
+    """Also refuses `approval=False`, so that `approval=cents > 500` fails on its first run."""
+    if options.get("approval") is not None:
+        raise UsageError(
+            f"{subject} cannot have an `approval`, because an approval covers only stored "
+            f"arguments; {rewrite}"
+        )
+
+
 def guards(fields: Json) -> list[str]:
     """Returns the options that protect something only if the server sees the call."""
     names = ("approval", "effect", "concurrency", "rate")
@@ -65,7 +85,7 @@ def guards(fields: Json) -> list[str]:
 
 
 def remote_option(fields: Json) -> str | None:
-    """Returns an option with which a call has to go through a queue, if it has any."""
+    """Returns an option that an inline call cannot have, if there is any."""
     return next((name for name in ("queue", "concurrency", "rate") if name in fields), None)
 
 

@@ -158,8 +158,6 @@ class Work:
 
 def _start_thread(handoff: Handoff, start: functools.partial[None]) -> None:
     thread = start.args[0]
-    if isinstance(step := handoff.owner(), AttemptState):
-        step.has_other_threads = True
     if thread.ident is None:
         note_thread(work := Work(handoff, thread.run))
 

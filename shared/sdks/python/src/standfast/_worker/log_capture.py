@@ -76,7 +76,7 @@ def wrap_logging() -> None:
         if attempt.captures_logs and (is_for_host or not _is_from_library(record, attempt)):
             _send(record, attempt)
         if is_for_host:
-            call_handlers(self, record)
+            call_handlers(self, _masked(record) if attempt.is_sensitive else record)
 
     def captured_format_message(self: logging.Formatter, record: Any) -> str:
         task = record.__dict__.get("standfast_task")
@@ -107,6 +107,15 @@ def _attempt(logger: logging.Logger) -> AttemptState | None:
     # Callbacks that upload the log inherit the context of the code that wrote to it.
     is_upload = asyncio._get_running_loop() is attempt.mailbox.loop
     return attempt if attempt.log_package is not None and not is_upload else None
+
+
+def _masked(record: logging.LogRecord) -> logging.LogRecord:
+    """Keeps only where a record comes from. Its arguments, exception and extras may hold values."""
+    place = record.name, record.levelno, record.pathname, record.lineno
+    masked = logging.LogRecord(*place, "[masked]", (), None, record.funcName)
+    for name in vars(record).keys() - vars(masked).keys():  # A formatter may require them.
+        vars(masked)[name] = vars(record)[name] if name.startswith("standfast_") else "[masked]"
+    return masked
 
 
 def _is_from_library(record: logging.LogRecord, attempt: AttemptState) -> bool:

@@ -13,7 +13,6 @@ import uuid
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from .._functions.binding import handler_for
 from .._functions.cache import Cache
 from .._functions.running import RunningFunction
 from .._handlers import Handler
@@ -25,7 +24,7 @@ from ..errors import ApiError, StandfastError, Unreachable
 from ..types import Json
 from .link import Link
 from .load import LoadMonitor
-from .schedules import DeclaredSchedules
+from .schedules import DeclaredApp
 from .socket import Socket, now_ms
 
 CLAIM_SECONDS = 20
@@ -55,9 +54,9 @@ class Runner:
         handlers: dict[str, Handler],
         queues: list[str],
         cache: Cache,
-        schedules: DeclaredSchedules | None,
+        app: DeclaredApp | None,
     ) -> None:
-        self._cache, self._schedules = cache, schedules
+        self._cache, self._app = cache, app
         self._link, self._handlers, self._queues = link, handlers, queues
         self._load = LoadMonitor(link)
         self._attempts: dict[tuple[str, str, int], RunningAttempt] = {}
@@ -120,8 +119,8 @@ class Runner:
     async def _claim(self) -> None:
         """Announces over HTTP before each connection: that tells an outage from a bad proxy."""
         # Only once, so that a reconnection cannot undo a newer deployment.
-        if self._schedules and await self._retry(self._announce):
-            await self._retry(self._schedules.apply)
+        if self._app and self._app.schedules and await self._retry(self._announce):
+            await self._retry(self._app.apply_schedules)
         delays, period = backoff(), POLLING_SECONDS[0]
         upgrade_error: StandfastError | None = None
         while (announced := await self._retry(self._announce)) and not self._stopping.is_set():
@@ -175,6 +174,7 @@ class Runner:
         return {
             **({"functions": functions} if functions else {}),
             **({"steps": steps} if steps else {}),
+            **(self._app.announcement() if self._app else {}),
             **self._identity(),
             "queues": self._queues,
             "handlers": [{"name": name} for name in list(self._handlers)],
@@ -312,7 +312,7 @@ class Runner:
         claim["requested_at_ms"] = requested_at
         handler = self._handlers[claim["handler"]]
         if handler.defaults is None:
-            attempt = RunningAttempt(self._link, handler_for(claim, handler), claim, ended)
+            attempt = RunningAttempt(self._link, handler, claim, ended)
         else:
             attempt = RunningFunction(
                 self._link, self._handlers, claim, ended, self._cache, self._start_call

@@ -1,4 +1,4 @@
-"""Applies the schedules that tasks declare with `cron=`."""
+"""Announces an app, and applies the schedules that its tasks declare with `cron=`."""
 
 from __future__ import annotations
 
@@ -19,13 +19,17 @@ _ADVICE = {
 
 
 @dataclass(frozen=True)
-class DeclaredSchedules:
-    """The schedules of an app by name, and the address and credentials of its client."""
-
+class DeclaredApp:
+    name: str | None
+    #: The address and credentials of the app's client.
     target: Target
     schedules: Mapping[str, Json]
 
-    async def apply(self) -> None:
+    def announcement(self) -> Json:
+        """The server deletes the schedules that the app's newest build does not list."""
+        return {"schedules": list(self.schedules), **({"app": self.name} if self.name else {})}
+
+    async def apply_schedules(self) -> None:
         """Tries once. Idempotent."""
         session = Session(self.target)
         try:
@@ -40,5 +44,5 @@ class DeclaredSchedules:
 
 def _rejection(name: str, error: ApiError) -> ApiError:
     advice = f"; {_ADVICE[error.status]}" if error.status in _ADVICE else ""
-    detail = f"cannot apply the schedule of task `{name}`: {error.detail}{advice}"
+    detail = f"cannot apply the schedule `{name}`: {error.detail}{advice}"
     return ApiError(error.status, {**error.problem, "detail": detail})

@@ -61,8 +61,6 @@ class AttemptState(ABC):
     log_package: str | None = None
     #: Whether that output is appended to the attempt's log.
     captures_logs = False
-    #: True once the handler has used a thread that `jobs` does not list.
-    has_other_threads = False
 
     def __init__(self, claim: Json, mailbox: Mailbox) -> None:
         self.claim, self.mailbox = claim, mailbox

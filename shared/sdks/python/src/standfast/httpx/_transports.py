@@ -11,8 +11,9 @@ from typing import Any
 import httpx2
 
 from .._agents.metering import is_metered
-from .._agents.runs import check_step_options
-from .._direct import refuse_lost_call, warn_once
+from .._agents.runs import check_model_options
+from .._codec.warnings import warn_once
+from .._direct import refuse_lost_call
 from .._functions.execution import Execution
 from .._worker.handoffs import handoff, owner
 from .._worker.state import current
@@ -60,7 +61,7 @@ class ModelTransport(httpx2.BaseTransport):
         *,
         model_step: StepOptions | None = None,
     ) -> None:
-        check_step_options("`model_step`", model_step or {})
+        check_model_options("`model_step`", model_step or {})
         self._inner, self._options = transport or httpx2.HTTPTransport(), model_step or {}
 
     def handle_request(self, request: httpx2.Request) -> httpx2.Response:
@@ -91,7 +92,7 @@ class AsyncModelTransport(httpx2.AsyncBaseTransport):
         *,
         model_step: StepOptions | None = None,
     ) -> None:
-        check_step_options("`model_step`", model_step or {})
+        check_model_options("`model_step`", model_step or {})
         self._inner, self._options = transport or httpx2.AsyncHTTPTransport(), model_step or {}
 
     async def handle_async_request(self, request: httpx2.Request) -> httpx2.Response:
@@ -121,7 +122,7 @@ def _passes_through(request: httpx2.Request) -> bool:
     if request.url.path.endswith(("/token", "/client_secrets")):  # Credentials are never stored.
         return True
     if current.get() is None and (found := handoff()):
-        refuse_lost_call(f"{request.method} {request.url.path}", is_guarded=False)
+        refuse_lost_call(f"{request.method} {request.url.path}")
         if not found.owner():
             warn_once("a model call in a child process, or after its step, is not metered")
     return owner() is None or is_metered()

@@ -22,11 +22,12 @@ from langgraph.runtime import Runtime
 from langgraph.typing import ContextT, InputT, OutputT, StateT
 
 from .._agents import langchain_hook
+from .._agents.covers import Copy
 from .._agents.randomness import cover_randomness
-from .._agents.runs import check_step_options
+from .._agents.runs import check_model_options
 from ..types import Json
-from ._bindings import is_config
 from ._callbacks import subclass, task_names
+from ._covers import copied, is_config
 from ._embeddings import durable_embedding
 from ._events import watching
 from ._graphs import DurableGraph, is_agent
@@ -56,7 +57,7 @@ def durable(target: T, /, **options: Any) -> T:
         return cast(T, _durable_graph(target, options))
     if isinstance(target, BaseTool):
         return cast(T, durable_tool(target, options))
-    check_step_options("a model", options)
+    check_model_options("a model", options)
     converted: T = durable_models(target, options)
     if converted is target and not isinstance(target, BaseChatModel):
         kind = type(target).__name__
@@ -124,13 +125,13 @@ def task(function: Any = None, /, *, step: Json | None = None, **kwargs: Any) ->
         injected = {k: v for k, v in bound.arguments.items() if _is_injected(k, v)}
         given = {k: v for k, v in bound.arguments.items() if k not in injected}
 
-        def call(arguments: Any) -> Any:
-            bound.arguments = arguments | injected
+        def call(arguments: Any, own: Copy | None) -> Any:
+            bound.arguments = arguments | {k: copied(v, own) for k, v in injected.items()}
             return function(*bound.args, **bound.kwargs)
 
         with watching(get_config()) as config, starting(name, config):
             unit = unit_of(name, call, given, is_sync, config, options)
-            unit.source, unit.reader, unit.injected = source, function, injected
+            unit.source, unit.function = source, function
             return await unit.run(is_sync)
 
     wrapper: Any = (lambda *args, **named: drive(run(*args, **named))) if is_sync else run

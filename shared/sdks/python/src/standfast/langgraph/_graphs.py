@@ -21,7 +21,6 @@ from .._sensitive import field_names
 from ..errors import UsageError
 from ..types import Json
 from ._checkpoints import TaskSaver
-from ._handlers import watch_handlers
 from ._identifiers import cover_checkpoint_ids
 from ._interrupts import in_node_order, interrupts_of, resumption
 from ._journal import Journal, value
@@ -164,7 +163,6 @@ class _Invocation:
 
     async def stream(self, input: Any) -> AsyncGenerator[Any, None]:
         self._check()
-        watch_handlers()
         ids = await on_task(lambda: self._begin(input), self._is_sync)
         self._keep_in_replays(input)
         chunks, transcript = self._chunks(ids.assign(input)), self._run.transcript

@@ -12,14 +12,14 @@ from typing import Any
 
 from langgraph.types import Command, GraphOutput, Interrupt, StateSnapshot
 
-from .._agents.bindings import ToolBinding
+from .._agents.covers import Covers
 from .._agents.failures import REFUSALS, Declined
 from .._agents.runs import FRAMEWORK, _handler_name
 from .._codec.markers import mark
 from .._functions.calls import Call
 from .._functions.context import execution_for
+from .._functions.steps import NO_EFFECT
 from ..types import Json
-from ._bindings import digests
 from ._extras import split_extras
 from ._journal import Journal, inline
 from ._reviews import note_approval, proposals_for
@@ -79,9 +79,9 @@ async def _review(action: Json, allowed: list[str]) -> Json:
         message = await _ask(f"{question}\n\n{_text(args)}", {"type": "string"})
         return {"type": "respond" if "respond" in allowed else "reject", "message": message}
     uses, proposals = _handler_name(name), proposals_for(name, args)
-    bound = proposals[-1].binding(execution_for(uses), args) if proposals else None
+    covers = proposals[-1].covers(args) if proposals else None
     try:
-        approved, values = await _approve(uses, question, args, bound, may_edit="edit" in allowed)
+        approved, values = await _approve(uses, question, args, covers, may_edit="edit" in allowed)
     except REFUSALS as error:
         if "reject" not in allowed:
             raise
@@ -94,26 +94,25 @@ async def _review(action: Json, allowed: list[str]) -> Json:
 
 
 async def _approve(
-    uses: str, question: str, args: Any, bound: ToolBinding | None, *, may_edit: bool
-) -> tuple[Any, Json]:
-    """Returns the approved arguments, and the digests of the approved values."""
+    uses: str, question: str, args: Any, covers: Covers | None, *, may_edit: bool
+) -> tuple[Any, str]:
+    """Returns the approved arguments, and the digest of the approved values."""
 
     async def body(approved: Any) -> Any:
         if approved != args and not may_edit:
             raise Declined("this request cannot be edited; retry it, and approve or reject it")
         output = approved if may_edit else None
-        if not bound:
-            return output
-        bound.check()
-        return mark(output, {"run": {"binds": digests(bound)}})
+        return mark(output, {"run": {"covers": covers.digest}}) if covers else output
 
     # An approval's text is a template, and this one has the model's words in it.
     says = next(_pieces(question.replace("${{", "$ {{")), uses)
     slot = await Journal.current().slot(f"{uses}.review", request=_text(args))
-    call = inline(uses, ["review", args], args, {"approval": {"says": says}})
-    call.binding = bound
+    call = inline(uses, ["review", args], args, {"approval": {"says": says}, **NO_EFFECT})
+    call.fields["covers"] = {}
+    if covers:
+        covers.attach(execution_for(uses), call)
     approved, extras = split_extras(await slot.step(call, body))
-    return approved if may_edit else args, extras.get("binds", {})
+    return approved if may_edit else args, extras.get("covers", "")
 
 
 def _text(value: Any) -> str:

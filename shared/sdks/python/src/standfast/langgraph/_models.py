@@ -29,7 +29,7 @@ from .._agents.runs import MODEL, MODEL_ATTEMPTS, PROMPT_BYTES_MAX
 from .._agents.terms import terms_of
 from .._agents.tokens import Parts, measure, most_tokens
 from .._codec import clip
-from .._direct import warn_once
+from .._codec.warnings import warn_once
 from .._functions.steps import step_fields
 from .._functions.streams import Stream
 from .._sensitive import with_names

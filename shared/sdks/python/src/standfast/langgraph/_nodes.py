@@ -9,12 +9,14 @@ from typing import Any
 
 from langchain_core.runnables import Runnable
 from langgraph.prebuilt import ToolNode
-from langgraph.runtime import Runtime, get_runtime
+from langgraph.runtime import Runtime
 from langgraph.types import Command
 
+from .._agents.covers import Copy
 from .._agents.failures import Declined
 from .._agents.runs import FRAMEWORK
 from .._sensitive import field_names
+from ._covers import copied
 from ._events import watching
 from ._internals import require
 from ._messages import MessageIds
@@ -110,13 +112,15 @@ class Node(Runnable[Any, Any]):
             is_model = self._role is Role.MODEL
             work = functools.partial(repeated, code, is_blocking, place, is_sequential=is_model)
             return await on_task(work, is_sync)
-        call = functools.partial(self._call, config=config, is_sync=is_blocking)
+
+        def call(given: Any, own: Copy | None) -> Any:
+            return self._call(given, copied(config, own), is_blocking)
+
         unit = unit_of(self._name, call, state, is_blocking, config, self._options)
         unit.uses = FRAMEWORK if self._role is Role.HOOK else ""
         unit.source = self._source
         unit.updates_state = unit.has_effect  # A receipt is rarely the update.
-        unit.reader = self._function if is_blocking else self._async_function
-        unit.injected = {"config": config, "runtime": get_runtime()}
+        unit.function = self._function if is_blocking else self._async_function
         unit.is_step = self._role is not Role.ROUTER
         return await unit.run(is_sync)
 
@@ -127,13 +131,13 @@ def unit_of(
     """The state is stored as the step's input only if an approver or an undo needs it."""
     args = shown(state) if is_guarded(options) else None
 
-    def call(approved: Any) -> Any:
+    def call(approved: Any, own: Copy | None) -> Any:
         if args is None or approved == args:
-            return code(state)
+            return code(copied(state, own), own)
         if type(state) is type(approved) is dict and approved.keys() == args.keys():
             changed = {key: item for key, item in approved.items() if item != args[key]}
             if all(state[key] == args[key] for key in changed):
-                return code(state | changed)
+                return code(copied(state, own) | changed, own)
         raise Declined(f"an approver can change only the plain JSON fields of {name}'s input")
 
     return Unit(name, call, is_blocking, place_of(config), options, args, state=state)

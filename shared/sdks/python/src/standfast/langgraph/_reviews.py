@@ -12,14 +12,13 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from langchain_core.runnables import RunnableConfig, ensure_config
+from langchain_core.runnables import ensure_config
 from langchain_core.tools import BaseTool
 from langgraph.prebuilt import InjectedState, ToolRuntime
 
-from .._agents.bindings import ToolBinding, parameters
-from .._functions.execution import Execution
+from .._agents.covers import Covers
 from ..types import Json
-from ._bindings import binding_for, defaults_of, runtime_data
+from ._covers import context_of, schema_of
 from ._runs import GraphRun, graph_runs
 from ._values import shown
 
@@ -34,38 +33,39 @@ class Proposal:
     tool: BaseTool
     args: Json
     #: The context, state and configuration that the tool will receive.
-    runtime: Any
+    context: Any
+    state: Any
+    config: Any
     is_sync: bool
-    #: The digests of the values that its approver has seen.
-    approved: Json | None = None
+    #: The digest of the values that its approver has seen.
+    approved: str | None = None
 
-    def binding(self, execution: Execution, args: Json) -> ToolBinding | None:
-        reader, defaults = self._reader(), defaults_of(self.tool, args)
-        return binding_for(execution, reader, self._injected(reader), defaults, self.runtime)
+    def covers(self, args: Json) -> Covers:
+        function = self._function()
+        context = context_of(self.context, self.config, self._injected(function))
+        return Covers(self.tool.name, context, schema_of(self.tool), args, functions=[function])
 
-    def _reader(self) -> Any:
+    def _function(self) -> Any:
         tool, kind = self.tool, type(self.tool)
         own = (not self.is_sync and getattr(tool, "coroutine", None)) or getattr(tool, "func", None)
         is_blocking = self.is_sync or kind._arun is BaseTool._arun
         return own or inspect.unwrap(kind._run if is_blocking else kind._arun)
 
-    def _injected(self, reader: Any) -> Json:
+    def _injected(self, function: Any) -> Json:
         """If this misses an argument, the tool's step asks again."""
-        runtime, injected = self.runtime, {}
+        state, injected = self.state, {}
         try:
-            hints = typing.get_type_hints(reader, include_extras=True)
+            hints = typing.get_type_hints(function, include_extras=True)
         except (NameError, TypeError):
             hints = {}
-        for name in parameters(reader):
+        for name in inspect.signature(function).parameters:
             hint = hints.get(name)
             if name == "runtime" or ToolRuntime in (hint, typing.get_origin(hint)):
-                injected[name] = runtime
-            elif hint is RunnableConfig:
-                injected[name] = runtime.config
+                injected["state"] = state
             for marker in getattr(hint, "__metadata__", ()):
                 if marker is InjectedState or isinstance(marker, InjectedState):
                     field = getattr(marker, "field", None)
-                    injected[name] = runtime.state.get(field) if field else runtime.state
+                    injected[name] = state.get(field) if field else state
         return injected
 
 
@@ -77,10 +77,10 @@ def _current() -> dict[str, Proposal]:
 def note_proposals(request: Any, replies: Iterable[Any], *, is_sync: bool) -> None:
     """Remembers the tool calls in the replies to a `ModelRequest`."""
     tools = {it.name: it for it in request.tools if isinstance(it, BaseTool)}
-    runtime = runtime_data(request.runtime.context, request.state, ensure_config())
+    given = request.runtime.context, request.state, ensure_config()
     for call in (call for reply in replies for call in getattr(reply, "tool_calls", ())):
         if tool := tools.get(call["name"]):
-            _current()[call["id"]] = Proposal(tool, shown(call["args"]), runtime, is_sync)
+            _current()[call["id"]] = Proposal(tool, shown(call["args"]), *given, is_sync)
 
 
 def proposals_for(name: str, args: Json) -> list[Proposal]:
@@ -90,7 +90,7 @@ def proposals_for(name: str, args: Json) -> list[Proposal]:
     return [it for it in unreviewed if it.args == args] or unreviewed
 
 
-def note_approval(name: str, args: Json, proposals: list[Proposal], values: Json) -> None:
+def note_approval(name: str, args: Json, proposals: list[Proposal], values: str) -> None:
     """An agent that a library has built makes no proposals, so its reviews cover no values."""
     for proposal in proposals:
         proposal.approved = values
@@ -98,8 +98,8 @@ def note_approval(name: str, args: Json, proposals: list[Proposal], values: Json
         graph_runs()[-1].bare_reviews.append((name, args))
 
 
-def approved_values(call_id: str | None, name: str, args: Json) -> Json | None:
-    """Returns `None` for a call that nobody has reviewed."""
+def approved_values(call_id: str | None, name: str, args: Json) -> str | None:
+    """Returns `None` for a call that nobody has reviewed, and "" if only its arguments were."""
     if (proposal := _current().get(call_id or "")) and proposal.approved is not None:
         return proposal.approved
-    return {} if any((name, args) in it.bare_reviews for it in graph_runs()) else None
+    return "" if any((name, args) in it.bare_reviews for it in graph_runs()) else None

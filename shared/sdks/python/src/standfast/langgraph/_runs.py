@@ -12,7 +12,7 @@ from typing import Any, Literal
 from langgraph.runtime import get_runtime
 
 from .._agents.contexts import snapshot_of
-from .._agents.runs import check_step_options
+from .._agents.runs import check_model_options, check_step_options
 from .._agents.snapshots import Snapshot
 from .._agents.transcripts import ToPrompt
 from .._functions.execution import Execution
@@ -32,7 +32,7 @@ class Settings:
     auxiliary: bool = False
 
     def __post_init__(self) -> None:
-        check_step_options("model calls", self.model_step)
+        check_model_options("model calls", self.model_step)
         for name, options in self.tool_steps.items():
             check_options(f"tool {name}", options)
         if self.interrupts not in ("ask", "return"):
@@ -72,14 +72,14 @@ class GraphRun(Scope):
 class Recording(Scope):
     """One run of a node, tool or router whose result is stored."""
 
-    def __init__(self, execution: Execution, owner: str, source: Any) -> None:
+    def __init__(self, execution: Execution, owner: str, source: Any, context: Any) -> None:
         super().__init__(execution, owner)
         #: What it has sent to streams and stores.
         self.events: list[Json] = []
         #: Set at its first call, and when its code ends.
         self.has_yielded = asyncio.Event()
         self.has_subgraph = self.has_failed_call = self.has_changed_context = False
-        self._shared, self._source = run_context(), source
+        self._shared, self._source = context, source
         self._snapshot: Snapshot | None = None
         self._steps_ended = 0
         self.resumed()
@@ -88,9 +88,9 @@ class Recording(Scope):
         self.has_yielded.set()
         before, self._snapshot = self._snapshot, None
         # A change that a parallel step has made is recorded with that step.
-        rivals = self.execution.inline.keys() - {self.owner}
-        is_alone = self._steps_ended == self.execution.seen and not any(
-            self.execution.inline[id].name != "model" for id in rivals
+        rivals = (it for id, it in self.execution.inline.items() if it.closure and id != self.owner)
+        is_alone = self._steps_ended == self.execution.seen and all(
+            it.name == "model" for it in rivals
         )
         if before and is_alone and (after := self._look()):
             self.has_changed_context |= any(before.edits_to(after))

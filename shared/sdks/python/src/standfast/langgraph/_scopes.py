@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import Future, InvalidStateError
@@ -54,8 +53,6 @@ class Scope:
         self.is_atomic = False
         #: An error that stops the task, even if the code catches it.
         self.fatal: Exception | None = None
-        #: Refuses to continue if an approved value has changed. It surrounds each call.
-        self.check_approval: Callable[[], None] | None = None
         self.context = copy_context()
         self.context.run(active.set, self)
         self.context.run(spawned.set, Background(execution.definition.function))
@@ -170,8 +167,6 @@ class Scope:
             self._run_hook(self.paused)
         if self._held is not None:
             return self._held.append(lambda: self._begin(work, future, context))
-        if checks := [it.check_approval for it in self.lineage() if it.check_approval]:
-            work = functools.partial(_checked, work, checks)
         task = self._calls[future] = self.execution.create_task(caught(work), None, context)
         task.add_done_callback(end, context=context)
         self.calls_made += 1
@@ -211,16 +206,6 @@ class Scope:
             self.execution.loop.call_soon_threadsafe(callback, *args, context=Context())
             return True
         return False
-
-
-async def _checked(work: Callable[[], Awaitable[Any]], checks: list[Callable[[], None]]) -> Any:
-    for check in checks:
-        check()
-    returned = await caught(work)
-    if not isinstance(returned.error, asyncio.CancelledError):
-        for check in checks:
-            check()
-    return returned.unwrap()
 
 
 def can_call() -> bool:

@@ -8,6 +8,7 @@ import json
 from collections.abc import Iterable, Iterator, Mapping
 from contextvars import Context, ContextVar
 from dataclasses import dataclass
+from types import MethodType
 from typing import Any
 
 from langchain_core.messages import ToolMessage
@@ -19,16 +20,16 @@ from langgraph.prebuilt import ToolRuntime
 from langgraph.store.base import BaseStore
 from langgraph.types import Command, interrupt
 
+from .._agents.covers import Copy
 from .._agents.failures import REFUSALS, Declined, refusal
-from .._agents.runs import check_nested, options_by_name
-from .._functions.context import execution_for
+from .._agents.runs import check_nested, check_outside_task, options_by_name
+from .._floor import overridden
 from .._functions.steps import guards, step_fields
-from .._sensitive import field_names, overridden, tool_options
-from .._worker.handoffs import owner
+from .._sensitive import field_names, tool_options
 from ..errors import CodecError, UsageError
 from ..types import Json
-from ._bindings import defaults_of, is_config, may_return_command
 from ._callbacks import Covered, covered
+from ._covers import copied, may_return_command, schema_of
 from ._reviews import approved_values
 from ._runs import check_options, graph_runs, tool_steps
 from ._scopes import can_call, drive, finished, on_task, refuse, repeated, stop
@@ -134,7 +135,8 @@ def is_guarded(options: Mapping[str, Any]) -> bool:
 def refuse_lost_options(name: str, options: Mapping[str, Any]) -> None:
     if problem := check_nested(name, options):
         refuse(problem)
-    if owner() is not None and is_guarded(options):
+    if is_guarded(options):
+        check_outside_task(name, options)
         refuse(
             f"{name} would skip its approval or effect tracking, because it runs inside a single "
             "step; call it from the task, or from a node or tool without step options"
@@ -155,27 +157,29 @@ class _ToolCall:
             raise _Parsed(args, kwargs)
         sent, injected = self._arguments()
 
-        async def call(approved: Json) -> Any:
+        async def call(approved: Json, own: Copy | None) -> Any:
             _current.set(None)
             given, named = (args, kwargs) if approved == sent else self._parse(approved, kwargs)
+            named = {name: copied(it, own) for name, it in named.items()}
             return self._storable(await finished(method(self.tool, *given, **named), is_sync))
 
-        code: Any = (lambda approved: drive(call(approved))) if is_sync else call
+        code: Any = (lambda *given: drive(call(*given))) if is_sync else call
         unit = Unit(self.tool.name, code, is_sync, self.id or "", self.options, sent, is_tool=True)
         unit.source = self.tool if vars(self.tool).get(_IS_LOCAL) else None
-        unit.reader = getattr(self.tool, "func" if is_sync else "coroutine", None) or method
-        configs = {k: v for k, v in kwargs.items() if is_config(v) and k not in sent}
-        unit.injected = configs | {
-            k: v for k, v in injected.items() if v is not self.id and not isinstance(v, BaseStore)
-        }
-        unit.defaults = defaults_of(self.tool, sent)
+        function = getattr(self.tool, "func" if is_sync else "coroutine", None)
+        unit.function = function or MethodType(method, self.tool)
+        for name, value in injected.items():
+            if isinstance(value, ToolRuntime):
+                unit.injected["state"] = value.state
+            elif value is not self.id and not isinstance(value, BaseStore):
+                unit.injected[name] = value
+        unit.schema = functools.partial(schema_of, self.tool)
         unit.reviewed = approved_values(self.id, unit.name, sent)
         state = {k: v.state if isinstance(v, ToolRuntime) else v for k, v in injected.items()}
         unit.state, unit.declines = state or None, (ToolException,)
         unit.with_update = self._with_update
         unit.updates_state = lambda: (
-            (bool(state) and unit.has_effect())
-            or may_return_command(execution_for(unit.name), unit.reader)
+            (bool(state) and unit.has_effect()) or may_return_command(unit.function)
         )
         try:
             return await self._with_answers(unit, is_sync)

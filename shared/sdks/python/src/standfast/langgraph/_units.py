@@ -16,24 +16,21 @@ from contextvars import Context
 from dataclasses import dataclass, field
 from typing import Any
 
+from langchain_core.runnables.config import ensure_config, var_child_runnable_config
 from langgraph.config import get_config
 from langgraph.errors import GraphInterrupt, ParentCommand
 from langgraph.types import interrupt
 
 from .._agents.access import Access
-from .._agents.bindings import ToolBinding
 from .._agents.contexts import shared_state, with_changes
+from .._agents.covers import Copy, Covers
 from .._agents.failures import Declined, renamed, stored_failure
-from .._agents.runs import Body, _handler_name
-from .._agents.watches import GraphWatch
-from .._agents.worker_state import WorkerState
+from .._agents.runs import Body, _handler_name, is_retried, tool_fields
 from .._codec import dumps
 from .._codec.markers import mark, unmark
-from .._functions.approvals import may_need_approval
-from .._functions.calls import Call
 from .._functions.context import execution_for
 from .._functions.identity import canonical, token
-from .._functions.steps import guards, needs_approval, step_fields
+from .._functions.steps import effect_of, guards, needs_approval, step_fields
 from .._functions.waits import Wait
 from .._worker.log_capture import mute_while
 from .._worker.state import Returned, current
@@ -41,16 +38,14 @@ from ..errors import (
     AttemptEnded,
     CodecError,
     IncompleteReceipt,
-    NotSent,
     StandfastError,
     StepFailed,
     UsageError,
 )
 from ..types import Json
-from ._bindings import binding_for, digests, readers_of
+from ._covers import context_of, copied
 from ._events import repeat
 from ._extras import split_extras
-from ._handlers import watch_handlers
 from ._journal import Journal, Slot, inline, original_error, value
 from ._restarts import PastCall, enclosing_graphs, note_effect, recall, reuse
 from ._runs import Recording, graph_runs, run_context, run_seed
@@ -69,23 +64,23 @@ log = logging.getLogger("standfast")
 @dataclass
 class Unit:
     name: str
-    #: Receives `args`, or the approver's version of them.
-    code: Callable[[Any], Any]
+    #: Receives `args`, or the approver's version of them, and the approved copy of its context.
+    code: Callable[[Any, Copy | None], Any]
     is_blocking: bool
     place: str = ""
     options: Mapping[str, Any] = field(default_factory=dict)
-    #: The step's input, and the defaults of the arguments that it omits.
+    #: The step's input, and the JSON Schema of a tool's.
     args: Any = None
-    defaults: Json = field(default_factory=dict)
+    schema: Callable[[], Json | None] = lambda: None
     #: The part of the graph's state that the code can read and change.
     state: Any = None
     #: The application's function or tool, whose changes to the task's variables are recorded.
     source: Any = None
-    #: The function whose reads an approval or effect covers, and the framework's arguments to it.
-    reader: Any = None
+    #: The application's function, and the state that the framework passes to a tool.
+    function: Any = None
     injected: Json = field(default_factory=dict)
-    #: The digests of the values that an earlier step has had approved.
-    reviewed: Json | None = None
+    #: The digest of the values that an earlier step has had approved.
+    reviewed: str | None = None
     #: The name that a lease must allow, if it is not `name`.
     uses: str = ""
     #: False if the outcome is only recorded, which saves a request.
@@ -100,11 +95,11 @@ class Unit:
     has_run: bool = False
 
     def has_effect(self) -> bool:
-        return bool(step_fields(self.options).get("effect", {}).get("class", "none") != "none")
+        return effect_of(step_fields(self.options)) != "none"
 
     async def run(self, is_sync: bool) -> Any:
         if self.options == {"durable": False}:
-            self.has_run, code = True, functools.partial(self.code, self.args)
+            self.has_run, code = True, functools.partial(self.code, self.args, None)
             return await on_task(lambda: repeated(code, self.is_blocking, self.place), is_sync)
         call = _UnitCall(self, is_sync)
         stored = await on_task(call.outcome, is_sync)
@@ -139,7 +134,9 @@ class _UnitCall:
     def __init__(self, unit: Unit, is_sync: bool) -> None:
         self._is_sync, self.has_repeated_events = is_sync, False
         self._unit, self._context = unit, run_context()
-        self._fields = step_fields(unit.options)
+        self._config, self._fields = ensure_config(), step_fields(unit.options)
+        if unit.is_tool:
+            self._fields = tool_fields(self._fields)
         self._has_effect = unit.has_effect()
         self._resumes = [it.resume for it in graph_runs() if it.resume and self._has_effect]
         self._namespaces = [*enclosing_graphs()]
@@ -152,10 +149,11 @@ class _UnitCall:
         self._scope: Recording | None = None
         self._ending: asyncio.Future[Returned]
         self._packer: Packer
-        self._worker: WorkerState
-        self._bound: ToolBinding | None = None
-        #: The digests of the approved values, once the code has outlasted its first step.
-        self._approved: Json = {}
+        self._covers: Covers | None = None
+        #: The approved copy of the context, on which the code runs.
+        self._copy: Copy | None = None
+        #: The digest of the approved values, once the code has outlasted its first step.
+        self._approved: str | None = None
         self._is_in_step = self._is_over = False
         self._has_lost_costs: Callable[[], bool] = lambda: False
 
@@ -206,7 +204,7 @@ class _UnitCall:
             return stored
         if output is not None:  # A correction has kept the marker.
             return output
-        self._approved = extras["continues"].get("binds", {})
+        self._approved = extras["continues"].get("covers")
         result = await journal.slot(f"{name}.result", slot.id)
         return await self._finish(journal, result, slot.id, extras["continues"].get("args", args))
 
@@ -224,50 +222,35 @@ class _UnitCall:
         unit = self._unit
         call = inline(uses, slot.id if unit.args is None else unit.args, unit.args, self._fields)
         call.is_interruptible = unit.options.get("interruptible", False)
-        execution, context, bound = self._execution, self._context, None
-        if may_need_approval(call.step) or unit.reviewed is not None:
-            call.binding = bound = binding_for(execution, unit.reader, unit.injected, unit.defaults)
-        self._bound = bound
-        shares_state = context is not None or unit.source is not None
+        execution, context = self._execution, self._context
+        is_approved = needs_approval(call.step) or unit.reviewed is not None
+        if is_approved or self._has_effect:
+            self._covers = self._new_covers()
+            self._covers.attach(execution, call, unit.reviewed)
         access = Access(
             execution,
             slot.id,
             functools.partial(shared_state, execution, context, unit.source, None),
-            readers_of(execution, unit.reader, unit.injected) if shares_state else (),
             # Nodes without an approval or effect stay parallel.
             is_blocking=unit.is_tool and unit.is_blocking,
-            is_bound=bool(bound),
+            is_guarded=self._covers is not None,
             needs_approval=needs_approval(call.step),
         )
 
         async def body(args: Any) -> Any:
-            if bound:
-                is_stale = self._require_new_review(call)
-                bound.check()
-                if is_stale and not getattr(current.get(), "claim", {}).get("approved"):
-                    raise NotSent(f"{unit.name} did not run, because an approved value has changed")
+            if self._covers:
+                self._copy = self._covers.for_attempt(is_approved=is_approved)
             return await self._attempt(slot.id, args)
 
         async def attempt(recorded: Body, args: Any) -> Any:
             for resume in self._resumes:
                 await resume.take(self._namespaces)
-            async with access.attempt():
-                if not bound:
-                    return await recorded(args)
-                # The code may change the graph's state, which is not part of `access`.
-                own = dataclasses.replace(access, readers=None, is_blocking=unit.is_blocking)
-                own.needs_approval |= unit.reviewed is not None
-                if own.is_approved():
-                    watch_handlers()
-                with GraphWatch(own, bound, self._cancel).running() as watch:
-                    watch.output = await recorded(args)
-                return watch.output
+            return await recorded(args)
 
         async def make(recorded: Body) -> Any:
             return await slot.step(call, functools.partial(attempt, recorded))
 
-        async with access.call():
-            access.needs_approval |= self._require_new_review(call)
+        async with access.call(call):
             return await with_changes(
                 execution,
                 slot.id,
@@ -282,48 +265,48 @@ class _UnitCall:
                 seed=run_seed(),
             )
 
-    def _require_new_review(self, call: Call) -> bool:
-        """Requires a new approval if the reviewed values have changed."""
-        if (reviewed := self._unit.reviewed) is None:
-            return False
-        is_stale = not digests(self._bound).items() <= reviewed.items()
-        if is_stale and not needs_approval(call.step):
-            says = f"{call.name} uses values that its earlier approval did not show"
-            call.step["approval"] = {"says": says}
-        return is_stale
+    def _new_covers(self) -> Covers:
+        unit = self._unit
+        context = context_of(self._context, self._config, unit.injected)
+        covers = Covers(unit.name, context, unit.schema(), unit.args, functions=[unit.function])
+        if not unit.is_tool:
+            covers.given, covers.is_stored = (
+                {"state": unit.state},
+                lambda: shown(unit.state) == unit.args,
+            )
+        return covers
 
-    def _cancel(self) -> None:
-        if self._scope:
-            self._scope.close()
-
-    def _check_approval(self) -> None:
-        """Skips values that only one version of the code reads, as a deployment may change it."""
-        for name, now in digests(self._bound).items() if self._approved else ():
-            if self._approved.get(name, now) != now:
-                refuse(
-                    f"`{name}` changed before {self._unit.name} had finished, although its "
-                    f"approval covers that value; change it earlier or later, or {_AS_ONE_STEP}"
-                )
+    def _approved_copy(self) -> Copy | None:
+        """Returns the copy on which approved code starts again after a restart."""
+        if self._approved is None:
+            return None
+        if (covers := self._new_covers()).digest != self._approved:
+            refuse(
+                f"the context of {self._unit.name} has changed since its approval, so it cannot "
+                f"continue; rewind the task to that step, and {_AS_ONE_STEP}"
+            )
+        return covers.taken()
 
     def _start(self, owner: str, args: Any, *, is_repeat: bool = False) -> Recording:
         if self._scope:
             self._scope.close()
         else:
             self._packer = Packer(self._unit.state)
-        scope = self._scope = Recording(self._execution, owner, self._unit.source)
+        unit, own = self._unit, self._copy
+        context = own.of(self._context) if own else self._context
+        scope = self._scope = Recording(self._execution, owner, unit.source, context)
         scope.is_atomic = bool(self._unit.options.keys() - {"approval"})
-        execution, unit = self._execution, self._unit
-        state = functools.partial(shared_state, execution, self._context, unit.source, None)
-        self._worker = WorkerState(execution, [unit.reader], state)
+        if own:  # For `get_runtime` and `get_config`.
+            config = copied(var_child_runnable_config.get(), own)
+            scope.context.run(var_child_runnable_config.set, config)
         if is_repeat:
-            is_behind = functools.partial(Journal.current().has_unmade_call, execution, owner)
+            is_behind = functools.partial(Journal.current().has_unmade_call, self._execution, owner)
             scope.context.run(mute_while, lambda: not scope.has_yielded.is_set() or is_behind())
-        self._ending = scope.start(lambda: self._unit.code(args), self._unit.is_blocking)
+        self._ending = scope.start(lambda: unit.code(args, own), unit.is_blocking)
         return scope
 
     async def _attempt(self, id: str, args: Any) -> Any:
         """The body of the step."""
-        approved = digests(self._bound)
         scope, ending = self._start(id, args), self._ending
         ending.add_done_callback(lambda _: scope.has_yielded.set())
         self._is_in_step = True
@@ -336,6 +319,7 @@ class _UnitCall:
             raise
         finally:
             self._is_in_step = False
+            self._write_back()
             if self._is_over:
                 scope.close()
         if ending.done():
@@ -344,9 +328,13 @@ class _UnitCall:
         spent = attempt.costs.total()
         self._has_lost_costs = lambda: attempt.costs.total() != spent
         continues = {} if args == self._unit.args else {"args": args}
-        return mark(
-            None, {"run": {"continues": continues | ({"binds": approved} if approved else {})}}
-        )
+        if self._copy:
+            continues["covers"] = self._new_covers().digest  # With the code's own changes.
+        return mark(None, {"run": {"continues": continues}})
+
+    def _write_back(self) -> None:
+        if self._copy:
+            self._copy.write_back()
 
     async def _finish(self, journal: Journal, slot: Slot, owner: str, args: Any) -> Any:
         """Lets the code make its calls, and records how it ends."""
@@ -354,13 +342,13 @@ class _UnitCall:
             return await self._with_events(journal, slot, self._skip(journal, slot, owner))
         if self._unit.is_step and not self._scope:
             self._warn_of_repeat(owner)
-        self._check_approval()
+            self._copy = self._approved_copy()
         self._execution.waits.add(self, Wait.UNFINISHED)
         scope = self._scope or self._start(owner, args, is_repeat=self._unit.is_step)
-        scope.check_approval = self._check_approval if self._approved else None
         scope.open()
         returned = await self._ending
         self._check(scope, error := returned.error)
+        self._write_back()
         # `standfast retry` must reach the failed call, and a resumed subgraph its checkpoint.
         must_repeat = (
             scope.has_subgraph if isinstance(error, GraphInterrupt) else scope.has_failed_call
@@ -415,7 +403,6 @@ class _UnitCall:
                 f"{name} changes the run's context or a variable of the task outside a step, so a "
                 f"restart would lose the change; return it as a state update, or {_AS_ONE_STEP}"
             )
-        self._check_approval()
         if self._has_lost_costs() or isinstance(error, AttemptEnded):
             refuse(f"{name} used its attempt after calling a model, tool or graph; {_AS_ONE_STEP}")
 
@@ -430,8 +417,7 @@ class _UnitCall:
         elif isinstance(error, ParentCommand):
             result, extras["raises"] = dataclasses.replace(error.args[0], graph=None), "command"
         elif error:
-            self._worker.check(error=(failure := self._failure(error)))
-            raise failure
+            raise self._failure(error)
         try:
             body, marker = unmark(self._packer.pack(result))
             extras["edits"] = self._packer.edits()
@@ -440,8 +426,6 @@ class _UnitCall:
             if self._has_effect:
                 raise IncompleteReceipt(text, shown(result)) from problem
             raise UsageError(f"{text}; pass live objects in the run's context") from problem
-        self._worker.runs_again = isinstance(error, GraphInterrupt)
-        self._worker.check(body)
         if isinstance(error, GraphInterrupt):
             body = {TAG: INTERRUPT, **body}
         extras = {key: item for key, item in extras.items() if item}
@@ -452,7 +436,7 @@ class _UnitCall:
         return self.stored
 
     def _check_interrupt(self, scope: Recording) -> None:
-        if self._has_effect or scope.has_subgraph:
+        if self._fields.get("effect", {}).get("class", "none") != "none" or scope.has_subgraph:
             raise UsageError(
                 f"{self._unit.name} must stay a single step because of its options, so it cannot "
                 "wait for `interrupt()`; use the `approval` option, or ask in an earlier node"
@@ -462,8 +446,10 @@ class _UnitCall:
         """As in plain LangGraph, the graph gets the exception at once, unless options say more."""
         if isinstance(error, StandfastError) or not isinstance(error, Exception):
             return error
-        is_retried = self._has_effect or "retry" in self._unit.options
-        failure = stored_failure(error, permanent=not is_retried)
+        unit = self._unit
+        is_left_to_server = is_retried(unit.options, effect_of(self._fields))
+        is_left_to_server |= self._has_effect and not unit.is_tool
+        failure = stored_failure(error, permanent=not is_left_to_server)
         if isinstance(error, self._unit.declines):
             details, failure = vars(failure), renamed(Declined, type(error).__name__)(str(error))
             vars(failure).update(details)

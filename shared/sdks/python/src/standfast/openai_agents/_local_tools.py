@@ -13,7 +13,7 @@ from typing import Any
 
 from agents import ApplyPatchTool, CustomTool, LocalShellTool, RunContextWrapper, ShellTool, Tool
 
-from .._agents.bindings import with_context
+from .._agents.covers import running_on
 from .._agents.failures import REFUSALS, Declined, refusal, restored, stored_failure
 from .._agents.results import pack_result, split_details, unpack_result, with_details
 from .._agents.runs import ToolCall, call_tool, options_by_name
@@ -47,8 +47,9 @@ class _Request:
     #: The value that the tool's approval policy judges.
     subject: Any
     args: Json
-    #: Returns the function's arguments for `args`, or for the approver's version of them.
-    arguments: Callable[[Json], tuple[Any, ...]]
+    #: Returns the function's arguments for `args`, or for the approver's version of them, and
+    #: for a copy of `wrapper`.
+    arguments: Callable[[Json, Any], tuple[Any, ...]]
 
 
 class _LocalTool:
@@ -65,22 +66,24 @@ class _LocalTool:
 
     async def _custom(self, context: Any, input: str) -> Any:
         call = self._tool.on_invoke_tool, context, context.tool_call_id, input
-        return await self._run(_Request(*call, {"input": input}, lambda it: (context, it["input"])))
+        return await self._run(
+            _Request(*call, {"input": input}, lambda it, own: (own, it["input"]))
+        )
 
     async def _patch(self, operation: Any) -> Any:
-        def arguments(args: Json) -> tuple[Any]:
+        def arguments(args: Json, wrapper: Any) -> tuple[Any]:
             if args["type"] != operation.type:
                 raise ValueError("`type` cannot be changed")
-            return (_replaced(operation, **args),)
+            return (_replaced(operation, **args | {"ctx_wrapper": wrapper}),)
 
         args = {name: getattr(operation, name) for name in ("type", "path", "diff", "move_to")}
         call = getattr(self._tool.editor, operation.type), operation.ctx_wrapper, operation.call_id
         return await self._run(_Request(*call, operation, args, arguments))
 
     async def _shell(self, request: Any) -> Any:
-        def arguments(args: Json) -> tuple[Any]:
+        def arguments(args: Json, wrapper: Any) -> tuple[Any]:
             action = _replaced(data.action, **args)
-            return (_replaced(request, data=_replaced(data, action=action)),)
+            return (_replaced(request, ctx_wrapper=wrapper, data=_replaced(data, action=action)),)
 
         data = request.data
         call = self._tool.executor, request.ctx_wrapper, data.call_id, data.action
@@ -122,10 +125,7 @@ class _LocalTool:
         options = options_by_name(run.tool_steps, name)
         call = ToolCall(run.tool_id(name, id), name, request.args, options)
         call.context, call.code = request.wrapper.context, function
-        data = {"context": call.context}
-        if not isinstance(self._tool, CustomTool):
-            data = {"ctx_wrapper": SimpleNamespace(**data)}
-        call.readers = [with_context(function, **data)]
+        call.received = {"context": call.context}
         call.is_blocking = not any(
             map(inspect.iscoroutinefunction, (function, type(function).__call__))
         )
@@ -135,12 +135,16 @@ class _LocalTool:
         return await call_tool(call, request.args, functools.partial(self._body, call, request))
 
     async def _body(self, call: ToolCall, request: _Request, args: Json) -> Any:
+        wrapper = copy.copy(request.wrapper) if call.copy else request.wrapper
         try:
-            work = functools.partial(request.function, *request.arguments(args))
+            work = functools.partial(request.function, *request.arguments(args, wrapper))
         except (LookupError, TypeError, ValueError) as error:
             raise Declined(f"the approved arguments do not fit the tool: {error!r}") from None
         try:
-            result = await resolved(await asyncio.to_thread(work) if call.is_blocking else work())
+            with running_on(call.copy, wrapper, "context"):
+                result = await resolved(
+                    await asyncio.to_thread(work) if call.is_blocking else work()
+                )
         except Exception as error:
             if isinstance(error, StandfastError) or call.has_effect or "retry" in call.options:
                 raise

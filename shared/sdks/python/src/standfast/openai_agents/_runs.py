@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from .._agents.runs import Run, check_step_options
+from .._agents.runs import Run, check_model_options
 from .._functions.execution import Execution
 from .._worker.state import current
 from ..errors import UsageError
@@ -28,7 +28,7 @@ class AgentRun(Run):
         *,
         interrupts: bool,
     ) -> None:
-        check_step_options("`model_step`", model_step)
+        check_model_options("`model_step`", model_step)
         super().__init__(agent, prompt)
         self.model_step, self.tool_steps = model_step, tool_steps
         for options in tool_steps.values():

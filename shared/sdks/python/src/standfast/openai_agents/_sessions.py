@@ -22,7 +22,7 @@ from .._agents.objects import has_parts
 from .._agents.prices import ModelName
 from .._agents.prices import Usage as PricedUsage
 from .._agents.results import pack_result, split_details, unpack_result, with_details
-from .._agents.runs import FRAMEWORK, Body, run_step
+from .._agents.runs import Body, framework_step
 from .._codec import encode
 from .._functions.context import execution_for, scopes
 from .._worker.state import AttemptState, current
@@ -118,7 +118,7 @@ class DurableSession:
             return with_details(output, ids)
 
         try:
-            stored = await run_step(id, FRAMEWORK, id, None, {}, body, context=self._tracked)
+            stored = await framework_step(id, body, self._tracked)
         except StepFailed as failure:
             error = restored(failure) or failure
             raise error from error.__cause__

@@ -9,7 +9,6 @@ import inspect
 import json
 import traceback
 from collections.abc import Callable
-from types import SimpleNamespace
 from typing import Any
 
 import agents
@@ -18,8 +17,8 @@ from agents import FunctionTool, ModelBehaviorError, Tool, ToolErrorFormatterArg
 from agents.tool_context import ToolContext
 from typing_extensions import Unpack
 
-from .._agents.bindings import parameters, with_context
 from .._agents.closures import held_attribute
+from .._agents.covers import running_on
 from .._agents.failures import REFUSALS, Declined, refusal, renamed, restored, stored_failure
 from .._agents.openai_hook import is_implicit
 from .._agents.results import pack_result, split_details, unpack_result, with_details
@@ -30,15 +29,16 @@ from .._agents.runs import (
     call_definition,
     call_tool,
     check_nested,
+    check_outside_task,
     check_step_options,
     inside,
     kept_in_task,
     options_by_name,
 )
-from .._agents.watches import own_code
 from .._codec import encode
+from .._floor import overridden
 from .._functions.steps import needs_approval
-from .._sensitive import overridden, tool_options
+from .._sensitive import tool_options
 from .._worker.state import current
 from ..definitions import Step, Task
 from ..errors import CodecError, Permanent, StandfastError, StepFailed, UsageError
@@ -149,6 +149,7 @@ def _within_step(tool: FunctionTool) -> FunctionTool:
 
     async def invoke(context: ToolContext[Any], arguments: str) -> Any:
         call = ToolCall("", tool.name, {}, vars(tool).get(_OPTIONS, {}))
+        check_outside_task(f"tool {tool.name}", call.options)
         if problem := check_nested(f"tool {tool.name}", call.options):
             raise UsageError(problem)
         is_covered = getattr(current.get(), "claim", {}).get("effect")
@@ -211,11 +212,12 @@ class _Invocation:
                 return await call_definition(call, definition, call.sent)
             if runs_agent(self._tool):
                 return await self._sub_agent(await admit(call, call.sent))
-            call.readers = self._readers()
+            self._declare_context()
             if self._run.is_implicit and (kept := kept_in_task(call, call.code)):
-                async with admitted(kept, call.sent) as approved:
-                    return await own_code(self._in_task(approved))
-            stored = await call_tool(call, call.sent, self._body, self._defaults())
+                async with admitted(kept, call.sent) as (approved, own):
+                    with running_on(own, self._context, "context"):
+                        return await self._in_task(approved)
+            stored = await call_tool(call, call.sent, self._body)
         except REFUSALS as error:
             if error.step != call.id:
                 raise
@@ -247,22 +249,16 @@ class _Invocation:
         own = await own if inspect.isawaitable(own) else own
         return own if isinstance(own, str) else message
 
-    def _readers(self) -> list[Any]:
-        code, context = self._call.code, self._call.context
-        if is_mcp(self._tool):
-            resolver = held_attribute(code, "tool_meta_resolver")
-            stub = SimpleNamespace(context=context)
-            return [with_context(resolver, run_context=stub)] if resolver else []
-        arguments = self._tool.params_json_schema.get("properties", {})
-        has_context = any(name not in arguments for name in parameters(code)[:1])
-        if has_context or code is self._tool.on_invoke_tool:
-            return [with_context(code, context=context)]
-        return [code]
-
-    def _defaults(self) -> Json:
-        fields = self._tool.params_json_schema.get("properties", {}).items()
-        omitted = ((name, field) for name, field in fields if name not in self._call.sent)
-        return {name: field["default"] for name, field in omitted if "default" in field}
+    def _declare_context(self) -> None:
+        call, tool = self._call, self._tool
+        call.schema, receives = tool.params_json_schema, True
+        if is_mcp(tool):
+            resolver = held_attribute(call.code, "tool_meta_resolver")
+            call.wrappers, receives = [resolver], bool(resolver)
+        elif call.code is not tool.on_invoke_tool:
+            first = list(inspect.signature(call.code).parameters)[:1]
+            receives = any(name not in call.schema.get("properties", {}) for name in first)
+        call.received = {"context": call.context} if receives else {}
 
     async def _invoke(self, args: Json) -> Any:
         """Raises the exceptions that the SDK would turn into messages."""
@@ -282,7 +278,8 @@ class _Invocation:
 
     async def _body(self, args: Json) -> Any:
         try:
-            result = await self._invoke(args)
+            with running_on(self._call.copy, self._context, "context"):
+                result = await self._invoke(args)
         except StandfastError:
             raise
         except Exception as error:

@@ -34,7 +34,7 @@ from pydantic_ai.tools import AgentDepsT
 from pydantic_ai.toolsets import DynamicToolset
 
 from .._agents.failures import REFUSALS, refusal
-from .._agents.runs import ToolCall, admitted, check_step_options, inside, kept_in_task
+from .._agents.runs import ToolCall, admitted, check_model_options, inside, kept_in_task
 from .._agents.transcripts import ToPrompt, in_agent
 from .._functions.execution import Execution
 from .._worker.state import current
@@ -46,7 +46,7 @@ from ._errors import is_misuse
 from ._guards import METADATA_KEY, refuse_skipped_guards, runs_in_task, tool_options
 from ._models import LIVE_MODEL, MeteredModel
 from ._readers import function_of, note_sensitive_fields, with_code
-from ._relay import RELAY_ID, Relay, refuse_nested_call, relayed_call, relaying
+from ._relay import RELAY_ID, Relay, approved_context, refuse_nested_call, relayed_call, relaying
 from ._runs import AgentRun, date_requests, end_run, new_run_id, run_of
 from ._tools import approved_args, executing, shown_args
 from ._toolsets import Fixed, Registration, is_mcp, labelled, lists_with_io, registrable
@@ -100,7 +100,7 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
         auxiliary: bool = False,
     ) -> None:
         super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
-        check_step_options("`model_step`", model_step or {})
+        check_model_options("`model_step`", model_step or {})
         self._tool_steps, self._stream = dict(tool_steps or {}), stream
         self._to_prompt, self._is_auxiliary = to_prompt, auxiliary
         self._backend = Backend(model_step or {})
@@ -262,13 +262,15 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
             planned, step, relay = kept, None, None
         try:
             async with contextlib.AsyncExitStack() as stack:
+                copy = None
                 if not step:
                     assert ctx.tool_manager and ctx.tool_manager.tools
                     tool = ctx.tool_manager.tools[call.tool_name]
                     own = replace(planned, context=ctx.deps, metadata=ctx.metadata)
                     admission = admitted(with_code(own, ctx, None, own.name), shown_args(args))
-                    approved = await stack.enter_async_context(admission)
+                    approved, copy = await stack.enter_async_context(admission)
                     args = approved_args(args, approved, ctx, tool)
+                stack.callback(approved_context.reset, approved_context.set(copy))
                 with inside(planned), executing(step, is_kept=bool(kept)), relaying(relay, ctx):
                     return await super().wrap_tool_execute(
                         ctx, call=call, tool_def=tool_def, args=args, handler=handler

@@ -8,9 +8,10 @@ from typing import Any
 from pydantic_ai import RunContext, ToolCallPart, ToolDefinition
 from pydantic_ai.capabilities import AbstractCapability
 
-from .._agents.runs import check_nested, check_step_options, options_by_name
+from .._agents.runs import check_nested, check_outside_task, check_step_options, options_by_name
+from .._floor import overridden
 from .._functions.steps import guards, step_fields
-from .._sensitive import overridden
+from .._worker.handoffs import owner
 from .._worker.state import AttemptState, current
 from ..errors import UsageError
 
@@ -31,6 +32,10 @@ def runs_in_task(tool_def: ToolDefinition) -> bool:
 
 
 def refuse_skipped_guards(tool_def: ToolDefinition, tool_steps: ToolSteps) -> None:
+    if owner() is None and not runs_in_task(tool_def):
+        check_outside_task(
+            f"tool {tool_def.name}", tool_options(tool_def, tool_def.name, tool_steps)
+        )
     if not isinstance(state := current.get(), AttemptState):
         return
     options = tool_options(tool_def, tool_def.name, tool_steps)

@@ -17,15 +17,10 @@ from pydantic_ai import (
 )
 from pydantic_ai.toolsets import DynamicToolset
 
-from .._agents.bindings import whole_context, with_context
-from .._agents.objects import is_application
 from .._agents.runs import ToolCall
 from ._guards import METADATA_KEY, ToolSteps
 from ._runs import run_of
 from ._toolsets import Fixed, is_mcp, leaves_of
-
-_CTX_POSITION = 2
-"""In `call_tool(name, tool_args, ctx, tool)`."""
 
 
 def with_code(call: ToolCall, ctx: RunContext[Any], tool: Any, name: str) -> ToolCall:
@@ -35,21 +30,25 @@ def with_code(call: ToolCall, ctx: RunContext[Any], tool: Any, name: str) -> Too
     else:
         source = getattr(tool, "source", tool.toolset)  # A relay runs the wrappers too.
         route = list(_route(source, getattr(tool, "original", tool), name))
-    data, (leaf, name) = {"deps": ctx.deps, "metadata": ctx.metadata}, route[-1]
-    methods = [it.call_tool for it, _ in route if is_application(it.call_tool.__module__)]
-    readers = [with_context(it, _CTX_POSITION, **data) for it in methods]
-    code, is_blocking = None, False
-    if isinstance(leaf, FunctionToolset) and (declared := leaf.tools.get(name)):
+    leaf, own_name = route[-1]
+    wrappers = [it.call_tool for it, _ in route if not _is_built_in(it)]
+    code, is_blocking, takes_ctx = None, False, True
+    if isinstance(leaf, FunctionToolset) and (declared := leaf.tools.get(own_name)):
         code, is_blocking = declared.function, not declared.function_schema.is_async
-        readers.append(with_context(code, **data) if declared.takes_ctx else code)
+        takes_ctx = declared.takes_ctx
     elif is_mcp(leaf):
-        if code := leaf.process_tool_call:
-            readers.append(with_context(code, **data))
-    elif leaf.call_tool not in methods:
-        readers.append(with_context(whole_context, **data))
-        if isinstance(leaf, DynamicToolset):
-            readers.append(with_context(leaf.toolset_func, **data))
-    return replace(call, code=code, readers=readers, is_blocking=is_blocking)
+        code, takes_ctx = leaf.process_tool_call, bool(leaf.process_tool_call)
+    elif isinstance(leaf, DynamicToolset):
+        wrappers.append(leaf.toolset_func)
+    received = {"deps": ctx.deps, "metadata": ctx.metadata} if takes_ctx or wrappers else {}
+    offered = tool or (ctx.tool_manager and (ctx.tool_manager.tools or {}).get(call.name))
+    schema = offered.tool_def.parameters_json_schema if offered else None
+    own = replace(call, code=code, wrappers=wrappers, is_blocking=is_blocking)
+    return replace(own, received=received, schema=schema)
+
+
+def _is_built_in(toolset: Any) -> bool:
+    return bool(toolset.call_tool.__module__.startswith(("pydantic_ai.", "standfast.")))
 
 
 def function_of(ctx: RunContext[Any], call: ToolCallPart) -> Any:

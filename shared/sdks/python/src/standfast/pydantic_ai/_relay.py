@@ -14,8 +14,8 @@ from typing import Any
 
 from pydantic_ai import AbstractToolset, FunctionToolset, RunContext, ToolsetTool, WrapperToolset
 
+from .._agents.covers import Copy, running_on
 from .._agents.runs import ToolCall
-from .._agents.watches import own_code
 from .._functions.context import execution_for
 from ..errors import UsageError
 
@@ -33,16 +33,18 @@ class _Route:
 
 
 _route: ContextVar[_Route | None] = ContextVar("standfast.relay", default=None)
+approved_context: ContextVar[Copy | None] = ContextVar("standfast.approved", default=None)
+"""The copy on which the current tool has to run, if that is in the task's code."""
 
 
 class NeedsTask(UsageError):
     """A custom toolset makes durable calls of its own, so it has to run in the task's code."""
 
-    def __init__(self, name: str, arguments: dict[str, Any], watch: Any = None) -> None:
+    def __init__(self, name: str, arguments: dict[str, Any], copy: Copy | None = None) -> None:
         super().__init__(f"tool {name} makes durable calls, so put its options on their steps")
         self.arguments = arguments
-        #: The context manager in which to run it.
-        self.watch = watch or contextlib.nullcontext()
+        #: The approved context, on which it has to run.
+        self.copy = copy
 
 
 @dataclass(kw_only=True)
@@ -72,7 +74,7 @@ class RelayingToolset(WrapperToolset[Any]):
     async def call_tool(
         self, name: str, tool_args: dict[str, Any], ctx: RunContext[Any], tool: ToolsetTool[Any]
     ) -> Any:
-        route, watch = _route.get(), contextlib.nullcontext()
+        route, copy = _route.get(), approved_context.get()
         if route:
             relayed = _RelayedTool(
                 toolset=tool.toolset,
@@ -86,9 +88,9 @@ class RelayingToolset(WrapperToolset[Any]):
             try:
                 return await route.relay.call_tool(name, tool_args, ctx, relayed)
             except NeedsTask as needed:
-                tool_args, watch = needed.arguments, needed.watch
-        with watch:
-            return await own_code(self.wrapped.call_tool(name, tool_args, ctx, tool))
+                tool_args, copy = needed.arguments, needed.copy
+        with running_on(copy, ctx, "deps", "metadata"):
+            return await self.wrapped.call_tool(name, tool_args, ctx, tool)
 
 
 def refuse_nested_call(ctx: RunContext[Any], name: str) -> None:

@@ -14,9 +14,10 @@ from pydantic_ai.durable_exec import ResultCodec
 from pydantic_core import to_jsonable_python
 
 from .._agents.contexts import _module_level_ids, discard_changes
+from .._agents.covers import running_on
 from .._agents.failures import Declined, renamed
 from .._agents.objects import is_application
-from .._agents.runs import ToolCall, approved_values, call_definition, call_tool, in_task
+from .._agents.runs import ToolCall, approved_copy, approved_values, call_definition, call_tool
 from .._codec import encode
 from .._functions.context import execution_for
 from ..definitions import Step, Task
@@ -103,12 +104,13 @@ async def run_tool(
         noting = {"tool": noting_invalid_inputs(tool, notes)} if hasattr(tool, "call_func") else {}
         try:
             with run.changes.watch(ctx, notes) as own:
-                outcome = await invoke(replace(params, tool_args=given, ctx=own, **noting))
+                with running_on(step.copy, own, "deps", "metadata"):
+                    outcome = await invoke(replace(params, tool_args=given, ctx=own, **noting))
         except NeedsTask:
             if call.options.keys() - {"approval", "sensitive"}:
                 raise
             discard_changes(execution, call.id)
-            return {OUTCOME_FIELD: {_IN_TASK: approved, **approved_values(execution, step)}}
+            return {OUTCOME_FIELD: {_IN_TASK: approved, **approved_values(step)}}
         if call.has_effect:
             _check_effect(vars(outcome), is_remote)
         return store(outcome, codec, notes)
@@ -117,7 +119,7 @@ async def run_tool(
     if isinstance(output, dict) and list(output) == [OUTCOME_FIELD]:
         if (approved := output[OUTCOME_FIELD].get(_IN_TASK)) is not None:
             given = approved_args(params.tool_args, approved, ctx, tool)
-            raise NeedsTask(call.name, given, in_task(step, output[OUTCOME_FIELD]))
+            raise NeedsTask(call.name, given, approved_copy(step, output[OUTCOME_FIELD]))
     return load(output, codec, ctx)
 
 

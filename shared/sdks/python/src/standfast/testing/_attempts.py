@@ -10,7 +10,7 @@ from fractions import Fraction
 from typing import TYPE_CHECKING, Any
 
 from .._codec import encode
-from .._functions.steps import needs_approval
+from .._functions.steps import effect_of, needs_approval
 from .._handlers import Handler
 from .._worker.costs import COUNTED
 from .._worker.outcomes import completion_of, failed, means_not_sent
@@ -46,7 +46,7 @@ class StepAttempt(LocalAttempt):
             "task": step.task.id,
             "step": step.id,
             "encoding": step.fields.get("encoding"),
-            "approved": needs_approval(step.fields),
+            "approved": step.asks(),
         }
         self.claim["limited"] = self._lease.limited() if self._lease else []
         retried = step.sent.get(DECLARED)
@@ -88,7 +88,7 @@ class StepAttempt(LocalAttempt):
 
     async def effect(self, name: str, intent: Json, perform: Perform) -> Returned:
         kind, lease, self.has_own_effects = intent["class"], self._lease, True
-        if lease and lease.requires_approval(kind) and not needs_approval(self._step.fields):
+        if lease and lease.requires_approval(kind) and not self._step.asks():
             raise Permanent(
                 f"effect {name} was rejected: {kind} effects require the step to be approved"
             )
@@ -124,12 +124,16 @@ class HandlerStep(Attempted):
         on_settled: Callable[[Json], None],
         wake: Callable[[], None] | None = None,
     ) -> None:
-        """Only its function can start a closure, so `wake` is called when it is ready."""
-        self._real = None if wake else task.world.handlers.get(fields["uses"])
-        fields = ((self._real and self._real.step_defaults) or {}) | fields
-        self.effect: str = fields.get("effect", {}).get("class", "none")
-        if task.lease.requires_approval(self.effect) and not needs_approval(fields):
-            fields["approval"] = {}
+        """Only its function can start an inline or local call, so `wake` says that it is ready."""
+        self._real = (
+            None if fields.get("kind") == "inline" else task.world.handlers.get(fields["uses"])
+        )
+        defined = (self._real and self._real.step_defaults) or {}
+        fields = defined | {k: v for k, v in fields.items() if (k, v) != ("approval", False)}
+        self.effect = effect_of(fields)
+        if task.lease.requires_approval(self.effect):
+            terms = fields.get("approval") or {}
+            fields["approval"] = {name: it for name, it in terms.items() if name != "if"}
         super().__init__(task, fields, group, on_settled)
         self._wake = wake
         self._attempt: StepAttempt | None = None
@@ -144,7 +148,7 @@ class HandlerStep(Attempted):
     @property
     def request(self) -> tuple[Any, Any]:
         """The request of its declared effect."""
-        return self.fields.get("args"), (self.fields.get("binds") or {}).get("captured")
+        return self.fields.get("args"), (self.fields.get("covers") or {}).get("context")
 
     def take_over(self, name: str, request: Any) -> bool:
         """Takes over an identical effect of a failed call. Returns whether that is held."""
@@ -187,19 +191,21 @@ class HandlerStep(Attempted):
             raise TaskStuck(f"step {self.id} {reason}")
         try:
             if self.group == "main":
-                lease.check_repeat(fields["fingerprint"], counts=not needs_approval(fields))
+                lease.check_repeat(fields["fingerprint"], counts=not self.asks())
         except Exceeded as excess:
             return lease.on_limit(excess, f"step `{self.id}` cannot start")
+        if fields.get("kind") == "inline" and "covers" not in fields and self.asks():
+            return self.fail(failed("permanent", "it needs an approval, but has no stored request"))
         super().begin()
 
-    def rebind(self, binds: Json | None) -> None:
-        """Asks again if an approved closure is about to run with other values."""
-        if self.is_over or self.is_running or binds == self.fields.get("binds"):
+    def update_covers(self, covers: Json | None) -> None:
+        """Asks again if an approved tool is about to run with another context or other defaults."""
+        if self.is_over or self.is_running or covers == self.fields.get("covers"):
             return
-        if not needs_approval(self.fields):
-            self.fields["binds"] = binds
+        if not self.asks():
+            self.fields["covers"] = covers
         elif self.is_ready:
-            self.fields["binds"], self.is_ready, self.is_released = binds, False, False
+            self.fields["covers"], self.is_ready, self.is_released = covers, False, False
             self.clear_timers()
             super().begin()
 

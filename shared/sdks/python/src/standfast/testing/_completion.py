@@ -1,4 +1,4 @@
-"""A task's completion conditions: its required artifacts and `complete_when`."""
+"""A task's completion conditions, and the subset of CEL in which the kit evaluates conditions."""
 
 from __future__ import annotations
 
@@ -43,7 +43,12 @@ def unmet_condition(
     }
     steps = {it["step"]: {"status": it["status"], "output": it.get("output")} for it in entries}
     names = {"input": input, "steps": steps, "artifacts": files}
-    return None if _Condition(text, names).holds() else f"`complete_when` is false: {text}"
+    return None if _Condition(text, names).value() is True else f"`complete_when` is false: {text}"
+
+
+def is_false(text: str, names: Json) -> bool:
+    """An error, such as a missing field, is not false."""
+    return _Condition(text, names).value() is False
 
 
 class _Condition:
@@ -53,11 +58,11 @@ class _Condition:
         self._text, self._names = text, names
         self._tokens: list[str] = _TOKEN.findall(text)[::-1]
 
-    def holds(self) -> bool:
+    def value(self) -> Any:
         value = self._either()
         if self._tokens:
             raise self._unknown()
-        return value is True
+        return value
 
     def _either(self) -> Any:
         return self._chain("||", lambda: self._chain("&&", self._comparison))

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
+from .._durations import parse_duration
 from ..types import Json
 from ._clock import Action, Clock
-from ._durations import parse_duration
 from ._script import NotSimulated
 
 _PATH = re.compile(r"\$\{\{\s*((?:args|input)(?:\.\w+)+)\s*\}\}")

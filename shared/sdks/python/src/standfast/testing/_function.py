@@ -8,6 +8,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, cast
 
+from .._durations import parse_duration
 from .._functions.cache import Cache
 from .._functions.driver import Local
 from .._functions.execution import RUNTIME
@@ -16,7 +17,6 @@ from .._worker.state import Returned
 from ..errors import Permanent
 from ..types import Journal, Json
 from ._attempts import HandlerStep, outcome_of
-from ._durations import parse_duration
 from ._handlers import invoke
 from ._journal import MemoryHost, MemoryJournal
 from ._script import ReplayMismatch
@@ -216,7 +216,7 @@ class FunctionStep(Attempted):
                 added.begin()
         for sent in request.get("calls", ()):
             if isinstance(call := self.calls.get(sent["step"]["id"]), HandlerStep):
-                call.rebind(sent.get("binds"))
+                call.update_covers(sent.get("covers"))
         for id in request.get("cancel", ()):
             if id in self.calls:
                 self.calls[id].cancel()
@@ -230,7 +230,7 @@ class FunctionStep(Attempted):
         settled = functools.partial(self._call_settled, fields["id"])
         if wait := KINDS.get(fields.get("kind", "")) or WAITS.get(fields["uses"]):
             return wait(self.task, fields, self.group, settled)
-        wake = self._wake if fields.get("kind") == "inline" else None
+        wake = self._wake if fields.get("kind") in ("inline", "local") else None
         return HandlerStep(self.task, fields, self.group, settled, wake)
 
     async def _claim(self, local: Local) -> list[Json]:

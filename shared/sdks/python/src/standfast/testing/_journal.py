@@ -9,7 +9,7 @@ from typing import Any, cast
 from .._codec import encode
 from .._codec.warnings import quoted
 from .._functions.cache import Cache
-from .._functions.driver import Driver, Local
+from .._functions.driver import OPEN_CALLS_MAX, Driver, Local
 from .._handlers import Handler
 from ..types import Journal, Json
 from ._handlers import LocalAttempt
@@ -20,6 +20,7 @@ class MemoryHost(LocalAttempt):
     """One attempt of a function. `sync` stands for the server."""
 
     skips_time = True
+    free_slots = OPEN_CALLS_MAX
 
     def __init__(
         self,

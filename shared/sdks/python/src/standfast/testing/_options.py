@@ -8,7 +8,7 @@ from ._script import NotSimulated
 _SIMULATED = {
     "retry": "max_attempts backoff factor max_backoff max_elapsed",
     "timeout": "attempt heartbeat queue total",
-    "approval": "expires on_expiry",
+    "approval": "if expires on_expiry",
     "effect": "class",
     "cost": "estimate",
     "concurrency": "max key",

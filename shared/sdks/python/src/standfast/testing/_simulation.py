@@ -8,12 +8,12 @@ from typing import Any, Literal
 
 from .._client.continuations import successor
 from .._client.plans import FUNCTION_OPTIONS, ROOT_OPTIONS
+from .._durations import parse_duration, parse_time
 from .._handlers import Handler
 from ..types import Json
 from ._attempts import HandlerStep
 from ._clock import Action, Timer
 from ._completion import unmet_condition
-from ._durations import parse_duration, parse_time
 from ._failed_effects import FailedEffects
 from ._function import FunctionStep
 from ._lease import Exceeded, Lease

@@ -9,11 +9,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
 from .._codec import encode
+from .._durations import parse_duration
 from .._functions.steps import needs_approval
 from .._worker.outcomes import failed
 from ..types import Json
 from ._clock import Action, Activity, Timer
-from ._durations import parse_duration
+from ._completion import is_false
 from ._flow import Demand
 from ._lease import Exceeded, Reservation
 from ._options import check_fields
@@ -125,6 +126,15 @@ class Attempted(Step):
         duration = (TIMEOUT | self.fields.get("timeout", {})).get(name)
         return None if duration is None else parse_duration(duration)
 
+    def asks(self) -> bool:
+        """Whether it needs an approval for its arguments."""
+        if not needs_approval(self.fields):
+            return False
+        request = self.fields["approval"]
+        condition = request.get("if") if isinstance(request, dict) else None
+        names = {"args": self.fields.get("args"), "input": self.task.input}
+        return condition is None or not is_false(condition, names)
+
     def begin(self) -> None:
         def approved(answer: Any) -> None:
             if answer is False:
@@ -135,7 +145,7 @@ class Attempted(Step):
 
         names = self.id, self.fields["uses"]
         self.world.called.update(names)
-        if not needs_approval(self.fields):
+        if not self.asks():
             self.world.unasked.update(names)
             self.make_ready()
         elif self.group == "main":

@@ -16,6 +16,7 @@ from .._client.continuations import successor
 from .._client.plans import NO_INPUT, check_options
 from .._codec import decode, encode
 from .._codec.exceptions import failure_of
+from .._durations import parse_duration
 from .._functions.cache import Cache
 from .._functions.driver import Local
 from .._functions.execution import Execution
@@ -29,7 +30,6 @@ from ..conversations import Conversation
 from ..definitions import Task
 from ..errors import CallError, TaskCancelled, TaskFailed
 from ..types import Duration, Journal, Json
-from ._durations import parse_duration
 from ._handlers import invoke, scripted_delegation
 from ._journal import MemoryHost, MemoryJournal
 from ._script import Cancel, NotSimulated, ReplayMismatch, Script, TaskRun, TaskStuck

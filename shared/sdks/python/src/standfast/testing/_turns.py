@@ -7,11 +7,11 @@ from datetime import timedelta
 from typing import Any
 
 from .._client.plans import business_key
+from .._durations import parse_duration
 from .._functions.states import decode_state, pack_state
 from .._functions.turns import ConversationHandler
 from .._functions.values import start_encoding
 from ..types import Json
-from ._durations import parse_duration
 from ._journal import apply_patch
 from ._script import After, NotSimulated, Script
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from .._durations import parse_duration, parse_time
 from .._functions.calls import CALLBACK_SIGNAL
 from .._worker.outcomes import failed
 from ..types import Json
-from ._durations import parse_duration, parse_time
 from ._script import EXPIRE, TaskStuck
 from ._steps import Step
 from ._values import external, recorded

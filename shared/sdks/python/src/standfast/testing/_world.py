@@ -13,11 +13,11 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any
 
+from .._durations import parse_duration
 from .._handlers import Handler
 from .._worker.invocation import Executor
 from ..types import Json
 from ._clock import Clock
-from ._durations import parse_duration
 from ._flow import Flow
 from ._handlers import scripted_delegation
 from ._script import EXPIRE, After, Modify, Reject, Script, TaskRun, TaskStuck, UnusedScript

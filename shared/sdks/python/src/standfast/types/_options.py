@@ -40,7 +40,8 @@ class RateLimit(TypedDict):
 class Singleton(TypedDict, total=False):
     """Allows one unfinished task per key."""
 
-    #: By default, all tasks of a kind share one key. Templates can read `input.NAME`.
+    #: By default, all tasks of a kind share one key, or with `join`, those with equal arguments.
+    #: Templates can read `input.NAME`.
     key: str
     #: If another task has the key: raise `AlreadyRunning` (the default), cancel that task, or
     #: return its handle.
@@ -52,7 +53,7 @@ class Debounce(TypedDict):
 
     #: How long a task waits for a newer one to replace it.
     period: Duration
-    #: By default, all tasks of a kind share one key. Templates can read `input.NAME`.
+    #: The default is the task's arguments. Templates can read `input.NAME`.
     key: NotRequired[str]
     #: The longest delay after the first submission of a series.
     max: NotRequired[Duration]
@@ -67,13 +68,12 @@ DelayedStart = TypedDict(
 class ScheduleOptions(TypedDict, total=False):
     """When a schedule runs, and with what input. Set either `cron` or `every`.
 
-    For `@app.task(cron=…)`, each worker creates or updates a schedule with the task's name when it
-    starts. Its token needs the `submit` permission, as with the roles `worker` and `publisher`. If
-    the server rejects the token or the schedule, `App.run` raises `ApiError`. A schedule belongs to
-    the principal that created it, so give all of an app's workers the same one.
+    For `@app.task(cron=…)`, each worker creates or updates the schedule `TASK` when it starts, or
+    `APP.TASK` in a named app. Its token needs the `submit` permission, as with the roles `worker`
+    and `publisher`. If the server rejects the token or the schedule, `App.run` raises `ApiError`. A
+    schedule belongs to the principal that created it, so give all of an app's workers the same one.
 
-    A paused schedule stays paused. Removing `cron` does not delete the schedule: call
-    `Client.delete_schedule`, or run `standfast schedule delete NAME`.
+    A paused schedule stays paused. Deploying a build without the `cron` deletes the schedule.
     """
 
     cron: str
@@ -98,7 +98,7 @@ class ScheduleDefinition(ScheduleOptions, total=False):
 
 
 class _StepFlow(TypedDict, total=False):
-    #: A number is the maximum that run at once. A task that is waiting does not count.
+    #: A number is the maximum that run at once. A task counts until it ends.
     concurrency: int | ConcurrencyLimit
     #: Limits how often attempts start.
     rate: RateLimit
@@ -122,8 +122,8 @@ class _PlanOptions(_TaskFlow, total=False):
     goal: str
     #: Names and values by which you can filter tasks.
     labels: Mapping[str, str]
-    #: The budget and permissions, such as `{"limits": {"usd": 2}}`. A call changes only the terms
-    #: and limits that it names. The others come from the definition.
+    #: The budget and permissions, such as `{"limits": {"usd": 2}}`. A call can add terms and
+    #: lower limits. The others come from the definition.
     lease: Mapping[str, Any]
     #: With a duration or a time, the task fails when the deadline passes.
     deadline: Duration | datetime | Mapping[str, Any]
@@ -151,7 +151,8 @@ class _PlanOptions(_TaskFlow, total=False):
 class _AnnouncedOptions(_StepFlow, total=False):
     """A worker announces these, so that they apply to every use of a step."""
 
-    #: Requires an approval before the step runs.
+    #: Requires an approval of the arguments, and implies `effect="irreversible"`. With
+    #: `{"if": "args.cents > 500"}`, it asks unless that condition is false.
     approval: bool | Mapping[str, Any]
     #: A string is the effect's class, such as `irreversible`.
     effect: str | Mapping[str, Any]
@@ -163,7 +164,7 @@ class _AnnouncedOptions(_StepFlow, total=False):
 
 
 class _StepFields(_AnnouncedOptions, total=False):
-    #: By default, a task's step runs in the process of that task.
+    #: Sends the step through that queue. Otherwise it runs in the process of its task.
     queue: str
     #: A number is the maximum number of attempts.
     retry: int | Mapping[str, Any]
@@ -214,16 +215,16 @@ class StepOptions(_StepFields, total=False):
     """Options of a step. A mapping has the same form as the plan field of that name.
 
     A definition's `approval`, `effect`, `undo`, `workspace`, `sensitive`, `concurrency`, `rate` and
-    `priority` also apply when a plan or a client uses the step by name.
+    `priority` also apply when a plan or a client uses the step by name. No call can weaken them.
 
     **Sensitive fields.** With `sensitive=["card"]`, operators see `[masked]` wherever that value
     recurs in the job. A call can only add names. A name that the annotations rule out raises
     `ValueError`. Where any field is possible, as in an unannotated result, only a likely typo does.
 
     `result`, `status`, `journal` and a conversation's `state` return the real values to an auditor
-    or admin, and raise `ApiError` for other tokens. Other reads and streams return masks. The
-    worker logs the job's exceptions without their messages, which `standfast explain` shows.
-    Anything that your own code prints, or passes to your logging handlers and spans, is not masked.
+    or admin, and raise `ApiError` for other tokens. Other reads and streams return masks.
+    The step's errors and logs are hidden whole, also in the worker's own output. Anything that your
+    code prints or adds to a span is not masked.
     """
 
     #: A step that reverses the effect. It receives this step's result.

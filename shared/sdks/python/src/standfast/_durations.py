@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import re
 from datetime import datetime, timedelta
 from typing import Any
-
-from .._client.plans import duration_field
 
 _Units = dict[str, int]
 """The length of each unit in milliseconds, by a pattern for its names, in descending order."""
@@ -35,6 +34,13 @@ _GROUP_MS = [*_PLAIN.values(), *_ISO_DATE.values(), *_ISO_TIME.values()]
 
 def parse_time(text: str) -> datetime:
     return datetime.fromisoformat(text.replace("Z", "+00:00"))
+
+
+def duration_field(value: Any) -> Any:
+    if isinstance(value, timedelta):
+        value = value.total_seconds()
+    is_seconds = type(value) in (int, float) and math.isfinite(value)
+    return f"{round(value * 1000)}ms" if is_seconds else value
 
 
 def parse_duration(duration: Any) -> timedelta:
