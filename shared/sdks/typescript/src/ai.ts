@@ -6,7 +6,7 @@ import { durableModel, MODEL_STEP, type ModelOptions } from "./ai/model.js";
 import type { Model } from "./ai/provider-types.js";
 import { convertToolApproval } from "./ai/tool-approval.js";
 import { type DurableTools, type ToolSetOptions, wrapTools } from "./ai/tools.js";
-import { checkOptions } from "./plan.js";
+import { checkOptions } from "./options.js";
 import { mergeSensitive } from "./values/sensitive.js";
 
 export { delegate } from "./ai/delegate.js";

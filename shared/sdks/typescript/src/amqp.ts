@@ -7,6 +7,7 @@ import { outputOf, type ResultOptions, type Waiter, waitFor } from "./client/wai
 import { decode, encode } from "./codec.js";
 import { ApiError, ConfigurationError, Unreachable } from "./errors.js";
 import type { HandlerReference, ResultOf } from "./handler.js";
+import { checkOptions } from "./options.js";
 import {
   type CallArguments,
   callPlan,
@@ -105,7 +106,9 @@ export class AmqpPublisher {
   private consumer: Promise<unknown> | undefined;
 
   /** Connects on first use, and reconnects automatically. */
-  constructor({ url, token, exchange, patienceMs, ...acting }: AmqpPublisherOptions) {
+  constructor(options: AmqpPublisherOptions) {
+    checkOptions(options, ["url", "token", "exchange", "patienceMs", "tenant", "user", "groups"]);
+    const { url, token, exchange, patienceMs, ...acting } = options;
     // The URL may hold a password, so no error repeats it.
     if (!/^amqps?:/.test(url) || !URL.canParse(url)) {
       throw new TypeError("url: expected a broker URL such as amqp://user@host");

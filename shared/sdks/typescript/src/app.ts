@@ -1,8 +1,7 @@
 // Defines durable functions and their steps.
 
 import { randomUUID } from "node:crypto";
-import { checkDefaults } from "./approvals/defaults.js";
-import { Client, type ClientOptions } from "./client/client.js";
+import { CLIENT_OPTIONS, Client, type ClientOptions } from "./client/client.js";
 import type { Key } from "./client/messages.js";
 import { copy } from "./codec.js";
 import { Conversation } from "./conversations/conversation.js";
@@ -13,6 +12,7 @@ import {
   defineConversation,
   type StateOption,
 } from "./conversations/definition.js";
+import { Permanent } from "./errors.js";
 import { stepHandler, taskBody } from "./functions/bodies.js";
 import { callChild, startDetached } from "./functions/children.js";
 import { activeTask, callingTask } from "./functions/context.js";
@@ -39,18 +39,19 @@ import {
   taskInput,
   type ValueOptions,
 } from "./functions/definitions.js";
-import { checkDirectCall, directly, LOCAL_TASK } from "./functions/direct-calls.js";
+import { checkOrigin, inTask, LOCAL_TASK, runBody } from "./functions/direct-calls.js";
 import type { Middleware } from "./functions/middleware.js";
 import { BUILT_IN } from "./functions/operations.js";
-import { call, callMethod, runDirectly } from "./functions/steps.js";
+import { call, callMethod, refuseNested, runDirectly, runPlain } from "./functions/steps.js";
 import type { Handler } from "./handler.js";
+import { checkOptions } from "./options.js";
 import { STEP_FIELDS } from "./plan.js";
 import type { Schema, SchemaInput, SchemaOutput } from "./values/schema.js";
 import { checkSensitive } from "./values/sensitive.js";
 import { unpack } from "./values/unpack.js";
 import { checkName } from "./worker/attempt.js";
 import { Sources } from "./worker/build.js";
-import { type ServeOptions, Worker, type WorkerOptions } from "./worker/worker.js";
+import { type ServeOptions, WORKER_OPTIONS, Worker, type WorkerOptions } from "./worker/worker.js";
 
 type AsyncMethod = (...values: never[]) => Promise<unknown>;
 
@@ -66,13 +67,20 @@ export interface MethodDecorator {
 
 type AnyValueOptions = ValueOptions<Schema | undefined, OutputOption>;
 
-export type AppOptions = ClientOptions & Pick<WorkerOptions, "build">;
+export interface AppOptions extends ClientOptions, Pick<WorkerOptions, "build"> {
+  /**
+   * The app's name, such as `billing`. It owns the names of its tasks, steps and schedules, so the
+   * server refuses another app's worker that has one of them on the same queue.
+   */
+  name?: string | undefined;
+  /** The queue of its tasks. The default is the app's name, or else `default`. */
+  queue?: string | undefined;
+}
 
 /**
  * A set of tasks and steps. Connects on first use.
  *
- * Any worker of a queue that has a step's name can run that step, which lets you deploy steps
- * separately. Give unrelated apps their own queues, so that equal names do not mix their steps.
+ * Give each app a `name`. Apps without one count as a single app.
  *
  * Several copies of this version of the package in one process share their tasks, and `instanceof`
  * recognizes the errors of each.
@@ -83,17 +91,17 @@ export class App {
   // Truly private, so that logging an app does not reveal its token.
   readonly #options: AppOptions;
   private readonly sources = new Sources();
-  private readonly registry: Registry = {
-    steps: new Map(),
-    tasks: new Map(),
-    cleanup: [],
-    middleware: [],
-  };
+  private readonly registry: Registry;
   private readonly names = new Set<string>();
 
   constructor(options: AppOptions = {}) {
-    this.#options = options;
-    this.client = new Client(options);
+    checkOptions(options, ["name", "queue", "build", ...CLIENT_OPTIONS]);
+    const { name, queue = name, build: _, ...connection } = options;
+    if (name !== undefined) checkName("app", name);
+    if (queue !== undefined) checkName("queue", queue);
+    this.#options = { ...options };
+    this.client = new Client(connection);
+    this.registry = { queue, steps: new Map(), tasks: new Map(), cleanup: [], middleware: [] };
   }
 
   /** Defines a step whose input has a schema. */
@@ -130,38 +138,42 @@ export class App {
     const { options, isCleanup } = splitCleanup(rest);
     // Outside a function, no code could handle the step's failure.
     const { on_failure: _, ...fields } = stepFields(options);
+    const { registry } = this;
+    const isNested = inTask();
+    if (isNested) refuseNested(name, options);
     this.reserve("step", name);
     this.sources.add(body, this.step);
-    const handlerFor = (code: Handler) => stepHandler(contract, code, this.registry);
-    const approved: Handler = (input, attempt) => {
-      checkDefaults(body, input);
-      return body(input, attempt);
-    };
+    const handlerFor = (code: Handler) => stepHandler(contract, code, registry);
     const step = {
       name,
       options,
       isCleanup,
       contract: { ...contract, body },
-      run: handlerFor(options.approval ? approved : body),
+      run: handlerFor(body),
+      registry,
+      isNested,
       handlerFor,
-      [STEP_FIELDS]: fields,
+      [STEP_FIELDS]: { ...fields, queue: options.queue ?? registry.queue },
     };
     this.registry.steps.set(name, step);
     if (isCleanup) this.registry.cleanup.push(name);
     const invoke = (input: unknown, overrides?: object) =>
-      activeTask() ? call(step, input, overrides) : runDirectly(step, step.run, input, overrides);
-    return callable(invoke, step);
+      activeTask()
+        ? call(step, input, overrides)
+        : runDirectly(step, step.run, input, `${name}.function(…)`, overrides);
+    const plain = (input: unknown) => runBody(name, () => runPlain(name, step.run, input));
+    return callable(invoke, { ...step, function: plain });
   }
 
   /**
    * Returns a decorator that makes a method a step. It runs on the instance that the task calls it
    * on, which is not recorded. Its arguments and result keep their types.
    *
-   * The instance exists only in the task's process, so a method cannot have `queue`, `concurrency`,
-   * `rate` or `cleanup`. Without decorators, write
+   * The instance exists only in the task's process, so a method cannot have `approval`, `queue`,
+   * `concurrency`, `rate` or `cleanup`. Without decorators, write
    * `Shop.prototype.refund = app.method("refund")(Shop.prototype.refund)`.
    *
-   * For example: `@app.method("refund", { approval: true }) async refund(order: string) { … }`.
+   * For example: `@app.method("refund", { effect: "irreversible" }) async refund(order: string) { … }`.
    */
   method(name: string, options: InlineOptions = {}): MethodDecorator {
     const remote = ["queue", "concurrency", "rate", "cleanup"].find((option) => option in options);
@@ -177,9 +189,10 @@ export class App {
         throw new TypeError("app.method(): expected an async method");
       checkSensitive(options.sensitive, method as AsyncMethod);
       this.reserve("step", name);
-      return function (this: unknown, ...values: unknown[]) {
+      function step(this: unknown, ...values: unknown[]) {
         return callMethod({ name, options }, method as () => unknown, this, values, registry);
-      };
+      }
+      return Object.assign(step, { function: method });
     };
     const decorate = (method: unknown, _?: unknown, descriptor?: PropertyDescriptor) =>
       descriptor ? { ...descriptor, value: wrap(descriptor.value) } : wrap(method);
@@ -232,7 +245,7 @@ export class App {
     const { contract, rest } = splitContract(name, all);
     const task: TaskDefinition = {
       name,
-      ...splitSchedule(rest),
+      ...splitSchedule(rest, this.registry),
       contract: { ...contract, body },
       body: taskBody(contract, body, rest.acceptance),
       registry: this.registry,
@@ -248,7 +261,13 @@ export class App {
     };
     const startOrSignal = (key: Key, signal: string, payload?: unknown, options?: object) =>
       this.client.startOrSignal<unknown>(task, key, signal, payload, options);
-    return callable(invokeTask.bind(undefined, task), { ...task, start, startOrSignal });
+    const plain = (input: unknown) => runBody(name, () => runTaskBody(task, input));
+    return callable(invokeTask.bind(undefined, task), {
+      ...task,
+      start,
+      startOrSignal,
+      function: plain,
+    });
   }
 
   /** Defines a conversation whose messages have a schema. */
@@ -329,11 +348,14 @@ export class App {
 
   /** Creates a worker for the definitions so far. By default it serves all their queues. */
   worker(options: WorkerOptions = {}): Worker {
-    const { steps, tasks } = this.registry;
+    checkOptions(options, WORKER_OPTIONS);
+    const { steps, tasks, queue = "default" } = this.registry;
+    const { name, url, token, build } = this.#options;
     const definitions = [...tasks.values(), ...steps.values()];
     if (definitions.length === 0) throw new Error("the app is empty; define a task or step first");
-    const queues = definitions.map(({ options }) => options.queue ?? "default");
-    const worker = new Worker({ ...this.#options, queues, ...options });
+    const queues = definitions.map(({ options }) => options.queue ?? queue);
+    const worker = new Worker({ url, token, build, queues, ...options });
+    worker.belongTo(name);
     for (const step of steps.values()) worker.handler(step);
     // The app's token is not sent to a server other than its own.
     const owner = options.url === undefined ? this.#options : undefined;
@@ -352,6 +374,7 @@ export class App {
    * uncaught errors are left to the host.
    */
   async serve({ signal, ...options }: WorkerOptions & ServeOptions = {}): Promise<void> {
+    checkOptions(options, [...WORKER_OPTIONS, "signal"]);
     await this.worker(options).serve({ signal });
   }
 
@@ -378,14 +401,21 @@ function invokeTask(task: TaskDefinition, input: unknown, options = {}): Promise
     checkOneInput(task.name, options);
     const parent = callingTask(task.name);
     if (parent) return callChild(parent, task, input, options);
-    checkDirectCall("task", task.name, { ...task.options, ...options });
-    const context = { id: LOCAL_TASK + randomUUID(), signal: new AbortController().signal };
-    const json = copy<never>(taskInput(task.name, input), "input");
-    const output = directly(() => task.body(json, context));
-    return Promise.resolve(output).then((value) => unpack(copy(value, "output"), "output"));
+    checkOrigin(task.name);
+    throw new Permanent(
+      `${task.name} is a task, so calling it outside one would skip its approvals, limits and ` +
+        `record. Start it with ${task.name}.start(…). In a test, ${task.name}.function(…) runs ` +
+        "its code alone",
+    );
   } catch (error) {
     return Promise.reject(error);
   }
+}
+
+async function runTaskBody(task: TaskDefinition, input: unknown): Promise<unknown> {
+  const context = { id: LOCAL_TASK + randomUUID(), signal: new AbortController().signal };
+  const output = await task.body(copy<never>(taskInput(task.name, input), "input"), context);
+  return unpack(copy(output, "output"), "output");
 }
 
 /** Copies properties to a function. Assignment would fail for `name`. */

@@ -9,9 +9,10 @@ import { failedResponse } from "./fetch/responses.js";
 import { activeAttempt, activeTask, type TaskScope } from "./functions/context.js";
 import { LOCAL_TASK } from "./functions/direct-calls.js";
 import { isLimited, isMetered } from "./models/budget.js";
+import { refuseModelApproval } from "./models/failures.js";
 import { checkFees, type Fees } from "./models/fees.js";
 import { pricingOf } from "./models/prices.js";
-import { checkOptions } from "./plan.js";
+import { checkOptions } from "./options.js";
 import type { Attempt } from "./worker/attempt.js";
 import { followHandlers, handlerAttempt } from "./worker/handler-context.js";
 
@@ -41,6 +42,7 @@ followHandlers();
  * @example new OpenAI({ fetch: durableFetch() })
  */
 export function durableFetch(options: FetchOptions = {}): typeof fetch {
+  refuseModelApproval(options);
   checkOptions(options, ["price", "fees", "fetch", ...STEP_OPTIONS]);
   const { price, fees = {}, fetch: send = globalThis.fetch, ...stepOptions } = options;
   // An invalid price throws here, rather than at the first request.

@@ -31,14 +31,14 @@ export interface RateLimit {
 export type SingletonMode = "skip" | "replace" | "join";
 
 export interface Singleton {
-  /** By default, all tasks of a kind share one key. Templates can read `input.NAME`. */
+  /** The default is the task's kind, and with `join` also its input. Templates can read `input.NAME`. */
   key?: string;
   /** The default is `skip`. */
   mode?: SingletonMode;
 }
 
 export interface Debounce {
-  /** By default, all tasks of a kind share one key. Templates can read `input.NAME`. */
+  /** The default is the task's kind and input. Templates can read `input.NAME`. */
   key?: string;
   /** How long a task waits for a newer one to replace it. */
   period: string;
@@ -53,7 +53,7 @@ export type DelayedStart = ({ in?: string; at?: never } | { at?: string | Date; 
 
 /** The flow control options of a step. */
 export interface StepFlow {
-  /** A number is the maximum that run at once. A task that is waiting does not count. */
+  /** A number is the maximum that run at once. A task keeps its slot until it ends. */
   concurrency?: number | ConcurrencyLimit;
   /** Limits how often attempts start. */
   rate?: RateLimit;
@@ -84,8 +84,8 @@ export const ROOT_FLOW = ["fairness", "singleton", "debounce", "start"];
  * the schedule, `App.run` throws `ApiError`.
  *
  * A schedule belongs to the principal that created it, so give all of an app's workers the same
- * one. A paused schedule stays paused when a worker starts. To remove one, call
- * `Client.deleteSchedule`.
+ * one. A paused schedule stays paused when a worker starts. Deploying an app without a
+ * `cron` deletes its schedule.
  */
 export type ScheduleOptions = (
   | { cron: string; every?: never }

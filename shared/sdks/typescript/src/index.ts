@@ -82,7 +82,7 @@ export type { Journal, JournalEntry } from "./functions/protocol.js";
 export { publish, setLabels } from "./functions/publish.js";
 export { call, runStep } from "./functions/steps.js";
 export { defineHandler, type Handler, type HandlerDefinition } from "./handler.js";
-export type { FunctionPlan, LeaseTerms, Plan, StartOptions, Step } from "./plan.js";
+export type { ApprovalTerms, FunctionPlan, LeaseTerms, Plan, StartOptions, Step } from "./plan.js";
 export { type ActingOptions, actingFor, currentTenant, currentUser } from "./tenancy.js";
 export type { Address } from "./transport/address.js";
 export type { Schemas } from "./types.js";

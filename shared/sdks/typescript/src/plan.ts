@@ -2,11 +2,13 @@
 
 import { randomUUID } from "node:crypto";
 import { Snapshot } from "./codec.js";
+import { callOptions } from "./floor.js";
 import { ROOT_FLOW, type RootFlow, STEP_FLOW, type StepFlow } from "./flow.js";
 import type { InputOf } from "./handler.js";
+import { checkOptions } from "./options.js";
 import type { Schemas } from "./types.js";
 import { packInput } from "./values/pack.js";
-import { mergeSensitive, type Sensitive } from "./values/sensitive.js";
+import type { Sensitive } from "./values/sensitive.js";
 import type { Cost } from "./worker/costs.js";
 
 /** A plan. See `docs/reference/plans.md` for all fields. */
@@ -57,6 +59,21 @@ export interface LeaseTerms {
   >;
 }
 
+/** Who must approve a step, and what they see. See `docs/reference/plans.md` for all fields. */
+export interface ApprovalTerms {
+  /** A CEL condition, such as `args.cents > 500`. The step asks unless it is false. */
+  if?: string;
+  /** Principals such as `group:finance`. `end_user` is the user for whom the task was started. */
+  by?: string | string[];
+  /** The number of approvals required. The default is 1. */
+  quorum?: number;
+  /** With `false`, the task's owner cannot answer. */
+  owner?: boolean;
+  /** How long to wait for an answer. The default is no limit. */
+  expires?: string;
+  [field: string]: unknown;
+}
+
 /** The options that become fields of a step. Keep `STEP_OPTIONS` and `ANNOUNCED` in line with them. */
 export interface StepFieldOptions extends StepFlow {
   /** The queue whose workers run it. */
@@ -73,10 +90,13 @@ export interface StepFieldOptions extends StepFlow {
       };
   /** A duration limits each attempt. */
   timeout?: string | { attempt?: string; heartbeat?: string; queue?: string; total?: string };
-  /** Requires approval before the handler runs. `false` overrides the definition. */
-  approval?: boolean | Record<string, unknown>;
-  /** Declares a side effect: `idempotent`, `checkable` or `irreversible`. */
-  effect?: Schemas["EffectClass"] | { class: Schemas["EffectClass"]; [field: string]: unknown };
+  /** Requires approval before the handler runs. Without an `effect`, it is then `irreversible`. */
+  approval?: boolean | ApprovalTerms;
+  /** Declares a side effect: `idempotent`, `checkable` or `irreversible`, or that there is `none`. */
+  effect?:
+    | "none"
+    | Schemas["EffectClass"]
+    | { class: Schemas["EffectClass"]; [field: string]: unknown };
   /** The most that one attempt costs, such as `{ usd: 0.4 }`. It is charged if none is reported. */
   cost?: Cost | { estimate: Cost };
   /** Provides the task's directory as `attempt.workspace`. */
@@ -91,7 +111,7 @@ export interface PlanOptions extends RootFlow {
   goal?: string;
   /** Names and values by which you can filter tasks. */
   labels?: Record<string, string>;
-  /** The budget and permissions. A call changes only the terms and limits that it names. */
+  /** The budget and permissions. A call can narrow the terms and limits that it names. */
   lease?: LeaseTerms;
   /** A duration or a `Date` fails the task when it passes. */
   deadline?: string | Date | { in?: string; at?: string | Date; then?: "pause" | "fail" | "stop" };
@@ -171,7 +191,7 @@ export const STEP_FIELDS = Symbol.for("standfast.stepFields");
 
 /** Returns the plan that calls one handler with literal input. */
 export function callPlan(
-  handler: string | { name: string; [STEP_FIELDS]?: object },
+  handler: string | { name: string; options?: object; [STEP_FIELDS]?: object },
   input: unknown,
   options: StartOptions = {},
 ): Plan {
@@ -185,12 +205,12 @@ export function callPlan(
   if (input !== undefined)
     step.args = isAppStep ? packInput(input, `${name}.input`) : new Snapshot(input, "input");
   if (options.waitForHandlers) plan.wait_for_handlers = true;
-  for (const [option, value] of Object.entries(options)) {
-    if (value === undefined || value === null) continue;
+  const all = callOptions(name, (isAppStep && handler.options) || {}, options);
+  for (const [option, value] of Object.entries(all)) {
+    if (Reflect.get(options, option) == null || value == null) continue;
     if (STEP_OPTIONS.includes(option)) step[option] = expand(option, value);
     if (PLAN_OPTIONS.includes(option)) plan[fieldOf(option)] = expand(option, value);
   }
-  Object.assign(step, mergeSensitive(defaults ?? {}, options));
   // Steps that the handler adds inherit it from the task.
   if (step.priority !== undefined) plan.priority = step.priority;
   return plan;
@@ -210,37 +230,6 @@ export function expandStep(step: Step): Step {
 export function fieldOf(option: string): string {
   if (option === "publishResult") return "publish_result";
   return option === "completeWhen" ? "complete_when" : option;
-}
-
-/**
- * Overrides a definition's options. `undefined` overrides nothing, and its lease keeps the terms and
- * limits that are not named, and the approvals that it requires.
- */
-export function mergeOptions<A extends object, B extends object>(defined: A, given: B): A & B {
-  const merged = { ...override(defined, given), ...mergeSensitive(defined, given) };
-  const { approval } = defined as { approval?: unknown };
-  // Requiring an approval must not drop its approvers.
-  if (Reflect.get(given, "approval") === true && approval && typeof approval === "object") {
-    Object.assign(merged, { approval });
-  }
-  const [old, lease] = [defined, given].map((it) => (it as { lease?: LeaseTerms }).lease);
-  if (!old || typeof lease !== "object" || !lease) return merged;
-  const terms = override(old, lease);
-  if (old.approve && lease.approve)
-    terms.approve = [...new Set([old.approve, lease.approve].flat())];
-  if (old.limits) terms.limits = override(old.limits, lease.limits ?? {});
-  for (const [meter, limit] of Object.entries(terms.limits ?? {})) {
-    const before = old.limits?.[meter];
-    if (!terms.limits || before === undefined || limit === before) continue;
-    const [one, other] = [before, limit].map((it) => (typeof it === "object" ? it : { limit: it }));
-    terms.limits[meter] = { ...one, ...other };
-  }
-  return { ...merged, lease: terms };
-}
-
-function override<A extends object, B extends object>(defined: A, given: B): A & B {
-  const named = Object.entries(given).filter(([, value]) => value !== undefined && value !== null);
-  return { ...defined, ...(Object.fromEntries(named) as B) };
 }
 
 /** Converts the short form of one option. */
@@ -274,16 +263,6 @@ export function expandCost(cost: StepFieldOptions["cost"]): { estimate: Cost } |
   if (cost === undefined || cost === null) return cost;
   if (typeof cost !== "object") throw new TypeError("cost: expected amounts, such as { usd: 0.4 }");
   return "estimate" in cost ? (cost as { estimate: Cost }) : { estimate: cost };
-}
-
-/** Rejects misspelled options, which JavaScript callers would otherwise not notice. */
-export function checkOptions(options: object, known: string[]): void {
-  if (typeof options !== "object" || options === null) {
-    throw new TypeError(`options: expected an object with any of: ${known.join(", ")}`);
-  }
-  const unknown = Object.keys(options).find((name) => !known.includes(name));
-  if (unknown === undefined) return;
-  throw new TypeError(`unknown option "${unknown}"; expected one of: ${known.join(", ")}`);
 }
 
 /** Returns a key that makes retries of a submission safe, unless the plan has its own. */

@@ -72,6 +72,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/apps/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /** Releases the names of an app that has no workers, and deletes its declared schedules. */
+        delete: operations["workers_forget_app"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/builds": {
         parameters: {
             query?: never;
@@ -2113,6 +2130,11 @@ export interface components {
         };
         /** @description Announces a worker. An announcement expires unless it is repeated. */
         Announce: {
+            /**
+             * @description The name of the worker's app, written like a queue's. A handler on a queue belongs to the
+             *     first named app that announces it, and other workers are refused.
+             */
+            app?: string | null;
             /** @description The version of the worker's code: up to 128 ASCII characters without spaces. */
             build?: string | null;
             /**
@@ -2142,6 +2164,11 @@ export interface components {
              * @description The number of running attempts. The default is 0.
              */
             running?: number | null;
+            /**
+             * @description The names of all schedules that the worker's code declares. Its app's other declared
+             *     schedules are deleted. Without this field, none are.
+             */
+            schedules?: string[] | null;
             /** @description The default `approval`, `effect` and `undo` of other handlers, for steps that omit them. */
             steps?: {
                 [key: string]: unknown;
@@ -2365,11 +2392,24 @@ export interface components {
              */
             workers: number;
         };
+        /** @description The data that a tool runs from, besides its arguments. At most 64 KiB. */
+        CallCoverage: {
+            /** @description The tool's declared context, by name. An approval shows and covers it. */
+            context?: {
+                [key: string]: unknown;
+            };
+            /** @description The default arguments, by path. An approval shows and covers those that the call omits. */
+            defaults?: {
+                [key: string]: unknown;
+            };
+            /** @description A JSON Schema of the arguments, which validates an approver's changes. */
+            parameters?: unknown;
+        };
         /**
          * @description How a call is executed.
          * @enum {string}
          */
-        CallKind: "step" | "inline" | "value" | "continue" | "state" | "messages" | "save" | "publish" | "callback";
+        CallKind: "step" | "local" | "inline" | "value" | "continue" | "state" | "messages" | "save" | "publish" | "callback";
         /**
          * @description How a call settled.
          * @enum {string}
@@ -2876,7 +2916,7 @@ export interface components {
             /** @description The resource or recipient that the side effect affects. */
             target?: string | null;
         };
-        /** @description The result of deleting a schedule or trigger. */
+        /** @description The result of deleting a schedule, trigger or app. */
         DeleteResponse: {
             /** @description False if it did not exist. */
             deleted: boolean;
@@ -3173,13 +3213,9 @@ export interface components {
         FunctionCall: {
             /** @description An earlier call whose arguments this one extends. */
             base?: string | null;
-            /**
-             * @description What an inline call runs besides its arguments: `captured` values by name, and a digest of
-             *     its `code`. An approval shows and covers them. At most 16 KiB.
-             */
-            binds?: unknown;
             /** @description If `base` is a `state` call: the parts of the conversation's state that the arguments omit. */
             copies?: unknown[];
+            covers?: components["schemas"]["CallCoverage"] | null;
             /** @description A digest of the target and arguments. */
             fingerprint: string;
             /** @description Up to 128 bytes that help the SDK to recognise the call on replay. It is never compared. */
@@ -4620,10 +4656,19 @@ export interface components {
         };
         /** @description Defines a schedule. Set one of `cron` and `every`, and one of `function` and `plan`. */
         ScheduleRequest: {
+            /** @description The named app that declares it. */
+            app?: string | null;
+            /** @description The build that declares it. The definition of the newest connected build applies. */
+            build?: string | null;
             /** @description Which missed runs start: `none`, `latest` (the default) or `all`. */
             catch_up?: string | null;
             /** @description A cron expression with five fields, or six with seconds first. */
             cron?: string | null;
+            /**
+             * @description Set by SDKs for `cron`. The schedule is deleted once the app's newest connected build does
+             *     not announce it. It needs `function` and `queue`, and the name `FUNCTION` or `APP.FUNCTION`.
+             */
+            declared?: boolean;
             /** @description An interval, such as `15m`. */
             every?: string | null;
             /** @description The function to start. */
@@ -4639,6 +4684,8 @@ export interface components {
             overlap?: string | null;
             /** @description The plan to start, or `{"function": NAME}` with options. */
             plan?: unknown;
+            /** @description The queue of the function. */
+            queue?: string | null;
             /** @description An IANA time zone. Defaults to `UTC`. */
             timezone?: string | null;
         };
@@ -4825,7 +4872,7 @@ export interface components {
         };
         /** @description The authenticated caller. */
         SessionView: {
-            /** @description Whether the caller authenticated with a token. False for unauthenticated local access. */
+            /** @description Always true, because every caller needs a token. */
             by_token: boolean;
             /** @description The principal, such as `user:ana`. */
             principal: string;
@@ -6001,6 +6048,8 @@ export interface components {
         };
         /** @description A worker that is online. */
         WorkerView: {
+            /** @description The name of the worker's app, if it has one. */
+            app?: string | null;
             /** @description The version of the worker's code, if it announces one. */
             build?: string | null;
             /**
@@ -6165,6 +6214,38 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Ready"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    workers_forget_app: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The app's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The app does not exist */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeleteResponse"];
                 };
             };
             /** @description An error */

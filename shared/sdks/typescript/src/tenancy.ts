@@ -6,7 +6,7 @@ import type { Key } from "./client/messages.js";
 import { shared } from "./copies.js";
 import { Permanent } from "./errors.js";
 import { activeTask, misuse } from "./functions/context.js";
-import { checkOptions } from "./plan.js";
+import { checkOptions } from "./options.js";
 
 /** An end user. Omit `user` for none: `undefined` and `""` are errors. */
 export interface UserOptions {

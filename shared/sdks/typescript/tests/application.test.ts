@@ -7,7 +7,6 @@ import {
   App,
   continueAsNew,
   currentAttempt,
-  directly,
   inTask,
   type Middleware,
   Permanent,
@@ -29,7 +28,7 @@ function spyOn(method: "log" | "warn"): unknown[][] {
   return spy.mock.calls;
 }
 
-test("a method runs on its caller's instance, also after an approval and a retry", async () => {
+test("a method runs on its caller's instance, also after a retry", async () => {
   const app = rig.app();
   class Shop {
     constructor(readonly rate: number) {}
@@ -39,18 +38,13 @@ test("a method runs on its caller's instance, also after an approval and a retry
       return [this.rate * count, at];
     }
   }
-  Shop.prototype.price = app.method("price", { approval: true, ...QUICK_RETRY })(
-    Shop.prototype.price,
-  );
+  Shop.prototype.price = app.method("price", QUICK_RETRY)(Shop.prototype.price);
   const job = app.task("shopping", async () => {
     const prices = await Promise.all([2, 5].map((rate) => new Shop(rate).price(3, new Date(rate))));
     return prices.map(([price, at]) => [price, at.getTime()]);
   });
   rig.serve(app, REPLAYING);
   const task = await job.start();
-  await rig.suspended(task.id, "price-2");
-  expect(JSON.stringify((await rig.held(task.id, "price-1")).question)).toContain("00.002Z");
-  for (const step of ["price-2", "price-1"]) await rig.answer(task.id, step, "approve");
   expect(await rig.result(task)).toEqual([
     [6, 2],
     [15, 5],
@@ -220,32 +214,10 @@ test("serve leaves signals and uncaught errors to its host, and stops when abort
   const host = new AbortController();
   const serving = app.serve({ signal: host.signal });
   expect(await rig.result(job.start())).toEqual([true, true]);
-  expect([inTask(), await job()]).toEqual([false, [false, false]]);
+  expect([inTask(), await job.function()]).toEqual([false, [false, false]]);
   expect(hooks()).toEqual(before);
   host.abort();
   await serving;
-});
-
-test("outside a test, a direct call that skips a guard logs one warning", async () => {
-  const warnings = spyOn("warn");
-  const app = new App();
-  const [plain, refund] = [
-    app.step("plain", () => 1),
-    app.step("refund", () => 1, { approval: true }),
-  ];
-  const job = app.task("direct", () => refund());
-  await refund();
-  await job();
-  vi.stubEnv("NODE_ENV", "production").stubEnv("VITEST", undefined);
-  onTestFinished(() => void vi.unstubAllEnvs());
-  await plain();
-  await directly(refund);
-  expect(warnings).toEqual([]);
-  for (const call of [refund, refund, job]) await call();
-  expect(warnings).toEqual([
-    [expect.stringMatching(/step refund was called outside a task.*ignores its `approval`/)],
-    [expect.stringMatching(/task direct was called outside a task.*direct\.start\(\)/)],
-  ]);
 });
 
 test("a second copy of the package shares the first one's errors and tasks", async () => {

@@ -85,8 +85,9 @@ test("a continuation keeps the options of its start, not of its definition", asy
 
 test("an answer applies only to the hold that was seen, and events cross generations", async () => {
   const app = rig.app();
+  const pay = app.step("pay", (_, attempt) => attempt.log("paid"), { approval: true });
   const job = app.task("asking", async ({ isLast }: { isLast?: boolean }) => {
-    await runStep("pay", (attempt) => attempt.log("paid"), { approval: true });
+    await pay();
     return isLast ?? continueAsNew({ isLast: true });
   });
   rig.serve(app);

@@ -59,6 +59,7 @@ test.each(vectors.replay)("replay: $name", async ({ script, entries, open, expec
     claim: { task: "test", step: "main", attempt: 2, input: {} },
     signal: new AbortController().signal,
     isDraining: false,
+    spareSlots: 0,
     handler: () => undefined,
     runCall: async () => undefined,
     async sync({ from, calls, missing }) {

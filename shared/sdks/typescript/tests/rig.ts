@@ -21,6 +21,7 @@ export class Rig {
     beforeAll(async () => {
       this.server = await localServer({ binary: BINARY, env: process.env });
       this.client = this.server.client;
+      process.env.STANDFAST_TOKEN = this.server.token; // For the clients that get only a URL.
     });
     afterAll(() => this.server?.close());
   }

@@ -3,7 +3,7 @@
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import * as sf from "../src/index.js";
-import { durationMs } from "../src/testing/duration.js";
+import { durationMs } from "../src/values/duration.js";
 
 // biome-ignore lint/suspicious/noExplicitAny: scenarios.md describes the fields
 export type Json = Record<string, any>;

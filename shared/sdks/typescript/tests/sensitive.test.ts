@@ -83,6 +83,7 @@ test.each<[string, unknown, string, string]>([
   expect(await task.result()).toEqual(input);
   const visible = (await shown(task.id)) + (await task.logs(`${echo.name}-1`)) + output();
   expect(visible).toContain("[masked]");
+  expect(output()).not.toContain("got");
   expect(visible).not.toContain(text);
   expect(await replay(job, await rig.client.journal(task.id))).toMatchObject({ output: input });
   expect((await runTask(job)).output).toEqual(input);
@@ -104,7 +105,7 @@ test.each([{}, { queue: "other" }])(
     rig.serve(app);
     const task = await job.start({ card: { number: CARD, expires: DATE } });
     await expect(task.result()).rejects.toThrow("declined");
-    expect(output()).toMatch(/is charged.*failed: Permanent.*at decline/s);
+    expect(output()).toMatch(/a line is omitted.*failed: Permanent.*at decline/s);
     expect(output() + (await shown(task.id))).not.toContain(CARD);
   },
 );

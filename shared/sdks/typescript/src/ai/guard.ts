@@ -4,12 +4,12 @@
 // events. It sends nothing anywhere.
 
 import * as ai from "ai";
-import { sourceOf } from "../approvals/source.js";
 import { shared } from "../copies.js";
 import { type Closure, scopesOf } from "../functions/captures.js";
 import { activeAttempt, activeTask, misuse } from "../functions/context.js";
 import { LOCAL_TASK } from "../functions/direct-calls.js";
 import type { Execution } from "../functions/execution.js";
+import { sourceOf } from "../functions/source.js";
 import { delegateOf, isDefinition } from "./delegate.js";
 import type { CallContext, Request } from "./provider-types.js";
 import type { ToolCall } from "./tool-call.js";
@@ -53,7 +53,6 @@ class Watch {
   /** The names of the tools that an event has shown, or that have caused a warning. */
   readonly checkedTools = new Set<string>();
   readonly sensitive = new Set<string>();
-  hasTaskCodeTools = false;
   hasEvents = false;
   hasTimeout = false;
 
@@ -112,14 +111,6 @@ export function isStep(tool: Tool | undefined): boolean {
 
 export function noteTool(name: string): void {
   toolNames.add(name);
-}
-
-export function noteTaskCodeTool(execution: Execution): void {
-  watchOf(execution).hasTaskCodeTools = true;
-}
-
-export function hasTaskCodeTools(execution: Execution): boolean {
-  return watchOf(execution).hasTaskCodeTools;
 }
 
 /** Returns the sensitive fields of the tools that the task has passed to the AI SDK. */
@@ -186,7 +177,6 @@ function checkSettings(watch: Watch, event: StartEvent): string | undefined {
   for (const [name, tool] of Object.entries(tools)) {
     watch.checkedTools.add(name);
     for (const field of tool?.[SENSITIVE] ?? []) watch.sensitive.add(field);
-    watch.hasTaskCodeTools ||= Boolean(tool?.execute && !tool[HANDLING]);
   }
   watch.hasEvents = true;
   watch.hasTimeout = timeout !== undefined;

@@ -10,10 +10,11 @@ import { type StepOptions, stepFields } from "../functions/definitions.js";
 import type { Execution } from "../functions/execution.js";
 import { BUILT_IN } from "../functions/operations.js";
 import { Budget } from "../models/budget.js";
-import { MODEL_ATTEMPTS, withUncertainEffect } from "../models/failures.js";
+import { MODEL_ATTEMPTS, refuseModelApproval, withUncertainEffect } from "../models/failures.js";
 import type { Fees } from "../models/fees.js";
 import { type Price, type Pricing, pricingOf } from "../models/prices.js";
-import { checkOptions, expandCost } from "../plan.js";
+import { checkOptions } from "../options.js";
+import { expandCost } from "../plan.js";
 import { mergeSensitive } from "../values/sensitive.js";
 import { type Attempt, checkName } from "../worker/attempt.js";
 import { attemptsWithTools, failureInStep, modelFailure, readReply } from "./failures.js";
@@ -103,6 +104,7 @@ class ModelSteps {
     private readonly model: Model,
     options: ModelOptions,
   ) {
+    refuseModelApproval(options);
     checkOptions(options, ["name", "price", "fees", "steer", ...STEP_OPTIONS]);
     const { name = MODEL_STEP, price, fees, cost, steer = true, ...rest } = options;
     if (typeof steer !== "boolean" && typeof steer !== "function") {

@@ -2,10 +2,10 @@
 
 import { types } from "node:util";
 import { deflateRawSync, inflateRawSync } from "node:zlib";
-import { classesOf } from "../approvals/data.js";
 import { decode } from "../codec.js";
 import type { CallFailed } from "../errors.js";
 import { ERROR_HEADERS_BYTES_MAX, storedHeaders } from "../models/headers.js";
+import { classesOf } from "../values/classes.js";
 import { errorData } from "../values/error-data.js";
 import { isRecord, unpack } from "../values/unpack.js";
 import { jsonOf } from "./results.js";

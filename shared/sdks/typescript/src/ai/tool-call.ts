@@ -1,6 +1,6 @@
 // One call of a tool's own code: runs its attempts, and turns their record back into its outcome.
 
-import { encode } from "../codec.js";
+import { encode, type Snapshot } from "../codec.js";
 import { CallFailed } from "../errors.js";
 import { outputOf } from "../functions/call.js";
 import type { Closure } from "../functions/captures.js";
@@ -10,6 +10,7 @@ import type { JournalEntry } from "../functions/protocol.js";
 import { WRITER_MARK } from "../functions/recorded.js";
 import type { Attempt } from "../worker/attempt.js";
 import { markNotSent } from "../worker/outcome.js";
+import { CoveredContext } from "./covered-context.js";
 import { isControlError, permanent } from "./failures.js";
 import { toolAttempts } from "./guard.js";
 import { withSignal } from "./model-call.js";
@@ -49,6 +50,8 @@ export class ToolCall {
   preliminary: unknown[] = [];
   private readonly classes: Classes;
   private isRunning = false;
+  /** The context as it was last sent, if the call has an approval or effect. */
+  private covered: CoveredContext | undefined;
 
   constructor(
     private readonly definition: ToolDefinition,
@@ -57,16 +60,30 @@ export class ToolCall {
   ) {
     const { name, tool, classes, isLocal } = definition;
     const { execute } = tool;
-    const context = options.context ?? options.experimental_context;
+    const { context } = this;
     const body = execution.definition.contract?.body as Closure | undefined;
     const subject = { execute, tool, context, task: body, isLocal };
     this.classes = new Classes(classes, [execute, tool.toModelOutput, body, context]);
     this.state = new ToolState(name, subject, this.classes, execution);
   }
 
+  private get context(): unknown {
+    return this.options.context ?? this.options.experimental_context;
+  }
+
+  /** Returns the context to store. The next attempt runs with exactly that. */
+  cover(): Snapshot | undefined {
+    this.covered = new CoveredContext(this.definition.name, this.context);
+    return this.covered.stored;
+  }
+
   /** Runs an attempt, and returns the output to store. */
   async run(input: unknown, attempt: Attempt): Promise<unknown> {
+    const { covered } = this;
     const options = withSignal(this.options, attempt);
+    for (const key of ["context", "experimental_context"] as const) {
+      if (covered && key in options && options[key] === this.context) options[key] = covered.value;
+    }
     const { aborted, reason } = this.options.abortSignal ?? {};
     // The signal has fired while the step was starting, so the tool's listeners would never run.
     if (aborted) {
@@ -75,7 +92,7 @@ export class ToolCall {
       );
     }
     toolAttempts.set(attempt, this);
-    const end = this.begin();
+    const end = this.begin(covered);
     let stored: unknown;
     this.isRunning = true;
     try {
@@ -161,11 +178,12 @@ export class ToolCall {
   }
 
   /** Returns a function that returns the attempt's changes, and warns of those that it lacks. */
-  private begin(): ReturnType<ToolState["begin"]> {
+  private begin(covered: CoveredContext | undefined): ReturnType<ToolState["begin"]> {
     const { access } = this.state;
     const end = this.state.begin();
     const losses = access.closures && watchLosses(access, access.closures);
     return () => {
+      covered?.writeBack();
       const changes = end();
       for (const loss of losses?.() ?? []) this.warn(loss);
       return changes;

@@ -3,9 +3,9 @@
 import { randomUUID } from "node:crypto";
 import { isDeepStrictEqual, types } from "node:util";
 import { asSchema } from "ai";
-import { bind, isApproved } from "../approvals/binding.js";
-import { copy, decode, Snapshot } from "../codec.js";
+import { copy, Snapshot } from "../codec.js";
 import { CallCancelled, Permanent } from "../errors.js";
+import { callOptions, effectOf } from "../floor.js";
 import { stepHandler } from "../functions/bodies.js";
 import { type CallSpec, outputOf } from "../functions/call.js";
 import {
@@ -17,20 +17,24 @@ import {
   type TaskScope,
 } from "../functions/context.js";
 import { type StepOptions, stepFields, taskFields } from "../functions/definitions.js";
-import { LOCAL_TASK } from "../functions/direct-calls.js";
+import { guardOf, inTask, LOCAL_TASK, unguarded } from "../functions/direct-calls.js";
+import type { Covers } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
 import { FREE } from "../models/budget.js";
 import { expand, expandCost } from "../plan.js";
+import { checkDefaults, declareDefaults } from "../values/defaults.js";
+import { shapeOf } from "../values/json-schema.js";
+import { isSchema } from "../values/schema.js";
 import { fieldNames, mergeSensitive } from "../values/sensitive.js";
 import { Attempt } from "../worker/attempt.js";
 import { MemoryBackend } from "../worker/memory-backend.js";
+import { markNotSent } from "../worker/outcome.js";
 import { type Delegate, delegateOf, isDefinition, isTask } from "./delegate.js";
 import { attemptsWithTools } from "./failures.js";
 import { inFinishOrder } from "./finish-order.js";
 import {
   checkModel,
   HANDLING,
-  hasTaskCodeTools,
   noteApproval,
   noteHandled,
   noteToolCall,
@@ -43,19 +47,23 @@ import type { ApprovalCheck, CallContext, ExecutableTool } from "./provider-type
 import { jsonOf } from "./results.js";
 import { wrappedTools } from "./state/callbacks.js";
 import type { Class } from "./state/classes.js";
-import { withTaskPaused } from "./state/pause.js";
 import { openVariables } from "./state/variables.js";
-import { withValuesWatched } from "./state/watch.js";
 import { type Decision, takeDecision } from "./tool-approval.js";
 import { isAsyncIterable, ToolCall, type ToolDefinition } from "./tool-call.js";
 import { forModel } from "./tool-errors.js";
+import { checksOrigin, createdByTask, noteWrapped, outlivesTask } from "./tool-origin.js";
 import { Transcript } from "./transcript.js";
 
 /** The approval of one call: its plan field, and a function that may waive it. */
 interface Gate {
   approval: unknown;
   check?: CallSpec["needsApproval"];
+  /** Set if that function is known to waive it. */
+  isWaived?: boolean;
 }
+
+/** Leaves room for the context in the limit on `covers`. The worker checks a larger schema alone. */
+const PARAMETERS_CHARS_MAX = 8 * 1024;
 
 interface Settings extends StepOptions {
   name: string;
@@ -75,6 +83,9 @@ export class ToolStep {
   private readonly definition: ToolDefinition;
   /** A setting that only a step of its own can honour. */
   private readonly stepSetting: string | undefined;
+  /** An option that the AI SDK cannot enforce outside a task. */
+  private readonly guard: string | undefined;
+  private described: Covers | undefined;
   private readonly isWrappedInStep = activeAttempt() !== undefined;
 
   constructor(
@@ -107,7 +118,14 @@ export class ToolStep {
     const required = approval ?? (defined || Boolean(needsApproval) || undefined);
     // Neither `true` nor a default may replace more specific approvers.
     const terms = [own, defined, defaultApproval].find((it) => it && it !== true);
-    this.approval = expand("approval", required && (terms ?? required));
+    const call = { approval: defined ? own : required && (terms ?? required), ...options };
+    const floor =
+      target && (isTask(target) ? { ...target.options, approval: false } : target.options);
+    const merged = callOptions(target?.name ?? name, floor ?? {}, call) as StepOptions;
+    // A default names the approvers only if the definition has no terms.
+    const isDefault = defined === true && own === undefined;
+    this.approval = expand("approval", (isDefault && terms) || merged.approval);
+    this.guard = guardOf({ ...options, approval: approval ?? false });
     this.predicate = isFixed || typeof needsApproval !== "function" ? undefined : needsApproval;
     const settings = { delegate: target, approval: this.approval || undefined, ...options };
     this.stepSetting = Object.entries(settings).find(([, value]) => value !== undefined)?.[0];
@@ -121,9 +139,12 @@ export class ToolStep {
         "for `queue`, `concurrency` or `rate`, use `execute: delegate(step)` with an app.step()",
       );
     }
-    const all = { throwOnFailure: true, ...target?.options, ...options } as StepOptions;
+    const { approval: _, ...rest } = merged;
+    const all = { throwOnFailure: true, ...rest };
+    // Like an exception, a timeout ends the call. Only the loss of its worker repeats a tool.
+    if (!target && all.timeout) all.retry ??= 1;
     this.options = { ...all, cost: { estimate: { ...FREE, ...expandCost(all.cost)?.estimate } } };
-    stepFields(this.options);
+    stepFields({ ...this.options, approval: Boolean(this.approval) });
   }
 
   /** Returns the tool to pass to the AI SDK. */
@@ -138,12 +159,13 @@ export class ToolStep {
     };
     const onInputAvailable = async (context: CallContext) => {
       // An error in `execute` would only reach the model.
-      refuseInStep(this.key, this.stepSetting);
+      this.checkPlace();
       await tool.onInputAvailable?.(context);
       const task = activeTask();
       if (task && !this.interruptions) noteToolCall(task.execution, context, key);
     };
     wrappedTools.set(execute, tool);
+    noteWrapped(tool);
     const execution = activeTask()?.execution;
     if (execution) openVariables(execution, tool.execute);
     const needsApproval = this.asksCaller.bind(this);
@@ -162,6 +184,13 @@ export class ToolStep {
     };
   }
 
+  /** Refuses a call that is not made by a task, if it needs to be a step. */
+  private checkPlace(): void {
+    const { key, guard } = this;
+    refuseInStep(key, this.stepSetting);
+    if (guard && !inTask()) throw unguarded(`the tool ${key}`, guard, "the unwrapped tool");
+  }
+
   /** If the server asks for the approval, the AI SDK must not end its loop. */
   private asksCaller(input: unknown, context: CallContext): boolean | PromiseLike<boolean> {
     const task = activeTask();
@@ -178,7 +207,7 @@ export class ToolStep {
 
   /** In a step, the call is part of that step. Elsewhere it gets its own `currentAttempt()`. */
   private runWithoutTask(input: unknown, context: CallContext): unknown {
-    refuseInStep(this.key, this.stepSetting);
+    this.checkPlace();
     if (this.target) return this.target(input);
     const outer = activeAttempt();
     const isNested = outer && !outer.task.startsWith(LOCAL_TASK);
@@ -225,7 +254,7 @@ export class ToolStep {
     const { needsApproval, reason, isComputed } = decision;
     const own = this.hasApprovalOption && (this.approval as object);
     const approval = reason ? { says: reason, ...own } : own || expand("approval", true);
-    if (isComputed) return { approval, check: () => needsApproval };
+    if (isComputed) return { approval, check: () => needsApproval, isWaived: !needsApproval };
     return { approval: needsApproval || own ? approval : undefined };
   }
 
@@ -235,29 +264,22 @@ export class ToolStep {
     context: CallContext,
     gate: Gate,
   ): Promise<unknown[]> {
+    const options = { ...this.options, approval: Boolean(gate.approval) };
+    const isGuarded = options.approval || effectOf(options) !== "none";
+    const asks = options.approval && !gate.isWaived;
+    if (isGuarded && checksOrigin(execution, this.key, this.tool, asks)) {
+      return new Promise(() => {});
+    }
     const call = new ToolCall(this.definition, context, execution);
-    const spec = this.inline(input, this.options, (args, attempt) => call.run(args, attempt));
-    const state = call.state.access.bound();
-    const bound = {
-      closure: this.tool.execute,
-      instance: this.tool,
-      args: [input, context],
-      state,
-    };
-    const gated = withGate(spec, gate);
-    const { body, binding } = bind(gated.step, spec.body, bound, execution.definition);
-    const watched: Handler = (args, attempt) =>
-      binding && isApproved(gated.step, execution.definition, attempt)
-        ? withValuesWatched(execution, binding, call.state, attempt, () => body(args, attempt))
-        : body(args, attempt);
-    const exclusive: Handler = (args, attempt) =>
-      binding && hasTaskCodeTools(execution) && call.state.objects.size > 0
-        ? withTaskPaused(execution, binding, attempt, () => watched(args, attempt))
-        : watched(args, attempt);
+    const spec = this.inline(input, options, (args, attempt) => {
+      if (attempt.approved && !outlivesTask(this.tool)) throw markNotSent(createdByTask(this.key));
+      return call.run(args, attempt);
+    });
+    const covers = () => ({ ...this.describeInput(), context: call.cover() });
     const ordered = inFinishOrder(execution, {
-      ...gated,
-      body: exclusive,
-      binding,
+      ...withGate(spec, gate),
+      body: spec.body,
+      ...(isGuarded && { covers }),
       signal: context.abortSignal,
       footprint: call.state,
       onAttemptEnded: () => call.attemptEnded(),
@@ -286,8 +308,10 @@ export class ToolStep {
     if (!isTask(target)) return run(gated, input);
     if (!gate.approval) return run(asTool, input);
     // The step that starts a task cannot have an approval, so another step approves its input.
-    const options = { cost: { estimate: FREE }, ...mergeSensitive(target.options, this.options) };
-    const approval = this.inline(input, options, (args) => args);
+    const masking = mergeSensitive(target.options, this.options);
+    const options = { effect: "none" as const, cost: { estimate: FREE }, ...masking };
+    const covers = () => this.describeInput();
+    const approval = { ...this.inline(input, options, (args) => args), covers };
     return run(asTool, await execution.call(prefix, gated(approval)));
   }
 
@@ -300,8 +324,7 @@ export class ToolStep {
     const { name } = this.definition;
     const args = new Snapshot(jsonOf(input), `${name}.input`);
     const execute: Handler<unknown> = async (stored, attempt) => {
-      const isModified = !isDeepStrictEqual(stored, decode(args.json));
-      const output = await run(isModified ? await this.parse(stored) : input, attempt);
+      const output = await run(await this.argumentsOf(stored, input, attempt), attempt);
       // Only an encoded result may have the reserved field `$typescript`.
       return new Snapshot(output, "output");
     };
@@ -312,6 +335,32 @@ export class ToolStep {
     );
     const step = { uses: name, ...stepFields(options), args };
     return { name, target: `tool:${name}`, kind: "inline", args, step, body };
+  }
+
+  /** Returns what the server needs to show and check an approver's changes to the arguments. */
+  private describeInput(): Covers {
+    if (this.described) return this.described;
+    const { inputSchema } = this.tool;
+    const parameters = shapeOf(asSchema(inputSchema).jsonSchema as object);
+    const fits = JSON.stringify(parameters).length <= PARAMETERS_CHARS_MAX;
+    const defaults = declareDefaults(isSchema(inputSchema) ? inputSchema : undefined);
+    this.described = { ...defaults, ...(fits && { parameters }) };
+    return this.described;
+  }
+
+  /** Returns the stored arguments. The AI SDK's `input` stands for them only to keep their types. */
+  private async argumentsOf(stored: unknown, input: unknown, attempt: Attempt): Promise<unknown> {
+    if (attempt.approved && isDeepStrictEqual(stored, input)) return stored;
+    if (isDeepStrictEqual(stored, copy(jsonOf(input), "input"))) return input;
+    const { inputSchema } = this.tool;
+    try {
+      const parsed = await this.parse(stored);
+      if (attempt.approved && isSchema(inputSchema))
+        checkDefaults("input", inputSchema, stored, parsed);
+      return parsed;
+    } catch (error) {
+      throw markNotSent(error);
+    }
   }
 
   /** Validates arguments that an approver or operator changed. */

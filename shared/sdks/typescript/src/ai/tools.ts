@@ -2,19 +2,28 @@
 
 import type { InferToolInput, InferToolOutput, Tool, ToolSet } from "ai";
 import { activeTask, misuse } from "../functions/context.js";
-import type { Result, SensitiveOption, StepOptions } from "../functions/definitions.js";
+import {
+  CALL_OPTIONS,
+  type Result,
+  type SensitiveOption,
+  type StepOptions,
+  TASK_OPTIONS,
+} from "../functions/definitions.js";
 import { BUILT_IN } from "../functions/operations.js";
-import { checkOptions } from "../plan.js";
+import { checkOptions } from "../options.js";
 import { mergeSensitive } from "../values/sensitive.js";
 import { checkName } from "../worker/attempt.js";
 import { delegateOf } from "./delegate.js";
-import { HANDLING, noteTaskCodeTool, noteTool } from "./guard.js";
+import { HANDLING, noteTool } from "./guard.js";
 import type { CallContext, ExecutableTool } from "./provider-types.js";
 import type { Class } from "./state/classes.js";
 import { ToolStep } from "./tool-step.js";
 import { Transcript } from "./transcript.js";
 
-/** The options of a tool's steps. For `queue`, `concurrency` or `rate`, `delegate` to a step. */
+/**
+ * The options of a tool's steps. A tool that throws or exceeds its `timeout` runs again only if it
+ * has `retry`. For `queue`, `concurrency` or `rate`, `delegate` to a step.
+ */
 export interface ToolOptions<Output = never>
   extends Omit<StepOptions<Output>, "queue" | "concurrency" | "rate"> {
   /** The name of the steps, also in `lease.tools`. The default is the tool's name. */
@@ -49,6 +58,9 @@ export type DurableTools<Tools extends ToolSet> = Tools;
 type OutputOf<T> = T extends Tool ? InferToolOutput<T> : unknown;
 type ValuesOf<T> = T extends Tool ? InferToolInput<T> | InferToolOutput<T> : unknown;
 
+const TOOL_DEFAULTS = CALL_OPTIONS.filter((option) => option !== "undo");
+const TOOL_OPTIONS = [...CALL_OPTIONS, "name", "durable"];
+
 export function wrapTools<Tools extends ToolSet>(
   tools: Tools,
   {
@@ -66,6 +78,7 @@ export function wrapTools<Tools extends ToolSet>(
     throw new TypeError("classes: expected an array of classes");
   }
   if (typeof interruptions !== "boolean") throw new TypeError("interruptions: expected a boolean");
+  checkOptions(toolDefaults, TOOL_DEFAULTS);
   const options = new Map<string, ToolOptions | undefined>(Object.entries(declared));
   const executable = Object.keys(tools).filter((key) => typeof tools[key]?.execute === "function");
   checkOptions(declared, executable);
@@ -78,6 +91,7 @@ export function wrapTools<Tools extends ToolSet>(
     const target = delegateOf(tool.execute);
     const defaultApproval = target ? approval || undefined : approval;
     try {
+      checkOptions(options.get(key) ?? {}, [...(target ? TASK_OPTIONS : []), ...TOOL_OPTIONS]);
       const { durable = true, ...own } = options.get(key) ?? {};
       if (durable === false) return [key, withCaller(key, tool, asTaskCode(tool, own))];
       const { name = stepName(key, modelStep), ...rest } = {
@@ -109,7 +123,6 @@ function asTaskCode(tool: ExecutableTool, options: object): object {
   if (option) throw new TypeError(`\`${option}\` needs a step, so remove \`durable: false\``);
   const execute = (input: unknown, context: CallContext) => {
     const task = activeTask();
-    if (task) noteTaskCodeTool(task.execution);
     if (task) Transcript.of(task.execution)?.noteCall(input, context);
     return tool.execute(input, context);
   };

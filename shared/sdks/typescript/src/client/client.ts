@@ -14,10 +14,10 @@ import {
 } from "../functions/definitions.js";
 import type { Journal } from "../functions/protocol.js";
 import type { HandlerReference, ResultOf } from "../handler.js";
+import { checkOptions } from "../options.js";
 import {
   type CallArguments,
   callPlan,
-  checkOptions,
   type FunctionPlan,
   type LeaseTerms,
   type Plan,
@@ -49,6 +49,8 @@ export interface ClientOptions extends Address, ActingOptions {
   patienceMs?: number;
 }
 
+export const CLIENT_OPTIONS = ["url", "token", "tenant", "user", "groups", "patienceMs"];
+
 export interface LogOptions {
   /** The attempt number. The default is the latest attempt. */
   attempt?: number;
@@ -71,6 +73,7 @@ export class Client extends InstallationClient {
 
   constructor(options: ClientOptions = {}) {
     super();
+    checkOptions(options, CLIENT_OPTIONS);
     const patienceMs = options.patienceMs ?? PATIENCE_MS;
     this.connections = new Connections(this, new Http(options), patienceMs, delegationOf(options));
   }
@@ -564,7 +567,9 @@ export class Client extends InstallationClient {
     }
   }
 
-  private async *logPages(task: string, step: string, { attempt }: LogOptions, waitMs: number) {
+  private async *logPages(task: string, step: string, options: LogOptions, waitMs: number) {
+    checkOptions(options, ["attempt"]);
+    let { attempt } = options;
     const path = ["tasks", task, "steps", step, "log"];
     for (let offset = 0; ;) {
       const query = { attempt, offset, wait_ms: waitMs };

@@ -2,7 +2,7 @@
 
 import { ApiError, ConfigurationError } from "../errors.js";
 import { continuationOf } from "../functions/protocol.js";
-import { checkOptions } from "../plan.js";
+import { checkOptions } from "../options.js";
 import type { Schemas } from "../types.js";
 import { MASK } from "../values/unpack.js";
 import type { Client, LogOptions } from "./client.js";

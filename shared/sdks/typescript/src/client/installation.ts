@@ -2,7 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import type { ScheduleDefinition, TriggerDefinition } from "../flow.js";
-import { checkOptions } from "../plan.js";
+import { checkOptions } from "../options.js";
 import { idOf } from "../tenancy.js";
 import { activeTraceparent } from "../tracing.js";
 import type { Call } from "../transport/http.js";

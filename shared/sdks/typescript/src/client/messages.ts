@@ -8,6 +8,7 @@ import { Permanent } from "../errors.js";
 import { activeAttempt, activeTask } from "../functions/context.js";
 import { digest } from "../functions/identity.js";
 import { type Duration, durationOf } from "../functions/operations.js";
+import { checkOptions } from "../options.js";
 import type { FunctionPlan, Plan } from "../plan.js";
 import type { Delegation } from "../tenancy.js";
 import type { Attempt } from "../worker/attempt.js";
@@ -77,6 +78,7 @@ export function signalFields(
   options: SendSignalOptions,
   sender: Delegation,
 ): { id: string } {
+  checkOptions(options, ["id", "keep", "to", "task", "key", "payload", "start"]);
   const { id, key, payload, start, to } = options;
   const keep = options.keep === undefined ? undefined : durationOf(options.keep);
   const fields = { ...options, name, keep };

@@ -2,7 +2,7 @@
 
 import { isDeepStrictEqual } from "node:util";
 import { Permanent, ResultTimeout } from "../errors.js";
-import { checkOptions } from "../plan.js";
+import { checkOptions } from "../options.js";
 import { type Call, LONG_POLL_MS } from "../transport/http.js";
 import type { Schemas } from "../types.js";
 import type { Connection } from "./connection.js";

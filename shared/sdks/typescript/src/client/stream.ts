@@ -2,7 +2,7 @@
 
 import { decode } from "../codec.js";
 import { Unreachable } from "../errors.js";
-import { checkOptions } from "../plan.js";
+import { checkOptions } from "../options.js";
 import type { Call, Http } from "../transport/http.js";
 import { backoffMs, isTransient, pause } from "../transport/retry.js";
 import type { Schemas } from "../types.js";

@@ -1,7 +1,7 @@
 // Creates scoped tokens and approval links.
 
 import { type Duration, durationOf } from "../functions/operations.js";
-import { checkOptions } from "../plan.js";
+import { checkOptions } from "../options.js";
 import { delegationOf, headersOf, nest, type UserOptions } from "../tenancy.js";
 import type { Schemas } from "../types.js";
 import type { Connection } from "./connection.js";

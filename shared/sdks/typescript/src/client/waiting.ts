@@ -1,7 +1,7 @@
 // Waiting for a result with a timeout, and converting it to a value or an error.
 
 import { ResultTimeout, TaskBlocked, TaskCancelled, TaskFailed } from "../errors.js";
-import { checkOptions } from "../plan.js";
+import { checkOptions } from "../options.js";
 import { TIMER_MS_MAX } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
 import { unpack } from "../values/unpack.js";

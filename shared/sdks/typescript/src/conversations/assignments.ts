@@ -1,6 +1,6 @@
 // Finds assignments to a function's state parameter, which its caller would never see.
 
-import { groupEnd, isDot, namesOf, OPERAND, sourceOf, split, UPDATE } from "../approvals/source.js";
+import { groupEnd, isDot, namesOf, OPERAND, sourceOf, split, UPDATE } from "../functions/source.js";
 
 const DECLARATIONS = ["const", "let", "var"];
 /** The keywords whose parentheses are not a list of parameters. */

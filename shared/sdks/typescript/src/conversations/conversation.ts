@@ -6,8 +6,9 @@ import type { Published, WatchOptions } from "../client/published.js";
 import type { TokenOptions } from "../client/tokens.js";
 import type { ResultOptions } from "../client/waiting.js";
 import { decode, Snapshot } from "../codec.js";
+import { callOptions, mergeOptions } from "../floor.js";
 import { taskFields } from "../functions/definitions.js";
-import { checkOptions, mergeOptions } from "../plan.js";
+import { checkOptions } from "../options.js";
 import type { Schemas } from "../types.js";
 import { encodePlain, packInput } from "../values/pack.js";
 import { validate } from "../values/schema.js";
@@ -153,10 +154,9 @@ export class Conversation<State = unknown, Message = unknown, Output = unknown> 
   /** Returns a copy whose messages start turns with other options, such as `labels`. */
   options(options: TurnOptions): Conversation<State, Message, Output> {
     checkTurnOptions(options);
-    return this.#with({
-      ...this.#overrides,
-      options: mergeOptions(this.#overrides.options, options),
-    });
+    const merged = mergeOptions(this.#overrides.options, options);
+    callOptions(this.name, this.definition?.options ?? {}, merged);
+    return this.#with({ ...this.#overrides, options: merged });
   }
 
   /** @internal The plan fields of its turns. */

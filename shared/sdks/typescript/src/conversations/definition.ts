@@ -13,7 +13,8 @@ import {
   type TaskOptions,
 } from "../functions/definitions.js";
 import { type Duration, durationOf } from "../functions/operations.js";
-import { checkOptions, type LeaseTerms } from "../plan.js";
+import { checkOptions } from "../options.js";
+import type { LeaseTerms } from "../plan.js";
 import { checkSchema, type Schema, validate } from "../values/schema.js";
 import { checkSensitive } from "../values/sensitive.js";
 import { reassignedParameter } from "./assignments.js";
@@ -124,7 +125,7 @@ export function defineConversation(
   };
   return {
     name,
-    ...splitSchedule(rest),
+    ...splitSchedule(rest, registry),
     contract: { ...contract, body },
     body: asTurn(name, state, taskBody(contract, run, rest.acceptance)),
     registry,

@@ -5,7 +5,7 @@ import { PublishedReader } from "../client/published.js";
 import { readEvents, type StreamEvent } from "../client/stream.js";
 import { createToken, type TokenOptions } from "../client/tokens.js";
 import { ApiError, TaskCancelled } from "../errors.js";
-import { checkOptions } from "../plan.js";
+import { checkOptions } from "../options.js";
 import { activeTraceparent } from "../tracing.js";
 import { type Call, LONG_POLL_MS } from "../transport/http.js";
 import type { Schemas } from "../types.js";

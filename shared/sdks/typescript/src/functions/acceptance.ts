@@ -2,7 +2,7 @@
 
 import { decode, Snapshot } from "../codec.js";
 import { type Feedback, NotAccepted, Permanent, Rejected } from "../errors.js";
-import { checkOptions } from "../plan.js";
+import { checkOptions } from "../options.js";
 import { type CallSpec, outputOf } from "./call.js";
 import { activeTask, requireTask, type TaskScope } from "./context.js";
 import { type AcceptanceOptions, stepFields, type TaskBody } from "./definitions.js";
@@ -10,15 +10,16 @@ import type { Execution } from "./execution.js";
 import { fingerprint } from "./identity.js";
 import { checkOutput } from "./outputs.js";
 import type { JournalEntry } from "./protocol.js";
+import { stepSpec } from "./steps.js";
 
 /** The default for `rounds`. */
 const ROUNDS = 3;
 /** The name of the call that waits for the reviewer. */
 const REVIEW_STEP = "accept";
 
-/** The validated `acceptance` option, with the steps of the two calls. */
+/** The validated `acceptance` option, with the step of the review. */
 interface Acceptance {
-  check: { uses: string } | undefined;
+  check: AcceptanceOptions["check"];
   review: { uses: string } | undefined;
   rounds: number;
 }
@@ -72,8 +73,10 @@ function validate(options: AcceptanceOptions): Acceptance {
   const approval = { says: "Accept this result?", ...(typeof review === "object" && review) };
   const cost = { estimate: { usd: 0 } };
   return {
-    check: check && { uses: check.name, ...stepFields(check.options ?? {}) },
-    review: review ? { uses: REVIEW_STEP, ...stepFields({ approval, cost }) } : undefined,
+    check,
+    review: review
+      ? { uses: REVIEW_STEP, ...stepFields({ approval, effect: "none", cost }) }
+      : undefined,
     rounds,
   };
 }
@@ -128,9 +131,9 @@ class Proposals {
   private async check(scope: TaskScope, result: Snapshot): Promise<Feedback | null> {
     const step = this.acceptance.check;
     if (!step) return null;
-    const name = step.uses;
+    const { name, options = {} } = step;
     const args = new Snapshot({ result }, "result");
-    const entry = await entryOf(scope, { name, target: name, args, step, isHandler: true });
+    const entry = await entryOf(scope, { ...stepSpec(step, options, scope.execution), args });
     const verdict = outputOf(entry);
     this.isCheckKept = !entry.fingerprint;
     if (verdict === null || verdict === true) return null;
@@ -153,6 +156,7 @@ class Proposals {
       args,
       step: { ...this.acceptance.review, args },
       body: (approved) => approved,
+      covers: () => ({}),
     });
     if (entry.status === "rejected") {
       const { note, by } = new Rejected(entry);

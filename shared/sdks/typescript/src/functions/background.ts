@@ -2,10 +2,10 @@
 
 import { codeOf } from "../ai/state/readers.js";
 import { isApplicationFile } from "../ai/state/scripts.js";
-import { groupEnd } from "../approvals/source.js";
 import type { Closure } from "./captures.js";
 import { type CallSite, framesBelow, isApplication } from "./frames.js";
 import type { PromiseNode } from "./promises.js";
+import { groupEnd } from "./source.js";
 
 /** Enough to get from an async hook to the code that has set a timer. */
 const TIMER_FRAMES_MAX = 12;

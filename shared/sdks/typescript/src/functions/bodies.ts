@@ -2,6 +2,7 @@
 
 import { Permanent } from "../errors.js";
 import type { Handler } from "../handler.js";
+import { checkDefaults } from "../values/defaults.js";
 import { validate } from "../values/schema.js";
 import { unpack } from "../values/unpack.js";
 import { markNotSent } from "../worker/outcome.js";
@@ -27,6 +28,7 @@ export function stepHandler(
       const input = readInput(name, json);
       const run = async () => {
         const parsed = schema ? await validate(schema, input, `${name}.input`) : input;
+        if (schema && attempt.approved) checkDefaults(`${name}.input`, schema, input, parsed);
         hasStarted = true;
         return checkOutput(contract, await body(parsed as never, attempt));
       };

@@ -1,14 +1,19 @@
 // One call that a function has made.
 
 import { AsyncResource } from "node:async_hooks";
-import type { Binding } from "../approvals/binding.js";
 import { decodeSnapshot, type Snapshot } from "../codec.js";
 import { shareState } from "../conversations/patches.js";
 import { CallCancelled, Expired, Rejected, Skipped, StepFailed } from "../errors.js";
 import type { Handler } from "../handler.js";
 import type { Step } from "../plan.js";
 import { fingerprint } from "./identity.js";
-import { BATCH_MAX, type CallKind, type CallMessage, type JournalEntry } from "./protocol.js";
+import {
+  BATCH_MAX,
+  type CallKind,
+  type CallMessage,
+  type Covers,
+  type JournalEntry,
+} from "./protocol.js";
 import { type Trace, WRITER_MARK } from "./recorded.js";
 import type { Result } from "./result.js";
 import { difference, SHARED_BYTES_MIN, sizeOf } from "./sharing.js";
@@ -43,12 +48,12 @@ export interface CallSpec {
   fields?: Pick<CallMessage, "next_action" | "unread" | "kind">;
   /** Whether the call runs the handler `target` with `args`. */
   isHandler?: true;
-  /** The closure of an inline call. */
+  /** The code of a local or inline call, which only its function can start. */
   body?: Handler;
   /** The function of `runStep`, whose captured values tell it from its siblings. */
   closure?: (...args: never) => unknown;
-  /** Set if an approval may have to cover what the closure captures. */
-  binding?: Binding | undefined;
+  /** Set if a tool may have an approval or effect. Its next attempt runs from the latest result. */
+  covers?: () => Covers;
   /** A call that may change an object never runs beside another call that uses it. */
   footprint?: Footprint;
   /** Called when an attempt in this process has ended, even if its code is still running. */
@@ -99,7 +104,7 @@ export class Call {
   readonly overtakes: string[] = [];
   /** Whether this execution has run an attempt of it. */
   hasStarted = false;
-  /** The caller's `AsyncLocalStorage` values, for a step that runs in this process. */
+  /** The caller's `AsyncLocalStorage` values, for a step that its function starts. */
   readonly context: { runInAsyncScope<T>(run: () => T): T } | undefined;
   onAbort: (() => void) | undefined;
 
@@ -163,7 +168,9 @@ export class Call {
     if (spec.needsApproval && this.isRecorded) delete message.step.approval;
     if (spec.kind) message.kind ??= spec.kind;
     if (spec.isHandler) message.step.args = spec.args;
-    if (spec.binding) message.binds = spec.binding.current();
+    // A context that cannot be stored is refused even if this call needs no approval.
+    const covers = spec.covers?.();
+    if (covers && (spec.step.approval || spec.step.effect)) message.covers = covers;
     if (spec.isInterruptible) message.interruptible = true;
     if (this.overtakes.length > 0) message.overtakes = this.overtakes.splice(0).slice(-BATCH_MAX);
     if (runtime > 1) message.hint = this.hint;

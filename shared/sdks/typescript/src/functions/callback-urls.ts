@@ -2,7 +2,7 @@
 
 import { Snapshot } from "../codec.js";
 import { Permanent } from "../errors.js";
-import { checkOptions } from "../plan.js";
+import { checkOptions } from "../options.js";
 import { checkSchema, type Schema } from "../values/schema.js";
 import { type CallSpec, outputOf } from "./call.js";
 import { activeTask } from "./context.js";

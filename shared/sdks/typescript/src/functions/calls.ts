@@ -33,7 +33,7 @@ export class Calls {
   readonly unsent = new Set<Call>();
   /** The pending calls that cannot be sent until their `needsApproval` has returned. */
   readonly undecided = new Set<Call>();
-  /** The pending inline calls that it has sent. */
+  /** The pending local and inline calls that it has sent. Only this function can start them. */
   readonly inline = new Set<Call>();
   /** The pending calls whose cancellation has not been sent. */
   readonly cancelled = new Set<Call>();

@@ -32,6 +32,13 @@ export interface Internals {
   privates: Map<string, unknown>;
 }
 
+interface Surroundings {
+  script: string | undefined;
+  scopes: Set<string>;
+}
+
+const surroundings = new WeakMap<Closure, Surroundings>();
+
 /** `null` if Node was built without the inspector, or does not permit it. */
 let reader: ((value: object) => Internals) | null | undefined;
 
@@ -73,6 +80,23 @@ export function scopesOf(closure: Closure): Scope[] | undefined {
 export function internalsOf(value: object): Internals | undefined {
   if (reader === undefined) reader = openReader();
   return reader?.(value);
+}
+
+/** Returns the file of a task's function, and the signatures of the scopes around it. */
+export function surroundingsOf(task: Closure): Surroundings {
+  let found = surroundings.get(task);
+  if (!found) {
+    const { script, scopes = [] } = internalsOf(task) ?? {};
+    const own = scopes.filter(({ description }) => description !== "Global");
+    found = { script, scopes: new Set(own.map(signatureOf)) };
+    surroundings.set(task, found);
+  }
+  return found;
+}
+
+/** The inspector returns copies of scopes, so they have no identity. */
+export function signatureOf({ object }: Scope): string {
+  return Object.keys(object).join();
 }
 
 export function shortDigest(text: string): string {

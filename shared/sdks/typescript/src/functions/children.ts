@@ -1,8 +1,8 @@
 // Calls that start other tasks.
 
 import { ChildFailed, Permanent } from "../errors.js";
+import { callOptions } from "../floor.js";
 import { ROOT_FLOW } from "../flow.js";
-import { mergeOptions } from "../plan.js";
 import { refuseChangeInTask } from "../tenancy.js";
 import { unpack } from "../values/unpack.js";
 import { type CallSpec, outputOf } from "./call.js";
@@ -91,7 +91,7 @@ function spec(
 ): CallSpec {
   refuseChangeInTask(); // A middleware may have called `actingFor`.
   const args = taskInput(name, input, runtime);
-  const fields = taskFields(mergeOptions(defaults, options));
+  const fields = taskFields(callOptions(name, defaults, options));
   const join = relation === "child task" ? "all" : "none";
   for (const option of IGNORED[relation]) {
     if (fields[option] && option in options) {

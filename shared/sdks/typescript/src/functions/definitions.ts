@@ -1,20 +1,19 @@
 // The types of tasks and steps, and the conversion of their options to plan fields.
 
-import { defaultsOf, noteAnnounced } from "../approvals/defaults.js";
 import type { StartingTask } from "../client/handle.js";
 import type { KeptSignalOptions, Key } from "../client/messages.js";
 import { type Decoded, type Exact, Snapshot } from "../codec.js";
 import type { ConversationSettings } from "../conversations/definition.js";
 import { EncodingError, Permanent } from "../errors.js";
+import { callOptions } from "../floor.js";
 import { type RootFlow, type ScheduleOptions, STEP_FLOW, type StepFlow } from "../flow.js";
 import type { Handler, HandlerDefinition } from "../handler.js";
+import { checkOptions } from "../options.js";
 import {
   ANNOUNCED,
-  checkOptions,
   expand,
   type FunctionPlan,
   fieldOf,
-  mergeOptions,
   PLAN_OPTIONS,
   type PlanOptions,
   STEP_FIELDS,
@@ -22,6 +21,7 @@ import {
   type StartOptions,
   type StepFieldOptions,
 } from "../plan.js";
+import { declareDefaults } from "../values/defaults.js";
 import { messageParameters, parametersOf } from "../values/json-schema.js";
 import { packInput } from "../values/pack.js";
 import {
@@ -63,8 +63,8 @@ export interface TaskDefinitionOptions<Output = never> extends TaskOptions {
   /** Lets the task complete only with an accepted result. See `propose`. */
   acceptance?: AcceptanceOptions<Output>;
   /**
-   * A cron expression, or all options of a schedule. Each worker creates or updates a schedule with
-   * the task's name when it starts. Removing this option does not delete the schedule.
+   * A cron expression, or all options of a schedule. Each worker creates or updates the schedule
+   * `TASK`, or `APP.TASK` in a named app. Deploying the app without this option deletes it.
    */
   cron?: string | ScheduleOptions;
   /** Keeps each run on the build that has started it, even if another could replay it. */
@@ -74,7 +74,10 @@ export interface TaskDefinitionOptions<Output = never> extends TaskOptions {
 /** The options of a child task. */
 export type ChildOptions = Omit<TaskOptions, Exclude<keyof RootFlow, "singleton">>;
 
-/** Each option replaces the one in the task's definition, except that leases are merged. */
+/**
+ * These add to the options of the task's definition. One that would weaken its `approval`,
+ * `approvers`, `lease`, `concurrency` or `rate` throws `Permanent`.
+ */
 export type TaskStartOptions = TaskOptions & Pick<StartOptions, "key" | "waitForHandlers">;
 
 /** The options of the signal, and those of the task if it has to be started. */
@@ -82,7 +85,7 @@ export type StartOrSignalOptions<Input = object> = KeptSignalOptions &
   Omit<TaskStartOptions, "singleton"> & { input?: Input };
 
 /**
- * The options of a step. Without `queue`, it runs in the process of its task when possible.
+ * The options of a step. Without `queue`, it runs in the process of its task.
  *
  * A definition's `queue`, `approval`, `effect`, `undo`, `workspace`, `sensitive`, `concurrency`,
  * `rate` and `priority` also apply when a plan or a client uses the step by name.
@@ -101,10 +104,10 @@ export interface StepDefinitionOptions<Output = never> extends StepOptions<Outpu
   cleanup?: boolean;
 }
 
-/** The options of a closure or method, which always runs in the process of its task. */
+/** The options of a closure or method. It has no stored request, so it cannot be approved. */
 export type InlineOptions<Output = never> = Omit<
   StepOptions<Output>,
-  "queue" | "concurrency" | "rate"
+  "queue" | "concurrency" | "rate" | "approval"
 >;
 
 export type OutputOption = Schema | "exact" | "json" | undefined;
@@ -129,7 +132,12 @@ export type OutputOption = Schema | "exact" | "json" | undefined;
  * object is then wrapped in `$value`. Tasks that began under an earlier SDK keep using plain JSON.
  */
 export interface ValueOptions<In extends Schema | undefined, Out extends OutputOption> {
-  /** Validates and converts the input before the body runs. Invalid input is not retried. */
+  /**
+   * Validates and converts the input before the body runs. Invalid input is not retried.
+   *
+   * An approval shows and covers its defaults, so an approved call must pass any that vary. A
+   * default in the body's parameters is code, which no approval covers.
+   */
   input?: In;
   /**
    * With `"exact"`, the result keeps types such as `Date` and `Map`, or else fails. A schema also
@@ -204,6 +212,8 @@ export interface StepDefinition extends HandlerDefinition {
 }
 
 export interface Registry {
+  /** The queue of the app, if it has a name or a `queue`. */
+  readonly queue?: string | undefined;
   readonly steps: Map<string, StepDefinition>;
   readonly tasks: Map<string, TaskDefinition>;
   /** The names of the steps with `cleanup: true`. */
@@ -220,21 +230,25 @@ export type Arguments<Input, Options> = undefined extends Input
   : [input: Input, options?: Options];
 
 /**
- * A step. It is a durable call inside a task, and a plain function elsewhere.
+ * A step. It is a durable call inside a task. Elsewhere it is a plain function, unless it has
+ * `approval`, `effect`, `concurrency` or `rate`: then it throws. A step cannot call another step.
  *
- * A call can replace options: `refund(request, { approval: request.cents > 500 })`. A step cannot
- * call another step.
+ * A call can add options: `refund(request, { approval: { expires: "1h" } })`. One that would weaken
+ * the definition throws `Permanent`.
  *
- * Up to 16 steps run at once in their task's process, where they share its worker slot and see the
- * caller's `AsyncLocalStorage` values. Further steps, and those with a `queue`, go to any worker.
+ * Without `queue`, it always runs in its task's process and sees the caller's `AsyncLocalStorage`
+ * values. With one, it runs on any worker of that queue and never sees them. A task runs 16 steps at
+ * once, and a worker's tasks share as many more as its `concurrency`.
  */
 export interface StepFunction<Input, Output> extends HandlerDefinition<Input, Output> {
   (...args: Arguments<Input, StepOptions<Result<Output>> & Cancellable>): Promise<Result<Output>>;
   readonly options: StepOptions;
+  /** Runs the body with its schemas but without its options, for a test. It throws in a task. */
+  function(...args: Arguments<Input, never>): Promise<Result<Output>>;
 }
 
 /**
- * A durable function. It is a child task inside a task, and a plain function elsewhere.
+ * A durable function. Calling it inside a task runs a child task. Elsewhere, use `start`.
  *
  * An uncaught `CallError` is not retried, and other errors follow the task's `retry`.
  *
@@ -274,6 +288,8 @@ export interface StepFunction<Input, Output> extends HandlerDefinition<Input, Ou
  */
 export interface TaskFunction<Input, Output> extends TaskDefinition<Input, Output> {
   (...args: Arguments<Input, ChildOptions & Cancellable>): Promise<Result<Output>>;
+  /** Runs the body as a plain function, for a test. Its guarded steps need `runTask` instead. */
+  function(...args: Arguments<Input, never>): Promise<Result<Output>>;
   /**
    * Starts the task, even if no worker is online yet. Inside another task, this starts a detached
    * task exactly once. There it takes no `key`, and you can use the handle's methods only in a
@@ -304,7 +320,7 @@ export const TASK_OPTIONS = [
   ...STEP_FLOW,
   ...PLAN_OPTIONS,
 ];
-const CALL_OPTIONS = [...STEP_OPTIONS, "throwOnFailure", "interruptible"];
+export const CALL_OPTIONS = [...STEP_OPTIONS, "throwOnFailure", "interruptible"];
 const SCHEDULE_OPTIONS = ["cron", "every", "timezone", "overlap", "catch_up", "jitter", "input"];
 
 const VALUE_OPTIONS = ["input", "output"];
@@ -325,12 +341,14 @@ export function splitContract<Options extends ValueOptions<Schema | undefined, O
 /** Separates a task's schedule and pinning from the options of its runs. */
 export function splitSchedule(
   all: TaskDefinitionOptions,
+  { queue }: Registry,
 ): Pick<TaskDefinition, "options" | "schedule" | "isPinned"> {
   checkOptions(all, [...TASK_OPTIONS, ...VALUE_OPTIONS, "cron", "acceptance", "pinned"]);
   const { cron, acceptance: _, pinned = false, ...options } = all;
   if (typeof pinned !== "boolean") throw new TypeError("pinned: expected true or false");
   const schedule = typeof cron === "string" ? { cron } : cron;
   if (schedule !== undefined) checkOptions(schedule, SCHEDULE_OPTIONS);
+  if (queue) options.queue ??= queue;
   return { options, schedule, isPinned: pinned };
 }
 
@@ -345,8 +363,7 @@ export function taskDefaults({ options, contract, conversation }: TaskDefinition
     const { fields, message } = conversation;
     return { ...taskFields(options), ...fields, parameters: message && messageParameters(message) };
   }
-  const parameters = contract?.input && parametersOf(contract.input);
-  return { ...taskFields(options), parameters, ...defaultArguments(contract) };
+  return { ...taskFields(options), ...inputFields(contract) };
 }
 
 /** Separates the options that only a step's definition can have from those of its calls. */
@@ -387,7 +404,8 @@ export function stepFields(options: StepOptions): Record<string, unknown> {
   if (!undo) return fields;
   if (typeof undo.run !== "function")
     throw new TypeError("undo: expected the result of app.step()");
-  if (!options.effect) throw new TypeError('undo: also set `effect`, such as "irreversible"');
+  if (!options.effect && !options.approval)
+    throw new TypeError('undo: also set `effect`, such as "irreversible"');
   const { queue, retry, timeout, effect } = undo.options ?? {};
   const input = { result: `\${{ effect.receipt }}` };
   fields.undo = { uses: undo.name, with: input, ...expandAll({ queue, retry, timeout, effect }) };
@@ -396,20 +414,19 @@ export function stepFields(options: StepOptions): Record<string, unknown> {
 
 /** Returns the fields of an `app.step` that the server applies to every use of its handler. */
 export function stepDefaults(
-  step: HandlerDefinition & { [STEP_FIELDS]?: object; contract?: Contract },
+  step: HandlerDefinition & { [STEP_FIELDS]?: object; options?: StepOptions; contract?: Contract },
 ): object {
-  const fields = Object.entries(step[STEP_FIELDS] ?? {});
+  // The queue of its app applies only outside a task.
+  const fields = Object.entries({ ...step[STEP_FIELDS], queue: step.options?.queue });
   const isSet = (value: unknown) => value || value === 0;
   const announced = fields.filter(([name, value]) => isSet(value) && ANNOUNCED.includes(name));
-  return { ...Object.fromEntries(announced), ...defaultArguments(step.contract) };
+  return { ...Object.fromEntries(announced), ...inputFields(step.contract) };
 }
 
-/** Returns the defaults of an input's fields, which an approval shows and covers. */
-function defaultArguments(contract: Contract | undefined): { defaults?: object } {
-  if (!contract?.body) return {};
-  noteAnnounced(contract.body);
-  const defaults = defaultsOf(contract);
-  return defaults ? { defaults } : {};
+/** Describes an input, so that the server can check it and an approval can cover its defaults. */
+function inputFields({ input }: Partial<Contract> = {}): object {
+  const parameters = input && parametersOf(input);
+  return { ...(parameters && { parameters }), ...declareDefaults(input) };
 }
 
 /** Rejects a second input in the place of a call's options. */
@@ -434,7 +451,7 @@ export function functionPlan(
   options: TaskStartOptions,
 ): FunctionPlan {
   if (typeof task !== "string") {
-    const all = mergeOptions({ waitForHandlers: true, ...task.options }, options);
+    const all = callOptions(task.name, { waitForHandlers: true, ...task.options }, options);
     return functionPlan(task.name, taskInput(task.name, input), all);
   }
   checkOptions(options, ["key", "waitForHandlers", ...TASK_OPTIONS]);

@@ -1,19 +1,16 @@
-// Keeps a call that is not recorded from going unnoticed.
+// Refuses the calls outside a task that would skip a guard.
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import { shared } from "../copies.js";
 import { Permanent } from "../errors.js";
-import { activeAttempt, activeTask, refuseLostContext } from "./context.js";
+import { effectOf } from "../floor.js";
+import type { StepFieldOptions } from "../plan.js";
+import { activeAttempt, activeTask, misuse, refuseLostContext } from "./context.js";
 
-/** The options that protect something, and that a direct call ignores. */
-const GUARDS = ["approval", "effect", "concurrency", "rate", "cost", "lease"];
 /** Starts the task ID of a direct call. */
 export const LOCAL_TASK = "local-";
 
-const state = shared("directCalls", () => ({
-  origins: new AsyncLocalStorage<"direct" | "middleware">(),
-  warned: new Set<string>(),
-}));
+const origins = shared("callOrigins", () => new AsyncLocalStorage<"direct" | "middleware">());
 
 /** Returns whether the caller is the code of a running task, or one of its steps. */
 export function inTask(): boolean {
@@ -21,48 +18,52 @@ export function inTask(): boolean {
 }
 
 /**
- * Declares that the steps and tasks that `body` calls outside a task are meant to run as plain
- * functions, without a record, retries or approvals. In a task it changes nothing.
+ * Declares that the plain steps that `body` calls belong to no task. You need it only if such a
+ * call is refused because a task of this process waits for a callback. In a task it changes nothing.
  *
- * Direct calls also skip middleware. Without this wrapper, a direct call of a task, or of a step
- * with `approval`, `effect`, `cost`, `concurrency` or `rate`, logs one warning, except in a test.
+ * A step with `approval`, `effect`, `concurrency` or `rate` still throws.
  */
 export function directly<T>(body: () => T): T {
-  return activeTask() ? body() : state.origins.run("direct", body);
+  return activeTask() ? body() : origins.run("direct", body);
 }
 
 export function isDirectCall(): boolean {
-  return state.origins.getStore() === "direct";
+  return origins.getStore() === "direct";
 }
 
 export function inMiddleware<T>(body: () => T): T {
-  return state.origins.run("middleware", body);
+  return origins.run("middleware", body);
 }
 
-/** Refuses a call that has lost its task's context, and reports one that skips a guard. */
-export function checkDirectCall(kind: "step" | "task", name: string, options: object = {}): void {
-  const origin = state.origins.getStore();
-  if (origin === "direct") return;
+/** Returns an option that only a task can enforce, if the step has one. */
+export function guardOf(options: StepFieldOptions): string | undefined {
+  if (options.approval) return "approval";
+  if (effectOf(options) !== "none") return "effect";
+  return (["concurrency", "rate"] as const).find((guard) => options[guard] != null);
+}
+
+/** Refuses a call outside a task if a middleware made it, or if it has lost its task's context. */
+export function checkOrigin(name: string): void {
+  const origin = origins.getStore();
   if (origin === "middleware") {
     throw new Permanent(`${name}() was called by a middleware; call it from the task instead`);
   }
-  refuseLostContext(name);
-  const guards = GUARDS.filter((guard) => Reflect.get(options, guard));
-  const key = `${name} ${guards}`;
-  if ((kind === "step" && guards.length === 0) || state.warned.has(key) || isTest()) return;
-  state.warned.add(key);
-  const ignored = guards.map((guard) => `\`${guard}\``).join(", ");
-  const fix = kind === "task" ? `Use ${name}.start() to run it durably` : "Call it from a task";
-  console.warn(
-    `standfast: ${kind} ${name} was called outside a task, so it is not recorded or retried` +
-      `${ignored && `, and ignores its ${ignored}`}. ${fix}, or wrap the call in directly(() => …) ` +
-      "if this is intended.",
+  if (!origin) refuseLostContext(name);
+}
+
+/** `test` is the code that runs the step without its guard. */
+export function unguarded(name: string, guard: string, test: string): Permanent {
+  return misuse(
+    `${name} has \`${guard}\`, so it cannot run outside a task. Call it from a task, and start ` +
+      `that with task.start(…). In a test, ${test} runs its code alone`,
   );
 }
 
-/** Recognizes Vitest, Jest, `node --test` and Mocha. */
-function isTest(): boolean {
-  const { NODE_ENV, VITEST, JEST_WORKER_ID, NODE_TEST_CONTEXT } = process.env;
-  const hasMocha = "describe" in globalThis && "it" in globalThis;
-  return NODE_ENV === "test" || hasMocha || Boolean(VITEST || JEST_WORKER_ID || NODE_TEST_CONTEXT);
+/** Runs the body of a definition for its `function`, which must not bypass a running task. */
+export async function runBody<T>(name: string, run: () => T): Promise<Awaited<T>> {
+  if (!inTask()) return await directly(run);
+  throw misuse(
+    `${name}.function() would run unrecorded inside a task; call ${name}(…) from the task, or ` +
+      "move shared code into a plain function",
+  );
 }

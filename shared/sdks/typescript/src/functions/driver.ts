@@ -29,8 +29,10 @@ import {
 import { lags, Suspension } from "./suspension.js";
 import { Timers } from "./timers.js";
 
-/** The number of calls that one function runs in its process at once. Others use the queue. */
-const LOCAL_MAX = 16;
+/** The calls that a function can always run at once. Further ones need its worker's spare slots. */
+const OWN_SLOTS = 16;
+/** For each call that waits, how long a function pauses before it tries to start them all again. */
+const SWEEP_MS = 4;
 /** A request takes no further calls once their arguments reach this size. */
 const BATCH_BYTES_MAX = 1 << 20;
 /** The polling interval of a function that cannot suspend. It doubles while nothing settles. */
@@ -45,14 +47,23 @@ const STALL_MS = 1000;
 
 /** The server and worker as a function sees them. `standfast/testing` provides them in memory. */
 export interface FunctionHost {
-  readonly claim: Pick<Schemas["Claim"], "task" | "step" | "attempt" | "input" | "limited"> &
-    TaskOrigin & { sensitive?: unknown };
+  readonly claim: Pick<
+    Schemas["Claim"],
+    "task" | "step" | "attempt" | "input" | "limited" | "approved" | "sensitive"
+  > &
+    TaskOrigin;
   readonly signal: Pick<Cancellation, "aborted" | "reason" | "addEventListener">;
   readonly isDraining: boolean;
+  /** How many more calls the worker can run for functions whose own slots are full. */
+  readonly spareSlots: number;
   handler(name: string): Handler | undefined;
   sync(request: SyncRequest): Promise<SyncResponse>;
   /** Runs a claim of the last sync. Resolves when its attempt has ended, and never rejects. */
-  runCall(claim: Schemas["Claim"], handler: Handler | undefined): Promise<Completion | undefined>;
+  runCall(
+    claim: Schemas["Claim"],
+    handler: Handler | undefined,
+    isSpare: boolean,
+  ): Promise<Completion | undefined>;
   /** The time in milliseconds, by which native timers are measured. */
   readonly clock?: () => number;
   /** Appends a line to the attempt's log. */
@@ -75,9 +86,12 @@ export class Driver implements Runner {
   /** The IDs of the calls that run in this process. */
   readonly running = new Set<string>();
 
+  /** The running calls that use spare slots. */
+  private spares = 0;
+  private sweptAt = 0;
   /** Results of local calls by journal position. */
   private readonly completions = new Map<number, JournalEntry>();
-  /** The inline calls that were listed in `start` since they last may have become ready. */
+  /** The calls that were listed in `start` since they last may have become ready. */
   private readonly offered = new Set<Call>();
   private open = new Set<string>();
   private described: Record<string, Description> = {};
@@ -156,9 +170,9 @@ export class Driver implements Runner {
     return !this.isImpatient;
   }
 
-  private newExecution(): Execution {
+  private newExecution(replayedFor?: Set<string>): Execution {
     const { task, step, tenant, user } = this.host.claim;
-    return new Execution(this.definition, task, step, { tenant, user });
+    return new Execution(this.definition, task, step, { tenant, user }, replayedFor);
   }
 
   private async start(hasJournal: boolean): Promise<void> {
@@ -172,7 +186,9 @@ export class Driver implements Runner {
     for (const id of new Set([...this.open, ...Object.keys(this.described)])) {
       execution.noteOpen(id, this.described[id] ?? {});
     }
-    const { limited, input, sensitive } = this.host.claim;
+    const { limited, input, sensitive, approved = false } = this.host.claim;
+    execution.isApproved = approved;
+    execution.isSensitive = Boolean(sensitive?.length);
     execution.limited = limited ?? [];
     execution.masker.addInput(input, sensitive, this.definition.options.sensitive);
     this.onStart?.(execution);
@@ -182,7 +198,8 @@ export class Driver implements Runner {
 
   private restart(): Promise<void> {
     this.execution.discard();
-    this.execution = this.newExecution();
+    const { replayedFor, replayReasons } = this.execution;
+    this.execution = this.newExecution(replayReasons.union(replayedFor));
     return this.start(true);
   }
 
@@ -205,6 +222,8 @@ export class Driver implements Runner {
     if (host.signal.aborted) return execution.streams.advance() ? undefined : this.stop();
     if (this.isActive || execution.followRaces()) return undefined;
     if (execution.holds > 0) return this.idle();
+    if (execution.replayReasons.size > 0)
+      return this.running.size > 0 ? this.idle() : this.restart();
     const [doubtful] = calls.doubtful;
     if (doubtful) return this.matchCancelled(doubtful);
     const unblocking = this.unblockSignal();
@@ -482,12 +501,12 @@ export class Driver implements Runner {
       execution.refuse(restricted, message);
       return this.letCodeRun();
     }
-    const waiting = take(inline, LOCAL_MAX, (it) => !offered.has(it) && !running.has(it.id));
+    const waiting = take(inline, BATCH_MAX, (it) => !offered.has(it) && !running.has(it.id));
     const local = calls.filter((call) => this.handlerOf(call) && !cancelled.has(call));
-    // A closure's variables may have changed while it waited for its approval, so it is sent again.
+    // A tool's context may have changed while it waited for its approval, so it is sent again.
     const room = BATCH_MAX - timers.outbox.length - calls.length;
     const start = this.startable([...waiting.slice(0, room), ...local]);
-    const sent = [...start.filter((it) => it.spec.binding && inline.has(it)), ...calls];
+    const sent = [...start.filter((it) => it.spec.covers && inline.has(it)), ...calls];
     if (calls.length + start.length === 0) return undefined;
     for (const call of calls) {
       unsent.delete(call);
@@ -502,8 +521,12 @@ export class Driver implements Runner {
   /** Selects the calls that can run beside each other and the running ones. */
   private startable(candidates: Call[]): Call[] {
     const { running, execution } = this;
-    const active = [...running].flatMap((id) => execution.pending.get(id) ?? []);
-    return take(candidates, LOCAL_MAX - running.size, (call) => {
+    const free = OWN_SLOTS - (running.size - this.spares) + this.host.spareSlots;
+    const hasFootprints = free > 0 && candidates.some(({ spec }) => spec.footprint);
+    const active = [...(hasFootprints ? running : [])].flatMap(
+      (id) => execution.pending.get(id) ?? [],
+    );
+    return take(candidates, free, (call) => {
       const isFree = !active.some((other) => call.conflictsWith(other));
       if (isFree) active.push(call);
       return isFree;
@@ -528,8 +551,11 @@ export class Driver implements Runner {
     });
   }
 
+  /** A handler that is called by name can skip the queue too, unless it names one. */
   private handlerOf({ spec }: Call): Handler | undefined {
-    return spec.isHandler && !spec.step.queue ? this.host.handler(spec.target) : spec.body;
+    if (spec.body || !spec.isHandler) return spec.body;
+    const queue = spec.step.queue ?? this.definition.registry.steps.get(spec.target)?.options.queue;
+    return queue ? undefined : this.host.handler(spec.target);
   }
 
   private finish(ending: Ending): Action {
@@ -597,7 +623,14 @@ export class Driver implements Runner {
   private async poll(): Promise<void> {
     if (await this.idle(this.pollMs)) return;
     this.pollMs = Math.min(this.pollMs * 2, POLL_MS_MAX);
-    this.offered.clear();
+    // The server does not say which calls have become ready. A limit admits the oldest first.
+    const { offered, running } = this;
+    const isDue = performance.now() - this.sweptAt > offered.size * SWEEP_MS;
+    if (isDue) this.sweptAt = performance.now();
+    const waiting = (call: Call) => !running.has(call.id);
+    for (const call of take(this.execution.calls.inline, isDue ? Infinity : BATCH_MAX, waiting)) {
+      offered.delete(call);
+    }
     await this.sync({});
   }
 
@@ -614,7 +647,7 @@ export class Driver implements Runner {
     }
     this.offered.clear();
     if (this.exit || this.execution.nextEntry || this.refusedSuspensions++ === 0) return;
-    // An inline call is ready, but this code has no closure for it or cannot claim it yet.
+    // A call is ready for its function, but this code has not made it or cannot claim it yet.
     const [missing] = this.execution.expected;
     await (missing ? this.awaitCall(missing) : this.poll());
   }
@@ -661,6 +694,17 @@ export class Driver implements Runner {
     for (const claim of response.claims ?? []) this.runCall(claim);
   }
 
+  /** Lets the next call of a step try for the slot that another has freed. */
+  private offerNext(ended: Call): void {
+    const { offered, running, execution } = this;
+    const isNext = (call: Call) =>
+      call !== ended &&
+      call.spec.target === ended.spec.target &&
+      offered.has(call) &&
+      !running.has(call.id);
+    for (const call of take(execution.calls.inline, 1, isNext)) offered.delete(call);
+  }
+
   private runCall(claim: Schemas["Claim"]): void {
     const { pending, cancelled } = this.execution.calls;
     const call = pending.get(claim.step);
@@ -669,17 +713,21 @@ export class Driver implements Runner {
     claim.input ??= spec.args && decodeSnapshot(spec.args);
     this.execution.masker.add("args", claim.input, spec.step.sensitive); // It may be modified.
     call.hasStarted = true;
+    const isSpare = this.running.size - this.spares >= OWN_SLOTS;
+    if (isSpare) this.spares++;
     this.running.add(id);
     this.refusedSuspensions = 0;
-    const checkState = spec.body && this.execution.conversation?.watch(id);
-    const run = () => this.host.runCall(claim, this.handlerOf(call));
+    const checkState = spec.kind === "inline" ? this.execution.conversation?.watch(id) : undefined;
+    const run = () => this.host.runCall(claim, this.handlerOf(call), isSpare);
     const runAsStep = () => runOutsideTask(() => runOutsideScope(run));
-    void (call.context?.runInAsyncScope(runAsStep) ?? run()).then(({ position, output } = {}) => {
+    const context = spec.body && call.context;
+    void (context?.runInAsyncScope(runAsStep) ?? run()).then(({ position, output } = {}) => {
       checkState?.();
       spec.onAttemptEnded?.();
       this.running.delete(id);
       this.offered.delete(call);
-      if (typeof position !== "number") spec.binding?.attemptEnded();
+      if (isSpare) this.spares--;
+      if (spec.step.concurrency != null || spec.step.workspace) this.offerNext(call);
       // Only the journal says whether an operator removed the fingerprint of an older call.
       if (typeof position !== "number" || isRecorded) this.isBehind = true;
       else

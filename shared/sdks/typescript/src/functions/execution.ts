@@ -75,8 +75,10 @@ export class Execution implements Scope {
   isCurrent = true;
   /** The meters that the leases of the task limit. */
   limited: readonly string[] = [];
-  /** Called before the code reacts to an event. */
-  readonly turnListeners = new Set<() => void>();
+  /** Whether the function itself has needed an approval. */
+  isApproved = false;
+  /** Whether the function itself has sensitive values. */
+  isSensitive = false;
   ending: Ending | undefined;
   /** The number of calls, cancellations and timers of the code. */
   actions = 0;
@@ -88,6 +90,8 @@ export class Execution implements Scope {
   holds = 0;
   /** The call whose entry started this turn, if nothing of this function awaits it. */
   floatingCall: { id: string; ends: PromiseNode[] } | undefined;
+  /** Why the code must be replayed before it continues. */
+  readonly replayReasons = new Set<string>();
   /** Each throws if the code has returned without finishing something. */
   readonly returnChecks: (() => void)[] = [];
 
@@ -139,6 +143,8 @@ export class Execution implements Scope {
     readonly task: string,
     readonly step: string,
     readonly origin: TaskOrigin,
+    /** The `replayReasons` of the executions that this one replaces. */
+    readonly replayedFor: ReadonlySet<string> = new Set(),
   ) {
     this.calls = new Calls(this, new CallIds(step), true);
     this.timers = new Timers(this, step);
@@ -338,7 +344,6 @@ export class Execution implements Scope {
       this.floatingCall = undefined;
       this.followRaces();
     });
-    for (const listener of this.turnListeners) listener();
     startBranch(cause, event);
     this.onResumed();
   }
@@ -347,6 +352,14 @@ export class Execution implements Scope {
     if (this.cleanup?.hasBegun) this.cleanup.ending ??= ending;
     else this.ending ??= this.cleanup ? { output: null } : ending;
     this.onAction();
+  }
+
+  /** Has the code discarded and replayed, unless this attempt has done that for the same reason. */
+  replayOnce(reason: string): boolean {
+    if (this.replayedFor.has(reason)) return false;
+    this.replayReasons.add(reason);
+    this.onAction();
+    return true;
   }
 
   /** Fails the function, even if its code has returned. */
@@ -707,7 +720,6 @@ export class Execution implements Scope {
 class TaskSignal {
   private controller: AbortController | undefined;
 
-  /** The approval of a closure that reads `signal` covers the source of these two functions. */
   context(id: string): TaskContext {
     const controller = () => this.abortController();
     return {

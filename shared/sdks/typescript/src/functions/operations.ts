@@ -3,7 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { Snapshot } from "../codec.js";
 import { Permanent } from "../errors.js";
-import { checkOptions } from "../plan.js";
+import { checkOptions } from "../options.js";
 import { answerSchemaOf } from "../values/json-schema.js";
 import { checkSchema, isSchema, type Schema, validate } from "../values/schema.js";
 import type { Sensitive } from "../values/sensitive.js";

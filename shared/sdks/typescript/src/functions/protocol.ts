@@ -15,7 +15,7 @@ export const CLOSE_MAX = 50;
 /** The field of a result that names the task's continuation. */
 export const CONTINUED_AS = "$continued_as";
 
-export type CallKind = "step" | "inline" | "value" | "continue";
+export type CallKind = "step" | "local" | "inline" | "value" | "continue";
 /** The values with which a turn reads and changes its conversation. */
 export type TurnKind = "state" | "messages" | "save";
 /** By JSON Pointer, the length of the prefix to take from the base, or `null` for all of it. */
@@ -48,11 +48,12 @@ export interface Copy {
   without?: string[];
 }
 
-/** What an approval of a closure covers besides its arguments. */
-export interface Binds {
-  captured?: Record<string, unknown>;
-  /** A digest of its code, and of the values that are not shown. */
-  code: string;
+/** What a tool runs from besides its arguments. An approval shows and covers it. */
+export interface Covers {
+  context?: object | undefined;
+  defaults?: object;
+  /** The JSON Schema that an approver's changes to the arguments must match. */
+  parameters?: object;
 }
 
 export interface CallMessage {
@@ -63,7 +64,7 @@ export interface CallMessage {
   interruptible?: true;
   /** Returned with the call's entry. It identifies the branch that made the call. */
   hint?: string;
-  binds?: Binds;
+  covers?: Covers;
   /** The next action of a checkpoint. */
   next_action?: string;
   /** Of a continuation: the waits whose signals the code has not received, oldest first. */

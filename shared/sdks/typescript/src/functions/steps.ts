@@ -1,18 +1,18 @@
 // Calls of steps, closures, methods and handlers.
 
 import { randomUUID } from "node:crypto";
-import { type Bound, bind } from "../approvals/binding.js";
 import { copy, Snapshot } from "../codec.js";
 import { Permanent } from "../errors.js";
+import { callOptions } from "../floor.js";
 import type { Handler, HandlerReference, ResultOf } from "../handler.js";
-import { type CallArguments, mergeOptions, STEP_FIELDS } from "../plan.js";
+import { type CallArguments, STEP_FIELDS } from "../plan.js";
 import { packExact, packInput } from "../values/pack.js";
 import { unpack } from "../values/unpack.js";
 import { Attempt } from "../worker/attempt.js";
 import { MemoryBackend } from "../worker/memory-backend.js";
 import { stepHandler } from "./bodies.js";
 import type { CallSpec } from "./call.js";
-import { activeTask, callingTask, requireTask } from "./context.js";
+import { activeTask, callingTask, misuse, requireTask } from "./context.js";
 import {
   type Cancellable,
   checkCleanup,
@@ -28,7 +28,8 @@ import {
   splitContract,
   stepFields,
 } from "./definitions.js";
-import { checkDirectCall, LOCAL_TASK } from "./direct-calls.js";
+import { checkOrigin, guardOf, LOCAL_TASK, unguarded } from "./direct-calls.js";
+import type { Execution } from "./execution.js";
 import { BUILT_IN, durable } from "./operations.js";
 import { resultOf } from "./outputs.js";
 
@@ -37,6 +38,11 @@ interface Callee {
   name: string;
   options?: StepOptions;
   isCleanup?: boolean;
+  /** These are set for an `app.step`. */
+  run?: Handler;
+  registry?: Registry;
+  /** Whether a task has defined it, so that its body may read that task's variables. */
+  isNested?: boolean;
 }
 
 /** Calls any handler, in any language and on any queue. */
@@ -44,28 +50,58 @@ export function call<T = unknown>(
   handler: HandlerReference<T>,
   ...rest: CallArguments<T, StepOptions<ResultOf<T>> & Cancellable>
 ): Promise<ResultOf<T>> {
-  return stepCall("call", (runtime) => {
+  return stepCall("call", (execution) => {
     const callee: Callee = typeof handler === "string" ? { name: handler } : handler;
     const { name, isCleanup } = callee;
     const [input = {}, overrides] = rest;
     checkOneInput(name, overrides);
-    const { signal, ...options } = mergeOptions(callee.options ?? {}, overrides ?? {});
+    const { signal, ...options } = callOptions(name, callee.options ?? {}, overrides ?? {});
     if (isCleanup) checkCleanup(options);
-    const step = { uses: name, ...stepFields(options) };
+    if (callee.isNested) refuseNested(name, options);
     // Another handler may be in another language, and expects nothing but its own fields.
     const isForeign = !(STEP_FIELDS in callee);
     const args = isForeign
       ? new Snapshot(input, `${name}.input`)
-      : encodeInput(name, input, runtime);
+      : encodeInput(name, input, execution.runtime);
     const control = { isCleanup, isInterruptible: options.interruptible, signal };
-    return { name, target: name, args, step, isHandler: true, isForeign, ...control };
+    return { ...stepSpec(callee, options, execution), args, isForeign, ...control };
   });
+}
+
+/** Returns where and how a step runs. One of another app runs on that app's queue. */
+export function stepSpec(
+  callee: Callee,
+  options: StepOptions,
+  { definition }: Execution,
+): CallSpec {
+  const { name, run, registry } = callee;
+  const home = registry?.queue === definition.registry.queue ? undefined : registry?.queue;
+  const queue = options.queue ?? home;
+  const step = { uses: name, ...stepFields(options), ...(queue && { queue }) };
+  const isLocal = run && registry && !queue;
+  return {
+    name,
+    target: name,
+    step,
+    isHandler: true,
+    ...(isLocal && { kind: "local", body: run }),
+  };
+}
+
+/** A step that a task has defined is a closure under another name. */
+export function refuseNested(name: string, options: StepOptions): void {
+  const guard = guardOf(options);
+  if (!guard) return;
+  throw misuse(
+    `${name} has \`${guard}\`, so it cannot be defined inside a task. Define it when the worker ` +
+      `starts, and pass its data: ${namedStep(name, guard)}`,
+  );
 }
 
 /**
  * Runs a closure as a step, in this process. Replay skips the closure, so return its result rather
- * than assigning it. An approval shows and covers the values that the closure captures, and is
- * requested again if they or its code change.
+ * than assigning it. What it captures is not stored, so it cannot have an `approval`; use
+ * `app.step` for that. If it has an `effect` that may repeat an earlier one, an operator decides.
  */
 export function runStep<Output extends Returns<Out>, Out extends OutputOption = undefined>(
   name: string,
@@ -80,13 +116,14 @@ export function runStep<Output extends Returns<Out>, Out extends OutputOption = 
     }
     const { contract, rest } = splitContract(name, all);
     const { signal, ...options } = rest;
+    refuseApproval("a closure", name, options);
     const registry = activeTask()?.execution.definition.registry;
     const body = stepHandler(contract, (_, attempt) => closure(attempt), registry);
-    if (!registry) return runDirectly({ name, options }, body, {});
+    if (!registry) return runDirectly({ name, options }, body, {}, "the closure itself");
     if ("concurrency" in options || "rate" in options) {
       throw new Permanent("runStep: a closure cannot have `concurrency` or `rate`; use app.step()");
     }
-    const spec = { ...inline({ name, options }, body, { closure }), closure, signal };
+    const spec = { ...inline({ name, options }, body), closure, signal };
     return stepCall("runStep", () => spec);
   } catch (error) {
     return Promise.reject(error);
@@ -95,7 +132,7 @@ export function runStep<Output extends Returns<Out>, Out extends OutputOption = 
 
 /**
  * Calls a method as a step. Like a closure, it runs in its task's process, because only the task's
- * code has the instance. Its arguments are recorded, so approvers can see and change them.
+ * code has the instance. Its arguments are recorded, but the instance is not.
  */
 export function callMethod(
   callee: Callee,
@@ -111,33 +148,39 @@ export function callMethod(
   const body = stepHandler({ name, output: "exact" }, spread, registry);
   let args: Snapshot;
   try {
+    refuseApproval("a method", name, callee.options ?? {});
     args = packExact(isSingle ? values[0] : { arguments: values }, `${name}.input`);
   } catch (error) {
     return Promise.reject(error);
   }
-  if (!activeTask()) return runDirectly(callee, body, args);
+  if (!activeTask())
+    return runDirectly(callee, body, args, `object.${method.name}.function.call(object, …)`);
   return stepCall(name, () => {
-    const spec = inline(callee, body, { closure: method, instance, args: values });
+    const spec = inline(callee, body);
     return { ...spec, args, step: { ...spec.step, args } };
   });
 }
 
-/** Runs a step that the application has called outside a task. */
+/** Runs a step that was called outside a task. `test` is the code that would skip its guards. */
 export async function runDirectly<T>(
-  { name, options }: Callee,
+  { name, options = {} }: Callee,
   run: Handler,
   input: unknown,
-  overrides?: object,
+  test: string,
+  overrides: object = {},
 ): Promise<T> {
   checkOneInput(name, overrides);
   callingTask(name);
-  checkDirectCall("step", name, { ...options, ...overrides });
+  checkOrigin(name);
+  const { signal: _, ...all } = callOptions<StepOptions, Cancellable>(name, options, overrides);
+  stepFields(all);
+  const guard = guardOf(all);
+  if (guard) throw unguarded(name, guard, test);
   return runPlain(name, run, input);
 }
 
 /** Runs a step outside a task. Values are still encoded, so that their types are the same. */
 export async function runPlain<T>(name: string, run: Handler, input: unknown = {}): Promise<T> {
-  callingTask(name);
   const attempt = new Attempt(
     new MemoryBackend({}, { task: LOCAL_TASK + randomUUID(), step: name }),
   );
@@ -145,16 +188,29 @@ export async function runPlain<T>(name: string, run: Handler, input: unknown = {
   return unpack(copy(output, "output"), "output");
 }
 
-function inline({ name, options = {} }: Callee, body: Handler, bound: Bound): CallSpec {
+/** An approval covers only stored data, and these run from variables or an instance. */
+function refuseApproval(kind: string, name: string, { approval }: StepOptions): void {
+  if (approval === undefined) return;
+  throw misuse(
+    `${name} is ${kind}, so it cannot have \`approval\`: an approver could not see all that it ` +
+      `reads. Define a step outside the task, and pass its data: ${namedStep(name, "approval")}`,
+  );
+}
+
+function namedStep(name: string, guard: string): string {
+  const options = guard === "approval" ? "approval: true" : `${guard}: …`;
+  return `const step = app.step("${name}", ({ cents }) => …, { ${options} }), then await step({ cents })`;
+}
+
+function inline({ name, options = {} }: Callee, body: Handler): CallSpec {
   const uses = /^[A-Za-z0-9][\w.-]{0,63}$/.test(name) && !BUILT_IN.has(name) ? name : "inline";
   const step = { uses, ...stepFields(options) };
   const isInterruptible = options.interruptible;
-  const code = bind(step, body, bound, activeTask()?.execution.definition);
-  return { name, target: `inline:${name}`, kind: "inline", step, ...code, isInterruptible };
+  return { name, target: `inline:${name}`, kind: "inline", step, body, isInterruptible };
 }
 
-function stepCall<T>(callee: string, spec: (runtime: number) => CallSpec): Promise<T> {
+function stepCall<T>(callee: string, spec: (execution: Execution) => CallSpec): Promise<T> {
   return durable(callee, () =>
-    Object.assign(spec(requireTask(callee).execution.runtime), { read: resultOf }),
+    Object.assign(spec(requireTask(callee).execution), { read: resultOf }),
   );
 }

@@ -6,7 +6,6 @@
 
 import { setTimeout } from "node:timers";
 import { types } from "node:util";
-import { sourceOf } from "../approvals/source.js";
 import { afterMicrotasks } from "./activity.js";
 import { hasStoppableReader, signalWork, type Work } from "./background.js";
 import type { Call, Receiver } from "./call.js";
@@ -16,6 +15,7 @@ import type { Execution } from "./execution.js";
 import { IS_BUNDLED, LIBRARY } from "./frames.js";
 import { enteredFunctions, type PromiseNode } from "./promises.js";
 import { Result } from "./result.js";
+import { sourceOf } from "./source.js";
 
 /** Code that makes more calls in sequence may be a loop that ends only with the stream. */
 const ROUNDS_MAX = 100;

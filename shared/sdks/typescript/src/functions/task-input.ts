@@ -1,10 +1,10 @@
 // Validates a task's input, with the same outcome on every replay.
 
-import type { Path, Snapshot } from "../codec.js";
+import type { Snapshot } from "../codec.js";
 import { EncodingError } from "../errors.js";
+import { addedFields, checkDefaults, type Field } from "../values/defaults.js";
 import { packExact } from "../values/pack.js";
 import { replaceAt, type Schema, validate } from "../values/schema.js";
-import { isRecord } from "../values/unpack.js";
 import type { CallSpec } from "./call.js";
 import { activeTask, runOutsideTask, type TaskScope } from "./context.js";
 import type { Contract } from "./definitions.js";
@@ -30,31 +30,20 @@ async function parseOnce(
   name: string,
 ): Promise<unknown> {
   const parsing = runOutsideTask(() => validate(schema, input, name));
-  if (!(parsing instanceof Promise)) return withDefaults(scope, input, parsing);
-  const parsed = await scope.execution.hold(() => parsing);
+  const { execution } = scope;
+  const isAsync = parsing instanceof Promise;
+  const parsed = isAsync ? await execution.hold(() => parsing) : parsing;
+  const isFirstRun = execution.received + execution.expected.size === 0;
+  if (execution.isApproved && isFirstRun) checkDefaults(name, schema, input, parsed);
+  if (!isAsync) return withDefaults(scope, input, parsed);
   return record(scope, "input.parsed", storable(parsed)) ?? withDefaults(scope, input, parsed);
 }
 
 function withDefaults(scope: TaskScope, input: unknown, parsed: unknown): unknown {
-  const added = addedFields(input, parsed, []).filter(storable);
+  const added = addedFields(input, parsed).filter(storable);
   const recorded = record(scope, "input.defaults", added.length > 0 ? storable(added) : undefined);
   const apply = (value: unknown, field: Field) => replaceAt(value, field.path, () => field.value);
   return recorded?.then((fields) => (fields as Field[]).reduce(apply, parsed)) ?? parsed;
-}
-
-interface Field {
-  path: Path;
-  value: unknown;
-}
-
-function addedFields(input: unknown, parsed: unknown, path: Path): Field[] {
-  if (input === parsed || parsed === undefined) return [];
-  if (input === undefined) return [{ path, value: parsed }];
-  if (Array.isArray(input) && Array.isArray(parsed)) {
-    return parsed.flatMap((item, index) => addedFields(input[index], item, [...path, index]));
-  }
-  if (!isRecord(input) || !isRecord(parsed)) return [];
-  return Object.keys(parsed).flatMap((key) => addedFields(input[key], parsed[key], [...path, key]));
 }
 
 /** An instance of a class cannot be recorded, so the schema has to create it again. */

@@ -29,3 +29,12 @@ export function retryAfterMs(headers: Record<string, string> = {}): number | und
 
 /** More than for other steps, because providers are often overloaded for a short time. */
 export const MODEL_ATTEMPTS = 5;
+
+/** A model call stores only a digest of its request, which an approver could not review. */
+export function refuseModelApproval(options: object): void {
+  if (Object(options).approval === undefined) return;
+  throw new TypeError(
+    "a model call cannot have `approval`; ask the model inside a named step: " +
+      'app.step("draft", ({ prompt }) => …, { approval: true })',
+  );
+}

@@ -1,6 +1,6 @@
 // The hosted tools whose fees the catalog does not list, so that the application must state them.
 
-import { checkOptions } from "../plan.js";
+import { checkOptions } from "../options.js";
 
 /** Each matches the providers' names for the tool and for its calls. */
 const PAID_TOOLS = {

@@ -1,6 +1,6 @@
 // Selects the response headers to store.
 
-import { environmentSecrets, isSecret, redact } from "../approvals/secrets.js";
+import { isCredential } from "../values/credentials.js";
 
 /** Leaves room for the body in a failure's data. */
 export const ERROR_HEADERS_BYTES_MAX = 4000;
@@ -11,10 +11,9 @@ type Header = [name: string, value: string];
 
 /** Leaves out credentials, and then the longest headers until the rest fit. */
 export function storedHeaders(headers: Header[], bytesMax = Infinity): Header[] {
-  const known = environmentSecrets();
   const kept = headers.filter(([name, value]) => {
-    if (isSecret(name, value) || CREDENTIAL.test(name)) return false;
-    return typeof value === "string" && redact(value, known) === value;
+    if (isCredential(name) || CREDENTIAL.test(name)) return false;
+    return typeof value === "string" && !/\bBearer \S{16}/.test(value);
   });
   while (Buffer.byteLength(JSON.stringify(kept)) > bytesMax) {
     const lengths = kept.map((it) => it.join().length);

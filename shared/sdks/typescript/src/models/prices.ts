@@ -1,7 +1,7 @@
 // Finds the price and the maximum output of a model.
 
 import { calcPrice, findProvider, type PriceOptions } from "@pydantic/genai-prices";
-import { checkOptions } from "../plan.js";
+import { checkOptions } from "../options.js";
 import { checkFees, type Fees, type HostedCalls } from "./fees.js";
 
 /** Dollars per million tokens. Cached tokens cost `input` unless they have their own price. */

@@ -3,6 +3,7 @@
 import { performance } from "node:perf_hooks";
 import { copy } from "../codec.js";
 import { LimitReached, NotSent, Permanent } from "../errors.js";
+import { mergeOptions, strongestEffect } from "../floor.js";
 import { stepHandler } from "../functions/bodies.js";
 import { stepDefaults } from "../functions/definitions.js";
 import type { Handler } from "../handler.js";
@@ -118,13 +119,17 @@ export class HandlerStep extends Attempted {
     sent: StepFields,
     group: Group,
     onSettled: (settlement: Settlement) => void,
-    /** Only its function can start a closure, so this is called when it is ready. */
+    /** Only its function can start a local or inline call, so this is called when it is ready. */
     readonly wake?: () => void,
   ) {
-    const defined = wake ? undefined : task.definition.registry.steps.get(sent.uses);
-    super(task, { ...(defined && stepDefaults(defined)), ...sent }, group, onSettled);
-    this.effect = this.fields.effect?.class ?? "none";
-    if (task.lease.requiresApproval(this.effect)) this.fields.approval ||= {};
+    const defined =
+      sent.kind === "inline" ? undefined : task.definition.registry.steps.get(sent.uses);
+    const floor: Partial<StepFields> = defined ? stepDefaults(defined) : {};
+    const fields = mergeOptions(floor, { ...sent, approval: sent.approval || undefined });
+    super(task, { ...fields, args: sent.args } as StepFields, group, onSettled);
+    this.effect = strongestEffect(floor, this.fields);
+    if (task.lease.requiresApproval(this.effect))
+      this.fields.approval = { ...this.fields.approval, if: undefined };
   }
 
   override begin(): void {
@@ -138,6 +143,11 @@ export class HandlerStep extends Attempted {
       this.fail(failed("permanent", `it ${reason}`));
     } else if (this.group === "main") {
       lease.repeat(fingerprint, !approval)?.exceed(`step \`${id}\` cannot start`);
+    }
+    if (!this.isOver && approval && this.isOpaque) {
+      this.fail(
+        failed("permanent", "it needs approval, which only a named step or a tool can have"),
+      );
     }
     if (!this.isOver) super.begin();
   }
@@ -220,9 +230,14 @@ export class HandlerStep extends Attempted {
     this.task.failedEffects.end(this.call, [...this.sent.values()], hasSucceeded);
   }
 
+  /** Whether it runs from data that is not stored, as a closure does. */
+  private get isOpaque(): boolean {
+    return this.fields.kind === "inline" && !this.fields.covers;
+  }
+
   /** The request of its declared effect. */
   private get request(): DeclaredRequest {
-    return { args: this.fields.args, captured: this.fields.binds?.captured };
+    return { args: this.fields.args, context: this.fields.covers?.context };
   }
 
   private get effectKey(): string {
@@ -250,7 +265,7 @@ export class HandlerStep extends Attempted {
     const { uses: name, args: input = null, workspace } = this.fields;
     const { handler: fake, ms } = world.fake(name);
     const { registry } = task.definition;
-    const defined = this.wake ? undefined : registry.steps.get(name);
+    const defined = this.fields.kind === "inline" ? undefined : registry.steps.get(name);
     const faked = fake && (defined?.handlerFor(fake) ?? stepHandler({ name }, fake, registry));
     const handler = faked ?? local ?? defined?.run;
     if (!handler) throw notDefined(name);
@@ -272,8 +287,8 @@ export class HandlerStep extends Attempted {
     if (this.effect !== "none" && !this.sent.has(DECLARED)) {
       const { request } = this;
       this.call.request = request;
-      if (request.args !== undefined && task.failedEffects.hasOtherCaptures(this.call)) {
-        throw blocked(`${id} repeats a failed call with other captured values`);
+      if (task.failedEffects.isDoubtful(this.call, this.isOpaque)) {
+        throw blocked(`${id} may repeat a failed call, with other data`);
       }
       if (this.takeOver(DECLARED, request)) {
         throw blocked(`${id} may repeat a failed or cancelled call`);

@@ -35,14 +35,16 @@ export function unmetCondition(
     steps: Object.fromEntries(steps),
     artifacts: Object.fromEntries(artifacts),
   };
-  return new Condition(text, names).holds() ? undefined : `\`complete_when\` is false: ${text}`;
+  return new Condition(text, names).evaluate() === true
+    ? undefined
+    : `\`complete_when\` is false: ${text}`;
 }
 
 /**
  * Evaluates the part of CEL that has fields, comparisons, logic, `has` and `size`. `undefined` is the
  * value of a missing field. As in CEL, only `&&`, `||` and `has` can absorb it.
  */
-class Condition {
+export class Condition {
   private readonly tokens: string[];
 
   constructor(
@@ -52,10 +54,10 @@ class Condition {
     this.tokens = text.match(TOKEN) ?? [];
   }
 
-  holds(): boolean {
+  evaluate(): unknown {
     const value = this.either();
     if (this.tokens.length > 0) throw this.unknown();
-    return value === true;
+    return value;
   }
 
   private either(): unknown {

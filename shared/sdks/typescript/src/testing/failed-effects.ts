@@ -7,7 +7,7 @@ export const DECLARED = "";
 
 export interface DeclaredRequest {
   args: unknown;
-  captured: unknown;
+  context: unknown;
 }
 
 /** The number of calls of one step from which the server treats them as independent. */
@@ -65,7 +65,7 @@ export class FailedEffects {
   }
 
   ofChild(kind: string, args: unknown): FailedEffects {
-    return new FailedEffects([this, this.begin(kind, { args, captured: undefined })]);
+    return new FailedEffects([this, this.begin(kind, { args, context: undefined })]);
   }
 
   /** Notes that the code no longer waits for a call, which may have ended. */
@@ -82,7 +82,7 @@ export class FailedEffects {
 
   /** Returns whether this child task or a descendant has made a call. */
   hasMade(target: string, args: unknown): boolean {
-    const call = { target, request: { args, captured: undefined } };
+    const call = { target, request: { args, context: undefined } };
     return this.parent !== undefined && includes(this.parent[1], call);
   }
 
@@ -114,13 +114,17 @@ export class FailedEffects {
     parent.endCall(call, this.sent.size > 0, [...this.failed.keys()], hasCompleted);
   }
 
-  /** Returns whether a declared effect has a call's arguments, but none its captured values. */
-  hasOtherCaptures(call: EffectCall): boolean {
-    const sameArgs = this.path(call)
+  /**
+   * Returns whether a failed effect has a call's arguments, but none its context. A call that
+   * `isOpaque` has no request to compare.
+   */
+  isDoubtful(call: EffectCall, isOpaque: boolean): boolean {
+    const sameStep = this.path(call)
       .flatMap(([task, own]) => task.seenBy(own))
       .filter(([{ identity }]) => identity[0] === call.target && identity[1] === DECLARED)
-      .map(([{ identity }]) => identity[2] as DeclaredRequest)
-      .filter(({ args }) => isDeepStrictEqual(args, call.request.args));
+      .map(([{ identity }]) => identity[2] as DeclaredRequest);
+    if (isOpaque) return sameStep.length > 0;
+    const sameArgs = sameStep.filter(({ args }) => isDeepStrictEqual(args, call.request.args));
     return sameArgs.length > 0 && !sameArgs.some((it) => isDeepStrictEqual(it, call.request));
   }
 

@@ -1,7 +1,7 @@
 // Concurrency and rate limits in a test run.
 
+import { durationMs } from "../values/duration.js";
 import type { Clock } from "./clock.js";
-import { durationMs } from "./duration.js";
 import { NotSimulated } from "./errors.js";
 import type { StepFields } from "./options.js";
 

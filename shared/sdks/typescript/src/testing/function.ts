@@ -16,9 +16,9 @@ import {
 import { WRITER_MARK } from "../functions/recorded.js";
 import { restore } from "../functions/sharing.js";
 import type { Schemas } from "../types.js";
+import { durationMs } from "../values/duration.js";
 import { type Failure, failed, returned, thrown } from "../worker/outcome.js";
 import { HandlerStep } from "./attempts.js";
-import { durationMs } from "./duration.js";
 import { ReplayMismatch } from "./errors.js";
 import type { StepFields } from "./options.js";
 import type { Simulation } from "./simulation.js";
@@ -128,6 +128,7 @@ export class FunctionStep extends Attempted {
         ...world.origin,
       },
       isDraining: false,
+      spareSlots: Infinity,
       clock: () => world.clock.now,
       log: (line) => void world.record.logs.push(line),
       wake: () => this.wake(),
@@ -175,7 +176,7 @@ export class FunctionStep extends Attempted {
     } else if (this.status !== "suspended") this.makeReady();
   }
 
-  /** Reacts to a call that has settled, or to a closure that has become ready. */
+  /** Reacts to a call that has settled, or to one that only it can start and that is ready. */
   private wake(): void {
     if (this.isOver) return;
     if (this.returned && this.calls.size === 0) this.succeed(this.returned.output);
@@ -267,7 +268,7 @@ export class FunctionStep extends Attempted {
     const fields = { ...call, ...step, args } as StepFields;
     const settled = (settlement: Settlement) => this.callSettled(step.id, settlement);
     const Wait = VALUES.get(kind) ?? WAITS.get(fields.uses);
-    const wake = kind === "inline" ? () => this.wake() : undefined;
+    const wake = kind === "inline" || kind === "local" ? () => this.wake() : undefined;
     const added = Wait
       ? new Wait(task, fields, group, settled)
       : new HandlerStep(task, fields, group, settled, wake);

@@ -3,6 +3,7 @@
 import { resolve } from "node:path";
 import { copy, type Decoded } from "../codec.js";
 import type { Handler, HandlerDefinition } from "../handler.js";
+import { checkOptions } from "../options.js";
 import { STEP_FIELDS } from "../plan.js";
 import { packInput } from "../values/pack.js";
 import { unpack } from "../values/unpack.js";
@@ -11,12 +12,27 @@ import { withHandlerContext } from "../worker/handler-context.js";
 import { MemoryBackend, type TestOptions, type TestRun } from "../worker/memory-backend.js";
 import { LocalWorkspace } from "./workspace.js";
 
+const TEST_OPTIONS = [
+  "attempt",
+  "round",
+  "failure",
+  "lastProgress",
+  "signal",
+  "inputArtifacts",
+  "receipts",
+  "requests",
+  "limits",
+  "data",
+  "workspace",
+];
+
 /** Runs one attempt of a handler. Rejects with the handler's own error, or an `EncodingError`. */
 export async function runHandler<Input, Output>(
   handler: HandlerDefinition<Input, Output> | (Handler<Input, Output> & { run?: never }),
   input?: Input,
   options: TestOptions = {},
 ): Promise<TestRun<Decoded<Awaited<Output>>>> {
+  checkOptions(options, TEST_OPTIONS);
   const run = withHandlerContext(handler.run ?? handler);
   const temporary = new LocalWorkspace();
   const backend = new MemoryBackend({

@@ -3,6 +3,7 @@
 import { NotSimulated } from "./errors.js";
 
 export interface Request {
+  if?: string | undefined;
   expires?: string;
   on_expiry?: unknown;
 }
@@ -71,14 +72,14 @@ export interface StepFields extends Options {
   seen?: number;
   unread?: string[];
   interruptible?: boolean;
-  binds?: { captured?: unknown };
+  covers?: { context?: unknown };
 }
 
 /** The fields that affect a run, by option. */
 const SIMULATED: Record<string, string> = {
   retry: "max_attempts backoff factor max_backoff max_elapsed",
   timeout: "attempt heartbeat queue total",
-  approval: "expires on_expiry",
+  approval: "if expires on_expiry",
   effect: "class",
   cost: "estimate",
   concurrency: "max key",

@@ -43,6 +43,7 @@ export async function replay(
     claim: { task: journal.task ?? "test", step, attempt: 2, input, tenant, user },
     signal: new AbortController().signal,
     isDraining: false,
+    spareSlots: 0,
     handler: () => undefined,
     runCall: async () => undefined,
     async sync({ from, calls, missing, suspend }) {

@@ -6,8 +6,8 @@ import type { Duration } from "../functions/operations.js";
 import type { Journal } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
 import type { ActingOptions } from "../tenancy.js";
+import { durationMs } from "../values/duration.js";
 import type { Cost } from "../worker/costs.js";
-import { durationMs } from "./duration.js";
 
 /** A scripted item with a delay. See `after`. */
 export class After<T = unknown> {

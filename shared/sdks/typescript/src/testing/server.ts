@@ -11,12 +11,12 @@ import { setTimeout as delay } from "node:timers/promises";
 import type { App } from "../app.js";
 import { Client } from "../client/client.js";
 import { ConfigurationError, Unreachable } from "../errors.js";
+import { checkOptions } from "../options.js";
 import type { WorkerOptions } from "../worker/worker.js";
 
 /** How long the server or a worker may take to start, on a busy CI machine. */
 const START_MS = 60_000;
 const LOG_CHARACTERS_MAX = 20_000;
-const ADDRESS = /API at (http:\S+) /;
 
 export interface ServerOptions {
   /** Each app is pointed at the server, and gets a worker. */
@@ -35,6 +35,7 @@ export interface ServerOptions {
  * afterAll(() => server.close());
  */
 export async function localServer(options: ServerOptions = {}): Promise<LocalServer> {
+  checkOptions(options, ["apps", "binary", "env"]);
   const server = new LocalServer(options);
   try {
     await server.start();
@@ -47,8 +48,10 @@ export async function localServer(options: ServerOptions = {}): Promise<LocalSer
 }
 
 export class LocalServer {
-  /** The address of its API and web console, which need no token. */
+  /** The address of its API and web console. */
   url = "";
+  /** The admin's token. To sign in to the console, open `URL/#token=TOKEN`. */
+  token = "";
   /** A client with the admin's token. It follows the server across restarts. */
   client!: Client;
   /** The server's working directory, in which the `standfast` command finds it. */
@@ -91,15 +94,17 @@ export class LocalServer {
     process.once("exit", this.killAtExit);
     await waitFor("the server", () => {
       if (failure) throw failure;
-      this.url = ADDRESS.exec(log)?.[1] ?? "";
-      return this.url !== "" && this.endpointOwner() === child.pid;
+      const endpoint = this.endpoint();
+      if (!endpoint || endpoint.pid !== child.pid) return false;
+      [this.url, this.token] = [endpoint.url, endpoint.token];
+      return true;
     });
     this.client ??= await Client.local(this.data);
   }
 
   /** Points an app at this server and runs a worker for it. Returns a function that undoes both. */
   async serve(app: App, options: WorkerOptions = {}): Promise<() => Promise<void>> {
-    const worker = app.worker({ url: this.url, token: "", graceMs: 0, ...options });
+    const worker = app.worker({ url: this.url, token: this.token, graceMs: 0, ...options });
     const known = await this.workerIds();
     const { client } = app;
     Object.assign(app, { client: this.client });
@@ -132,10 +137,9 @@ export class LocalServer {
     await rm(this.folder, { recursive: true, force: true });
   }
 
-  /** Returns the ID of the process that wrote the endpoint. */
-  private endpointOwner(): number | undefined {
+  private endpoint(): { url: string; token: string; pid: number } | undefined {
     try {
-      return JSON.parse(readFileSync(join(this.data, "endpoint"), "utf8")).pid;
+      return JSON.parse(readFileSync(join(this.data, "endpoint"), "utf8"));
     } catch {
       return undefined;
     }

@@ -3,10 +3,10 @@
 import { copy } from "../codec.js";
 import { type TaskDefinition, taskFields } from "../functions/definitions.js";
 import { call } from "../functions/steps.js";
+import { durationMs } from "../values/duration.js";
 import { HandlerStep } from "./attempts.js";
 import type { Timer } from "./clock.js";
 import { unmetCondition } from "./completion.js";
-import { durationMs } from "./duration.js";
 import { blocked, NotSimulated, notDefined } from "./errors.js";
 import { FailedEffects } from "./failed-effects.js";
 import { FunctionStep } from "./function.js";

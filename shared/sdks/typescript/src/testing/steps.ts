@@ -2,10 +2,11 @@
 
 import { copy } from "../codec.js";
 import type { JournalEntry } from "../functions/protocol.js";
+import { durationMs } from "../values/duration.js";
 import type { Cost } from "../worker/costs.js";
 import { type Failure, failed, type Outcome } from "../worker/outcome.js";
 import type { Activity, Timer } from "./clock.js";
-import { durationMs } from "./duration.js";
+import { Condition } from "./completion.js";
 import { blocked } from "./errors.js";
 import { Demand } from "./flow.js";
 import { Meter, type Reservation } from "./lease.js";
@@ -115,13 +116,19 @@ export abstract class Attempted extends Step {
     const { id, world } = this;
     const { uses, approval } = this.fields;
     world.called.set(id, uses);
-    if (!approval) {
+    if (!approval || !this.asks(approval)) {
       world.unasked.add(id).add(uses);
       this.makeReady();
     } else if (this.group === "main") {
       const script = world.take("approvals", id, uses);
       this.ask(approval, script, (decision) => this.decide(decision as Approval, approval));
     } else this.fail(failed("permanent", "it needs approval, but the task is ending"));
+  }
+
+  /** A condition that cannot be decided asks too. */
+  private asks({ if: text }: Request): boolean {
+    const names = { args: this.fields.args };
+    return text === undefined || new Condition(text, names).evaluate() !== false;
   }
 
   makeReady(): void {

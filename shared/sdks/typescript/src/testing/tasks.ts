@@ -12,10 +12,10 @@ import {
   taskInput,
 } from "../functions/definitions.js";
 import { fingerprint } from "../functions/identity.js";
-import { checkOptions } from "../plan.js";
+import { checkOptions } from "../options.js";
 import type { Schemas } from "../types.js";
+import { durationMs } from "../values/duration.js";
 import { unpack } from "../values/unpack.js";
-import { durationMs } from "./duration.js";
 import { blocked, NotSimulated, TaskStuck } from "./errors.js";
 import type { TaskPlan } from "./options.js";
 import {

@@ -2,8 +2,8 @@
 
 import { fingerprint } from "../functions/identity.js";
 import type { TurnKind } from "../functions/protocol.js";
+import { durationMs } from "../values/duration.js";
 import { unpack } from "../values/unpack.js";
-import { durationMs } from "./duration.js";
 import type { TaskPlan } from "./options.js";
 import { After, undelayed } from "./scenario.js";
 import type { Simulation } from "./simulation.js";

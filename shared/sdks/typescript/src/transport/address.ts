@@ -18,9 +18,9 @@ const HEALTH_MS = 2000;
  */
 export interface Address {
   /** Defaults to `STANDFAST_URL`, then a local `standfast dev`, then `http://127.0.0.1:8080`. */
-  url?: string;
+  url?: string | undefined;
   /** Defaults to `STANDFAST_TOKEN`, then the token of the local `standfast dev`. */
-  token?: string;
+  token?: string | undefined;
 }
 
 /** A validated address. */
@@ -78,7 +78,7 @@ export class Locator {
     }
     if (this.url) return endpointOf(this.url, this.#token);
     const folder = this.folder ?? resolve(defaultFolder());
-    let local: Required<Address>;
+    let local: { url: string; token: string };
     try {
       local = await localServer(folder);
     } catch (cause) {
@@ -96,7 +96,7 @@ function defaultFolder(): string {
   return process.env.STANDFAST_DATA || ".standfast";
 }
 
-async function localServer(folder: string): Promise<Required<Address>> {
+async function localServer(folder: string): Promise<{ url: string; token: string }> {
   const { url, token } = JSON.parse(await readFile(join(folder, "endpoint"), "utf8"));
   // The file survives a crash and another program may have the port, so send no token yet.
   const health = { method: "GET", path: "/healthz", timeoutMs: HEALTH_MS };

@@ -1,42 +1,63 @@
 // Describes a Standard Schema to the server, if its library can convert it to JSON Schema.
 
-import { isDeepStrictEqual } from "node:util";
 import type { Schema } from "./schema.js";
 
-interface JsonSchema {
+export interface JsonSchema {
   type?: string | string[];
   properties?: Record<string, JsonSchema>;
   required?: string[];
-  additionalProperties?: unknown;
+  additionalProperties?: JsonSchema | boolean;
   anyOf?: JsonSchema[];
   oneOf?: JsonSchema[];
+  allOf?: JsonSchema[];
   enum?: unknown[];
   const?: unknown;
   default?: unknown;
   items?: JsonSchema;
-  allOf?: JsonSchema[];
+  prefixItems?: JsonSchema[];
+  patternProperties?: object;
   $ref?: string;
   $defs?: Record<string, JsonSchema>;
+  definitions?: Record<string, JsonSchema>;
 }
 
 interface Converter {
   jsonSchema?: { input(options: object): JsonSchema };
 }
 
-/** Bounds the references followed in a recursive schema. */
+/** What Zod passes to `override`. */
+interface ZodNode {
+  zodSchema: { _zod: { def: { type: string; in?: ZodType; element?: ZodType } } };
+  jsonSchema: JsonSchema;
+}
+type ZodType = { _zod: { optin?: string; def: { type: string } } };
+
+/** Bounds the nesting of an announced schema. The worker checks what is deeper. */
 const DEPTH_MAX = 8;
 /** Lookarounds and backreferences. The server rejects them, so only the task checks such a pattern. */
 const BACKTRACKING = /\(\?<?[=!]|\\[1-9k]/;
+const BOUNDS = ["minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum"];
 
 /** Returns the JSON Schema of the values that a schema accepts. */
-function jsonSchemaOf(schema: Schema): JsonSchema | undefined {
-  // Without this option, one Date would make Zod refuse the whole schema.
-  const options = { target: "draft-2020-12", libraryOptions: { unrepresentable: "any" } };
+export function jsonSchemaOf(
+  schema: Schema,
+  override?: (node: ZodNode) => void,
+): JsonSchema | undefined {
+  // Without `unrepresentable`, one Date would make Zod refuse the whole schema.
+  const libraryOptions = { unrepresentable: "any", ...(override && { override }) };
   try {
-    return (schema["~standard"] as Converter).jsonSchema?.input(options);
+    const { jsonSchema } = schema["~standard"] as Converter;
+    return jsonSchema?.input({ target: "draft-2020-12", libraryOptions });
   } catch {
     return undefined; // The worker still validates the value.
   }
+}
+
+/** Returns the node that a reference stands for, or else the node itself. */
+export function resolve(node: JsonSchema, root: JsonSchema): JsonSchema {
+  if (node.$ref === undefined) return node;
+  if (node.$ref === "#") return root;
+  return (root.$defs ?? root.definitions)?.[node.$ref.replace(/^#\/[^/]+\//, "")] ?? {};
 }
 
 /** Returns the schema against which the server checks an approver's answer. */
@@ -46,103 +67,68 @@ export function answerSchemaOf(schema: Schema): object {
   return JSON.parse(JSON.stringify(jsonSchemaOf(schema) ?? {}, supported));
 }
 
-/** Stands for a default that is computed for each call, or that cannot be read. */
-export const VARIES = Symbol("varies");
-
-const knownDefaults = new WeakMap<Schema, [string, unknown][]>();
-
-/** Returns the values that a schema gives to omitted fields, by names such as `lines[].count`. */
-export function schemaDefaults(schema: Schema): [string, unknown][] {
-  let defaults = knownDefaults.get(schema);
-  if (defaults) return defaults;
-  const first = readDefaults(schema);
-  // Only a second reading, at a later time, tells a constant from `Date.now` or `randomUUID`.
-  if (first.length > 0) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2);
-  const second = first.length > 0 ? readDefaults(schema) : [];
-  const byName = new Map<string, unknown>();
-  for (const [index, [name, value]] of first.entries()) {
-    const isConstant = isDeepStrictEqual(value, second[index]?.[1]);
-    // The members of a union may disagree.
-    const isOnly = !byName.has(name) || isDeepStrictEqual(byName.get(name), value);
-    byName.set(name, isConstant && isOnly ? value : VARIES);
-  }
-  defaults = [...byName];
-  knownDefaults.set(schema, defaults);
-  return defaults;
-}
-
-function readDefaults(schema: Schema): [string, unknown][] {
-  const root = jsonSchemaOf(schema);
-  if (!root) return [["any default of the input's schema", VARIES]];
-  const found: [string, unknown][] = [];
-  const visit = (node: JsonSchema, name: string, parents: JsonSchema[]) => {
-    if (parents.includes(node)) return;
-    if (name && node.default !== undefined) found.push([name, node.default]);
-    const path = [...parents, node];
-    const target = root.$defs?.[node.$ref?.replace("#/$defs/", "") ?? ""];
-    const members = [target, node.anyOf, node.oneOf, node.allOf].flatMap((it) => it ?? []);
-    for (const member of members) visit(member, name, path);
-    if (node.items) visit(node.items, `${name}[]`, path);
-    for (const [key, field] of Object.entries(node.properties ?? {})) {
-      visit(field, name ? `${name}.${key}` : key, path);
-    }
-  };
-  visit(root, "", []);
-  // Zod's JSON Schema omits the default of a field that has a transformation.
-  for (const [name, field] of Object.entries((schema as { shape?: object }).shape ?? {})) {
-    if (root.required?.includes(name) || found.some(([known]) => known === name)) continue;
-    const value = valueIfOmitted(field);
-    if (value !== undefined) found.push([name, value]);
-  }
-  return found;
-}
-
-function valueIfOmitted(field: Schema): unknown {
-  try {
-    const result = field["~standard"].validate(undefined);
-    if (!(result instanceof Promise)) return "value" in result ? result.value : undefined;
-    result.catch(() => {});
-  } catch {
-    // The call fails in the same way.
-  }
-  return VARIES;
-}
-
-/** Returns the schema by which the server converts the arguments of `standfast start`. */
-export function parametersOf(schema: Schema): object | undefined {
-  const root = jsonSchemaOf(schema) ?? {};
-  const resolve = (node: JsonSchema) =>
-    root.$defs?.[node.$ref?.replace("#/$defs/", "") ?? ""] ?? node;
-  /** Returns no types if the node may accept any. */
-  const typesOf = (reference: JsonSchema, depth: number): string[] => {
-    const node = resolve(reference);
-    if (node.type) return [node.type].flat();
-    const literals = "const" in node ? [node.const] : node.enum;
-    if (literals) return literals.map(jsonType);
-    const members = depth < DEPTH_MAX ? (node.anyOf ?? node.oneOf ?? []) : [];
-    const types = members.map((member) => typesOf(member, depth + 1));
-    return types.every(({ length }) => length > 0) ? types.flat() : [];
-  };
-  const { properties, required = [], additionalProperties } = resolve(root);
-  if (!properties) return undefined;
-  const parameters = Object.entries(properties).map(([name, node]) => {
-    const type = [...new Set(typesOf(node, 0))];
-    return [name, type.length > 0 ? { type } : {}];
-  });
-  return {
-    properties: Object.fromEntries(parameters),
-    required,
-    additionalProperties: additionalProperties !== false,
-  };
+/** Returns the schema by which the server converts and checks the input of a step or task. */
+export function parametersOf(schema: Schema): JsonSchema | undefined {
+  const parameters = withTypeTags(shapeOf(jsonSchemaOf(schema, widen) ?? {}));
+  return parameters.type ? parameters : undefined;
 }
 
 /** Returns the schema by which the server refuses a conversation's messages of the wrong shape. */
 export function messageParameters(schema: Schema): object {
-  const { type } = jsonSchemaOf(schema) ?? {};
-  // With `$types`, an object has one more field, and an array becomes an object.
-  const fields = type === "object" && { ...parametersOf(schema), additionalProperties: true };
-  const message = { type: type === "array" ? [type, "object"] : type, ...fields };
-  return { properties: { message }, required: ["message"] };
+  return { properties: { message: parametersOf(schema) ?? {} }, required: ["message"] };
+}
+
+/**
+ * Keeps the structure, types and numeric bounds of a schema. Only the worker checks the rest,
+ * because it may trim or convert a string first.
+ */
+export function shapeOf(root: JsonSchema): JsonSchema {
+  const visit = (reference: JsonSchema, parents: JsonSchema[]): JsonSchema => {
+    const node = resolve(Object(reference), root);
+    if (parents.includes(node) || parents.length > DEPTH_MAX) return {};
+    const inner = (it: JsonSchema) => visit(it, [...parents, node]);
+    const members = (node.anyOf ?? node.oneOf)?.map(inner);
+    if (members && !node.type) {
+      const types = members.flatMap(({ type }) => type ?? []);
+      const isTyped = members.length > 0 && members.every(({ type }) => type);
+      return isTyped ? { type: [...new Set(types)], anyOf: members } : {};
+    }
+    const literals = "const" in node ? [node.const] : node.enum;
+    const types = [...new Set(node.type ? [node.type].flat() : literals?.map(jsonType))];
+    if (types.length === 0) return {};
+    const bounds = Object.entries(node).filter(([keyword]) => BOUNDS.includes(keyword));
+    const shape: JsonSchema = { type: types, ...Object.fromEntries(bounds) };
+    if (literals) shape.enum = literals;
+    if (node.items && !node.prefixItems) shape.items = inner(node.items);
+    if (!node.properties) return shape;
+    const fields = Object.entries(node.properties).map(([name, it]) => [name, inner(it)] as const);
+    const properties = Object.fromEntries(fields);
+    // A field of any type may be `undefined`, and is then omitted.
+    const required = (node.required ?? []).filter((name) => properties[name]?.type);
+    const isOpen = node.additionalProperties !== false || node.patternProperties !== undefined;
+    return { ...shape, properties, required, additionalProperties: isOpen };
+  };
+  return visit(root, []);
+}
+
+/** With `$types`, an object has one more field, and an array becomes an object. */
+function withTypeTags(shape: JsonSchema): JsonSchema {
+  const { type, anyOf, properties, additionalProperties } = shape;
+  const types = [type ?? []].flat();
+  return {
+    ...shape,
+    ...(types.includes("array") && { type: [...new Set([...types, "object"])] }),
+    ...(anyOf && { anyOf: anyOf.map(withTypeTags) }),
+    ...(additionalProperties === false && { properties: { ...properties, $types: {} } }),
+  };
+}
+
+/** Zod accepts more than its JSON Schema says with `catch`, `preprocess` and optional items. */
+function widen({ zodSchema, jsonSchema }: ZodNode): void {
+  const { type, in: first, element } = zodSchema._zod.def;
+  if (element?._zod.optin === "optional") delete jsonSchema.items;
+  if (type !== "catch" && first?._zod.def.type !== "transform") return;
+  for (const keyword of Object.keys(jsonSchema)) Reflect.deleteProperty(jsonSchema, keyword);
 }
 
 function jsonType(value: unknown): string {

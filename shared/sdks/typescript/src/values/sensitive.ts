@@ -1,6 +1,6 @@
 // The option `sensitive`.
 
-import { elementOf, sourceOf } from "../approvals/source.js";
+import { elementOf, sourceOf } from "../functions/source.js";
 
 /**
  * Masks values in the console, CLI, logs and events: `true` for all, or the names of fields at any
@@ -10,8 +10,8 @@ import { elementOf, sourceOf } from "../approvals/source.js";
  * also apply to its calls. For a field that only those have, write `["iban"] as string[]`.
  *
  * `result()`, `state()` and `journal()` throw rather than return a masked value, unless the token
- * has the role `auditor` or `admin`. In its own output, a worker omits the task's error messages,
- * and masks the `console` lines that repeat a marked value that it has seen.
+ * has the role `auditor` or `admin`. In its own output, a worker omits the task's error messages
+ * and the `console` lines of sensitive steps. In other lines, it masks the values that it has seen.
  */
 export type Sensitive<T = unknown> =
   boolean | readonly ("args" | "result" | FieldName<T>)[] | Unchecked;

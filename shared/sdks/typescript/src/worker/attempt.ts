@@ -57,6 +57,7 @@ export interface AttemptBackend {
     | "limited"
     | "approved"
     | "restricts_tools"
+    | "sensitive"
   >;
   /** The task's directory, if the step has `workspace`. */
   readonly workspacePath: string | undefined;
@@ -144,6 +145,11 @@ export class Attempt {
    */
   get holdsClaim(): boolean {
     return this.backend.holdsClaim;
+  }
+
+  /** @internal */
+  get isSensitive(): boolean {
+    return Boolean(this.backend.claim.sensitive?.length);
   }
 
   /** @internal */

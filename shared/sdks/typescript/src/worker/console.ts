@@ -8,6 +8,8 @@ import { inTask } from "../functions/direct-calls.js";
 /** Node's other methods, such as `table`, `trace` and `assert`, write through these. */
 const METHODS = ["log", "info", "debug", "warn", "error", "dir"] as const;
 
+const WITHHELD = "(a line is omitted here, because it may have sensitive values)";
+
 type Method = (typeof METHODS)[number];
 type Write = (...args: unknown[]) => void;
 
@@ -68,8 +70,9 @@ function capture(method: Method, write: Write, args: unknown[]): void {
     const label = `[${source.task}/${source.step}]`;
     const masked = source.masker?.mask(text) ?? text;
     const [first, ...rest] = masked === text ? args : [masked];
-    if (method === "dir") console.log(label, masked);
-    else if (text.startsWith(`standfast: ${source.task}`)) write(first, ...rest);
+    if (text.startsWith(`standfast: ${source.task}`)) write(first, ...rest);
+    else if (source.isSensitive) write(`${label} ${WITHHELD}`);
+    else if (method === "dir") console.log(label, masked);
     else if (isJsonObject(masked)) write(withIds(masked, source));
     else if (typeof first === "string") write(`${label} ${first}`, ...rest);
     else write(label, ...args);

@@ -114,8 +114,18 @@ class WorkerHost implements FunctionHost {
     return this.pool.handlers.get(name);
   }
 
-  runCall(claim: Schemas["Claim"], handler: Handler | undefined): Promise<Completion | undefined> {
-    return this.pool.startCall(claim, handler, this.requestedAt, this.attempt.call.masker);
+  get spareSlots(): number {
+    return this.pool.spareSlots;
+  }
+
+  runCall(
+    claim: Schemas["Claim"],
+    handler: Handler | undefined,
+    isSpare: boolean,
+  ): Promise<Completion | undefined> {
+    const start = () =>
+      this.pool.startCall(claim, handler, this.requestedAt, this.attempt.call.masker);
+    return isSpare ? this.pool.inSpareSlot(start) : start();
   }
 
   log(line: string): void {

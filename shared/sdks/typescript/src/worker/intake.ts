@@ -215,6 +215,7 @@ export class Intake {
       leaving,
       ...(defaults.length > 0 && { functions: Object.fromEntries(defaults) }),
       ...(stepDefaults.size > 0 && { steps: Object.fromEntries(stepDefaults) }),
+      ...this.schedules.announced,
       ...(this.build && { build: this.build }),
       ...(!isOldServer && { host: hostname(), pid: process.pid }),
     };

@@ -45,6 +45,8 @@ export class Pool implements AttemptHost {
   private readonly occupants = new TransientSet<RunningAttempt>();
   /** The attempts whose slots return to the API with a report that is not confirmed yet. */
   private readonly releasing = new TransientSet<RunningAttempt>();
+  /** The running calls for which the slots of their functions had no room. */
+  private spares = 0;
   private readonly auto: AutoSlots | undefined;
   private readonly watchers = new Set<() => void>();
 
@@ -54,7 +56,7 @@ export class Pool implements AttemptHost {
     cache?: CacheLimits,
   ) {
     this.concurrencyMax = concurrency === "auto" ? SLOTS_MAX : concurrency;
-    const used = () => this.occupants.size + this.releasing.size;
+    const used = () => Math.max(this.occupants.size + this.releasing.size, this.spares);
     if (concurrency === "auto") this.auto = new AutoSlots(used, () => this.publishLimit());
     this.functions = new Functions(this, cache);
     this.workspaces = new Workspaces(http);
@@ -75,6 +77,11 @@ export class Pool implements AttemptHost {
     return this.concurrency - this.occupants.size;
   }
 
+  /** The free slots for calls that exceed their functions' own. The API has no credit for these. */
+  get spareSlots(): number {
+    return Math.max(0, this.concurrency - this.spares);
+  }
+
   private get credit(): number {
     return this.connection?.credit ?? 0;
   }
@@ -90,11 +97,7 @@ export class Pool implements AttemptHost {
       ? () => this.functions.run(task, attempt)
       : this.handlers.get(claim.handler);
     const masker = new Masker();
-    masker.addInput(
-      claim.input,
-      Reflect.get(claim, "sensitive"),
-      this.stepDefaults.get(claim.handler)?.sensitive,
-    );
+    masker.addInput(claim.input, claim.sensitive, this.stepDefaults.get(claim.handler)?.sensitive);
     const attempt: RunningAttempt = new RunningAttempt(this, claim, handler, requestedAt, masker);
     this.occupants.add(attempt);
     withoutSpan(() => this.launch(attempt, this.state === "working" && handler !== undefined));
@@ -116,6 +119,12 @@ export class Pool implements AttemptHost {
         handler !== undefined,
       );
     });
+  }
+
+  inSpareSlot<T>(run: () => Promise<T>): Promise<T> {
+    this.spares++;
+    this.auto?.observe();
+    return run().finally(() => this.spares--);
   }
 
   private launch(attempt: RunningAttempt, canRun: boolean): void {

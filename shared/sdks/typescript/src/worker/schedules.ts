@@ -1,7 +1,7 @@
 // Applies the schedules that tasks declare with `cron`.
 
 import { ApiError } from "../errors.js";
-import type { ScheduleOptions } from "../flow.js";
+import type { TaskDefinition } from "../functions/definitions.js";
 import type { Http } from "../transport/http.js";
 
 const ADVICE: Record<number, string> = {
@@ -10,19 +10,31 @@ const ADVICE: Record<number, string> = {
 };
 
 export class DeclaredSchedules {
-  private readonly pending = new Map<string, { options: ScheduleOptions; http: Http }>();
+  /** Set for the worker of an `App`. Another worker may have only some of an app's tasks. */
+  app: { name: string | undefined } | undefined;
+  private readonly names = new Set<string>();
+  private readonly pending = new Map<string, { task: TaskDefinition; http: Http }>();
+
+  /** The fields of the announcement. The server deletes the app's other declared schedules. */
+  get announced(): object {
+    return this.app ? { app: this.app.name, schedules: [...this.names] } : {};
+  }
 
   /** The schedule runs with the permissions of the token of `http`. */
-  add(name: string, options: ScheduleOptions, http: Http): void {
-    this.pending.set(name, { options, http });
+  add(task: TaskDefinition, http: Http): void {
+    const name = this.app?.name ? `${this.app.name}.${task.name}` : task.name;
+    this.names.add(name);
+    this.pending.set(name, { task, http });
   }
 
   /** Applies each schedule only once, so that a reconnection cannot undo a newer deployment. */
   async apply(signal: AbortSignal): Promise<void> {
-    for (const [name, { options, http }] of this.pending) {
-      const body = { ...options, function: name };
+    for (const [name, { task, http }] of this.pending) {
+      const { queue = "default" } = task.options;
+      const owner = this.app && { declared: true, app: this.app.name, queue };
+      const body = { ...task.schedule, function: task.name, ...owner };
       await http.once({ method: "PUT", path: ["schedules", name], body }, signal).catch((error) => {
-        throw error instanceof ApiError && !error.passes ? rejection(name, error) : error;
+        throw error instanceof ApiError && !error.passes ? rejection(task.name, error) : error;
       });
       this.pending.delete(name);
     }

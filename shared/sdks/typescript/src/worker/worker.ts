@@ -4,6 +4,7 @@ import type { CacheLimits } from "../functions/cache.js";
 import { stepDefaults, type TaskDefinition } from "../functions/definitions.js";
 import type { Handler, HandlerDefinition } from "../handler.js";
 import { SETTINGS } from "../machine/types.js";
+import { checkOptions } from "../options.js";
 import type { Address } from "../transport/address.js";
 import { Http } from "../transport/http.js";
 import { TIMER_MS_MAX } from "../transport/retry.js";
@@ -23,7 +24,8 @@ export interface WorkerOptions extends Address {
   queues?: string[];
   /**
    * The maximum number of handlers that run at once, across all queues. The default is 8. `"auto"`
-   * admits between 8 and 10,000, depending on event loop lag and free memory.
+   * admits between 8 and 10,000, depending on event loop lag and free memory. Its tasks share as many
+   * slots again for the steps beyond the 16 that each can always run at once.
    */
   concurrency?: number | "auto";
   /**
@@ -42,7 +44,8 @@ export interface WorkerOptions extends Address {
    *
    * The label is the prefix `[TASK/STEP]`, or the fields `standfast_task` and `standfast_step` in a
    * line of JSON. Writes to `process.stdout` and `process.stderr` are only dropped during replay.
-   * Loggers that write to a file descriptor, such as Pino, are not captured.
+   * Loggers that write to a file descriptor, such as Pino, are not captured. The lines of a
+   * `sensitive` step or task go only to its log.
    */
   captureLogs?: boolean;
   /** Bounds the suspended functions kept in memory. Others are replayed when they resume. */
@@ -53,6 +56,18 @@ export interface WorkerOptions extends Address {
    */
   build?: string | undefined;
 }
+
+export const WORKER_OPTIONS = [
+  "url",
+  "token",
+  "queues",
+  "concurrency",
+  "graceMs",
+  "guardProcess",
+  "captureLogs",
+  "cache",
+  "build",
+];
 
 export interface ServeOptions {
   /** Starts a graceful shutdown when it is aborted. */
@@ -96,6 +111,8 @@ export class Worker {
   private running: Promise<void> | undefined;
 
   constructor(options: WorkerOptions = {}) {
+    checkOptions(options, WORKER_OPTIONS);
+    checkOptions(options.cache ?? {}, ["functions", "bytes"]);
     const queues = [options.queues ?? "default"].flat();
     const slots = options.concurrency === Infinity ? SLOTS_MAX : (options.concurrency ?? 8);
     if (slots !== "auto" && (!Number.isInteger(slots) || slots < 1)) {
@@ -139,16 +156,23 @@ export class Worker {
   }
 
   /**
-   * Registers a durable function without its steps. `App.worker` registers both. `owner` has the
+   * Registers a durable function, and the steps of its app that name no queue. `owner` has the
    * credentials for the function's `cron` schedule; the default is the worker's own.
    */
   task(definition: TaskDefinition, owner?: Address): this {
     const { name, schedule } = definition;
     this.pool.functions.definitions.set(name, definition);
     this.sources.add(definition.contract?.body ?? definition.body, this.task);
-    if (schedule)
-      this.intake.schedules.add(name, schedule, owner ? new Http(owner) : this.pool.http);
+    for (const step of definition.registry.steps.values()) {
+      if (!step.options.queue && !this.pool.handlers.has(step.name)) this.handler(step);
+    }
+    if (schedule) this.intake.schedules.add(definition, owner ? new Http(owner) : this.pool.http);
     return this;
+  }
+
+  /** @internal Makes this the worker of a whole app, which announces all of that app's schedules. */
+  belongTo(app: string | undefined): void {
+    this.intake.schedules.app = { name: app };
   }
 
   /** Starts a graceful shutdown. A second call skips the rest of the grace period. */
@@ -175,7 +199,9 @@ export class Worker {
    * Like `run`, but for a process that belongs to a host such as a web server. It handles no process
    * signals or uncaught errors, and runs until `signal` is aborted or `stop` is called.
    */
-  async serve({ signal }: ServeOptions = {}): Promise<void> {
+  async serve(options: ServeOptions = {}): Promise<void> {
+    checkOptions(options, ["signal"]);
+    const { signal } = options;
     if (signal?.aborted) return;
     const stop = () => this.stop();
     signal?.addEventListener("abort", stop);

@@ -19,7 +19,6 @@ type Cents = z.infer<typeof inputSchema>;
 function refunds(needsApproval: boolean | ((input: Cents) => boolean | Promise<boolean>) = false) {
   const refund = vi.fn(({ cents }: Cents) => `refunded ${cents}`);
   const sent = () => refund.mock.calls.map(([{ cents }]) => cents);
-  // An approval covers the variables of the tool's own module, and Vitest's change with each call.
   const execute = (input: Cents) => refund(input);
   return { sent, tools: { refund: tool({ inputSchema, needsApproval, execute }) } };
 }
@@ -391,17 +390,3 @@ function mcpServer(name: string, call: () => object): MCPTransport {
     },
   };
 }
-
-test("an approval shows what a tool captures", async () => {
-  const { model } = await scripted(calling(["refund", { cents: 1 }]));
-  const app = rig.app();
-  const job = app.task("captures", ({ fee }: { fee: number }) => {
-    const execute = ({ cents }: Cents) => cents + fee;
-    return ask(
-      durable({ model, tools: { refund: tool({ inputSchema, needsApproval: true, execute }) } }),
-    );
-  });
-  rig.serve(app);
-  const { question } = await rig.held((await job.start({ fee: 9000 })).id);
-  expect(JSON.stringify(question?.asked)).toContain("captured: fee = 9000");
-});

@@ -168,7 +168,7 @@ class Run {
 
   private spawn(): void {
     const { mode, passed, server } = this;
-    const env = { AI_SDK_VERSION: process.env.AI_SDK_VERSION };
+    const env = { AI_SDK_VERSION: process.env.AI_SDK_VERSION, STANDFAST_TOKEN: server.token };
     this.child = fork(this.program, { cwd: server.folder, env, execArgv: [], silent: true });
     for (const output of [this.child.stdout, this.child.stderr]) {
       output?.on("data", (bytes) => {
@@ -212,7 +212,7 @@ class Run {
     this.boundaries = undefined;
     this.child.kill("SIGKILL");
     await once(this.child, "exit");
-    const http = new Http({ url: this.server.url });
+    const http = new Http({ url: this.server.url, token: this.server.token });
     for (const { task, step, call, holder } of boundaries) {
       this.passed.push(`${task}/${call}`);
       const subject = await this.subjectOf(task);

@@ -3,7 +3,7 @@
 // The answer errs towards "may change", which only costs parallelism: the changes themselves are
 // found by comparing values.
 
-import type { State } from "../../approvals/reads.js";
+import type { Closure } from "../../functions/captures.js";
 import {
   elementOf,
   elementsOf,
@@ -11,8 +11,7 @@ import {
   sourceOf,
   type Use,
   usesOf,
-} from "../../approvals/source.js";
-import type { Closure } from "../../functions/captures.js";
+} from "../../functions/source.js";
 import {
   assignedPatterns,
   type Capture,
@@ -41,7 +40,6 @@ export class Access {
   readonly reassigned = new Map<string, () => unknown>();
   readonly closures: Closures | undefined;
   mayWrite = false;
-  private readonly context: unknown;
   private readonly contextUses: Use[] = [];
   /** By variable, the path to its value from the tool's second argument. */
   private readonly paths = new Map<string, string[]>();
@@ -53,7 +51,6 @@ export class Access {
     variableOf?: (capture: Capture) => object | undefined,
   ) {
     const { execute, context, task } = subject;
-    this.context = context;
     if (context !== undefined) this.readContext(execute, context);
     this.mayWrite &&= isObject(context);
     if (!task) return;
@@ -75,14 +72,6 @@ export class Access {
     if (isOpaque(value)) return true;
     const isState = value === this.variables.get(CONTEXT) || this.assigned.has(value);
     return !isState && !this.isData(value) && isClient(value);
-  }
-
-  /** Describes the state for the call's approval and effect. */
-  bound(): State {
-    const { context, contextUses } = this;
-    const data = new Set<unknown>([...this.variables.values()].filter((it) => !this.isLive(it)));
-    const isLive = (it: object) => !(it instanceof URL) && this.isLive(it);
-    return { context, contextUses, has: (it) => data.has(it), isLive };
   }
 
   /** Notes a use of the value at a path in the second argument. By default, all of it is read. */

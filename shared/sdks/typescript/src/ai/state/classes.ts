@@ -3,9 +3,9 @@
 
 import { types } from "node:util";
 import * as ai from "ai";
-import { sourceOf } from "../../approvals/source.js";
 import * as errors from "../../errors.js";
 import { type Closure, scopesOf } from "../../functions/captures.js";
+import { sourceOf } from "../../functions/source.js";
 import { isRecord } from "../../values/unpack.js";
 import { entriesOf, isObject } from "./kinds.js";
 

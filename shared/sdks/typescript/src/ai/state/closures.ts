@@ -1,16 +1,17 @@
 // Follows a tool's code, and the functions that it can call, to their variables and their `this`.
 
 import { types } from "node:util";
-import { classesOf } from "../../approvals/data.js";
-import { signatureOf, surroundingsOf } from "../../approvals/reads.js";
-import { groupEnd, sourceOf, UPDATE, type Use } from "../../approvals/source.js";
 import {
   type Closure,
   internalsOf,
   LOCAL_SCOPE,
   type Scope,
   scopesOf,
+  signatureOf,
+  surroundingsOf,
 } from "../../functions/captures.js";
+import { groupEnd, sourceOf, UPDATE, type Use } from "../../functions/source.js";
+import { classesOf } from "../../values/classes.js";
 import { isRecord } from "../../values/unpack.js";
 import { callbacksIn, settingsOf, wrappedTools } from "./callbacks.js";
 import { entriesOf, isObject } from "./kinds.js";

@@ -1,7 +1,7 @@
 // Stores values as a table of nodes, which keeps their types, cycles and shared references.
 
 import { types } from "node:util";
-import { isSecret } from "../../approvals/secrets.js";
+import { isCredential } from "../../values/credentials.js";
 import { isRecord } from "../../values/unpack.js";
 import type { Classes } from "./classes.js";
 import type { Inventory, Path } from "./inventory.js";
@@ -70,7 +70,7 @@ export class GraphWriter {
     const entries = set.map(([key, value]): [Item, Item] => {
       if (isPrivate(target, key)) throw new Unrecordable(`has the private field ${key}`);
       const isText = typeof key === "string" && typeof value === "string" && value !== "";
-      if (isText && !this.options.allowsSecrets && isSecret(key, value)) {
+      if (isText && !this.options.allowsSecrets && isCredential(key)) {
         throw new Unrecordable(`has the credential \`${key}\`, which must not be stored`);
       }
       return [this.item(key), this.item(value, old && this.options.known?.entry(old, key))];

@@ -1,9 +1,9 @@
 // Reads and writes every kind of data object in one way, as a map of entries.
 
 import { types } from "node:util";
-import { classesOf } from "../../approvals/data.js";
-import { sourceOf } from "../../approvals/source.js";
 import { type Closure, internalsOf } from "../../functions/captures.js";
+import { sourceOf } from "../../functions/source.js";
+import { classesOf } from "../../values/classes.js";
 
 export type Entries = Map<unknown, unknown>;
 

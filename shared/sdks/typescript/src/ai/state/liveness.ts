@@ -2,8 +2,8 @@
 
 import { EventEmitter } from "node:events";
 import { types } from "node:util";
-import { classesOf } from "../../approvals/data.js";
 import { shared } from "../../copies.js";
+import { classesOf } from "../../values/classes.js";
 import { isRecord } from "../../values/unpack.js";
 import { entriesOf, isObject, kindOf } from "./kinds.js";
 
@@ -18,9 +18,10 @@ const excluded = shared("unrecorded", () => new WeakSet<object>());
 const asynchrony = new WeakMap<object, boolean>();
 
 /**
- * Marks an object whose changes by tools are neither recorded nor restored, such as a cache.
+ * Marks an object that is never stored, such as a client, a cache or a holder of secrets. An
+ * approval does not show or cover it, and a replay does not restore a tool's changes to it.
  *
- * @example const context = { cart, cache: unrecorded(new Map()) };
+ * @example const context = { cart, pool: unrecorded(pool), keys: unrecorded({ stripe }) };
  */
 export function unrecorded<T extends object>(value: T): T {
   if (!isObject(value)) throw new TypeError("unrecorded: expected an object");

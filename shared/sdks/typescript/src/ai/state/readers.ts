@@ -1,8 +1,8 @@
 // Decides whether a task can notice the loss of a value that replay cannot restore.
 
 import { types } from "node:util";
-import { groupEnd, sourceOf, UPDATE } from "../../approvals/source.js";
 import { type Closure, internalsOf } from "../../functions/captures.js";
+import { groupEnd, sourceOf, UPDATE } from "../../functions/source.js";
 import { isObject } from "./kinds.js";
 import { propertyOf } from "./liveness.js";
 

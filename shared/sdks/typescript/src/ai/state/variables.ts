@@ -3,9 +3,9 @@
 // The inspector only returns copies of a closure's scopes. But while the task wraps its tools, its
 // own frame is on the stack, and the debugger can create a getter and a setter there.
 
-import { sourceOf } from "../../approvals/source.js";
 import type { Closure } from "../../functions/captures.js";
 import type { Execution } from "../../functions/execution.js";
+import { sourceOf } from "../../functions/source.js";
 import { assignedPatterns, type Capture, Closures } from "./closures.js";
 import { Variable } from "./kinds.js";
 import { isOpaque } from "./liveness.js";

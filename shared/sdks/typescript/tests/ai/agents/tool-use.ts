@@ -110,8 +110,10 @@ export const toolUse: Cases = {
   },
   needsApproval: {
     script: calling(["pay", { n: 9 }]),
-    build: (env) => () =>
-      approving(settings(env, { tools: { pay: { ...doubler(env), needsApproval: true } } })),
+    build(env) {
+      const tools = { pay: { ...doubler(env), needsApproval: true } };
+      return () => approving(settings(env, { tools }));
+    },
   },
   "the application's own approval loop": {
     script: calling(["pay", { n: 9 }], ["wire", { n: 8 }]),

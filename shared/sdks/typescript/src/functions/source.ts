@@ -1,6 +1,6 @@
 // Finds the variables and parameters in a function's source text.
 
-import type { Closure } from "../functions/captures.js";
+import type { Closure } from "./captures.js";
 
 /** Each call creates a new closure, so results are cached by source text. */
 const SOURCES_MAX = 1000;
