@@ -90,7 +90,13 @@ impl<'a> Function<'a> {
             let (seen, is_interruptible) = (seen as u32, true);
             let call = Call { seen, fingerprint, kind, is_interruptible, ..Call::default() };
             calls.push(
-                claims.prepare_call(task, &context, RawCall { step, call, extends: None }).await?,
+                claims
+                    .prepare_call(
+                        task,
+                        &context,
+                        RawCall { step, call, extends: None, defaults: Default::default() },
+                    )
+                    .await?,
             );
         }
         self.sync(FunctionAction::Call(calls)).await
