@@ -1,7 +1,7 @@
 # A whole installation on one machine: `docker compose up --build`.
 #
-# The API listens at http://127.0.0.1:8080. It needs a token to listen beyond the container's
-# loopback, so `setup` creates one and stores it in a volume. Read it with
+# The API listens at http://127.0.0.1:8080. Every request needs a token, so `setup` creates one
+# and stores it in a volume. Read it with
 #
 #     docker compose run --rm --no-deps --entrypoint cat setup \
 #         /var/lib/standfast/setup/admin.token
@@ -64,8 +64,8 @@ x-settings: &settings
   STANDFAST_ADMIN_ADDR: 127.0.0.1:9090
 
 services:
-  # Stores all task state. Irreversible effects require syncing every write, and an evicted record
-  # could cause work to run twice.
+  # Stores all task state. The services refuse a Redis that does not sync every write, or that
+  # may evict records.
   redis:
     # Minor versions are pinned, so that a pull only fetches patches. See "Upgrading RabbitMQ and
     # Redis" in docs/guides/operations.md.

@@ -36,7 +36,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: A Redis crash or failover can lose acknowledged writes. Run `standfast doctor`.
+          summary: Redis could lose acknowledged work, so writes are refused unless that is accepted. Run `standfast doctor`.
 
       - alert: StandfastDataLost
         expr: max(standfast_store_data_lost) == 1

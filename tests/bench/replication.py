@@ -32,7 +32,11 @@ from standfast import AsyncClient
 
 TARGET_RATIO = 0.6
 WARM_UP_SECONDS = 2
-MODES = {"quorum": {}, "unconfirmed": {"STANDFAST_REDIS_UNCONFIRMED_SUBMISSIONS": "true"}}
+UNCONFIRMED = {
+    "STANDFAST_REDIS_UNCONFIRMED_SUBMISSIONS": "true",
+    "STANDFAST_ACCEPT_RELAXED_DURABILITY": "true",
+}
+MODES = {"quorum": {}, "unconfirmed": UNCONFIRMED}
 WORKER = Path(__file__).resolve().with_name("replication_worker.py")
 
 

@@ -16,11 +16,11 @@ use crate::ports::free_port;
 use crate::private_redis::PrivateRedis;
 use crate::wait;
 
-/// Redis settings that the readiness check requires.
-const DURABLE_REDIS_OPTIONS: [&str; 4] =
+/// Redis settings that survive a kill of Redis, without the cost of syncing each write.
+const RELAXED_REDIS_OPTIONS: [&str; 4] =
     ["--appendonly", "yes", "--maxmemory-policy", "noeviction"];
 
-/// Redis settings that irreversible side effects require.
+/// Redis settings that services accept by default.
 const SYNCED_REDIS_OPTIONS: [&str; 6] =
     ["--appendonly", "yes", "--appendfsync", "always", "--maxmemory-policy", "noeviction"];
 
@@ -42,12 +42,13 @@ pub struct ServiceInstallation {
 }
 
 impl ServiceInstallation {
-    /// Starts Redis and creates an admin token. Starts no services.
+    /// Starts a Redis whose relaxed durability is accepted, and creates an admin token. Starts no
+    /// services.
     pub async fn start(claim_length: &'static str) -> Self {
         Self::start_with_broker(&amqp_url(), claim_length).await
     }
 
-    /// Like [`Self::start_with_broker`], with `appendfsync always`.
+    /// Like [`Self::start_with_broker`], with `appendfsync always`, so that nothing needs accepting.
     pub async fn start_synced(amqp: &str, claim_length: &'static str) -> Self {
         Self::start_with_servers(
             PrivateRedis::start(&SYNCED_REDIS_OPTIONS).await,
@@ -59,15 +60,13 @@ impl ServiceInstallation {
 
     /// Like [`Self::start`], with the given broker.
     pub async fn start_with_broker(amqp: &str, claim_length: &'static str) -> Self {
-        Self::start_with_servers(
-            PrivateRedis::start(&DURABLE_REDIS_OPTIONS).await,
-            amqp,
-            claim_length,
-        )
-        .await
+        let redis = PrivateRedis::start(&RELAXED_REDIS_OPTIONS).await;
+        let mut own = Self::start_with_servers(redis, amqp, claim_length).await;
+        own.variables.push(("STANDFAST_ACCEPT_RELAXED_DURABILITY", "true".to_owned()));
+        own
     }
 
-    /// Like [`Self::start`], with the given Redis and broker.
+    /// Like [`Self::start_synced`], with the given Redis.
     pub async fn start_with_servers(
         redis: PrivateRedis,
         amqp: &str,
@@ -88,7 +87,7 @@ impl ServiceInstallation {
         own
     }
 
-    /// Points later commands at another Redis deployment, whose primaries have that many replicas.
+    /// Points later commands at a durable Redis deployment whose primaries have that many replicas.
     pub fn use_redis(&mut self, url: String, replicas: u32) {
         self.variables =
             vec![("STANDFAST_REDIS", url), ("STANDFAST_REDIS_REPLICAS", replicas.to_string())];

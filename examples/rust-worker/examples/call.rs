@@ -12,8 +12,7 @@ struct Message {
 
 #[tokio::main]
 async fn main() -> Result<(), ResultError> {
-    let url = std::env::var("STANDFAST_URL").unwrap_or("http://127.0.0.1:8080".to_owned());
-    let client = Client::new(&url, std::env::var("STANDFAST_TOKEN").unwrap_or_default())?;
+    let client = Client::from_env()?;
     let task = client.start("shout", Message { text: "hello".to_owned() }).await?;
     let shouted: Message = task.result(Duration::from_secs(10)).await?;
     println!("{}", shouted.text);

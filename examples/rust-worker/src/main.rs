@@ -19,9 +19,7 @@ async fn shout(context: Context, input: ShoutInput) -> Result<ShoutOutput, Handl
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    let url = std::env::var("STANDFAST_URL").unwrap_or("http://127.0.0.1:8080".to_owned());
-    let token = std::env::var("STANDFAST_TOKEN").unwrap_or_default();
-    let worker = Worker::connect(&url, token)?.queue("default").concurrency(4);
+    let worker = Worker::from_env()?.queue("default").concurrency(4);
     worker.handler("shout", shout).run().await
 }
 

@@ -6,7 +6,8 @@ image:
 imagePullSecrets: []
 
 redis:
-  # The Secret with the Redis URL.
+  # The Secret with the Redis URL. The pods refuse a Redis that could lose acknowledged work: see
+  # "Durability" in docs/guides/deployment.md.
   urlSecret: { name: standfast, key: redis-url }
   # Sets STANDFAST_REDIS_REPLICAS: the number of replicas that can be promoted.
   replicas: 0

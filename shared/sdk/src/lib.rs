@@ -6,6 +6,7 @@
 
 mod client;
 mod deprecated;
+mod environment;
 mod error;
 mod events;
 mod result;

@@ -73,6 +73,8 @@ class Servers(ExitStack):
         options = ["--bind", "127.0.0.1", "--port", str(port), "--appendonly", "yes", "--save", ""]
         self.start("redis", "redis-server", *options)
         self._env["STANDFAST_REDIS"] = f"redis://127.0.0.1:{port}"
+        # Like the peers' databases, it syncs in the background.
+        self._env["STANDFAST_ACCEPT_RELAXED_DURABILITY"] = "true"
         self._wait_for(port)
 
     def start_redis_and_vhost(self) -> None:

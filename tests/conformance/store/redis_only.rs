@@ -238,15 +238,34 @@ async fn health_names_settings_that_lose_tasks() {
     server.run(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]);
     server.run(&["CONFIG", "SET", "no-appendfsync-on-rewrite", "yes"]);
     let health = store.health().await.unwrap();
-    assert!(health.faults[0].contains("noeviction"), "{health:?}");
-    let [paused] = &health.durability_risks[..] else { panic!("{health:?}") };
+    let [evicts, paused] = &health.durability_risks[..] else { panic!("{health:?}") };
+    assert!(evicts.contains("noeviction"), "{evicts}");
     assert!(paused.starts_with("no-appendfsync-on-rewrite is on"), "{paused}");
     server.run(&["CONFIG", "SET", "appendfsync", "everysec"]);
     let health = store.health().await.unwrap();
-    assert!(health.durability_risks[0].starts_with("appendfsync is everysec"), "{health:?}");
+    assert!(health.durability_risks[1].starts_with("appendfsync is everysec"), "{health:?}");
     server.run(&["CONFIG", "SET", "appendonly", "no"]);
     let health = store.health().await.unwrap();
-    assert!(health.faults[1].contains("appendonly is off"), "{health:?}");
+    assert!(health.durability_risks[1].contains("appendonly is off"), "{health:?}");
+}
+
+#[tokio::test]
+async fn a_rewrite_stops_commits_only_if_redis_may_have_no_append_only_file_yet() {
+    let server = FaultyRedisServer::start();
+    let options = RedisOptions { requires_durability: true, ..server.options() };
+    let store = RedisStore::connect(&options).await.unwrap();
+    assert!(applied(&store, &commit(&task()).put("a", "1")).await);
+    server.run(&["CONFIG", "SET", "rdb-key-save-delay", "60000000"]);
+    server.run(&["BGREWRITEAOF"]);
+    store.check_durability().await.unwrap();
+
+    server.run(&["CONFIG", "SET", "appendonly", "no"]);
+    server.run(&["CONFIG", "SET", "appendonly", "yes"]);
+    let late = RedisStore::connect(&options).await.unwrap();
+    let refused = late.commit(&[commit(&task()).put("a", "2")]).await;
+    server.run(&["CONFIG", "SET", "appendonly", "no"]); // ends the rewriting process
+    assert!(matches!(&refused, Err(StoreError::Unavailable(why)) if why.contains("first append")));
+    assert_eq!(text(&store, &task(), "a").await.as_deref(), Some("1"));
 }
 
 #[tokio::test]

@@ -44,7 +44,6 @@ class PinnedServersTest(unittest.TestCase):
             check = SERVICES[name]["healthcheck"]["test"][1:]
             self.wait_for([part.replace("127.0.0.1:9090", admin) for part in check], process)
 
-        # An irreversible effect is only accepted if Redis is configured for full durability.
         echo = {"uses": "exec", "with": {"command": ["echo", "sent"]}}
         send = {"id": "b", "needs": ["a"], "queue": "research", "effect": {"class": "irreversible"}}
         plan = {"kind": "smoke", "steps": [{"id": "a", **echo}, {**send, **echo}]}

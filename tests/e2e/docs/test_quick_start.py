@@ -67,7 +67,8 @@ class QuickStart(unittest.TestCase):
         process = self.spawn(subprocess.PIPE)
         output = process.communicate(timeout=TIMEOUT_SECONDS)[0]
         self.assertEqual(process.returncode, 0, output)
-        self.assertRegex(output, r"console: http://127\.0\.0\.1:\d+\n")
+        self.assertRegex(output, r"console: http://127\.0\.0\.1:\d+/#token=\w+\n")
+        self.assertEqual((self.target / "example/server.log").stat().st_mode & 0o077, 0)
         self.assertEqual(json.loads(output.splitlines()[-1]), RESULT)
         self.assertEqual(self.refunds(), before + 1)
         self.assertFalse((self.target / "example/data/endpoint").exists())

@@ -104,6 +104,19 @@ async fn the_rust_worker_serves_a_plan() {
     greets(Command::new(rust_worker())).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_rust_worker_finds_dev_without_any_setup() {
+    let dev = crate::dev_server::Dev::start().await;
+    let mut command = Command::new(rust_worker());
+    command.env_clear().current_dir(dev.path());
+    let _worker = ChildProcess::start(command, &dev.path().join("worker.log"));
+    wait::until("the worker's announcement", async || {
+        let workers = dev.client.workers().await.unwrap().workers;
+        workers.iter().any(|it| it.handlers.iter().any(|name| name == "shout")).then_some(())
+    })
+    .await;
+}
+
 /// Finds the example beside the binary, building it where it is missing.
 fn rust_worker() -> PathBuf {
     let path = binary::binary_path().with_file_name("standfast-example-rust-worker");

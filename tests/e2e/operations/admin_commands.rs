@@ -59,46 +59,6 @@ async fn doctor_requires_a_durable_redis() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn relaxed_durability_is_reported_and_must_be_accepted() {
-    let own = ServiceInstallation::start("30s").await; // its Redis syncs once a second
-    let run = json!({ "uses": "exec", "with": { "command": ["true"] } });
-    let step = |id: &str, effect: Value| json!({ "id": id, "uses": "exec", "with": { "command": ["true"] }, "effect": effect });
-    let plan = json!({ "kind": "small", "steps": [
-        step("repeat", json!({ "class": "idempotent" })),
-        step("ask", json!({ "class": "checkable", "check": run })),
-        step("once", json!({ "class": "irreversible" })),
-    ], "finally": [step("last", json!({ "class": "irreversible" }))] });
-    let ready = async || {
-        let answer = standfast_tests::http_client()
-            .get(format!("{}/readyz", own.url()))
-            .send()
-            .await
-            .unwrap();
-        answer.json::<Value>().await.unwrap()
-    };
-    let strict = own.start_api().await;
-    assert_eq!(ready().await["durability"], "relaxed");
-    let refused = own.client().submit(plan.clone()).await.unwrap_err();
-    let standfast_sdk::Error::Problem(refused) = refused else { panic!("{refused}") };
-    let places: Vec<&str> = refused.errors.iter().map(|fault| fault.pointer.as_str()).collect();
-    assert_eq!(places, ["/steps/1/effect", "/steps/2/effect", "/finally/0/effect"]);
-    assert!(refused.to_string().contains("--accept-relaxed-durability"), "{refused}");
-    drop(strict);
-    let mut command = own.command(&["api"]);
-    command.env("STANDFAST_ACCEPT_RELAXED_DURABILITY", "true");
-    let _lenient = binary::ChildProcess::start(command, &own.path().join("api.log"));
-    let task = wait::until("the submission to be taken", async || {
-        own.client().submit(plan.clone()).await.ok()
-    })
-    .await;
-    assert_eq!(ready().await["durability"], "relaxed", "accepting changes nothing about it");
-    let text = own.run(&["effects", &task.id, "--url", &own.url()], 0);
-    assert!(text.starts_with("no side effects"), "{text}");
-    let text = own.run(&["doctor"], 0);
-    assert!(text.contains("warning  durability: relaxed"), "{text}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn tokens_are_made_listed_and_revoked() {
     let own = ServiceInstallation::start("30s").await;
     let secret = own.make_token("publisher", "user:ana");

@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use standfast_tests::namespace::amqp_url;
 use standfast_tests::ports::free_port;
-use standfast_tests::private_redis::PrivateRedis;
 use standfast_tests::processes::ServiceInstallation;
 use standfast_tests::{binary, wait};
 
@@ -71,19 +69,6 @@ async fn services_listen_on_loopback_and_log_no_tokens() {
     .await;
     let (start, _) = own.token.split_at(12);
     assert!(!log.contains(start), "the log holds the token");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_public_api_requires_a_token_before_it_starts() {
-    let (redis, directory) = (PrivateRedis::start(&[]).await, tempfile::tempdir().unwrap());
-    // An address for documentation, which no machine has: the api could not listen on it.
-    let mut command = binary::command(directory.path());
-    command.args(["api", "--listen", "192.0.2.1:8080", "--redis", &redis.url()]);
-    command.args(["--amqp", &amqp_url(), "--blobs", "blobs"]);
-    let ended = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
-    assert_eq!(ended.status.code(), Some(1), "{ended:?}");
-    let text = String::from_utf8_lossy(&ended.stderr).into_owned();
-    assert!(text.contains("standfast token create"), "{text}");
 }
 
 /// Checks what a command wrote, and gives it: it moves no cursor and forges no line.

@@ -4,3 +4,4 @@ mod amqp_tls;
 pub mod ca_certificates;
 mod exposure;
 mod redis_tls;
+mod sign_in;

@@ -12,6 +12,7 @@ use standfast_protocol::tasks::{StopMode, StopRequest, SubmitRequest};
 use standfast_sdk::Client;
 use standfast_stores::redis::{RedisOptions, RedisStore};
 use standfast_tests::cluster::ManagedProcess;
+use standfast_tests::namespace::amqp_url;
 use standfast_tests::processes::ServiceInstallation;
 use standfast_tests::{length, wait};
 use tokio::task::JoinHandle;
@@ -72,9 +73,7 @@ struct OutageHarness {
 
 impl OutageHarness {
     async fn start() -> Self {
-        let own = ServiceInstallation::start("3s").await;
-        // It starts with a Redis that may lose tasks.
-        own.redis.command(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]).await;
+        let own = ServiceInstallation::start_synced(&amqp_url(), "3s").await;
         let processes = vec![
             ManagedProcess::start(&own, "api", &["api"], &[]),
             ManagedProcess::start(&own, "scheduler", &["scheduler"], &[]),
@@ -133,13 +132,10 @@ impl OutageHarness {
 
 const AWAY: &str = "the store is unavailable; waiting";
 const REFUSES: &str = "the store is rejecting writes";
-const SETTINGS: &str = "the store may lose data";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_or_frozen_redis_is_reported_once_and_services_recover() {
     let mut scene = OutageHarness::start().await;
-    scene.wait_until_unready("maxmemory-policy is allkeys-lru").await;
-    scene.set("maxmemory-policy", "noeviction").await;
     scene.wait_until_recovered().await;
     let load = BackgroundLoad::start(scene.own.client(), plan(&scene.own));
 
@@ -168,7 +164,6 @@ async fn a_killed_or_frozen_redis_is_reported_once_and_services_recover() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_writes_and_eviction_policies_are_reported_once_and_services_recover() {
     let mut scene = OutageHarness::start().await;
-    scene.set("maxmemory-policy", "noeviction").await;
     scene.wait_until_recovered().await;
     let load = BackgroundLoad::start(scene.own.client(), plan(&scene.own));
 
@@ -188,17 +183,18 @@ async fn rejected_writes_and_eviction_policies_are_reported_once_and_services_re
     println!("a policy that removes tasks, set at run time");
     scene.set("maxmemory-policy", "allkeys-lru").await;
     scene.wait_until_unready("maxmemory-policy is allkeys-lru").await;
-    let text = format!("{SETTINGS} faults=\"maxmemory-policy is allkeys-lru");
+    let text = "durability is relaxed risks=\"maxmemory-policy is allkeys-lru";
     for process in &scene.processes {
         wait::until(&format!("{} to say it", process.name), async || {
-            (process.count_log_lines(&text) == 1).then_some(())
+            (process.count_log_lines(text) == 1).then_some(())
         })
         .await;
     }
     scene.set("maxmemory-policy", "noeviction").await;
     scene.wait_until_recovered().await;
+    scene.assert_logged_once(REFUSES, 3).await;
     for process in &scene.processes {
-        assert_eq!(process.count_log_lines(&text), 1, "{}", scene.own.log(&process.name));
+        assert_eq!(process.count_log_lines(text), 1, "{}", scene.own.log(&process.name));
     }
 
     println!("hiccups, and scripts flushed");
@@ -263,7 +259,6 @@ async fn consistent(scene: OutageHarness, mut tasks: Vec<String>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_call_works_again_after_a_restart() {
     let mut scene = OutageHarness::start().await;
-    scene.set("maxmemory-policy", "noeviction").await;
     scene.wait_until_recovered().await;
     let gate = scene.own.path().join("gate");
     let steps = json!([logged_script(&scene.own, "one", &[], &crate::start_log::wait_for(&gate))]);

@@ -1,11 +1,12 @@
 //! Who may ask for what: tokens, hosts, origins, rights.
 
 use serde_json::json;
+use standfast_domain::commit::Scope;
 use standfast_domain::ids::Principal;
-use standfast_engine::installation::tokens::{Identity, Role, sha256_hex};
+use standfast_engine::installation::tokens::Role;
 
-use super::{JSON, TestApi, chain, request};
-use crate::middleware::auth::AuthMode;
+use super::{JSON, OWNER_TOKEN, TestApi, chain, dev_access, request};
+use crate::middleware::auth::{AuthMode, OwnerToken};
 use crate::routes::admin::health::AdminEndpoints;
 
 fn bearer(secret: &str) -> String {
@@ -13,10 +14,9 @@ fn bearer(secret: &str) -> String {
 }
 
 #[tokio::test]
-async fn once_there_is_a_token_every_route_needs_one() {
+async fn every_route_needs_a_token_before_any_is_stored() {
     let world = TestApi::open().await;
     let task = world.submit(&chain(&["a"])).await;
-    world.token(Role::Admin, "user:ana").await;
     for (path, item) in crate::document()["paths"].as_object().unwrap() {
         for method in item.as_object().unwrap().keys() {
             let path = path.replace("{id}", &task).replace("{task}", &task);
@@ -24,7 +24,7 @@ async fn once_there_is_a_token_every_route_needs_one() {
             let query = if path.contains("events") { "?token=x" } else { "" };
             let method = method.to_uppercase();
             let answer =
-                world.send(request(&method, &format!("{path}{query}"), &[JSON], "{}")).await;
+                world.send_as_is(request(&method, &format!("{path}{query}"), &[JSON], "{}")).await;
             let open = ["/healthz", "/readyz", "/openapi.json"].contains(&path.as_str());
             let expected = match path.as_str() {
                 "/v1/hooks/x" => 404,     // its trigger would require a signature
@@ -43,16 +43,9 @@ async fn once_there_is_a_token_every_route_needs_one() {
 }
 
 #[tokio::test]
-async fn an_open_api_answers_only_to_loopback_names_and_its_own_pages() {
+async fn only_the_apis_own_pages_can_submit() {
     let world = TestApi::open().await;
     let plan = chain(&["a"]).to_string();
-    for (host, status) in
-        [("localhost:8080", 201), ("[::1]:8080", 201), ("evil.example", 421), ("10.0.0.1", 421)]
-    {
-        let answer =
-            world.send(request("POST", "/v1/tasks", &[JSON, ("host", host)], plan.clone()));
-        assert_eq!(answer.await.status.as_u16(), status, "{host}");
-    }
     for (origin, status) in
         [("http://127.0.0.1:8080", 201), ("https://evil.example", 403), ("null", 403)]
     {
@@ -64,7 +57,7 @@ async fn an_open_api_answers_only_to_loopback_names_and_its_own_pages() {
 }
 
 #[tokio::test]
-async fn an_open_api_takes_changes_from_no_page_of_another_site() {
+async fn no_page_of_another_site_can_change_a_task() {
     let world = TestApi::open().await;
     let task = world.submit(&chain(&["a"])).await;
     let stop = format!("/v1/tasks/{task}/stop");
@@ -79,8 +72,6 @@ async fn an_open_api_takes_changes_from_no_page_of_another_site() {
         (vec![JSON, ("sec-fetch-site", "same-site")], 403),
         (vec![form, ("origin", own)], 415),
         (vec![text], 415),
-        (vec![JSON, ("host", "evil.example")], 421),
-        (vec![JSON, ("host", "evil.example"), ("origin", "http://evil.example")], 421),
     ] {
         let answer = world.send(request("POST", &stop, &headers, r#"{"mode":"halt"}"#)).await;
         assert_eq!(answer.status.as_u16(), status, "{headers:?}");
@@ -97,8 +88,6 @@ async fn an_open_api_takes_changes_from_no_page_of_another_site() {
 async fn a_browser_signs_in_with_a_token_that_scripts_cannot_read() {
     let world = TestApi::open().await;
     let old = [("cookie", "standfast-8080=sf_of-another-installation")];
-    let open = world.send(request("GET", "/v1/session", &old, "")).await;
-    assert_eq!(open.json()["principal"], "user:local", "an old cookie is in nobody's way");
     let secret = world.token(Role::Publisher, "user:ana").await;
     assert_eq!(world.send(request("GET", "/v1/session", &old, "")).await.status, 401);
 
@@ -146,7 +135,7 @@ async fn the_console_needs_no_token_and_runs_no_script_but_its_own() {
 
 #[tokio::test]
 async fn named_hosts_are_served_and_others_are_not() {
-    let access = AuthMode::Tokens { open_if_none: false };
+    let access = AuthMode::Tokens;
     let hosts = vec!["tasks.example".to_owned()];
     let world = TestApi::with(access, hosts, AdminEndpoints::default()).await;
     let secret = bearer(&world.token(Role::Admin, "user:ana").await);
@@ -160,15 +149,44 @@ async fn named_hosts_are_served_and_others_are_not() {
 }
 
 #[tokio::test]
-async fn a_fixed_token_is_the_only_one() {
-    let identity = Identity::local();
-    let access = AuthMode::Fixed { token_sha256: sha256_hex("secret"), identity };
-    let world = TestApi::with(access, Vec::new(), AdminEndpoints::default()).await;
-    for (token, status) in [("Bearer secret", 200), ("bearer secret", 200), ("Bearer other", 401)] {
-        let answer = world.send(request("GET", "/v1/tasks", &[("authorization", token)], "")).await;
-        assert_eq!(answer.status.as_u16(), status, "{token}");
+async fn each_mode_accepts_its_own_tokens_and_says_how_to_get_one() {
+    for (access, owner, stored, advice) in [
+        (AuthMode::Owner(OwnerToken::new(OWNER_TOKEN)), 200, 401, ".standfast/endpoint"),
+        (dev_access(), 200, 200, ".standfast/endpoint"),
+        (AuthMode::Tokens, 401, 200, "standfast token create --role admin"),
+    ] {
+        let world = TestApi::with(access, Vec::new(), AdminEndpoints::default()).await;
+        let refused = world.send_as_is(request("GET", "/v1/tasks", &[], "")).await;
+        assert_eq!(refused.status, 401);
+        assert!(refused.json()["detail"].as_str().unwrap().contains(advice), "{}", refused.json());
+        let secret = world.token(Role::Admin, "user:ana").await;
+        for (token, status) in [(OWNER_TOKEN, owner), (&secret, stored), ("other", 401)] {
+            let (header, cookie) = (format!("bearer {token}"), format!("standfast-8080={token}"));
+            for sent in [("authorization", header.as_str()), ("cookie", cookie.as_str())] {
+                let answer = world.send(request("GET", "/v1/tasks", &[sent], "")).await;
+                assert_eq!(answer.status.as_u16(), status, "{sent:?}");
+            }
+        }
     }
-    assert_eq!(world.get("/v1/tasks").await.status, 401);
+}
+
+#[tokio::test]
+async fn a_scoped_token_of_the_local_user_lasts_unless_an_earlier_release_has_revoked_it() {
+    for was_revoked in [false, true] {
+        let dev = TestApi::open().await;
+        let task = dev.submit(&chain(&["a"])).await;
+        let made = dev.post("/v1/scoped-tokens", &json!({ "task": task })).await.json();
+        let token = bearer(made["token"].as_str().unwrap());
+        if was_revoked {
+            let commit = dev.api.engine().new_commit(Scope::Installation);
+            let count = commit.put("tokens", br#"{"made":1,"alive":1}"#);
+            dev.api.engine().commit_raw(count).await.unwrap();
+        }
+        let services = dev.second_api_accepting(AuthMode::Tokens).await;
+        services.token(Role::Admin, "user:ana").await;
+        let seen = services.send(request("GET", "/v1/scope", &[("authorization", &token)], ""));
+        assert_eq!(seen.await.status, if was_revoked { 401 } else { 200 });
+    }
 }
 
 #[tokio::test]
@@ -230,8 +248,8 @@ async fn of_two_first_tokens_one_is_made_and_a_revoked_one_is_none() {
     assert!(tokens.revoke(&made[0].id).await.unwrap());
     assert!(!tokens.revoke(&made[0].id).await.unwrap());
     assert_eq!(tokens.authenticate(&made[0].secret).await.unwrap(), None);
-    assert!(tokens.any_issued().await.unwrap(), "revoking the last token opens nothing");
-    assert_eq!(world.get("/v1/tasks").await.status, 401);
+    let without_token = world.send_as_is(request("GET", "/v1/tasks", &[], "")).await;
+    assert_eq!(without_token.status, 401, "revoking the last token opens nothing");
     assert!(tokens.create_first(Role::Admin, &who).await.unwrap().is_some());
 }
 

@@ -37,11 +37,8 @@ impl TestWorker {
         tokio::spawn(crate::serve(listener, world.api.clone()));
         let mut request =
             format!("ws://{address}/v1/workers/connect").into_client_request().unwrap();
-        if let Some(token) = token {
-            request
-                .headers_mut()
-                .insert("authorization", format!("Bearer {token}").parse().unwrap());
-        }
+        let bearer = format!("Bearer {}", token.unwrap_or(super::OWNER_TOKEN));
+        request.headers_mut().insert("authorization", bearer.parse().unwrap());
         let stream = TcpStream::connect(address).await.unwrap();
         let (socket, _) = tokio_tungstenite::client_async(request, stream).await.unwrap();
         let mut worker =

@@ -167,7 +167,8 @@ async fn serving_ends_with_its_streams() {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let head = format!(
         "GET /v1/tasks/{task}/events HTTP/1.1\r\nhost: {address}\r\n\
-         accept: text/event-stream\r\n\r\n"
+         authorization: Bearer {}\r\naccept: text/event-stream\r\n\r\n",
+        super::OWNER_TOKEN
     );
     stream.write_all(head.as_bytes()).await.unwrap();
     let mut text = String::new();

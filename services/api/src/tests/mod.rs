@@ -84,9 +84,26 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use self::counted::CountingStore;
-use crate::middleware::auth::AuthMode;
+use crate::middleware::auth::{AuthMode, OwnerToken};
+use crate::middleware::guard::is_open;
 use crate::routes::admin::health::AdminEndpoints;
 use crate::{Api, ApiDependencies, ApiSettings, DeploymentMode};
+
+/// The token of the local user, who sends each request that has no credentials of its own.
+pub(crate) const OWNER_TOKEN: &str = "owner-secret";
+
+/// Accepts what `standfast dev` does.
+pub(crate) fn dev_access() -> AuthMode {
+    AuthMode::OwnerOrTokens(OwnerToken::new(OWNER_TOKEN))
+}
+
+fn or_as_owner(mut request: Request<Body>) -> Request<Body> {
+    if !is_open(request.uri().path()) && !request.headers().contains_key("cookie") {
+        let bearer = format!("Bearer {OWNER_TOKEN}").parse().unwrap();
+        request.headers_mut().entry("authorization").or_insert(bearer);
+    }
+    request
+}
 
 /// Knows one handler, `echo`, that takes anything.
 struct ApiTestHandlers;
@@ -131,10 +148,9 @@ impl TestResponse {
 }
 
 impl TestApi {
-    /// Starts an api that is open until a token is made.
+    /// Starts an API that accepts the owner's token and stored ones.
     pub async fn open() -> Self {
-        Self::with(AuthMode::Tokens { open_if_none: true }, Vec::new(), AdminEndpoints::default())
-            .await
+        Self::with(dev_access(), Vec::new(), AdminEndpoints::default()).await
     }
 
     pub async fn with(access: AuthMode, public_hosts: Vec<String>, admin: AdminEndpoints) -> Self {
@@ -151,7 +167,14 @@ impl TestApi {
     }
 
     pub async fn second_api_with(&self, clock: Arc<dyn Clock>) -> Self {
-        let access = AuthMode::Tokens { open_if_none: true };
+        self.sibling(clock, dev_access()).await
+    }
+
+    pub async fn second_api_accepting(&self, access: AuthMode) -> Self {
+        self.sibling(Arc::new(SystemClock::default()), access).await
+    }
+
+    async fn sibling(&self, clock: Arc<dyn Clock>, access: AuthMode) -> Self {
         let admin = AdminEndpoints::default();
         let Self { dir, store, broker, .. } = self;
         Self::on_store(dir.clone(), store.clone(), broker.clone(), clock, access, Vec::new(), admin)
@@ -204,7 +227,7 @@ impl TestApi {
         Engine::start(self.store.clone(), self.broker.clone(), clock, Arc::new(SystemRandom))
     }
 
-    /// Makes a token; from then on every request needs one.
+    /// Creates a stored token.
     pub async fn token(&self, role: Role, principal: &str) -> String {
         let principal = Principal::new(principal).unwrap();
         self.api.tokens().create(role, &principal, "test").await.unwrap().secret
@@ -218,6 +241,11 @@ impl TestApi {
     }
 
     pub async fn send(&self, request: Request<Body>) -> TestResponse {
+        self.send_as_is(or_as_owner(request)).await
+    }
+
+    /// Sends a request without adding the owner's token.
+    pub async fn send_as_is(&self, request: Request<Body>) -> TestResponse {
         let response = self.router.clone().oneshot(request).await.unwrap();
         let (head, body) = response.into_parts();
         let body = to_bytes(body, usize::MAX).await.unwrap();
@@ -226,7 +254,7 @@ impl TestApi {
 
     /// Gives the response without reading its body: for streams.
     pub async fn stream(&self, request: Request<Body>) -> axum::response::Response {
-        self.router.clone().oneshot(request).await.unwrap()
+        self.router.clone().oneshot(or_as_owner(request)).await.unwrap()
     }
 
     pub async fn get(&self, path: &str) -> TestResponse {

@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use standfast_domain::ids::{HandlerName, Principal, TaskId};
 use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::time::Span;
-use standfast_engine::installation::tokens::{Identity, Role, TokenGrant, sha256_hex};
+use standfast_engine::installation::tokens::{Identity, Role, TokenGrant};
 
 use super::scenario::{Scenario, step};
 use super::{JSON, TestApi, TestResponse, chain, request};
-use crate::middleware::auth::{AuthMode, Caller, can_still_see};
+use crate::middleware::auth::{AuthMode, Caller, OwnerToken, can_still_see};
 use crate::routes::admin::health::AdminEndpoints;
 
 /// What everyone gets. `ok`: the right is there, whatever else the request lacks; `403`: the
@@ -94,7 +94,7 @@ async fn send(
     let bearer = secret.map(|secret| format!("Bearer {secret}"));
     let mut headers = vec![JSON];
     headers.extend(bearer.as_ref().map(|value| ("authorization", value.as_str())));
-    world.send(request(method, path, &headers, body.to_string())).await
+    world.send_as_is(request(method, path, &headers, body.to_string())).await
 }
 
 async fn submitted(world: &TestApi, secret: &str, plan: &Value) -> String {
@@ -509,8 +509,7 @@ async fn a_workers_id_is_its_principals_while_it_is_announced() {
 
 #[tokio::test]
 async fn the_person_of_the_embedded_mode_acts_for_another_and_nobody_else_does() {
-    let access =
-        AuthMode::Fixed { token_sha256: sha256_hex("secret"), identity: Identity::local() };
+    let access = AuthMode::Owner(OwnerToken::new("secret"));
     let world = TestApi::with(access, Vec::new(), AdminEndpoints::default()).await;
     let send = |acting: &'static str, method: &'static str, path: String, body: Value| {
         let headers = [JSON, ("authorization", "Bearer secret"), ("standfast-as", acting)];
@@ -527,8 +526,6 @@ async fn the_person_of_the_embedded_mode_acts_for_another_and_nobody_else_does()
         assert_eq!(answer.status, 422, "{wrong}");
     }
     let shared = TestApi::open().await;
-    let open = shared.send(request("GET", "/v1/tasks", &[("standfast-as", "user:ben")], "")).await;
-    assert_eq!(open.status, 403);
     let admin = grant(&shared, TokenGrant::new(who("user:admin"), Role::Admin)).await;
     let bearer = format!("Bearer {admin}");
     let headers = [("authorization", bearer.as_str()), ("standfast-as", "user:ben")];

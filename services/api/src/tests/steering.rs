@@ -93,13 +93,9 @@ async fn no_other_page_and_no_get_changes_anything() {
         let evil = ("origin", "https://evil.example");
         let form = ("content-type", "application/x-www-form-urlencoded");
         let text = ("content-type", "text/plain");
-        for (headers, status) in [
-            (vec![JSON, evil], 403),
-            (vec![text, evil], 403),
-            (vec![form], 415),
-            (vec![text], 415),
-            (vec![JSON, ("host", "evil.example")], 421),
-        ] {
+        for (headers, status) in
+            [(vec![JSON, evil], 403), (vec![text, evil], 403), (vec![form], 415), (vec![text], 415)]
+        {
             let answer = world.send(request("POST", &path, &headers, "{}")).await;
             assert_eq!(answer.status.as_u16(), status, "{what} {headers:?}");
         }

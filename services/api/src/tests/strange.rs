@@ -8,7 +8,6 @@ use serde_json::json;
 use tower::ServiceExt;
 
 use super::{JSON, TestApi, chain, request};
-use crate::middleware::auth::AuthMode;
 use crate::routes::admin::health::{AdminEndpoints, GaugeSample, GaugeSource, ReadinessCheck};
 
 #[tokio::test]
@@ -169,7 +168,7 @@ async fn operators_see_what_is_missing_and_what_is_counted() {
         Arc::new(Registry::default()),
         Some(Arc::new(FixedGauges)),
     );
-    let world = TestApi::with(AuthMode::Tokens { open_if_none: true }, Vec::new(), admin).await;
+    let world = TestApi::with(super::dev_access(), Vec::new(), admin).await;
     assert_eq!(world.get("/healthz").await.json()["ok"], true);
     let ready = world.get("/readyz").await;
     assert_eq!(
