@@ -18,6 +18,7 @@ mod repeated_starts;
 mod retention;
 mod reversals;
 mod shared_keys;
+mod slots;
 mod status;
 mod stopping;
 mod timeouts;

@@ -128,15 +128,27 @@ fn lists_keys(event: &Event) -> bool {
     )
 }
 
+/// Returns the slots of the claims and permits that have ended. Those of a task that has continued
+/// as new belong to its successor.
 fn freed_slots(task: &TaskId, changes: &[RecordChange<'_>]) -> Vec<(LimitId, Ticket)> {
+    let headers = changes.iter().filter_map(|change| match change {
+        (Key::Header, Some(Record::Header(before)), Some(Record::Header(now))) => {
+            now.continued().is_none().then_some((before, now))
+        }
+        _ => None,
+    });
+    let of_permits = headers.flat_map(|(before, now)| {
+        let ended = before.slots().filter(|slot| now.slots().all(|kept| kept != *slot));
+        ended.map(|slot| (slot.limit.clone(), slot.ticket.clone()))
+    });
     let freed = changes.iter().filter_map(|change| {
         let (Key::Claim(step), Some(Record::Claim(claim)), None) = change else { return None };
         let permit = claim.permit.as_ref()?;
         let (task, step) = (task.clone(), step.clone());
-        let ticket = Ticket { task, step, attempt: permit.attempt, turn: permit.turn };
+        let ticket = Ticket { task, step, attempt: permit.attempt, turn: permit.turn, chain: None };
         Some((permit.limit(LimitKind::Concurrency)?.clone(), ticket))
     });
-    freed.collect()
+    freed.chain(of_permits).collect()
 }
 
 /// A changed record: its key, its old value and its new value.
@@ -230,6 +242,7 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
         | Change::SignalTaken { .. }
         | Change::Detached { .. }
         | effect_outcome!()
+        | Change::LimitsPassed(_)
         | Change::StartReached
         | Change::WorkspaceSaved(_)
         | Change::SourcesChanged(_)

@@ -1,7 +1,7 @@
 //! The state of one concurrency or rate limit.
 //!
 //! ```text
-//!  acquire ──▶ holder ──▶ claim ──▶ attempt ends ──▶ release
+//!  acquire ──▶ holder ──▶ claim ──▶ attempt or task ends ──▶ release
 //!     │ ▲
 //!     ▼ └──── woken: has precedence over new arrivals, but holds nothing
 //!   waiter ─────▲
@@ -27,6 +27,8 @@ const GRANT_DELAY_MAX: Span = Span::from_millis(200);
 const WAKE_INTERVAL_MIN: Span = Span::from_millis(20);
 /// How often holders are compared with their claims, and how long a woken step has precedence.
 const CHECK_INTERVAL: Span = Span::from_secs(5);
+/// The longest interval between checks while nothing waits. A task may hold a slot for months.
+const IDLE_CHECK_INTERVAL_MAX: Span = Span::from_secs(60 * 60);
 /// A younger holder may still be about to store its claim.
 const CLAIM_GRACE: Span = Span::from_secs(2);
 /// The longest time for which a `Retry-After` delays other steps.
@@ -102,7 +104,7 @@ pub enum Acquisition {
 /// The steps that a periodic check must compare with their tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Upkeep {
-    /// Holders that should have a claim.
+    /// Holders that should have a claim, or an open task with their permit.
     pub holders: Vec<Ticket>,
     /// Woken steps that have not arrived in time.
     pub overdue: Vec<Ticket>,
@@ -351,11 +353,13 @@ impl Limit {
     /// Sets `due`. Only a check postpones it, so a busy limit rarely changes its index entry.
     fn reschedule(&mut self, wake_at: Option<Time>, now: Time) {
         self.backoff_until = self.backoff_until.filter(|until| *until > now);
-        let is_busy = !self.holders.is_empty() || !self.woken.is_empty() || self.waiting > 0;
+        let is_wanted = !self.woken.is_empty() || self.waiting > 0;
+        let youngest = self.holders.iter().map(|holder| now.since(holder.since)).min();
         let expires = self.window.as_ref().and_then(RateWindow::empty_at).max(self.backoff_until);
-        let check = match is_busy {
-            true => Some(now.after(CHECK_INTERVAL)),
-            false => expires.filter(|at| *at > now).or(self.overridden.map(|_| NEVER)),
+        let check = match youngest {
+            _ if is_wanted => Some(now.after(CHECK_INTERVAL)),
+            Some(age) => Some(now.after(age.clamp(CHECK_INTERVAL, IDLE_CHECK_INTERVAL_MAX))),
+            None => expires.filter(|at| *at > now).or(self.overridden.map(|_| NEVER)),
         };
         let kept = self.due.filter(|due| *due != NEVER);
         self.due = [kept, check, wake_at].into_iter().flatten().min();
@@ -377,7 +381,7 @@ impl Limit {
     }
 }
 
-fn grant_id(Ticket { task, step, attempt, turn }: &Ticket) -> u64 {
+fn grant_id(Ticket { task, step, attempt, turn, .. }: &Ticket) -> u64 {
     hash(&format!("{task}/{step}/{attempt}/{turn}")) >> 16
 }
 

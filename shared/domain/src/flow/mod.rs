@@ -6,6 +6,7 @@
 mod limit;
 mod rate;
 mod singleton;
+mod task_permit;
 
 use std::fmt;
 
@@ -16,6 +17,7 @@ pub use self::rate::RateTerms;
 pub use self::singleton::{
     Admission, Contender, Exclusion, Liveness, SingletonKey, SingletonState,
 };
+pub use self::task_permit::{Slot, TaskPermit};
 use crate::canonical::digest;
 use crate::ids::{PARTITIONS, Partition, StepId, TaskId};
 
@@ -29,7 +31,7 @@ pub const CONCURRENCY_MAX: u32 = 2_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LimitKind {
-    /// Limits the attempts that run at the same time.
+    /// Limits the attempts that run, and the functions that are open, at the same time.
     Concurrency,
     /// Limits the attempts that start within a period.
     Rate,
@@ -143,6 +145,10 @@ pub struct Ticket {
     pub attempt: u32,
     /// The step's [`turn`](crate::state::record::StepFlow::turn).
     pub turn: u32,
+    /// For a function, the first generation of its chain. It leads to the slot's current holder
+    /// after `task` has been deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chain: Option<TaskId>,
 }
 
 impl Ticket {
@@ -160,11 +166,15 @@ pub struct PermitRequest {
     pub rank: Rank,
     /// The limit that has woken it.
     pub resumed_by: Option<LimitId>,
+    /// The limits of which its task already has a slot for it.
+    pub held: Vec<LimitId>,
+    /// Whether a function that waits for it may have a slot of one of its limits.
+    pub may_borrow: bool,
     /// Its limits, or why they cannot be evaluated.
     pub limits: Result<Vec<LimitRequest>, String>,
 }
 
-/// Proves that an attempt has passed its limits. It is stored in the claim.
+/// Proves that an attempt has passed its limits. It is stored in the claim, or as a [`TaskPermit`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permit {
     pub attempt: u32,

@@ -12,7 +12,8 @@ fn task(number: u32) -> TaskId {
 }
 
 fn ticket(number: u32) -> Ticket {
-    Ticket { task: task(number), step: StepId::new("call").unwrap(), attempt: 1, turn: 0 }
+    let step = StepId::new("call").unwrap();
+    Ticket { task: task(number), step, attempt: 1, turn: 0, chain: None }
 }
 
 /// A limit with its index of waiters.

@@ -6,7 +6,7 @@
 use super::attempts::end_attempt;
 use super::stop;
 use crate::error::{CommandRejection, DecideError};
-use crate::flow::{LimitId, Permit, PermitRequest, Ticket};
+use crate::flow::{LimitId, LimitKind, Permit, PermitRequest, Slot, TaskPermit, Ticket};
 use crate::ids::{Principal, StepId, TaskId};
 use crate::rules::decision::{Decision, DecisionContext, step_keys};
 use crate::rules::steps::transitions;
@@ -47,22 +47,78 @@ pub(super) fn require_permit(
     state: &StepState,
     permit: Option<&Permit>,
 ) -> Result<(), DecideError> {
-    let (step, attempt, turn) = (definition.plan.id.clone(), state.attempt, state.turn());
-    let is_valid = |permit: &Permit| (permit.attempt, permit.turn) == (attempt, turn);
+    let (header, step) = (view.header()?, definition.plan.id.clone());
+    let is_valid = |permit: &Permit| (permit.attempt, permit.turn) == (state.attempt, state.turn());
     if state.throttled_by().is_some() || permit.is_some_and(|permit| !is_valid(permit)) {
         return Err(CommandRejection::Throttled(step).into());
     }
-    if permit.is_some() || definition.plan.limits.is_empty() {
+    let own = header.permit(&step);
+    let has_passed = own.is_some_and(|it| it.round == Some(state.round));
+    if permit.is_some() || has_passed || definition.plan.limits.is_empty() {
         return Ok(());
     }
     let flow = state.flow.as_deref().cloned().unwrap_or_default();
     let request = PermitRequest {
-        ticket: Ticket { task: view.task().clone(), step, attempt, turn },
+        ticket: ticket(view, definition, state)?,
+        held: own.iter().flat_map(|it| &it.slots).map(|slot| slot.limit.clone()).collect(),
+        may_borrow: header.is_child || header.slots().next().is_some(),
         rank: flow.rank,
         resumed_by: flow.resumed_by,
         limits: Ok(Vec::new()),
     };
     Err(CommandRejection::PermitRequired(Box::new(request)).into())
+}
+
+fn ticket(view: &View, definition: &Definition, state: &StepState) -> Result<Ticket, DecideError> {
+    let chain = view.header()?.lineage().chain.as_ref().filter(|_| definition.plan.function);
+    Ok(Ticket {
+        task: view.task().clone(),
+        step: definition.plan.id.clone(),
+        attempt: state.attempt,
+        turn: state.turn(),
+        chain: chain.map(|chain| chain.first.clone()),
+    })
+}
+
+/// Returns the change with which a task keeps the permit of a function's claim.
+pub(super) fn keep_permit(
+    view: &View,
+    function: &Definition,
+    state: &StepState,
+    permit: &Permit,
+) -> Result<Change, DecideError> {
+    view.require([Key::Meta, Key::Order(0)])?;
+    let (step, ticket) = (function.plan.id.clone(), ticket(view, function, state)?);
+    let held = view.header()?.permit(&step).map_or(&[][..], |it| &it.slots);
+    let slot = |limit: &LimitId| {
+        let kept = held.iter().find(|slot| slot.limit == *limit).cloned();
+        kept.unwrap_or_else(|| Slot { limit: limit.clone(), ticket: ticket.clone() })
+    };
+    let slots = permit.limits.iter().filter(|it| it.kind == LimitKind::Concurrency).map(slot);
+    let finally = &view.meta()?.finally;
+    let planned = view.names(&Key::Order(0))?.iter().filter(|it| !finally.contains(it));
+    let is_whole_task = planned.eq([&step]);
+    let (round, slots) = (Some(state.round), slots.collect());
+    Ok(Change::LimitsPassed(TaskPermit { step, round, is_whole_task, slots }))
+}
+
+/// What waits for a step: slots of its own task, and the step that runs that task.
+pub struct Waiting {
+    pub slots: Vec<Slot>,
+    pub parent: Option<(TaskId, StepId)>,
+}
+
+/// Returns the slots that a task cannot free before one of its steps has settled.
+pub fn waiting_for(view: &View, step: &StepId) -> Result<Waiting, DecideError> {
+    view.require([Key::Header, Key::Meta, Key::Definition(step.clone())])?;
+    let (header, caller) = (view.header()?, view.definition(step)?.called_by());
+    let waits =
+        |it: &&TaskPermit| it.step != *step && (it.is_whole_task || caller == Some(&it.step));
+    let parent = view.meta()?.parent.as_ref().filter(|_| header.is_child);
+    Ok(Waiting {
+        slots: header.permits.iter().filter(waits).flat_map(|it| it.slots.clone()).collect(),
+        parent: parent.map(|link| (link.parent().clone(), link.position.step.clone())),
+    })
 }
 
 pub(super) fn decide(

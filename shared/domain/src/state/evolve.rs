@@ -140,6 +140,7 @@ fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideEr
         Change::PolicyChanged(change) => policy::changed(view, change),
         Change::StepThrottled(event) => flow::throttled(view, event),
         Change::StepUnthrottled(event) => flow::unthrottled(view, event),
+        Change::LimitsPassed(permit) => flow::limits_passed(view, permit),
         Change::StartReached => start(view),
         Change::TaskForked(fork) => inherited::task_forked(view, at, fork),
         Change::TaskAmended(amendment) => amend::amended(view, event, amendment),
@@ -344,6 +345,7 @@ fn settle(view: &mut View, step: &StepId, status: StepStatus) -> Result<(), Deci
         StepGroup::Undo => decrement(&mut header.undo_open),
         StepGroup::Finally => decrement(&mut header.finally_open),
     })?;
+    flow::step_settled(view, step)?;
     functions::call_settled(view, step, at)?;
     functions::update_needs_cleanup(view, step)?;
     added::notify_awaiting(view, step)?;

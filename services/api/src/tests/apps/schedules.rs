@@ -1,7 +1,5 @@
 //! Declared schedules follow the newest connected build.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 
 use super::{Apps, worker};
@@ -115,7 +113,7 @@ async fn an_undeclared_schedule_is_paused_instead_of_starting_a_function_twice()
     apps.leave("v1").await;
     apps.deploy("v2", Some("shop"), "shop", Some(NIGHTLY)).await;
     while apps.0.world.api.automation().run_schedule("sync").await.unwrap().is_none() {
-        tokio::time::sleep(Duration::from_millis(50)).await; // until a slot is due
+        tokio::task::yield_now().await; // a slot is due within a second
     }
     assert_eq!(apps.poll("v2", "shop").await.status, 204);
     assert_eq!(apps.active().await, ["shop.sync 0 3 * * *"]);

@@ -70,6 +70,9 @@ struct ApplyArgs {
     /// Maximum delay to add to each run
     #[arg(long, value_name = "DURATION")]
     jitter: Option<String>,
+    /// Queue of the function; required if several named apps define it
+    #[arg(long)]
+    queue: Option<String>,
     /// Show the next run times without saving
     #[arg(long)]
     preview: bool,
@@ -117,6 +120,7 @@ async fn apply(args: ApplyArgs) -> Result<Exit, CliError> {
         ("overlap", &args.overlap),
         ("catch_up", &args.catch_up),
         ("jitter", &args.jitter),
+        ("queue", &args.queue),
     ])?;
     let connection = connect(server, IfMissing::Create).await?;
     let mut schedule = connection.client.preview_schedule(name, &definition).await?;

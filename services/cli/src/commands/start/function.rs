@@ -58,6 +58,9 @@ pub struct StartArgs {
     /// Priority of the task's steps, from 0 to 9 (most urgent); defaults to the function's own
     #[arg(long, value_parser = clap::value_parser!(u8).range(..=9))]
     priority: Option<u8>,
+    /// Queue of the function; required if several named apps define it
+    #[arg(long)]
+    queue: Option<String>,
     /// How long to wait for a worker to register a new function
     #[arg(long, env = "STANDFAST_WORKER_TIMEOUT", hide_env_values = true)]
     #[arg(value_name = "DURATION", default_value = "10s", value_parser = values::duration)]
@@ -74,6 +77,9 @@ pub async fn execute(args: StartArgs) -> Result<Exit, CliError> {
     let mut plan = request(&args.function, &[&args.arguments[..], &args.input].concat())?;
     if let Some(priority) = args.priority {
         plan["priority"] = priority.into();
+    }
+    if let Some(queue) = &args.queue {
+        plan["queue"] = queue.as_str().into();
     }
     let mut client = connect(&args.server, IfMissing::RequireServer).await?.client;
     let started = submit_once_registered(&client, &args, plan).await?;

@@ -16,7 +16,7 @@ pub(in crate::plan) const CONCURRENCY: ObjectSpec = ObjectSpec {
         field("shared", LIMIT_SHARED, form::boolean),
         field(
             "max",
-            "The maximum number of running attempts with this key.",
+            "The maximum number of running attempts and open functions with this key.",
             form::concurrency_max,
         ),
     ],

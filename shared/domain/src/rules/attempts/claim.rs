@@ -94,11 +94,14 @@ pub(crate) fn claim(
         cost: None,
         is_over_limit: false,
         reserved_above: permit.reserved_above,
-        permit: request.permit.cloned().map(Box::new),
+        permit: request.permit.filter(|_| !definition.plan.function).cloned().map(Box::new),
         limited: permit.limited,
         build: request.handlers.map(|it| it.build().clone()).unwrap_or_default(),
     };
     let mut changes = retries::reuse_key_at_claim(view, definition, &state, &claim)?;
+    if let Some(permit) = request.permit.filter(|_| definition.plan.function) {
+        changes.push(flow::keep_permit(view, definition, &state, permit)?);
+    }
     if !header.started {
         changes.push(Change::TaskStarted { step: step.clone(), worker: request.worker.clone() });
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use crate::error::{CommandRejection, DecideError};
+use crate::flow::TaskPermit;
 use crate::ids::{StepId, TaskId};
 use crate::plan::flow::TaskFlow;
 use crate::plan::{ChildrenPlan, Deadline, Join, Plan, TREE_DEPTH_MAX, TimeSpec, Uses};
@@ -85,7 +86,10 @@ pub fn successor(
     let (signals, payloads) = unread_signals(view, call, &options)?;
     let mut inherited = Inheritance::of_lineage(lineage, payloads);
     let published = view.published()?.values();
-    let carried = CarriedState { signals, published, retry_keys, ..carried(view)? };
+    let permit = header.permits.iter().find(|it| it.is_whole_task).zip(children.plan.steps.first());
+    let permit =
+        permit.map(|(it, main)| TaskPermit { step: main.id.clone(), round: None, ..it.clone() });
+    let carried = CarriedState { signals, published, retry_keys, permit, ..carried(view)? };
     inherited.carried = Some(Box::new(carried));
     inherited.workspace = carried_workspace(header);
     let submission = Submission {

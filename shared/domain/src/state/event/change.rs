@@ -10,6 +10,7 @@ use super::{
     WorkspaceSaved,
 };
 use crate::amounts::Amounts;
+use crate::flow::TaskPermit;
 use crate::ids::{Build, Principal, Queue, StepId, TaskId, TaskKind, WorkerId};
 use crate::plan::OnStop;
 use crate::state::hold::{Answer, Hold, HoldReason};
@@ -196,6 +197,8 @@ pub enum Change {
     StepThrottled(Throttling),
     /// A ready step may try its limits again.
     StepUnthrottled(Throttling),
+    /// A function has passed its limits, and keeps its slots while it waits.
+    LimitsPassed(TaskPermit),
     /// A delayed or singleton task releases its first steps.
     StartReached,
     /// A step that shares the workspace has succeeded.

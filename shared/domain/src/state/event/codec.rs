@@ -186,6 +186,7 @@ impl Change {
 
     fn older_format(&self) -> u32 {
         match self {
+            Self::LimitsPassed(_) => FORMAT,
             Self::StepThrottled(_) | Self::StepUnthrottled(_) | Self::StartReached => FLOW_FORMAT,
             Self::FunctionSuspended(_)
             | Self::JournalChanged(_)

@@ -1,7 +1,7 @@
 //! Applies the changes of flow control.
 
 use crate::error::DecideError;
-use crate::flow::Rank;
+use crate::flow::{LimitKind, Rank, TaskPermit};
 use crate::ids::StepId;
 use crate::state::event::Throttling;
 use crate::state::view::View;
@@ -17,7 +17,23 @@ pub(super) fn set_rank(view: &mut View, step: &StepId) -> Result<(), DecideError
     view.edit_step(step, |state| state.flow.get_or_insert_default().rank = rank)
 }
 
+pub(super) fn limits_passed(view: &mut View, permit: &TaskPermit) -> Result<(), DecideError> {
+    view.edit_header(|header| {
+        header.permits.retain(|other| other.step != permit.step);
+        header.permits.push(permit.clone());
+    })
+}
+
+/// Ends the permit of a function that is one of several steps, because the others may need it.
+pub(super) fn step_settled(view: &mut View, step: &StepId) -> Result<(), DecideError> {
+    view.edit_header(|header| header.permits.retain(|it| it.is_whole_task || it.step != *step))
+}
+
 pub(super) fn throttled(view: &mut View, event: &Throttling) -> Result<(), DecideError> {
+    // Two functions whose keys have changed could otherwise wait for each other's slot.
+    if event.limit.as_ref().is_some_and(|limit| limit.kind == LimitKind::Concurrency) {
+        view.edit_header(|header| header.permits.retain(|it| it.step != event.step))?;
+    }
     view.edit_step(&event.step, |state| {
         state.flow.get_or_insert_default().throttled_by.clone_from(&event.limit);
     })

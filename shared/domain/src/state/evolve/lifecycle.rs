@@ -74,6 +74,7 @@ pub(super) fn task_ended(view: &mut View, event: &Event) -> Result<(), DecideErr
     view.edit_header(|header| {
         header.phase = Phase::Ended { ending, at };
         header.remove_at = Some(remove_at);
+        header.permits.clear();
         header.deadline_at = None;
         // A redone step may still have a `work` entry for notifying its dependents.
         header.has_stale_entries = header.open + header.finally_open > 0 || header.round > 1;

@@ -1,6 +1,8 @@
 //! Applies the changes that link a task to the other tasks of its job.
 
-use super::{children, effects, failed_calls, lease, published, retry_keys, sources, superseded};
+use super::{
+    children, effects, failed_calls, flow, lease, published, retry_keys, sources, superseded,
+};
 use crate::error::DecideError;
 use crate::ids::Meter;
 use crate::state::event::LineageChange;
@@ -156,6 +158,7 @@ fn carried(view: &mut View, state: &CarriedState) -> Result<(), DecideError> {
         chain.cost_usd_micros += state.cost_usd_micros;
         chain.replaced.extend(state.replaced.clone());
     })?;
+    state.permit.iter().try_for_each(|permit| flow::limits_passed(view, permit))?;
     published::carried(view, &state.published)?;
     retry_keys::add(view, &state.retry_keys)?;
     if let Some(carried) = &state.signals {

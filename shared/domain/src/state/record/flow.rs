@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Header, Phase, Record, StepState, is_zero};
-use crate::flow::{Contender, Exclusion, LimitId, Liveness, Rank};
+use crate::flow::{Contender, Exclusion, LimitId, Liveness, Rank, Slot, TaskPermit};
+use crate::ids::StepId;
 use crate::plan::StepPlan;
 use crate::time::Time;
 
@@ -38,6 +39,16 @@ impl StepState {
 }
 
 impl Header {
+    /// Returns the permit of a function.
+    pub fn permit(&self, step: &StepId) -> Option<&TaskPermit> {
+        self.permits.iter().find(|permit| permit.step == *step)
+    }
+
+    /// Lists the concurrency slots that its functions hold.
+    pub fn slots(&self) -> impl Iterator<Item = &Slot> {
+        self.permits.iter().flat_map(|permit| &permit.slots)
+    }
+
     /// Returns when the task expires, as long as nothing of it has begun.
     pub fn expires_at(&self) -> Option<Time> {
         let progress = self.waiting + self.blocked + self.succeeded + self.failed + self.children;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Cascade, LIST_CHUNK, Lineage, StepGroup, WorkspaceHead, is_one, is_zero, is_zero_u64, one,
 };
-use crate::flow::Rank;
+use crate::flow::{Rank, TaskPermit};
 use crate::ids::{StepId, TaskId};
 use crate::time::Time;
 
@@ -171,6 +171,9 @@ pub struct Header {
     /// not succeeded, so the list is usually empty or has one entry.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub needs_cleanup: Vec<StepId>,
+    /// The functions that have passed their limits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub permits: Vec<TaskPermit>,
     /// Cleanup steps and their calls. They count in `finally_open` rather than in `steps`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub cleanups: u32,
@@ -361,6 +364,7 @@ pub struct Header {
 
 impl Header {
     /// Creates the header of a task that was just accepted.
+    #[expect(clippy::too_many_lines, reason = "one line for each field")]
     pub fn new(at: Time, steps: u32, finally_open: u32, deadline_at: Option<Time>) -> Self {
         Self {
             state: TaskState::Queued,
@@ -372,6 +376,7 @@ impl Header {
             open: steps,
             finally_open,
             needs_cleanup: Vec::new(),
+            permits: Vec::new(),
             cleanups: 0,
             active: 0,
             waiting: 0,

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Header, KeySource, RetryKey, Signals, Sources, StandingApproval, is_zero_u64};
 use crate::amounts::Amounts;
+use crate::flow::TaskPermit;
 use crate::ids::{Principal, StepId, TaskId};
 use crate::time::Time;
 
@@ -254,6 +255,9 @@ pub struct CarriedState {
     /// The keys that the failed calls of earlier generations or turns have left.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub retry_keys: Vec<RetryKey>,
+    /// The permit of the previous generation, whose slots pass to this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub permit: Option<TaskPermit>,
     /// An addition to [`Chain::replaced`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaced: Option<TaskId>,

@@ -2,19 +2,20 @@
 //!
 //! A step acquires its limits first, and then stores its claim with the permit. A slot is freed
 //! only when that claim has ended or the permit is revoked, so a crash frees it late, never early.
+//! A function's task stores the permit instead, and keeps the slot until it ends.
 
 use async_recursion::async_recursion as boxed;
 use futures::future::try_join_all;
 use standfast_domain::commit::IndexScope;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::flow::{
-    Limit, LimitId, LimitKind, Permit, PermitRequest, Terms, Ticket, Upkeep,
+    Limit, LimitId, LimitKind, Permit, PermitRequest, Slot, Terms, Ticket, Upkeep,
 };
 use standfast_domain::ids::{Partition, Principal, TaskId};
 use standfast_domain::rules::Command;
-use standfast_domain::rules::flow::FlowCommand;
+use standfast_domain::rules::flow::{FlowCommand, waiting_for};
 use standfast_domain::state::index::{SEPARATOR, time_key};
-use standfast_domain::state::record::{Key, Record, StepStatus};
+use standfast_domain::state::record::{Header, Key, Record, StepStatus};
 use standfast_domain::state::view::{Attempt, View};
 use standfast_domain::time::Span;
 
@@ -38,7 +39,7 @@ impl Engine {
         &self,
         request: PermitRequest,
     ) -> Result<Permit, EngineError> {
-        let PermitRequest { ticket, rank, resumed_by, limits } = request;
+        let PermitRequest { ticket, rank, resumed_by, held, may_borrow, limits } = request;
         let throttled = CommandRejection::Throttled(ticket.step.clone());
         let limits = match limits {
             Ok(limits) => limits,
@@ -50,8 +51,15 @@ impl Engine {
             }
         };
         let mut permit = Permit { attempt: ticket.attempt, turn: ticket.turn, limits: Vec::new() };
-        for request in limits {
+        let may_borrow = may_borrow && limits.iter().any(|it| it.id.kind == LimitKind::Concurrency);
+        let above = if may_borrow { self.slots_above(&ticket).await? } else { Vec::new() };
+        for mut request in limits {
+            request.borrow_from(&above);
             let id = request.id.clone();
+            if held.contains(&id) {
+                permit.limits.push(id);
+                continue;
+            }
             let is_resumed = resumed_by.as_ref() == Some(&id);
             let acquire =
                 LimitOperation::Acquire(ticket.clone(), rank.clone(), is_resumed, request);
@@ -80,7 +88,36 @@ impl Engine {
         Ok(permit)
     }
 
-    /// Frees a ticket's slot, unless its attempt is running. The permit is unusable afterwards.
+    /// Returns the slots of the functions that wait for a step, outermost first.
+    async fn slots_above(&self, ticket: &Ticket) -> Result<Vec<Slot>, EngineError> {
+        let (mut slots, mut next) = (Vec::new(), Some((ticket.task.clone(), ticket.step.clone())));
+        while let Some((task, step)) = next {
+            let waiting = match self.query(&task, |view| waiting_for(view, &step)).await {
+                Err(error) if error.is_not_found() => break,
+                found => found?,
+            };
+            slots.splice(..0, waiting.slots);
+            next = waiting.parent;
+        }
+        Ok(slots)
+    }
+
+    /// Returns true if a ticket's task, or a later generation, keeps its slot.
+    async fn is_kept(&self, limit: &LimitId, ticket: &Ticket) -> Result<bool, EngineError> {
+        let header = self.read_header(&ticket.task).await?;
+        if header.as_ref().is_some_and(|it| keeps(it, limit, ticket)) {
+            return Ok(true);
+        }
+        let known = match (header, &ticket.chain) {
+            (Some(header), _) => Some((&ticket.task, header)),
+            (None, Some(first)) => self.read_header(first).await?.map(|it| (first, it)),
+            (None, None) => None,
+        };
+        let Some((task, header)) = known else { return Ok(false) };
+        Ok(keeps(&self.latest_generation(task, &header).await?.1, limit, ticket))
+    }
+
+    /// Frees a ticket's slot, unless its attempt or task has it. The permit is unusable afterwards.
     pub(crate) async fn revoke_permit(
         &self,
         limit: &LimitId,
@@ -88,7 +125,9 @@ impl Engine {
     ) -> Result<(), EngineError> {
         let view = self.unthrottle(ticket).await?;
         let claim = view.as_ref().and_then(|view| view.claim(&ticket.step).ok().flatten());
-        if claim.is_none_or(|claim| claim.attempt != ticket.attempt) {
+        if claim.is_none_or(|claim| claim.attempt != ticket.attempt)
+            && !self.is_kept(limit, ticket).await?
+        {
             self.free_slot(limit, ticket);
         }
         Ok(())
@@ -133,19 +172,21 @@ impl Engine {
         }
     }
 
-    /// Repairs the leftovers of a crash: slots without a claim, and steps that were never woken.
-    pub(super) async fn check_holders(
-        &self,
-        limit: &LimitId,
-        upkeep: &Upkeep,
-    ) -> Result<(), EngineError> {
+    /// Repairs the leftovers of a crash: slots without a holder, and steps that were never woken.
+    pub async fn check_holders(&self, limit: &LimitId, upkeep: &Upkeep) -> Result<(), EngineError> {
         let key = |ticket: &Ticket| (ticket.task.clone(), Key::Claim(ticket.step.clone()));
         let claims = self.read_each(&Vec::from_iter(upkeep.holders.iter().map(key))).await?;
-        let orphans = upkeep.holders.iter().zip(claims).filter(|(ticket, claim)| {
+        let unclaimed = upkeep.holders.iter().zip(claims).filter(|(ticket, claim)| {
             !matches!(claim, Some(Record::Claim(claim)) if claim.attempt == ticket.attempt)
         });
-        let revoked: Vec<_> =
-            orphans.map(|(ticket, _)| self.revoke_permit(limit, ticket)).collect();
+        let unclaimed = Vec::from_iter(unclaimed.map(|(ticket, _)| ticket));
+        let keys = Vec::from_iter(unclaimed.iter().map(|it| (it.task.clone(), Key::Header)));
+        let mut revoked = Vec::new();
+        for (ticket, header) in unclaimed.into_iter().zip(self.read_each(&keys).await?) {
+            if !matches!(header, Some(Record::Header(header)) if keeps(&header, limit, ticket)) {
+                revoked.push(self.revoke_permit(limit, ticket));
+            }
+        }
         try_join_all(revoked).await?;
         for ticket in &upkeep.overdue {
             self.unthrottle(ticket).await?;
@@ -230,6 +271,10 @@ impl Engine {
             self.store().count_entries(&Vec::from_iter(Partition::all().map(index))).await?;
         Ok((counts.iter().sum(), self.read_limits(&ids).await?))
     }
+}
+
+fn keeps(header: &Header, limit: &LimitId, ticket: &Ticket) -> bool {
+    header.slots().any(|slot| slot.limit == *limit && slot.ticket == *ticket)
 }
 
 fn parse_member(member: &str) -> Option<LimitId> {
