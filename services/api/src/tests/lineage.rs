@@ -19,6 +19,7 @@ mod repeated_starts;
 mod retention;
 mod reversals;
 mod shared_keys;
+mod slots;
 mod status;
 mod stopping;
 mod timeouts;
