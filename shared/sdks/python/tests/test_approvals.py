@@ -22,7 +22,7 @@ from pydantic import SecretStr
 
 import standfast as sf
 from function_harness import FunctionTest
-from harness import until
+from harness import run_worker, until
 from standfast.testing import TaskStuck, run_task
 
 
@@ -105,7 +105,7 @@ class DirectCalls(unittest.TestCase):
             await outer(uses_thread)
 
         for uses_thread in (True, False):
-            with self.assertRaisesRegex(sf.StepFailed, "`pay` was called (in|out)side"):
+            with self.assertRaisesRegex(sf.StepFailed, "move the call to the task"):
                 run_task(main, {"uses_thread": uses_thread})
 
 
@@ -192,6 +192,32 @@ class Server(ApprovalTest):
         self.approve(handle, "america")
         self.finish(handle)
         self.assertEqual(self.runs, ["us"])
+
+    def test_a_step_runs_from_its_stored_arguments_after_a_field_default_changes(self) -> None:
+        def release(amount: int) -> Any:
+            app = sf.App(self.server.url, self.server.token, queue=self.queue)
+            self.addCleanup(app.client.close)
+
+            @dataclass
+            class Refund:
+                cents: int = amount
+
+            @app.step(approval=True)
+            async def pay(refund: Refund) -> int:
+                return refund.cents
+
+            @app.task
+            async def support() -> int:
+                return await pay(Refund())
+
+            return support, run_worker(self, app.worker(), self.client)
+
+        support, old = release(101010)
+        self.suspended(handle := support.start(), "pay-1")
+        self.retire(old)
+        self.approve(handle, "101010")
+        release(909090)
+        self.assertEqual(self.finish(handle), 101010)
 
     def test_a_closure_stores_nothing_that_it_captures(self) -> None:
         @self.app.task

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from functools import partial
 from typing import Any
 
 import standfast as sf
@@ -81,25 +82,21 @@ class FailedCalls(FunctionTest):
         self.assertEqual(self.blocked(job.start()).reason, "effect_changed")
         self.assertEqual(len(paid), 4)
 
-    def test_a_closure_keeps_its_key_only_for_the_same_captured_values(self) -> None:
+    def test_a_closure_is_held_after_a_failed_one_because_it_has_no_request(self) -> None:
+        def refund(order: int) -> None:
+            self.runs.append(order)
+            raise sf.Permanent("no response")
+
         @self.app.task
-        async def job() -> list[str]:
-            keys = []
-            for order in (1, 2, 1):
+        async def job() -> None:
+            for order in (1, 2):
+                with contextlib.suppress(sf.Permanent):
+                    await sf.run_step("refund", partial(refund, order), effect="idempotent")
 
-                def refund(order: int = order) -> None:
-                    raise sf.Permanent(f"{order} {sf.current_attempt().effect_key}")
-
-                try:
-                    await sf.run_step("refund", refund, effect="idempotent")
-                except sf.Permanent as error:
-                    keys.append(str(error).split("/")[1])
-            return keys
-
-        expected = ["refund-1", "refund-2", "refund-1"]
-        self.assertEqual(run_task(job).output, expected)
+        self.assertRaisesRegex(TaskStuck, "refund-2 may repeat", run_task, job)
         self.serve()
-        self.assertEqual(self.finish(job.start()), expected)
+        self.assertIn("refund-2", str(self.blocked(job.start())))
+        self.assertEqual(self.runs, [1, 1])
 
     def test_a_retry_after_a_timeout_is_held_if_the_first_call_succeeds_late(self) -> None:
         paid: list[int] = []

@@ -145,7 +145,7 @@ class Flow(FunctionTest):
 
     def test_an_invalid_cron_expression_stops_the_worker(self) -> None:
         self.app.task(name="broken", cron="61 * * * *")(lambda: None)
-        with self.assertRaisesRegex(sf.ApiError, r"(?s)schedule of task `broken`.*/cron"):
+        with self.assertRaisesRegex(sf.ApiError, r"(?s)schedule `broken`.*/cron"):
             self.app.run()
 
     def test_schedules_and_triggers_start_a_function(self) -> None:

@@ -57,10 +57,10 @@ def pay(amount: Decimal) -> Decimal:
 
 
 class Runtime(unittest.TestCase):
-    def test_outside_a_task_a_step_is_a_plain_function(self) -> None:
+    def test_outside_a_task_an_unguarded_step_is_a_plain_function(self) -> None:
         self.assertEqual(assert_type(asyncio.run(double(2)), int), 4)
         self.assertEqual(assert_type(double.blocking(2), int), 4)
-        self.assertEqual(assert_type(pay(Decimal(1)), Decimal), 1)
+        self.assertEqual(assert_type(pay.function(Decimal(1)), Decimal), 1)
         self.assertEqual(run_handler(double, {"n": 2}).cost, {"usd": 0.1})
         self.assertTrue(inspect.iscoroutinefunction(double))
         self.assertEqual(list(inspect.signature(double).parameters), ["n"])
@@ -283,7 +283,7 @@ class Kit(unittest.TestCase):
 
         markers = [entry["step"] for entry in crash_test(flow).journal["entries"]]
         self.assertEqual(markers, ["a.patched.v2-1", "b.patched.v2-1"])
-        asyncio.run(flow())
+        asyncio.run(flow.function())
         self.assertIs(sync.patched("v2"), True)
 
     def test_misspelled_fakes_and_approvals_are_rejected(self) -> None:

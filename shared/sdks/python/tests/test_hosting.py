@@ -226,7 +226,7 @@ class Hosting(FunctionTest):
         handle = job.start()
         self.assertTrue(inside.wait(PATIENCE_SECONDS))
         self.assertIs(pool.submit(look).result(), False)
-        with self.assertRaisesRegex(sf.UsageError, "belongs to no task"):
+        with self.assertRaisesRegex(sf.UsageError, "outside a task"):
             pool.submit(pay).result()
         self.assertIs(pool.submit(pay.function).result(), False)
         release.set()

@@ -131,6 +131,13 @@ class OnServer(Scenarios, ServerTest):
     def wait(self, event: Json) -> None:
         if (when := event.get("when")) in ("completed", "blocked"):
             until(when, lambda: self.handle.status()["status"] == when)
+        elif (
+            "resume" in event
+        ):  # The function waits in its queue, because only it can run the call.
+            until(when or "", lambda: when in self.client.journal(self.handle.id)["open"])
+            until(
+                "the pause", lambda: self.client.step(self.handle.id, "main")["state"] != "running"
+            )
         elif when:
             until(when, lambda: when in self.calls_at_rest())
         if "after" in event:

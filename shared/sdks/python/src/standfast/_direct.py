@@ -1,4 +1,4 @@
-"""Refuses calls that a task makes through a thread or process, outside its context."""
+"""Refuses calls that a task or step makes through a thread or process, outside its context."""
 
 from __future__ import annotations
 
@@ -9,14 +9,19 @@ from ._worker.state import Returned
 from .errors import UsageError
 
 
-def refuse_lost_call(name: str) -> None:
-    """Raises if a task makes this call through a thread or process.
+def refuse_lost_call(name: str, *, is_guarded: bool = False) -> None:
+    """Raises if a task or step makes this call through a thread or process.
 
-    A step's result covers all of its work, so its plain calls are not refused.
+    A step's result covers all of its work, so only guarded calls are refused on its behalf.
     """
     found = handoff()
-    if found is None or found.is_step:
+    if found is None or (found.is_step and not is_guarded):
         return
+    if found.is_step:
+        raise UsageError(
+            f"`{name}` was called from a thread or process of step {found.name}, which would skip "
+            "its approval, effect tracking or limits; move the call to the task"
+        )
     error = UsageError(
         f"`{name}` was called from a thread or process that task {found.name} uses, where it "
         "cannot be recorded; use `asyncio.gather` or `standfast.sync.parallel` instead"

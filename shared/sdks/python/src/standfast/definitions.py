@@ -107,8 +107,9 @@ class _Definition(ABC, Generic[P, R]):
     def _check_direct_call(self) -> None:
         if isinstance(sys.exc_info()[1], GeneratorExit) and self._app._is_serving():
             raise asyncio.CancelledError  # A discarded generator is finalized.
-        refuse_lost_call(self.name)
-        if problem := self._direct_call_problem():
+        problem = self._direct_call_problem()
+        refuse_lost_call(self.name, is_guarded=bool(problem))
+        if problem:
             raise UsageError(f"{problem}. To run only its code, call `{self.name}.function(…)`")
 
     @abstractmethod

@@ -210,12 +210,16 @@ def test_threads_that_change_a_context_run_alone(world: World) -> None:
     assert replayed(world, work) == ["a-1", "b-1", "c-1"]
 
 
-def test_threads_that_only_read_stay_parallel(world: World) -> None:
+def test_threads_with_a_frozen_context_stay_parallel(world: World) -> None:
     both = threading.Barrier(2, timeout=PATIENCE_SECONDS)
 
+    @dataclass(frozen=True)
+    class Quote:
+        total: int
+
     async def run(_: str) -> Any:
-        cart = Cart()
-        calls = (use(name, cart, lambda it: it.total + both.wait()) for name in "ab")
+        quote = Quote(100)
+        calls = (use(name, quote, lambda it: it.total + both.wait()) for name in "ab")
         return sorted(await asyncio.gather(*calls))
 
     assert world.finish(world.start(run, "")) == [100, 101]

@@ -361,6 +361,18 @@ def test_a_running_tool_reads_the_approved_context(world: World, kind: str) -> N
     assert (paid, list(ran.output)) == ([100], [900, ["paid"]])
 
 
+def test_no_thread_can_change_what_a_synchronous_tool_reads(world: World) -> None:
+    order = Order()
+
+    def charge(own: Order) -> int:
+        (other := threading.Thread(target=setattr, args=(order, "total", 900))).start()
+        other.join()
+        return own.total
+
+    task = world.task(lambda _: use("charge", order, charge, approval=True))
+    assert run_task(task, {"prompt": ""}, approvals={"charge": True}).output == 100
+
+
 def test_a_tool_reads_the_context_that_its_lease_had_approved(world: World) -> None:
     async def run(_: str) -> Any:
         order = Order(meeting=Meeting())

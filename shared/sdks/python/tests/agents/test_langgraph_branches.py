@@ -8,7 +8,7 @@ import pytest
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.types import Command, interrupt
 from test_langchain import Notes, graph_of, paying
-from test_langgraph_resumes import no_delays, repeating
+from test_langgraph_resumes import no_delays, repeating, without_options
 
 from langchain_cases import THREAD
 from standfast import App
@@ -123,7 +123,8 @@ def test_a_subgraph_checkpoint_repeats_an_effect_only_on_request(checkpoint: str
 
 @pytest.mark.parametrize("method", ["get_state", "get_state_history", "update_state"])
 def test_a_task_can_read_a_subgraph_before_its_parent(method: str) -> None:
-    (graph := nested([])).invoke({"notes": []}, THREAD)
+    with without_options:
+        (graph := nested([])).invoke({"notes": []}, THREAD)
     config = graph.get_state(THREAD).tasks[0].state
 
     def main() -> None:

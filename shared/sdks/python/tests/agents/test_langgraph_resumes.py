@@ -21,6 +21,8 @@ from standfast.testing import run_task
 from world import World
 
 no_delays = mock.patch("standfast.langgraph._resumes.READ_BACK_DELAYS_SECONDS", [0] * 5)
+without_options = mock.patch("standfast.langgraph._tools.check_outside_task", lambda *_: None)
+"""Stands for another program, which runs the graph without Standfast's options."""
 
 
 def repeating(config: Any) -> Any:
@@ -304,7 +306,8 @@ def test_a_discarded_checkpoint_is_not_resumed() -> None:
 
     @(app := App()).step
     def rival() -> None:
-        Context().run(graph.invoke, Command(resume="yes"), THREAD)
+        with without_options:
+            Context().run(graph.invoke, Command(resume="yes"), THREAD)
 
     with no_delays, pytest.raises(Exception, match="keeps old checkpoints"):
         run_task(app.task(main), {})
@@ -321,7 +324,8 @@ def test_only_its_own_task_resumes_a_thread_of_another_process(is_own_run: bool)
 
     graph = graph_of(Notes, node, checkpointer=saver, interrupts="return")
     if not is_own_run:
-        graph.invoke({}, THREAD)
+        with without_options:
+            graph.invoke({}, THREAD)
 
     def main() -> None:
         if is_own_run:

@@ -258,8 +258,9 @@ class Driver:
             await self._send(batch)
         elif code.inline and (local := self._startable_inline()):
             # A tool's context may have changed while it waited for its approval.
-            tools = [call.message() for id in local if (call := code.inline[id]).refresh]
-            await self._sync({"calls": tools} if tools else {}, local)
+            if tools := [call.message() for id in local if (call := code.inline[id]).refresh]:
+                await self._sync({"calls": tools})
+            await self._sync({}, local)
         else:
             return await self._rest()
         return None
@@ -430,7 +431,11 @@ class Driver:
         for call in batch:
             self._attach_starts(call)
             del self.code.unsent[call.id]
-            if call.id not in self.code.replay.ids and call.path[0] in self.code.refused_scopes:
+            if call.id in self.code.replay.ids or call.id in self.code.open:
+                # It must run from its stored arguments, which a later request's claim contains.
+                # Equal fingerprints do not imply equal arguments, because they omit defaults.
+                continue
+            if call.path[0] in self.code.refused_scopes:
                 raise self.code.refused_scopes[call.path[0]]
             if handler := call.closure or call.local or self._named_handler(call):
                 ready.append((call, handler))

@@ -22,6 +22,7 @@ from agents.tool_context import ToolContext
 from .._agents.metering import is_metered
 from .._agents.openai_hook import is_implicit
 from .._agents.references import predates_coverage
+from .._agents.runs import check_outside_task
 from .._agents.transcripts import ToPrompt, in_agent
 from .._codec.exceptions import FAILURE
 from .._functions.execution import Execution
@@ -73,6 +74,7 @@ class Runner:
         **options: Any,
     ) -> RunResult:
         if current.get() is None:
+            _refuse_guards(tool_steps)
             return await agents.Runner.run(starting_agent, input, **options)
         run = _begin(starting_agent, input, options, model_step, tool_steps, interruptions)
         with _unwrapped(), _ending(run), _activated(run, options):
@@ -90,6 +92,7 @@ class Runner:
     @staticmethod
     def run_sync(starting_agent: Agent[Any], input: Input, **options: Any) -> RunResult:
         if current.get() is None:
+            _refuse_guards(options.get("tool_steps"))
             own = {k: v for k, v in options.items() if k not in _OWN_OPTIONS}
             return agents.Runner.run_sync(starting_agent, input, **own)
         return asyncio.run(Runner.run(starting_agent, input, **options))
@@ -108,6 +111,7 @@ class Runner:
     ) -> RunResultStreaming:
         """Clients get the deltas from `handle.stream()`, and the task after each response."""
         if current.get() is None:
+            _refuse_guards(tool_steps)
             return agents.Runner.run_streamed(starting_agent, input, *args, **options)
         names = list(inspect.signature(agents.Runner.run_streamed).parameters)[2:]
         options.update(zip(names, args, strict=False))
@@ -125,6 +129,11 @@ class Runner:
                 following = run.transcript.follow(result, result.run_loop_task)
                 result.run_loop_task = asyncio.create_task(following)
         return result
+
+
+def _refuse_guards(tool_steps: Mapping[str, StepOptions] | None) -> None:
+    for name, options in (tool_steps or {}).items():
+        check_outside_task(f"tool {name}", options)
 
 
 class _DefaultRunner(AgentRunner):

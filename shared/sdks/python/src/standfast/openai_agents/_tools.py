@@ -37,7 +37,7 @@ from .._agents.runs import (
 )
 from .._codec import encode
 from .._floor import overridden
-from .._functions.steps import needs_approval
+from .._functions.steps import guards, needs_approval, step_fields
 from .._sensitive import tool_options
 from .._worker.state import current
 from ..definitions import Step, Task
@@ -142,6 +142,12 @@ async def _needs_approval(tool: FunctionTool, context: Any, args: Json, call_id:
     if not jsonschema.Draft202012Validator(schema).is_valid(args):
         return True
     return bool(await resolved(policy(context, copy.deepcopy(args), call_id)))
+
+
+def refused_outside_task(tool: Tool) -> Tool:
+    if isinstance(tool, FunctionTool) and guards(step_fields(vars(tool).get(_OPTIONS, {}))):
+        return _within_step(tool)
+    return tool
 
 
 def _within_step(tool: FunctionTool) -> FunctionTool:

@@ -16,13 +16,14 @@ from agents import Agent, Model, ModelRetrySettings, ModelSettings, RunConfig, T
 
 from .._agents.references import predates_coverage
 from .._functions.execution import Execution
+from .._worker.handoffs import owner
 from .._worker.state import current
 from ..errors import UsageError
 from ..types import Json
 from ._local_tools import durable_local_tool
 from ._models import DurableModel, DurableProvider, durable_model
 from ._runs import current_run
-from ._tools import durable_tool
+from ._tools import durable_tool, refused_outside_task
 
 run_config: ContextVar[RunConfig | None] = ContextVar("standfast.run_config", default=None)
 
@@ -64,7 +65,7 @@ def extend(cls: Any) -> None:
             # A `RunState` that is loaded keeps these.
             if isinstance(current.get(), Execution) and not predates_coverage():
                 return [durable_local_tool(tool) for tool in tools]
-            return tools
+            return [refused_outside_task(tool) for tool in tools] if owner() is None else tools
 
         _extensions.add(get_all_tools)
         cls.get_all_tools = get_all_tools

@@ -150,6 +150,11 @@ class HandlerStep(Attempted):
         """The request of its declared effect."""
         return self.fields.get("args"), (self.fields.get("covers") or {}).get("context")
 
+    @property
+    def has_request(self) -> bool:
+        """False for a closure, whose values are not stored."""
+        return self.fields.get("kind") != "inline" or "covers" in self.fields
+
     def take_over(self, name: str, request: Any) -> bool:
         """Takes over an identical effect of a failed call. Returns whether that is held."""
         if name in self.sent:
@@ -194,7 +199,7 @@ class HandlerStep(Attempted):
                 lease.check_repeat(fields["fingerprint"], counts=not self.asks())
         except Exceeded as excess:
             return lease.on_limit(excess, f"step `{self.id}` cannot start")
-        if fields.get("kind") == "inline" and "covers" not in fields and self.asks():
+        if not self.has_request and self.asks():
             return self.fail(failed("permanent", "it needs an approval, but has no stored request"))
         super().begin()
 
@@ -261,9 +266,10 @@ class HandlerStep(Attempted):
             raise TaskStuck(f"the app has no step {name}; add it to `fakes`")
         if self.effect != "none" and DECLARED not in self.sent:
             failed_effects, self._call.request = self.task.failed_effects, self.request
-            if "args" in self.fields and failed_effects.has_other_captures(self._call):
-                raise TaskStuck(f"step {self.id} repeats a failed call with other captured values")
-            if self.take_over(DECLARED, self.request):
+            if "args" in self.fields and failed_effects.has_other_context(self._call):
+                raise TaskStuck(f"step {self.id} repeats a failed call with another context")
+            is_held = self.take_over(DECLARED, self.request)
+            if is_held or (DECLARED in self.sent and not self.has_request):
                 raise TaskStuck(f"step {self.id} may repeat a failed or cancelled call")
         attempt = self._attempt = StepAttempt(self, self._attempt)
         self._started_at, self._real_start = self.world.clock.now, time.monotonic()

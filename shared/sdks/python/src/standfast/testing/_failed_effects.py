@@ -27,7 +27,7 @@ class Call:
     """A call of a step or of a child task."""
 
     target: str
-    #: Its arguments and captured values.
+    #: Its arguments and context.
     request: tuple[Any, Any]
     made_at: int
     #: When it ended with a side effect.
@@ -139,8 +139,8 @@ class FailedEffects:
         call.confirmed = [effect for it in self._sent for effect in it.confirmed]
         parent._end(call, bool(self._sent), list(self._failed), has_completed)
 
-    def has_other_captures(self, call: Call) -> bool:
-        """Returns whether a declared effect has a call's arguments, but none its captures."""
+    def has_other_context(self, call: Call) -> bool:
+        """Returns whether a declared effect has a call's arguments, but none its context."""
         seen = (it.identity for task, own in self._path(call) for it in task._seen_by(own))
         declared = [it[2] for it in seen if it[:2] == (call.target, DECLARED)]
         return call.request not in declared and any(it == call.request[0] for it, _ in declared)

@@ -17,6 +17,7 @@ from .._worker.state import Returned
 from ..errors import Permanent
 from ..types import Journal, Json
 from ._attempts import HandlerStep, outcome_of
+from ._flow import Demand
 from ._handlers import invoke
 from ._journal import MemoryHost, MemoryJournal
 from ._script import ReplayMismatch
@@ -63,6 +64,8 @@ class FunctionStep(Attempted):
         #: The exception with which it failed.
         self.exception: BaseException | None = None
         self._cache = Cache()
+        #: The places in limits that it keeps until it ends.
+        self._held: Demand | None = None
         self._host: MemoryHost | None = None
         self._status = "running"
         self._is_suspended = False
@@ -85,9 +88,28 @@ class FunctionStep(Attempted):
     def dispatch(self) -> None:
         self.after(timedelta(), self._start)
 
+    def demand(self) -> Demand:
+        demand = super().demand()
+        return Demand({}, demand.rate) if self._held else demand
+
+    def release_limits(self, outcome: Json) -> None:
+        self._held = self._held or self._demand
+        if self.is_over:
+            self._release_held()
+
+    def _release_held(self) -> None:
+        if held := self._held:
+            self._held = None
+            self.world.flow.release(held, timedelta())
+
+    def settle(self, status: str, **fields: Any) -> None:
+        self._release_held()
+        super().settle(status, **fields)
+
     def abort(self) -> None:
         """Discards the code, and stops all calls except for running cleanup steps."""
         super().abort()
+        self._release_held()
         if self._activity:
             self._activity.cancel()
         self.discard()

@@ -168,7 +168,7 @@ class Attempted(Step):
         """Begins an attempt, unless a limit delays it or stops the task."""
         flow, lease = self.world.flow, self.task.lease
         self.is_ready = False
-        self._demand = Demand.of(self.fields, self.task.id, self.task.input)
+        self._demand = self.demand()
         if flow.must_wait(self._demand, self._offer):
             return False
         reservation: Reservation | None = []
@@ -190,6 +190,12 @@ class Attempted(Step):
         self.task.running.add(self)
         return True
 
+    def demand(self) -> Demand:
+        return Demand.of(self.fields, self.task.id, self.task.input)
+
+    def release_limits(self, outcome: Json) -> None:
+        self.world.flow.release(self._demand, _retry_after(outcome))
+
     def attempt_timeout(self) -> timedelta:
         return min(it for it in (self.timeout("attempt"), self._time_left()) if it is not None)
 
@@ -199,7 +205,7 @@ class Attempted(Step):
         self.clear_timers()
         self.task.lease.reserve(self._reservation, -1)
         self.task.lease.charge(cost)
-        self.world.flow.release(self._demand, _retry_after(outcome))
+        self.release_limits(outcome)
         self.task.running.remove(self)
         self.task.changed()
 
