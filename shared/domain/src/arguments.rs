@@ -1,5 +1,7 @@
 //! Converts a function's `arguments`, which are strings as typed on a command line, to its input.
 
+pub mod conversion;
+
 use std::borrow::Cow;
 
 use serde::de::IgnoredAny;

@@ -3,12 +3,15 @@
 //! Values are found by their content, because code passes them on to other steps, and puts them
 //! into error messages and logs.
 
+mod errors;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::Value;
 
+pub use self::errors::HiddenErrors;
 use crate::ids::TaskId;
 
 /// Replaces a sensitive value.
@@ -22,6 +25,54 @@ const TYPE_TAGS: [&str; 4] = ["$python", "$langchain", "$pydantic_ai", "$standfa
 /// The entries of `$python` that describe a value without containing any of it.
 const PYTHON_METADATA: [&str; 9] =
     ["type", "unset", "form", "pairs", "text", "zone", "fold", "factory", "maxlen"];
+
+/// All that readers of some tasks see only if they may reveal it.
+#[derive(Clone, Debug, Default)]
+pub struct SensitiveData {
+    /// The values that sensitive steps have received or returned.
+    pub values: Masker,
+    /// The fields of task inputs that a step of their app would treat as sensitive. They do not
+    /// keep a program from reading a result, because the task may never call that step.
+    pub inputs: Masker,
+    pub errors: HiddenErrors,
+}
+
+impl SensitiveData {
+    pub fn is_empty(&self) -> bool {
+        self.values.is_empty() && self.inputs.is_empty() && self.errors.is_empty()
+    }
+
+    pub fn extend(&mut self, other: &Self) {
+        self.values.extend(&other.values);
+        self.inputs.extend(&other.inputs);
+        self.errors.extend(&other.errors);
+    }
+
+    /// Returns the masker for what people read.
+    pub fn masker(&self) -> Masker {
+        let mut all = self.values.clone();
+        all.extend(&self.inputs);
+        all
+    }
+
+    /// Hides an error. `kind` is its exception's type, which stays visible, and `details` has its
+    /// `stack`, `cause` and `data`.
+    pub(crate) fn add_error(&mut self, message: &str, kind: Option<&str>, details: &Value) {
+        let text = kind.and_then(|it| message.strip_prefix(it)?.strip_prefix(": "));
+        let text = text.unwrap_or(message).trim();
+        self.errors.add(Some(text).filter(|it| Some(*it) != kind), details);
+        // Code may pass it on. A short one, such as `declined`, is also an ordinary value.
+        if text.len() >= PREFIX_BYTES_MIN && Some(text) != kind {
+            let json = Value::from(text).to_string();
+            self.values.add_texts([text, &json[1..json.len() - 1]]);
+        }
+    }
+
+    /// Masks a text that may quote an error or a value. Returns true if that changed it.
+    pub fn mask_message(&self, text: &mut String) -> bool {
+        self.errors.hide_text(text) | self.values.mask_text(text) | self.inputs.mask_text(text)
+    }
+}
 
 /// The sensitive values of some tasks.
 #[derive(Clone, Debug, Default)]

@@ -1,5 +1,7 @@
-//! Validates answers against a self-contained JSON Schema.
+//! Validates answers and inputs against a self-contained JSON Schema.
 
+use jsonschema::error::ValidationErrorKind;
+use jsonschema::paths::Location;
 use jsonschema::{PatternOptions, Validator};
 use serde_json::Value;
 
@@ -41,6 +43,46 @@ pub fn answer_faults(schema: &Value, answer: &Value) -> Vec<Violation> {
         message: error.to_string(),
     };
     errors.map(fault).collect()
+}
+
+/// One way in which a handler's input does not match its schema.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct InputViolation {
+    /// A JSON Pointer to the field, also if it is missing.
+    pub pointer: String,
+    /// It does not quote the value, which may be large or sensitive.
+    pub message: String,
+    /// False if it is only about the value's type or presence.
+    pub may_concern_parts: bool,
+}
+
+/// Returns all errors in an input. A schema that is not supported, for example because of its
+/// patterns, leaves validation to the handler.
+pub fn input_violations(schema: &Value, input: &Value) -> Vec<InputViolation> {
+    let Ok(validator) = validator(schema) else { return Vec::new() };
+    let mut found = Vec::new();
+    for error in validator.iter_errors(input) {
+        let mut push = |at: &Location, message: String, may_concern_parts| {
+            let pointer = at.as_str().to_owned();
+            found.push(InputViolation { pointer, message, may_concern_parts });
+        };
+        let at = error.instance_path();
+        match error.kind() {
+            ValidationErrorKind::Required { property: Value::String(name) } => {
+                push(&at.join(name), "missing required field".to_owned(), false);
+            }
+            ValidationErrorKind::AdditionalProperties { unexpected } => {
+                for name in unexpected {
+                    push(&at.join(name), "unknown field".to_owned(), false);
+                }
+            }
+            kind => {
+                let is_type = matches!(kind, ValidationErrorKind::Type { .. });
+                push(at, error.masked_with("the value").to_string(), !is_type);
+            }
+        }
+    }
+    found
 }
 
 #[cfg(test)]

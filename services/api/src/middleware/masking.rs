@@ -17,7 +17,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use standfast_domain::callback_urls;
 use standfast_domain::ids::TaskId;
-use standfast_domain::masking::{MASK, Masker};
+use standfast_domain::masking::{HiddenErrors, MASK, Masker};
 use standfast_domain::rules::permissions::Permission;
 use standfast_engine::queries::records::find_task;
 use standfast_protocol::headers::{
@@ -66,7 +66,7 @@ pub(crate) async fn refuse_masks(
     let request = json!(request).to_string();
     if request.contains(MASK)
         && (callback_urls::has_masked(&request)
-            || !api.engine().masker(&[task.clone()].into(), None).await?.is_empty())
+            || !api.engine().sensitive_data_of(task).await?.is_empty())
     {
         let detail = format!("the request contains `{MASK}`; replace it with the real value");
         return Err(ApiError::invalid(detail));
@@ -169,20 +169,22 @@ impl Filter {
         if !text.contains('{') {
             return Ok(bytes);
         }
-        let tasks = &self.tasks | &task_ids(&bytes);
         let tenant = self.caller.as_ref().and_then(|it| it.identity.tenant());
-        let masker = self.api.engine().masker(&tasks, tenant.as_ref()).await?;
+        let mentioned = task_ids(&bytes);
+        let data =
+            self.api.engine().sensitive_data(&self.tasks, &mentioned, tenant.as_ref()).await?;
         let callbacks = self.forbidden_callbacks(&text).await?;
-        if masker.is_empty() && callbacks.is_empty() && !text.contains(r#""sensitive":true"#) {
+        if data.is_empty() && callbacks.is_empty() && !text.contains(r#""sensitive":true"#) {
             return Ok(bytes);
         }
+        let masker = if self.needs_values { data.values.clone() } else { data.masker() };
         let mut lines = Vec::new();
         for line in text.split('\n') {
             let json = line.strip_prefix("data: ").unwrap_or(line);
             lines.push(match json.starts_with('{') {
                 true => {
-                    [&line[..line.len() - json.len()], &self.document(&masker, &callbacks, json)?]
-                        .concat()
+                    let masked = self.document(&data.errors, &masker, &callbacks, json)?;
+                    [&line[..line.len() - json.len()], &masked].concat()
                 }
                 false => line.to_owned(),
             });
@@ -207,13 +209,23 @@ impl Filter {
 
     fn document(
         &self,
+        errors: &HiddenErrors,
         masker: &Masker,
         callbacks: &BTreeSet<TaskId>,
         json: &str,
     ) -> Result<String, ApiError> {
-        let masked = callback_urls::mask(json, callbacks);
-        let mut value: Value =
-            serde_json::from_str(&masked).map_err(|it| ApiError::internal(&it))?;
+        let parse =
+            |json| serde_json::from_str::<Value>(json).map_err(|it| ApiError::internal(&it));
+        let mut value = parse(json)?;
+        if !self.is_state {
+            // First, because any other mask would make a copy of an error unrecognisable.
+            hide_errors(errors, &mut value);
+        }
+        let json = value.to_string();
+        let masked = callback_urls::mask(&json, callbacks);
+        if masked != json {
+            value = parse(&masked)?;
+        }
         self.chunks.lock().unwrap_or_else(PoisonError::into_inner).mask(masker, &mut value);
         let has_lost_values = match self.is_state {
             true => masker.mask_value("state", &mut value["state"]),
@@ -229,6 +241,32 @@ impl Filter {
             value = json!({ "task": value["task"], "problem": error.into_problem() });
         }
         Ok(value.to_string())
+    }
+}
+
+/// Hides the errors of sensitive steps outside the user's values in a part of a response.
+fn hide_errors(errors: &HiddenErrors, part: &mut Value) {
+    errors.hide_details(part);
+    let is_result_line = part["task"].is_string() && part["result"]["state"].is_string();
+    let is_event = part["sequence"].is_number();
+    match part {
+        Value::String(text) => drop(errors.hide_text(text)),
+        Value::Array(items) => items.iter_mut().for_each(|it| hide_errors(errors, it)),
+        Value::Object(fields) => {
+            for (name, value) in fields {
+                let is_skipped = match name.as_str() {
+                    "data" => !is_event,
+                    "result" => !is_result_line,
+                    "asked" | "diffs" | "labels" | "values" | "arguments" => true,
+                    it if VALUE_FIELDS.contains(&it) => true,
+                    it => (value.is_string() || value[0].is_string()) && is_structural(it),
+                };
+                if !is_skipped {
+                    hide_errors(errors, value);
+                }
+            }
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
 }
 

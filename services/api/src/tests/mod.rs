@@ -27,6 +27,7 @@ mod flow_control;
 mod forks;
 mod functions;
 mod history;
+mod input_schemas;
 mod large;
 mod leases;
 mod limits;

@@ -1,26 +1,10 @@
 //! Formats times, durations, sizes and lists, and escapes untrusted text.
 
+pub(crate) use standfast_domain::text::plain;
 use standfast_domain::time::{Span, Time};
 
 /// Names listed before the rest are only counted.
 const NAMED_MAX: usize = 8;
-
-/// Makes text from outside safe for a terminal and a log: control characters, those that
-/// change the direction of text, and line ends become visible or spaces.
-pub(crate) fn plain(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '\n' | '\t' => shown.push(' '),
-            '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
-                shown.extend(c.escape_unicode());
-            }
-            c if c.is_control() => shown.extend(c.escape_default()),
-            c => shown.push(c),
-        }
-    }
-    shown.trim_end().to_owned()
-}
 
 /// Makes one line of at most `chars_max` characters.
 pub(crate) fn line(text: &str, chars_max: usize) -> String {

@@ -7,9 +7,8 @@ use standfast_domain::rules::permissions::Permission;
 use standfast_domain::rules::{Command, Submission};
 use standfast_domain::state::record::{Key, Record, ResultQueue};
 use standfast_engine::EngineError;
-use standfast_engine::commands::submission::{
-    Announced, PlanRejection, SubmissionInput, prepare_authorized,
-};
+use standfast_engine::commands::submission::{PlanRejection, SubmissionInput};
+use standfast_engine::commands::submitter::Submitter;
 use standfast_engine::installation::tokens::Identity;
 use standfast_engine::ports::Delivery;
 use standfast_engine::runtime::outbox::OutgoingMessage;
@@ -116,11 +115,15 @@ impl Intake {
             key: delivery.message_id.clone().filter(|_| !own),
             traceparent,
         };
-        let (retention, handlers) = (self.retention, &*self.handlers);
-        let check = |announced: &dyn Announced| {
-            prepare_authorized(who, submitted.clone(), retention, handlers, announced)
+        let submitter = Submitter {
+            engine: &self.engine,
+            registry: &self.registry,
+            handlers: &*self.handlers,
+            retention: self.retention,
+            allows_plan_dir: false,
+            caller: who,
         };
-        let checked = self.registry.check(check).await;
+        let checked = submitter.prepare(&submitted).await;
         checked.map_err(IntakeError::RetryLater)?.map_err(|PlanRejection { faults, forbidden }| {
             match forbidden {
                 true => {

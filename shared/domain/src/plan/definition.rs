@@ -263,6 +263,13 @@ impl Definitions {
         self.served.get(name)?.iter().find(|it| it.queue == *queue)?.definition.as_deref()
     }
 
+    /// Returns every definition with its handler's name and its queue.
+    pub(super) fn all(&self) -> impl Iterator<Item = (&str, &Queue, &HandlerDefinition)> {
+        self.served.iter().flat_map(|(name, all)| {
+            all.iter().filter_map(|it| Some((name.as_str(), &it.queue, it.definition.as_deref()?)))
+        })
+    }
+
     /// Returns the definition of a step's handler on the step's queue.
     pub fn of(&self, step: &StepPlan) -> Option<&HandlerDefinition> {
         self.on(step.uses.handler()?.as_str(), &step.queue)

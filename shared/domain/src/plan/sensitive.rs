@@ -1,11 +1,13 @@
 //! The `sensitive` option of a step.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
+use super::definition::Definitions;
 use super::faults::found;
 use super::{StepPlan, values};
+use crate::ids::Queue;
 
 /// Stands for all arguments and the result, and in a function also for those of its calls.
 pub const EVERYTHING: &str = "*";
@@ -44,5 +46,55 @@ impl StepPlan {
 
     pub fn is_sensitive(&self) -> bool {
         !self.sensitive_names().is_empty()
+    }
+}
+
+/// The names that workers' definitions declare sensitive. They apply to a task before it has
+/// reached the step, and also if it was submitted before they were announced.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DeclaredNames {
+    /// The names of each handler on each queue.
+    own: BTreeMap<(Queue, String), BTreeSet<String>>,
+    /// The sensitive fields of all steps on each queue, which its functions may call.
+    of_steps: BTreeMap<Queue, BTreeSet<String>>,
+}
+
+impl DeclaredNames {
+    pub fn of(definitions: &Definitions) -> Self {
+        let mut all = Self::default();
+        for (handler, queue, definition) in definitions.all() {
+            let mut names = definition.step().sensitive.clone();
+            if names.is_empty() {
+                continue;
+            }
+            all.own.insert((queue.clone(), handler.to_owned()), names.clone());
+            if definition.is_function() {
+                continue;
+            }
+            names.remove(RESULT);
+            if names.remove(EVERYTHING) | names.remove(ARGUMENTS) {
+                let parameters =
+                    definition.parameters().and_then(|it| it["properties"].as_object());
+                names.extend(parameters.into_iter().flat_map(|it| it.keys().cloned()));
+            }
+            all.of_steps.entry(queue.clone()).or_default().extend(names);
+        }
+        all
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.own.is_empty()
+    }
+
+    /// Returns the names in the definition of a step's handler.
+    pub(crate) fn of_handler(&self, step: &StepPlan) -> impl Iterator<Item = &str> + use<'_> {
+        let own = self.own.get(&(step.queue.clone(), step.uses.as_str().to_owned()));
+        own.into_iter().flatten().map(String::as_str)
+    }
+
+    /// Returns the sensitive fields of the steps that a function may call.
+    pub(crate) fn of_calls(&self, step: &StepPlan) -> impl Iterator<Item = &str> + use<'_> {
+        let callable = self.of_steps.get(&step.queue).filter(|_| step.function);
+        callable.into_iter().flatten().map(String::as_str)
     }
 }

@@ -1,13 +1,16 @@
-//! Collects the values that a task's steps have marked as sensitive, in all of its rounds.
+//! Collects a task's sensitive values and errors, in all of its rounds.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
 use crate::error::DecideError;
-use crate::masking::Masker;
+use crate::ids::StepId;
+use crate::masking::{Masker, SensitiveData};
 use crate::plan::Uses;
-use crate::plan::sensitive::{ARGUMENTS, EVERYTHING, RESULT};
+use crate::plan::sensitive::{ARGUMENTS, DeclaredNames, EVERYTHING, RESULT};
+use crate::state::event::Change;
+use crate::state::outcome::{ErrorDetails, FailureClass};
 use crate::state::record::{CallKind, Definition, Key, Payload, Record, TurnCall};
 use crate::state::view::View;
 
@@ -15,22 +18,142 @@ use crate::state::view::View;
 const INPUT_FIELDS: [&str; 3] = ["input", "request", "payload"];
 const RESULT_FIELDS: [&str; 4] = ["output", "receipt", "result", "value"];
 
-pub fn sensitive_values(view: &View) -> Result<Masker, DecideError> {
+/// A failure in a task's history. A step's record has only its last one.
+#[derive(Clone, Debug)]
+pub struct PastFailure {
+    step: StepId,
+    class: FailureClass,
+    message: String,
+    error: Option<Box<ErrorDetails>>,
+}
+
+impl PastFailure {
+    pub fn of(change: Change) -> Option<Self> {
+        match change {
+            Change::AttemptFailed { step, class, message, error, .. }
+            | Change::StepFailed { step, class, message, error, .. } => {
+                Some(Self { step, class, message, error })
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Returns the sensitive data of a task that has a sensitive step, or a descendant with one.
+///
+/// The errors and logs of sensitive steps and their undos are hidden. So are those of the task's
+/// functions, which receive such errors and may reword them.
+pub fn sensitive_data(
+    view: &View,
+    declared: &DeclaredNames,
+    history: &[PastFailure],
+) -> Result<SensitiveData, DecideError> {
+    let mut data =
+        SensitiveData { values: sensitive_values(view, declared)?, ..SensitiveData::default() };
+    let (mut hidden, mut visible) = (Vec::new(), BTreeSet::new());
+    for step in view.definitions()? {
+        let undone = step.undo_of.as_ref().map(|it| view.definition(&it.step)).transpose()?;
+        match step.plan.function || !all_names(view, undone.unwrap_or(step), declared)?.is_empty() {
+            true => hidden.push(&step.plan.id),
+            false => drop(visible.insert(&step.plan.id)),
+        }
+    }
+    view.require_steps(hidden.iter().copied())?;
+    for step in hidden {
+        data.errors.add_step(view.task(), step);
+        // A fork inherits these without their events.
+        if let Some(it) = &view.step(step)?.failure {
+            add_error(&mut data, it.class, &it.message, it.error.as_deref());
+        }
+    }
+    for it in history.iter().filter(|it| !visible.contains(&it.step)) {
+        add_error(&mut data, it.class, &it.message, it.error.as_deref());
+    }
+    Ok(data)
+}
+
+fn add_error(
+    data: &mut SensitiveData,
+    class: FailureClass,
+    message: &str,
+    error: Option<&ErrorDetails>,
+) {
+    use FailureClass::{Cancelled, Lost, Rejected};
+    // Without an exception, the server has written these, and operators need them.
+    if error.is_some() || !matches!(class, Cancelled | Lost | Rejected) {
+        data.add_error(message, error.and_then(|it| it.type_name.as_deref()), &json!(error));
+    }
+}
+
+/// Returns true if a planned step is sensitive by its handler's definition.
+pub fn has_declared_step(view: &View, declared: &DeclaredNames) -> Result<bool, DecideError> {
+    Ok(first_steps(view)?.iter().any(|it| declared.of_handler(&it.plan).next().is_some()))
+}
+
+/// Returns the fields of a task's input that any step of its functions' app declares sensitive.
+pub fn declared_input(view: &View, declared: &DeclaredNames) -> Result<Masker, DecideError> {
+    let steps = first_steps(view)?.into_iter();
+    let names = BTreeSet::from_iter(steps.flat_map(|it| declared.of_calls(&it.plan)));
+    let mut masker = Masker::default();
+    if !names.is_empty() {
+        task_inputs(view)?.into_iter().for_each(|input| masker.add_fields(&names, input));
+    }
+    Ok(masker)
+}
+
+/// Returns the first chunk of the submitted steps, which has all of them in any but a huge plan.
+fn first_steps(view: &View) -> Result<Vec<&Definition>, DecideError> {
+    let first = view.names(&Key::Order(0))?;
+    view.require(first.iter().cloned().map(Key::Definition))?;
+    first.iter().map(|step| view.definition(step)).collect()
+}
+
+/// Returns a step's [`names`], with those that its definition or its function's has gained.
+fn all_names<'v>(
+    view: &'v View,
+    step: &'v Definition,
+    declared: &'v DeclaredNames,
+) -> Result<BTreeSet<&'v str>, DecideError> {
+    let mut names = names(view, step)?;
+    names.extend(declared.of_handler(&step.plan).filter(|_| !step.is_call(CallKind::Inline)));
+    if let Some(function) = caller(step) {
+        let above = declared.of_handler(&view.definition(function)?.plan);
+        names.extend(above.filter(|it| ![ARGUMENTS, RESULT].contains(it)));
+    }
+    Ok(names)
+}
+
+/// Returns the function whose names apply to a call.
+fn caller(step: &Definition) -> Option<&StepId> {
+    let is_published = step.call.as_ref().is_some_and(|call| call.publishes.is_some());
+    step.called_by().filter(|_| !is_published)
+}
+
+/// Returns a task's input as submitted, and after each correction.
+fn task_inputs(view: &View) -> Result<Vec<&Value>, DecideError> {
+    let rounds = 0..=view.header()?.input_round;
+    view.require(rounds.clone().skip(1).map(Key::Input))?;
+    rounds.map(|round| view.input_at(round)).collect()
+}
+
+fn sensitive_values(view: &View, declared: &DeclaredNames) -> Result<Masker, DecideError> {
     let mut steps = Vec::new();
     for step in view.definitions()? {
-        steps.extend(Some((step, names(view, step)?)).filter(|(_, names)| !names.is_empty()));
+        steps.extend(
+            Some((step, all_names(view, step, declared)?)).filter(|(_, names)| !names.is_empty()),
+        );
     }
     view.require_steps(steps.iter().map(|(step, _)| &step.plan.id))?;
     let keys = steps.iter().map(|(step, _)| stored_keys(view, step));
     let keys = keys.collect::<Result<Vec<_>, _>>()?;
     view.require(keys.iter().flatten().cloned())?;
-    let mut masker = Masker::default();
+    let (mut masker, task_inputs) = (Masker::default(), task_inputs(view)?);
     for ((step, names), keys) in steps.iter().zip(keys) {
         for input in defined_inputs(view, step)? {
             add(&mut masker, names, ARGUMENTS, &input);
         }
         // The step may not have received these fields yet.
-        masker.add_fields(names, &view.meta()?.input);
+        task_inputs.iter().for_each(|input| masker.add_fields(names, input));
         for key in keys {
             let is_result = matches!(key, Key::Output(..) | Key::Receipt(..));
             if let Some(value) = stored_value(view, &key)? {
@@ -78,8 +201,7 @@ pub fn names<'v>(view: &'v View, step: &'v Definition) -> Result<BTreeSet<&'v st
     for former in view.former_versions(&step.plan.id)? {
         names.extend(former.definition.plan.sensitive_names());
     }
-    let is_published = step.call.as_ref().is_some_and(|call| call.publishes.is_some());
-    if let Some(function) = step.called_by().filter(|_| !is_published) {
+    if let Some(function) = caller(step) {
         let above = view.definition(function)?.plan.sensitive_names();
         names.extend(above.into_iter().filter(|it| ![ARGUMENTS, RESULT].contains(it)));
     }
@@ -129,7 +251,7 @@ fn defined_inputs(view: &View, step: &Definition) -> Result<Vec<Value>, DecideEr
         None => inputs.push(view.defined_input(step)?.into_owned()),
     }
     if step.added_by.is_none() && (step.plan.function || view.header()?.steps == 1) {
-        inputs.push(view.meta()?.input.clone());
+        inputs.extend(task_inputs(view)?.into_iter().cloned());
         // A deleted turn may have put its values there.
         if step.plan.sensitive.contains(EVERYTHING) {
             inputs.push(initial_state(view)?);

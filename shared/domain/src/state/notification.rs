@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::DecideError;
 use crate::ids::TaskId;
 use crate::ids::{Principal, StepId, TaskKind};
-use crate::masking::{MASK, Masker};
+use crate::masking::{MASK, SensitiveData};
 use crate::state::event::{Change, Event};
 use crate::state::hold::{Hold, HoldClass, HoldReason};
 use crate::state::outcome::Payload;
@@ -104,20 +104,21 @@ impl Notification {
         self.is_sensitive || self.result.is_some() || self.failure.is_some() || self.hold.is_some()
     }
 
-    pub fn mask(&mut self, masker: &Masker) {
+    pub fn mask(&mut self, data: &SensitiveData) {
         // The task may have been deleted since, and its values with it.
-        let is_unknown = self.is_sensitive && masker.is_empty();
+        let is_unknown = self.is_sensitive && data.is_empty();
         for text in self.failure.iter_mut().chain(self.hold.as_mut().map(|it| &mut it.message)) {
-            if !masker.mask_text(text) && is_unknown {
+            if !data.mask_message(text) && is_unknown {
                 *text = MASK.to_owned();
             }
         }
         if let Some(PublishedResult::Value(value)) = &mut self.result
-            && !masker.mask_value("result", value)
+            && !data.values.mask_value("result", value)
             && is_unknown
         {
             *value = MASK.into();
         }
+        let masker = data.masker();
         for text in self.labels.values_mut().chain(&mut self.key).chain([&mut self.goal]) {
             masker.mask_text(text);
         }

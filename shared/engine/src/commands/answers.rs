@@ -10,13 +10,13 @@ use standfast_domain::rules::permissions::{Identity, Permission, TaskPrincipals}
 use standfast_domain::rules::{ApprovalDecision, Command, Verdict};
 use standfast_domain::state::hold::{Answer, Hold};
 use standfast_domain::state::record::{
-    Definition, Key, Payload, Record, StandingApproval, StepStatus, TaskState,
+    Key, Payload, Record, StandingApproval, StepStatus, TaskState,
 };
 use standfast_expressions::json_schema::answer_faults;
 
-use crate::commands::overrides::{modification_faults, output_size_fault, reject_faults};
+use crate::commands::overrides::{current_input, output_size_fault, reject_faults};
 use crate::commands::step_control::change_step;
-use crate::commands::submission::HandlerCatalog;
+use crate::commands::submitter::Submitter;
 use crate::commands::task_control::change_task;
 use crate::dispatch::claims::view_error;
 use crate::dispatch::registry::{WorkerInfo, WorkerRegistry};
@@ -57,17 +57,17 @@ pub struct AnsweredHold {
     pub step: Option<(StepId, StepSnapshot)>,
 }
 
-/// Answers a step's hold or, without a step, the task's own or only hold.
+/// Answers a step's hold or, without a step, the task's own or only hold. `registry` is `None` if
+/// no workers can be online.
 #[boxed]
 pub async fn answer_hold(
-    engine: &Engine,
-    handlers: &dyn HandlerCatalog,
+    with: &Submitter<'_>,
     registry: Option<&WorkerRegistry>,
-    caller: &Identity,
     base: TaskRecords,
     step: Option<StepId>,
     request: HoldAnswer,
 ) -> Result<AnsweredHold, RequestError> {
+    let Submitter { engine, handlers, caller, .. } = *with;
     check_fields(&request)?;
     let (step, base) =
         match find_descendant_request(engine, caller, &base, step.as_ref(), &request).await? {
@@ -90,7 +90,7 @@ pub async fn answer_hold(
     let answer = request.answer;
     let command = match &step {
         Some(step) if is_approver_answer(request.answer) => {
-            let answer = approval_decision(engine, handlers, caller, &base, step, request).await?;
+            let answer = approval_decision(with, &base, step, request).await?;
             Command::DecideApproval(Box::new(answer))
         }
         _ => Command::Answer {
@@ -292,14 +292,12 @@ async fn find_only_hold(
 
 /// Validates the answer to an approval or input request.
 async fn approval_decision(
-    engine: &Engine,
-    handlers: &dyn HandlerCatalog,
-    caller: &Identity,
+    with: &Submitter<'_>,
     base: &TaskRecords,
     step: &StepId,
     request: HoldAnswer,
 ) -> Result<ApprovalDecision, RequestError> {
-    let answer = request.answer;
+    let (engine, caller, answer) = (with.engine, with.caller, request.answer);
     let needs_input = matches!(answer, Answer::Modify | Answer::Respond);
     if request.input.is_some() != needs_input {
         let message = "required for `modify` (the new input) and `respond` (the output), and not \
@@ -307,24 +305,25 @@ async fn approval_decision(
         return Err(RequestError::invalid("/input", message));
     }
     let definition = read_definition(engine, &base.task, step).await?;
-    let input = request.input.unwrap_or_default();
-    let faults = match answer {
-        Answer::Modify => modification_faults(handlers, &definition, &input),
+    let mut input = request.input.unwrap_or_default();
+    match answer {
+        Answer::Modify => {
+            input = with.replace_step_input(&base.task, &definition, &input, "/input").await?;
+        }
         Answer::Respond => {
             let schema = match definition.plan.uses {
                 Uses::Input(_) => {
-                    let with = current_input(engine, base, &definition).await?;
-                    with.get("schema").cloned().unwrap_or(Value::Bool(true))
+                    let asked = engine.query(&base.task, |it| current_input(it, &definition));
+                    asked.await?.get("schema").cloned().unwrap_or(Value::Bool(true))
                 }
                 _ => Value::Bool(true), // handlers declare no output schema
             };
             let faults = answer_faults(&schema, &input).into_iter();
             let faults = faults.map(|fault| (fault.pointer, fault.message));
-            faults.chain(output_size_fault(&input)).collect()
+            reject_faults("/input", faults.chain(output_size_fault(&input)).collect())?;
         }
-        _ => Vec::new(),
-    };
-    reject_faults("/input", faults)?;
+        _ => {}
+    }
     let principals = TaskPrincipals::of(&base.meta.owner, &base.meta);
     Ok(ApprovalDecision {
         step: step.clone(),
@@ -340,27 +339,6 @@ async fn approval_decision(
         groups: caller.acting_groups(),
         may_answer: caller.has_task_permission(Permission::Answer, &principals),
         has_link: caller.has_link,
-    })
-}
-
-/// Reads a step's resolved input.
-async fn current_input(
-    engine: &Engine,
-    base: &TaskRecords,
-    definition: &Definition,
-) -> Result<Value, RequestError> {
-    let (task, step) = (&base.task, &definition.plan.id);
-    let key = Key::Step(step.clone());
-    let mut found = read_task_records(engine, task, vec![key.clone()]).await?;
-    let input = match found.remove(&key) {
-        Some(Record::Step(state)) => state.input_key(step),
-        _ => None,
-    };
-    let Some(key) = input else { return Ok(definition.plan.with.clone()) };
-    let mut found = read_task_records(engine, task, vec![key.clone()]).await?;
-    Ok(match found.remove(&key) {
-        Some(Record::Value(input)) => input,
-        _ => definition.plan.with.clone(),
     })
 }
 

@@ -3,15 +3,90 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use standfast_domain::error::DecideError;
+use standfast_domain::ids::TaskId;
 use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
-use standfast_domain::plan::{Fault, LiteralInput, Uses};
-use standfast_domain::state::record::Definition;
+use standfast_domain::plan::{Fault, LiteralInput, StepPlan, Uses};
+use standfast_domain::state::record::{CallKind, Definition, Record};
+use standfast_domain::state::view::View;
 
 use crate::RequestError;
-use crate::commands::submission::{HandlerCatalog, checkable_input};
+use crate::commands::submission::{Announced, HandlerCatalog, InputSchema, checkable_input};
+use crate::commands::submitter::Submitter;
+
+impl Submitter<'_> {
+    /// Converts and validates a step's new input, which is at the JSON Pointer `at` of a request.
+    pub(crate) async fn replace_step_input(
+        &self,
+        task: &TaskId,
+        step: &Definition,
+        input: &Value,
+        at: &str,
+    ) -> Result<Value, RequestError> {
+        reject_faults(at, modification_faults(self.handlers, step, input))?;
+        let previous = self.engine.query(task, |view| current_input(view, step)).await?;
+        let conform = |announced: &dyn Announced| {
+            let mut input = input.clone();
+            let schema = match step.is_call(CallKind::Inline) {
+                true => tool_parameters(step).map(InputSchema),
+                false => InputSchema::of(&step.plan, announced.definitions()),
+            };
+            let has_fields = previous.is_object() && previous.get("$value").is_none();
+            let faults = match schema {
+                Some(schema) => pairs(schema.conform_replacement(&mut input, &previous)),
+                None if has_fields && !input.is_object() => {
+                    vec![(String::new(), "expected an object, like the current input".to_owned())]
+                }
+                None => Vec::new(),
+            };
+            reject_faults(at, faults).map(|()| input)
+        };
+        self.registry.check(conform).await?
+    }
+
+    /// Returns a task's input with some fields replaced, converted and validated for the functions
+    /// among its `steps`.
+    pub(crate) async fn replace_task_input(
+        &self,
+        steps: &[StepPlan],
+        previous: &Value,
+        fields: &BTreeMap<String, Value>,
+    ) -> Result<Value, RequestError> {
+        let conform = |announced: &dyn Announced| {
+            let mut input = previous.clone();
+            replace_fields(&mut input, fields.clone())?;
+            for schema in InputSchema::of_task(steps, announced.definitions()) {
+                reject_faults("/input", pairs(schema.conform_replacement(&mut input, previous)))?;
+            }
+            // The other fields stay as they are, because steps may have run with them.
+            let mut result = previous.clone();
+            fields.keys().for_each(|name| result[name] = input[name].take());
+            Ok(result)
+        };
+        self.registry.check(conform).await?
+    }
+}
+
+/// Returns the schema that an inline call has declared. A handler of the same name is unrelated.
+fn tool_parameters(step: &Definition) -> Option<&Value> {
+    step.call.as_ref()?.covers.as_ref()?.parameters.as_ref()
+}
+
+/// Returns the input with which a step would run.
+pub(crate) fn current_input(view: &View, step: &Definition) -> Result<Value, DecideError> {
+    let key = view.step(&step.plan.id)?.input_key(&step.plan.id);
+    match key.map(|key| view.get(&key)).transpose()?.flatten() {
+        Some(Record::Value(input)) => Ok(input.clone()),
+        _ => Ok(view.defined_input(step)?.into_owned()),
+    }
+}
+
+fn pairs(faults: Vec<Fault>) -> Vec<(String, String)> {
+    faults.into_iter().map(|it| (it.pointer, it.message)).collect()
+}
 
 /// Validates a step's new input, which must keep the step's side effect class.
-pub(crate) fn modification_faults(
+fn modification_faults(
     handlers: &dyn HandlerCatalog,
     definition: &Definition,
     input: &Value,
@@ -39,10 +114,7 @@ pub(crate) fn output_size_fault(output: &Value) -> Option<(String, String)> {
 }
 
 /// Replaces existing fields of an input.
-pub(crate) fn replace_fields(
-    input: &mut Value,
-    fields: BTreeMap<String, Value>,
-) -> Result<(), RequestError> {
+fn replace_fields(input: &mut Value, fields: BTreeMap<String, Value>) -> Result<(), RequestError> {
     let known = input.as_object_mut().filter(|known| !known.is_empty());
     let known = known.ok_or_else(|| RequestError::invalid("/input", "the task has no input"))?;
     if fields.is_empty() {

@@ -10,15 +10,16 @@ use standfast_domain::queries::rewind_plan::RewindPlan;
 use standfast_domain::rules::permissions::{Identity, Permission};
 use standfast_domain::rules::{Command, RewindRequest, RewindTarget};
 use standfast_domain::state::record::{Key, Payload};
+use standfast_domain::state::view::View;
 
 use crate::commands::corrections::{authorize_correction, corrected_output};
-use crate::commands::overrides::{output_size_fault, reject_faults, replace_fields};
+use crate::commands::overrides::{output_size_fault, reject_faults};
+use crate::commands::submitter::Submitter;
 use crate::commands::task_control::{TaskChange, change_task};
 use crate::queries::access::{require_on_task, require_visible};
 use crate::queries::approvals;
 use crate::queries::checkpoints::find_checkpoint;
 use crate::queries::records::{TaskRecords, find_task, read_task_records};
-use crate::queries::task::task_input;
 use crate::{Engine, EngineError, RequestError};
 
 /// The target of a rewind, as a caller specifies it.
@@ -44,16 +45,16 @@ pub enum RewindOutcome {
 /// Rewinds a task to `target`, which replaces `request.to`, or previews that without a digest.
 #[boxed]
 pub async fn rewind_task(
-    engine: &Engine,
-    caller: &Identity,
+    with: &Submitter<'_>,
     base: &TaskRecords,
     target: RequestedTarget,
     request: RewindRequest,
 ) -> Result<RewindOutcome, RequestError> {
+    let (engine, caller) = (with.engine, with.caller);
     let to = match target {
         RequestedTarget::Failed => RewindTarget::Failed,
         RequestedTarget::Named(name) => step_or_checkpoint(engine, base, &name).await?,
-        RequestedTarget::Input(fields) => corrected_input(engine, base, fields).await?,
+        RequestedTarget::Input(fields) => corrected_input(with, base, fields).await?,
         RequestedTarget::Output(step, value) => {
             authorize_correction(engine, caller, base, &step).await?;
             let value = corrected_output(engine, &base.task, &step, value).await?;
@@ -161,13 +162,18 @@ async fn step_or_checkpoint(
     Ok(RewindTarget::Steps(find_checkpoint(engine, of, name, false).await?.settled_since))
 }
 
-/// Checks that the task's input has the corrected fields.
+/// Converts and validates the corrected fields of a task's input.
 async fn corrected_input(
-    engine: &Engine,
+    with: &Submitter<'_>,
     of: &TaskRecords,
     fields: BTreeMap<String, Value>,
 ) -> Result<RewindTarget, RequestError> {
-    let mut input = task_input(engine, &of.task).await?;
-    replace_fields(&mut input, fields.clone())?;
-    Ok(RewindTarget::Input(Value::Object(fields.into_iter().collect()), BTreeSet::new()))
+    let read = |view: &View| {
+        let functions = view.definitions()?.into_iter().filter(|it| it.plan.function);
+        Ok((Vec::from_iter(functions.map(|it| it.plan.clone())), view.input()?.clone()))
+    };
+    let (functions, previous) = with.engine.query(&of.task, read).await?;
+    let mut input = with.replace_task_input(&functions, &previous, &fields).await?;
+    let fields = fields.into_keys().map(|name| (name.clone(), input[name].take()));
+    Ok(RewindTarget::Input(fields.collect(), BTreeSet::new()))
 }

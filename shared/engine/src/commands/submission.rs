@@ -26,8 +26,10 @@ use standfast_expressions::json_schema::schema_fault;
 use standfast_expressions::{Expression, References, find_faults_and_references};
 
 pub use self::added_steps::{AddedStepsContext, prepare_added_steps, prepare_call};
+pub(crate) use self::announced::AnyInput;
 pub use self::announced::{Announced, AnnouncedHandlers};
-use self::arguments::argument_faults;
+pub(crate) use self::arguments::InputSchema;
+use self::arguments::conform_plan;
 use self::upstream::UpstreamIndex;
 use crate::commands::trace_context;
 use crate::runtime::resolve::reads_only_args;
@@ -80,7 +82,9 @@ pub fn prepare_submission(
     let draft = read::read_with(&body, announced.definitions());
     let mut faults = draft.faults;
     let mut plan = draft.plan;
-    faults.extend(argument_faults(&submitted.body, &body, announced.definitions()));
+    if announced.checks_input() {
+        faults.extend(conform_plan(&mut plan, &submitted.body, announced.definitions()));
+    }
     let sha256 = body_digest(submitted.body, submitted.plan_dir.as_deref());
     let plan_dir = submitted.plan_dir.is_some();
     let check = PlanChecker {

@@ -7,9 +7,11 @@ use standfast_domain::rules::permissions::Identity;
 use standfast_domain::state::record::{Key, TaskState};
 use standfast_domain::time::Span;
 
-use crate::commands::submission::{Announced, HandlerCatalog, SubmissionInput, prepare_authorized};
+use crate::commands::submission::{
+    Announced, AnyInput, HandlerCatalog, PlanRejection, SubmissionInput, prepare_authorized,
+};
 use crate::dispatch::registry::WorkerRegistry;
-use crate::{Engine, ExecutionResult, RequestError};
+use crate::{Engine, EngineError, ExecutionResult, RequestError};
 
 /// Submits plans with one caller's permissions.
 pub struct Submitter<'a> {
@@ -56,9 +58,39 @@ impl Submitter<'_> {
             let message = "is accepted only by an API on a loopback address";
             return Err(RequestError::invalid("/plan_dir", message));
         }
-        let check = |announced: &dyn Announced| {
-            prepare_authorized(self.caller, input.clone(), self.retention, self.handlers, announced)
-        };
-        self.registry.check(check).await?.map_err(RequestError::Plan)
+        self.prepare(&input).await?.map_err(RequestError::Plan)
+    }
+
+    /// Validates a plan. One that repeats an accepted request passes even if its input no longer
+    /// fits the schema, so that its sender learns the task's ID.
+    #[boxed]
+    pub async fn prepare(
+        &self,
+        input: &SubmissionInput,
+    ) -> Result<Result<Submission, PlanRejection>, EngineError> {
+        let checked = self.registry.check(|announced| self.check(input, announced)).await?;
+        let key = input.key.as_deref().or(input.body["idempotency_key"].as_str());
+        match key.filter(|_| checked.is_err()).map(|key| TaskId::keyed(&input.by, key)) {
+            Some(task) if self.engine.read_header(&task).await?.is_some() => {
+                self.prepare_with_any_input(input).await
+            }
+            _ => Ok(checked),
+        }
+    }
+
+    /// Validates all of a plan but its input.
+    pub(crate) async fn prepare_with_any_input(
+        &self,
+        input: &SubmissionInput,
+    ) -> Result<Result<Submission, PlanRejection>, EngineError> {
+        self.registry.check(|announced| self.check(input, &AnyInput(announced))).await
+    }
+
+    fn check(
+        &self,
+        input: &SubmissionInput,
+        announced: &dyn Announced,
+    ) -> Result<Submission, PlanRejection> {
+        prepare_authorized(self.caller, input.clone(), self.retention, self.handlers, announced)
     }
 }

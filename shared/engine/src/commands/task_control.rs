@@ -10,9 +10,9 @@ use standfast_domain::rules::{AmendRequest, Command, LeaseRequest};
 use standfast_domain::state::lease::LeaseState;
 use standfast_domain::state::record::{Header, Key, Stop, StopMode, TaskState};
 
-use crate::commands::overrides::{modification_faults, reject_faults};
+use crate::commands::overrides::reject_faults;
 use crate::commands::stopping::{PlannedStop, PlannedStopResult, StopPlanSnapshot};
-use crate::commands::submission::HandlerCatalog;
+use crate::commands::submitter::Submitter;
 use crate::dispatch::claims::view_error;
 use crate::queries::records::{TaskRecords, find_task, read_definition};
 use crate::queries::summary::{TaskSummary, summarize_task};
@@ -60,24 +60,23 @@ pub async fn set_task_paused(
 /// Changes a task's goal, deadline or step inputs.
 #[boxed]
 pub async fn amend_task(
-    engine: &Engine,
-    handlers: &dyn HandlerCatalog,
-    caller: &Identity,
+    with: &Submitter<'_>,
     task: &TaskId,
-    amendment: AmendRequest,
+    mut amendment: AmendRequest,
 ) -> Result<TaskChange, RequestError> {
+    let (engine, caller) = (with.engine, with.caller);
     if let Some(found) = amendment.goal.as_ref().map(String::len)
         && found > GOAL_BYTES_MAX
     {
         let message = format!("expected at most {GOAL_BYTES_MAX} bytes, found {found}");
         return Err(RequestError::invalid("/goal", message));
     }
-    for (step, input) in &amendment.inputs {
+    for (step, input) in &mut amendment.inputs {
         let (definition, pointer) =
             (read_definition(engine, task, step).await?, format!("/inputs/{step}"));
         let faults = check_value(input, DEPTH_MAX).into_iter();
         reject_faults(&pointer, faults.map(|fault| (fault.pointer, fault.message)).collect())?;
-        reject_faults(&pointer, modification_faults(handlers, &definition, input))?;
+        *input = with.replace_step_input(task, &definition, input, &pointer).await?;
     }
     Ok(change_task(engine, caller, task, Command::Amend(Box::new(amendment))).await?)
 }

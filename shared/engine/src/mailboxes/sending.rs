@@ -10,17 +10,17 @@ use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
 use standfast_domain::mailbox::{Address, Channel, Message, SignalTerms};
 use standfast_domain::plan::flow::KeyScope;
+use standfast_domain::plan::{LiteralInput, Plan};
 use standfast_domain::rules::Submission;
 use standfast_domain::rules::permissions::{Groups, Permission, Role};
 use standfast_domain::state::hold::SignalName;
 use standfast_domain::time::Span;
 use standfast_expressions::json_bytes;
-use standfast_expressions::json_schema::{answer_faults, schema_fault};
 
 use super::Request;
 use super::draft::{Draft, DraftError};
 use crate::commands::signals::NewSignal;
-use crate::commands::submission::SubmissionInput;
+use crate::commands::submission::{Announced, InputSchema, SubmissionInput};
 use crate::commands::submitter::Submitter;
 use crate::{Engine, EngineError, RequestError};
 
@@ -83,7 +83,7 @@ impl Submitter<'_> {
     #[boxed]
     pub async fn prepare_message(
         &self,
-        new: NewMessage,
+        mut new: NewMessage,
         trigger: Option<(&str, &Principal)>,
     ) -> Result<PreparedMessage, RequestError> {
         let (key, caller) = (check_sizes(&new)?, self.caller);
@@ -103,7 +103,7 @@ impl Submitter<'_> {
             is_trigger: trigger.is_some(),
         };
         let start = match new.start.clone() {
-            Some(body) => Some(self.prepare_start(&new, body, &key, scope.clone()).await?),
+            Some(body) => Some(self.prepare_start(&mut new, body, &key, scope.clone()).await?),
             None => None,
         };
         let id = new.id.unwrap_or_else(|| hex::encode(self.engine.random()));
@@ -156,7 +156,7 @@ impl Submitter<'_> {
 
     async fn prepare_start(
         &self,
-        new: &NewMessage,
+        new: &mut NewMessage,
         mut body: Value,
         key: &str,
         scope: KeyScope,
@@ -180,7 +180,11 @@ impl Submitter<'_> {
         let (by, traceparent) = (caller.principal.clone(), new.traceparent.clone());
         let input =
             SubmissionInput { body: body.clone(), plan_dir: None, by, key: None, traceparent };
-        let mut submission = self.validate(input).await.map_err(|it| it.below("/start"))?;
+        let checked = match new.name {
+            Some(_) => self.prepare(&input).await?,
+            None => self.prepare_with_any_input(&input).await?,
+        };
+        let mut submission = checked.map_err(|it| RequestError::Plan(it).below("/start"))?;
         match (&new.name, &submission.plan.flow.conversation) {
             (Some(_), None) => take_key(&mut submission, key)?,
             (None, Some(_))
@@ -192,7 +196,7 @@ impl Submitter<'_> {
                 return Err(RequestError::invalid("/start", why));
             }
             (None, Some(_)) => {
-                self.check_message_type(&body).await?;
+                new.payload = self.conform_message(&submission.plan).await?;
                 (submission.plan.input, submission.plan.flow.key) =
                     (Value::Null, Some(key.to_owned()));
             }
@@ -223,19 +227,25 @@ impl Submitter<'_> {
         Ok(submission)
     }
 
-    /// Rejects a message of the wrong type, whose turn would block all later ones.
-    async fn check_message_type(&self, start: &Value) -> Result<(), RequestError> {
-        let schema = self.registry.parameters(start).await?;
-        // The SDK has checked a value that has type markers.
-        let schema =
-            schema.filter(|it| start.get("encoding").is_none() && schema_fault(it).is_none());
-        match schema.and_then(|it| answer_faults(&it, &start["input"]).into_iter().next()) {
-            Some(it) => Err(RequestError::invalid(
-                &it.pointer.replacen("/message", "/payload", 1),
-                it.message,
-            )),
-            None => Ok(()),
+    /// Converts a message. One of the wrong type is rejected, because its turn would block all
+    /// later ones.
+    async fn conform_message(&self, plan: &Plan) -> Result<Value, RequestError> {
+        if plan.steps[0].encoding.is_some() {
+            return Ok(plan.input["message"].clone()); // the SDK has checked it
         }
+        let conform = |announced: &dyn Announced| {
+            let mut input = plan.input.clone();
+            let schema = InputSchema::of(&plan.steps[0], announced.definitions());
+            let faults = schema.map(|it| it.conform(&mut input, &LiteralInput::All));
+            match faults.into_iter().flatten().next() {
+                Some(it) => Err(RequestError::invalid(
+                    &it.pointer.replacen("/message", "/payload", 1),
+                    it.message,
+                )),
+                None => Ok(input["message"].take()),
+            }
+        };
+        self.registry.check(conform).await?
     }
 }
 

@@ -8,7 +8,7 @@ use standfast_domain::state::record::{Key, Record};
 
 use crate::ports::StoreError;
 use crate::queries::records::read_record;
-use crate::{Engine, RequestError};
+use crate::{Engine, EngineError, RequestError};
 
 /// The result of polling an event log.
 pub enum EventRead {
@@ -43,7 +43,7 @@ pub(crate) async fn read_events(
     task: &TaskId,
     from: u64,
     limit: u64,
-) -> Result<Vec<Event>, RequestError> {
+) -> Result<Vec<Event>, EngineError> {
     let scope = Scope::Task(task.clone());
     let stored = engine.store().read_events(&scope, from, limit as usize).await?;
     let decode = |(number, bytes): (u64, Vec<u8>)| {

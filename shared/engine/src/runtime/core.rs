@@ -14,7 +14,6 @@ use standfast_domain::commit::stage::{CancelNotice, Wake};
 use standfast_domain::commit::{Commit, CommitId, CommitResult, StoredRecord};
 use standfast_domain::flow::{LimitId, Ticket, Upkeep};
 use standfast_domain::ids::{Queue, StepId, TaskId};
-use standfast_domain::masking::Masker;
 use standfast_domain::queries::results::may_have_result;
 use standfast_domain::rules::TreeCommand;
 use standfast_domain::state::event::{Change, Event};
@@ -38,6 +37,7 @@ use crate::runtime::labeled_counter::LabeledCounter;
 use crate::runtime::observation::{Latency, Observers};
 use crate::runtime::outbox::{Outbox, OutboxSummary};
 use crate::runtime::result_notices::{NoticeKind, ResultNotices};
+use crate::runtime::sensitive_cache::SensitiveCache;
 use crate::runtime::statistics::AttemptStatistics;
 use crate::runtime::store_monitor::{MonitoredStore, StoreMonitor};
 use crate::runtime::time::StoreClock;
@@ -146,8 +146,7 @@ pub(crate) struct EngineCore {
     changed_tasks: broadcast::Sender<TaskId>,
     pub result_notices: ResultNotices,
     pub live_notices: ResultNotices,
-    /// The sensitive values of recently read tasks, by the hash of their last event.
-    pub maskers: std::sync::Mutex<std::collections::BTreeMap<(TaskId, String), Arc<Masker>>>,
+    pub sensitive: SensitiveCache,
     pub outbox: Outbox,
     pub limiter: Limiter,
     pub counters: EngineCounters,
@@ -185,7 +184,7 @@ impl EngineCore {
             store_monitor: standing,
             result_notices: ResultNotices::start(NoticeKind::RESULTS, broker.clone(), ids.clone()),
             live_notices: ResultNotices::start(NoticeKind::LIVE, broker.clone(), ids.clone()),
-            maskers: Default::default(),
+            sensitive: SensitiveCache::default(),
             broker,
             clock,
             ids,

@@ -14,6 +14,7 @@ pub mod observation;
 pub mod outbox;
 pub mod resolve;
 pub mod result_notices;
+pub(crate) mod sensitive_cache;
 pub mod statistics;
 pub(crate) mod store_monitor;
 pub mod time;

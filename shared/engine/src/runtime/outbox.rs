@@ -81,7 +81,7 @@ impl StoredOutgoing {
             Self::Notification { notification } => notification,
         };
         if notification.quotes_values() {
-            notification.mask(&outbox.engine()?.masker(&[task.clone()].into(), None).await?);
+            notification.mask(&outbox.engine()?.sensitive_data_of(task).await?);
         }
         Ok(Some(BrokerMessage {
             destination: MessageDestination::Events(notifications::routing_key(notification)),

@@ -92,8 +92,7 @@ impl ScopedCaller {
         }
         let answer = HoldAnswer { digest: Some(request.state.digest), ..answer };
         let (task, step) = (request.records, Some(request.definition.plan.id));
-        let Submitter { engine, handlers, registry, .. } = *with;
-        answer_hold(engine, handlers, Some(registry), &self.identity, task, step, answer).await?;
+        answer_hold(with, Some(with.registry), task, step, answer).await?;
         Ok(())
     }
 }

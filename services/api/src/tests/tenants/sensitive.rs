@@ -8,9 +8,11 @@ use super::Client;
 use crate::tests::functions::call;
 use crate::tests::rights::rows;
 use crate::tests::scenario::{Scenario, step, with};
+use crate::tests::{claim_path, holder, request};
 
 const CARD: &str = "4242-4242-4242-4242";
 const SSN: &str = "078-05-1120";
+const ENCODED: &str = "078%2D05%2D1120";
 
 /// Reads every route for these steps, and fails if a response has a sensitive value.
 async fn assert_masked(reader: &Client, task: &Scenario, steps: &[&str]) {
@@ -28,7 +30,7 @@ async fn assert_masked(reader: &Client, task: &Scenario, steps: &[&str]) {
             let text = str::from_utf8(&response.body).unwrap();
             let is_unindexed = path == "/v1/functions" && response.status == 503;
             assert!(!response.status.is_server_error() || is_unindexed, "{path}: {text}");
-            assert!(!text.contains(CARD) && !text.contains(SSN), "{path}: {text}");
+            assert!(![CARD, SSN, ENCODED].iter().any(|it| text.contains(it)), "{path}: {text}");
             masked += usize::from(text.contains("[masked]"));
         }
     }
@@ -130,4 +132,106 @@ async fn a_fork_masks_the_requests_of_its_source() {
     assert_masked(&shop, &fork, &["main", "charge"]).await;
     assert_eq!(task.send("own", "DELETE", "", Value::Null).await.status, 200);
     assert_masked(&shop, &fork, &["main", "charge"]).await;
+}
+
+/// A failure that quotes `SSN` in a form that no masker of values recognises.
+fn encoded_failure(attempt: u32, class: &str) -> Value {
+    let url = format!("http://crm/?attempt={attempt}&ssn={ENCODED}");
+    json!({
+        "outcome": { "status": "failed", "class": class,
+            "message": format!("HttpError: 404\nfor {url} {}", "and so on ".repeat(500)) },
+        "error": { "type": "HttpError", "stack": format!("get({url})"), "cause": url,
+            "data": { "url": url } },
+    })
+}
+
+async fn write_log(task: &Scenario, claim: &Value) {
+    let path = claim_path(claim, &format!("log?{}&offset=0", holder(claim)));
+    let token = format!("Bearer {}", task.world.token(Role::Admin, "user:worker").await);
+    let headers = [("content-type", "text/plain"), ("authorization", token.as_str())];
+    let response = task.world.send(request("POST", &path, &headers, ENCODED.to_owned())).await;
+    assert!(response.status.is_success(), "{}", response.json());
+}
+
+#[tokio::test]
+async fn a_sensitive_steps_errors_and_logs_are_hidden_wherever_they_propagate() {
+    let shop = Client::back_end().await;
+    let function = json!({ "id": "main", "uses": "other", "function": true });
+    let (parent, outer) = shop.function(json!({})).await;
+    let start = json!({ "id": "start", "uses": "task",
+        "with": { "plan": { "kind": "child", "steps": [function] } } });
+    parent.make(&outer, json!({ "step": start, "seen": 0, "fingerprint": "f" })).await;
+    let main = parent.claim("main").await;
+    let child = parent.of(&main["task"]);
+    let mut read = with(call("read", 0, json!({ "ssn": SSN })), json!({ "fingerprint": "f" }));
+    read["step"]["sensitive"] = json!("ssn");
+    child.make(&main, read).await;
+    let claim = child.claim("read").await;
+    write_log(&child, &claim).await;
+    child.report(&claim, "complete", encoded_failure(1, "permanent")).await;
+    let journal = child.report(&main, "sync", json!({ "from": 0 })).await;
+    assert!(journal.to_string().contains(ENCODED), "code gets the real error: {journal}");
+    assert_masked(&shop, &child, &["main", "read"]).await;
+
+    // Each function rewords the error, and the first attempt's is then only in the history.
+    write_log(&child, &main).await;
+    child.report(&main, "complete", encoded_failure(2, "permanent")).await;
+    child.idle().await;
+    parent.report(&outer, "complete", encoded_failure(3, "permanent")).await;
+    assert_masked(&shop, &child, &["main", "read"]).await;
+    assert_masked(&shop, &parent, &["main", "start"]).await;
+    parent.answer("own", "main", "retry").await;
+    let outer = parent.claim("main").await;
+    parent.report(&outer, "complete", encoded_failure(4, "permanent")).await;
+    assert_masked(&shop, &parent, &["main", "start"]).await;
+
+    let failure = child.get("steps/read").await["failure"].take();
+    assert_eq!([&failure["class"], &failure["error"]["type"]], ["permanent", "HttpError"]);
+    assert_eq!(failure["message"], "HttpError: [masked]");
+    let auditor = shop.with_roles(&[Role::Publisher, Role::Auditor]).await.header(REVEAL, "true");
+    for path in ["steps/read", "steps/read/log", "events"] {
+        let shown = auditor.get(&format!("/v1/tasks/{}/{path}", child.task)).await;
+        assert!(shown.to_string().contains(ENCODED), "{path}: {shown}");
+    }
+}
+
+#[tokio::test]
+async fn the_errors_of_other_steps_stay_readable() {
+    let secret = with(step("a", &[]), json!({ "sensitive": true }));
+    let task = Scenario::start(json!([secret, step("b", &["a"])])).await;
+    task.run("a", json!({})).await;
+    task.run("b", json!({ "status": "failed", "class": "permanent", "message": "no stock" })).await;
+    assert_eq!(task.get("steps/b").await["failure"]["message"], "no stock");
+}
+
+#[tokio::test]
+async fn an_input_is_masked_as_soon_as_a_step_of_its_app_declares_its_fields() {
+    let all = json!({ "sensitive": true, "parameters": { "properties": { "card": {} } } });
+    for definition in [json!({ "sensitive": ["card"] }), all] {
+        let shop = Client::back_end().await;
+        let input = json!({ "input": { "order": { "card": CARD }, "usd": 30 }, "goal": CARD });
+        let function = json!([{ "id": "main", "uses": "other", "function": true }]);
+        let task = shop.submit(function, input).await;
+        assert_eq!(task.get("input").await["order"]["card"], CARD);
+        task.deploy(json!({}), definition).await;
+        assert_eq!(task.get("input").await, json!({ "order": { "card": "[masked]" }, "usd": 30 }));
+        assert_masked(&shop, &task, &["main"]).await;
+
+        // It never calls that step, so its back end can still read the result.
+        let claim = task.run("main", json!({ "output": CARD })).await;
+        assert_eq!(claim["input"]["order"]["card"], CARD);
+        assert_eq!(shop.get(&format!("/v1/tasks/{}/result", task.task)).await["output"], CARD);
+        task.rewind(json!({ "input": { "order": { "card": SSN } } })).await;
+        assert_masked(&shop, &task, &["main"]).await;
+    }
+}
+
+#[tokio::test]
+async fn a_step_is_sensitive_even_if_it_was_submitted_before_its_definition() {
+    let shop = Client::back_end().await;
+    let read = with(step("read", &[]), json!({ "args": { "ssn": SSN } }));
+    let task = shop.submit(json!([read]), json!({})).await;
+    task.deploy(json!({}), json!({ "sensitive": "ssn" })).await;
+    task.report(&task.claim("read").await, "complete", encoded_failure(1, "permanent")).await;
+    assert_masked(&shop, &task, &["read"]).await;
 }

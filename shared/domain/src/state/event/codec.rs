@@ -161,6 +161,9 @@ impl Change {
         match self {
             Self::StepReady { is_exempt: true, .. }
             | Self::JournalChanged(JournalChange::Withdrawn { .. }) => FLOOR_FORMAT,
+            Self::StepHeld { hold, .. } if hold.asked.iter().any(|it| it.is_end_user()) => {
+                FLOOR_FORMAT
+            }
             Self::PolicyChanged(change) if change.policy.needs_floor_format() => FLOOR_FORMAT,
             Self::JournalChanged(
                 JournalChange::Mismatch { incompatibility: Some(_), .. }

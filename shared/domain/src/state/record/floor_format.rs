@@ -1,13 +1,19 @@
 //! Detects the fields that [`super::FLOOR_FORMAT`] introduced.
 
-use super::{CallKind, Definition, Record, StepPolicy};
+use super::{CallKind, Definition, Record, StepPolicy, StepStatus};
+use crate::ids::Principal;
 use crate::plan::{ApprovalRequestPlan, StepPlan};
 
 impl Record {
     pub(super) fn needs_floor_format(&self) -> bool {
         match self {
             Self::Definition(step) => step.needs_floor_format(),
-            Self::Step(state) => state.is_exempt,
+            Self::Meta(meta) => meta.senders.iter().any(Principal::is_end_user),
+            Self::Step(state) => {
+                state.is_exempt
+                    || matches!(&state.status, StepStatus::Held { hold }
+                        if hold.asked.iter().any(Principal::is_end_user))
+            }
             Self::Revision(revision) => {
                 revision.after.iter().any(|it| it.definition.needs_floor_format())
             }
@@ -24,21 +30,22 @@ impl Record {
 impl Definition {
     fn needs_floor_format(&self) -> bool {
         self.call.as_ref().is_some_and(|it| it.kind == CallKind::Local || it.covers.is_some())
-            || has_condition(&self.plan)
+            || self.guards.iter().flat_map(|it| &it.by).any(Principal::is_end_user)
+            || has_new_request(&self.plan)
     }
 }
 
 impl StepPolicy {
     pub(crate) fn needs_floor_format(&self) -> bool {
-        self.covers.is_some() || self.approval.as_deref().is_some_and(is_conditional)
+        self.covers.is_some() || self.approval.as_deref().is_some_and(has_new_terms)
     }
 }
 
-fn is_conditional(request: &ApprovalRequestPlan) -> bool {
-    !request.conditions.is_empty()
+fn has_new_terms(request: &ApprovalRequestPlan) -> bool {
+    !request.conditions.is_empty() || request.approvers().any(Principal::is_end_user)
 }
 
-fn has_condition(step: &StepPlan) -> bool {
+fn has_new_request(step: &StepPlan) -> bool {
     let mut below = step.uses.children().into_iter().flat_map(|it| &it.plan.steps);
-    step.approval.as_deref().is_some_and(is_conditional) || below.any(has_condition)
+    step.approval_request().is_some_and(has_new_terms) || below.any(has_new_request)
 }

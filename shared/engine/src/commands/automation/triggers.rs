@@ -17,6 +17,7 @@ use standfast_domain::state::record::{FLOW_FORMAT, MAILBOX_FORMAT};
 use super::signatures::standard_key;
 use super::templates::EVENT;
 use super::{Automation, require_name, require_valid};
+use crate::commands::submission::SubmissionInput;
 use crate::ports::{Binding, BrokerError, MessageSource};
 use crate::runtime::versioned;
 use crate::{EngineError, RequestError, retry_on_conflict};
@@ -214,7 +215,10 @@ impl Automation<'_> {
     ) -> Result<(), RequestError> {
         let mut is_conversation = false;
         if let Some(target) = &spec.target {
-            match self.prepare(caller, target.submission(Map::new()), None).await {
+            let (body, by) = (target.submission(Map::new()), caller.principal.clone());
+            let sample = SubmissionInput { body, plan_dir: None, by, key: None, traceparent: None };
+            let sample = self.submitter(caller).prepare_with_any_input(&sample).await?;
+            match sample.map_err(RequestError::Plan) {
                 Err(RequestError::Plan(rejection))
                     if rejection
                         .faults

@@ -15,7 +15,6 @@ use standfast_domain::state::record::{ForkOrigin, Key};
 
 use crate::blobs::BlobStore;
 use crate::commands::fork::{ForkPoint, find_unrecorded_effect, move_before_undone};
-use crate::commands::overrides::replace_fields;
 use crate::commands::submission::{PlanRejection, SubmissionInput};
 use crate::commands::submitter::{SubmittedTask, Submitter};
 use crate::queries::access::require_visible;
@@ -126,7 +125,7 @@ pub async fn prepare_fork(
     let of = latest.as_ref().unwrap_or(of);
     if plan.is_some()
         && !caller.has_permission(Permission::Reveal)
-        && !engine.masker(&[of.task.clone()].into(), None).await?.is_empty()
+        && !engine.sensitive_data_of(&of.task).await?.is_empty()
     {
         let why = "missing permission `reveal`: another plan could read the sensitive values";
         return Err(RequestError::Forbidden(Permission::Reveal, of.task.clone(), why.to_owned()));
@@ -151,7 +150,8 @@ pub async fn prepare_fork(
     };
     submission.plan.flow = submission.plan.flow.inherited();
     if let Some(fields) = input {
-        replace_fields(&mut submission.plan.input, fields)?;
+        let plan = &mut submission.plan;
+        plan.input = submitter.replace_task_input(&plan.steps, &plan.input, &fields).await?;
     }
     // A fork has its source's data, so it stays in that tenant.
     submission.plan.owner.get_or_insert_with(|| caller.principal.account());

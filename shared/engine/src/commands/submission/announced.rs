@@ -12,6 +12,28 @@ pub trait Announced {
 
     /// Returns their definitions on each queue.
     fn definitions(&self) -> &Definitions;
+
+    /// Returns true if input must fit the schemas in those definitions.
+    fn checks_input(&self) -> bool {
+        true
+    }
+}
+
+/// The same handlers, for a submission whose input is a placeholder or is checked elsewhere.
+pub(crate) struct AnyInput<'a>(pub &'a dyn Announced);
+
+impl Announced for AnyInput<'_> {
+    fn has_handler(&self, name: &str) -> bool {
+        self.0.has_handler(name)
+    }
+
+    fn definitions(&self) -> &Definitions {
+        self.0.definitions()
+    }
+
+    fn checks_input(&self) -> bool {
+        false
+    }
 }
 
 /// The handlers and functions of an installation.

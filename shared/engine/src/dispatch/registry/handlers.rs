@@ -12,13 +12,14 @@ use standfast_domain::commit::{CommitId, Scope};
 use standfast_domain::ids::{AppName, Build, HandlerName, Queue, WorkerId};
 use standfast_domain::plan::definition::{Definitions, HandlerDefinition};
 use standfast_domain::plan::read::{QUEUE_DEFAULT, read_definition};
+use standfast_domain::plan::sensitive::DeclaredNames;
 use standfast_domain::plan::{FREE_HANDLERS, Fault};
 use standfast_domain::state::ceiling::Ceiling;
 
-use super::{HANDLERS, WorkerRegistry};
+use super::{CACHE_TTL, HANDLERS, WorkerRegistry};
 use crate::commands::submission::{Announced, AnnouncedHandlers};
 use crate::ports::{BATCH_MAX, LoadRequest};
-use crate::{EngineError, RequestError, retry_on_conflict};
+use crate::{Engine, EngineError, RequestError, retry_on_conflict};
 
 /// Holds a handler's queues in its record. Older servers ignore fields with this prefix.
 const QUEUES_FIELD: &str = "x-queues";
@@ -237,6 +238,22 @@ fn decode(bytes: &[u8]) -> Option<Vec<Served>> {
     }])
 }
 
+impl Engine {
+    /// Returns the names that definitions declare sensitive. Those that another process has
+    /// received may be missing for seconds.
+    pub(crate) async fn declared_names(&self) -> Result<Arc<DeclaredNames>, EngineError> {
+        let (cache, now) = (&self.core().sensitive, self.clock().monotonic());
+        let cached = cache.declared().clone();
+        if let Some((_, names)) = cached.filter(|(at, _)| now.saturating_sub(*at) < CACHE_TTL) {
+            return Ok(names);
+        }
+        let announced = WorkerRegistry::new(self.clone()).load_handlers().await?;
+        let names = Arc::new(DeclaredNames::of(announced.definitions()));
+        *cache.declared() = Some((now, names.clone()));
+        Ok(names)
+    }
+}
+
 impl WorkerRegistry {
     /// Returns the JSON Schema of the input of the function that a start names, if it has one.
     pub(crate) async fn parameters(&self, start: &Value) -> Result<Option<Value>, EngineError> {
@@ -379,6 +396,7 @@ impl WorkerRegistry {
     /// Invalidates the cached handlers after a change by this process.
     fn forget_handlers(&self) {
         *self.handlers.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.engine.core().sensitive.declared() = None;
     }
 
     async fn read_served(

@@ -45,7 +45,14 @@ impl Engine {
             }
         }
         let first = header.and_then(|it| it.lineage().chain.as_ref()).map_or(task, |it| &it.first);
-        let Some(body) = body(first, result) else { return Ok(None) };
+        let Some(mut body) = body(first, result) else { return Ok(None) };
+        if let Some(error) = body.pointer_mut("/result/error") {
+            let sensitive = self.sensitive_data_of(task).await?;
+            sensitive.errors.hide_details(error);
+            if let Some(Value::String(message)) = error.get_mut("message") {
+                sensitive.mask_message(message);
+            }
+        }
         // A retry or rewind that ends the same way is a new result, not a duplicate.
         let progress = header.map(|header| (header.round, header.attempts));
         let digest = digest_hex(&json!([progress, body]));

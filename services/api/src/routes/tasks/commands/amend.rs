@@ -41,8 +41,7 @@ pub(crate) async fn amend(
     }
     let amendment = Amendment { goal: request.goal, deadline_at, inputs, reason: request.reason };
     let TaskChange { changed, header } =
-        amend_task(api.engine(), api.handlers(), &caller.identity, &records.task, amendment)
-            .await?;
+        amend_task(&api.submitter(&caller.identity), &records.task, amendment).await?;
     Ok(Json(AmendResponse {
         id: records.task.to_string(),
         changed,

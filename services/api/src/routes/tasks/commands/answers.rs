@@ -82,9 +82,8 @@ async fn answer(
         return Err(bad_parameter("/answer", format!("expected one of {}", known.join(", "))));
     };
     let request = HoldAnswer { answer, note, effect, receipt, input, digest, always };
-    let (handlers, registry) = (api.handlers(), api.live_registry());
-    let done = answer_hold(api.engine(), handlers, registry, &caller.identity, base, step, request)
-        .await?;
+    let with = api.submitter(&caller.identity);
+    let done = answer_hold(&with, api.live_registry(), base, step, request).await?;
     let (step, snapshot) = done.step.unzip();
     Ok(Json(AnswerResponse {
         task: done.task.to_string(),

@@ -60,7 +60,7 @@ async fn planned(
 ) -> Result<Json<RewindPlan>, ApiError> {
     let (target, mut request) = rewind_request::parse(request)?;
     request.digest = None;
-    match rewind_task(api.engine(), &caller.identity, of, target, request).await? {
+    match rewind_task(&api.submitter(&caller.identity), of, target, request).await? {
         RewindOutcome::Preview(preview) => Ok(Json(view(*preview))),
         RewindOutcome::Rewound(_) => Err(ApiError::internal(&"a rewind ran without a digest")),
     }
@@ -84,7 +84,7 @@ pub(crate) async fn execute(
         return Err(bad_parameter("/digest", message));
     }
     let (target, request) = rewind_request::parse(request)?;
-    match rewind_task(api.engine(), &caller.identity, &records, target, request).await? {
+    match rewind_task(&api.submitter(&caller.identity), &records, target, request).await? {
         RewindOutcome::Rewound(done) => Ok(Json(RewindResponse {
             id: records.task.to_string(),
             changed: done.changed,

@@ -6,6 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use standfast_domain::ids::StepId;
+use standfast_domain::masking::MASK;
 use standfast_engine::queries::logs::read_log;
 use standfast_engine::queries::records::TaskRecords;
 use standfast_protocol::logs::{LogPage, LogQuery};
@@ -53,8 +54,8 @@ pub(crate) async fn log(
             offset: chunk.offset,
             next_offset: chunk.next_offset,
         };
-        if page.offset > 0 && !page.text.is_empty() && !reveals(&caller, &headers) {
-            mask_start(&api, &records, &step, &mut page).await?;
+        if !page.text.is_empty() && !reveals(&caller, &headers) {
+            mask_page(&api, &records, &step, &mut page).await?;
         }
         if wait.is_some() {
             require_still_visible(&api, &caller, &records.task).await?;
@@ -72,16 +73,20 @@ pub(crate) async fn log(
     }
 }
 
-/// Masks a sensitive value that begins before the page, which the response alone does not show.
-async fn mask_start(
+/// Hides the log of a sensitive step. In others, masks a sensitive value that begins before the
+/// page, which the response alone does not show.
+async fn mask_page(
     api: &Api,
     task: &TaskRecords,
     step: &StepId,
     page: &mut LogPage,
 ) -> Result<(), ApiError> {
     const LOOKBACK_BYTES: u64 = 8 * 1024;
-    let masker = api.engine().masker(&[task.task.clone()].into(), None).await?;
-    if !masker.is_empty() {
+    let sensitive = api.engine().sensitive_data_of(&task.task).await?;
+    let masker = sensitive.masker();
+    if sensitive.errors.hides_log(&task.task, step) {
+        page.text = format!("{MASK}\n");
+    } else if page.offset > 0 && !masker.is_empty() {
         let from = page.offset.saturating_sub(LOOKBACK_BYTES);
         let before =
             read_log(api.engine(), api.blobs(), task, step, Some(page.attempt), from).await?;
