@@ -215,7 +215,7 @@ impl Filter {
         json: &str,
     ) -> Result<String, ApiError> {
         let parse =
-            |json| serde_json::from_str::<Value>(json).map_err(|it| ApiError::internal(&it));
+            |json: &str| serde_json::from_str::<Value>(json).map_err(|it| ApiError::internal(&it));
         let mut value = parse(json)?;
         if !self.is_state {
             // First, because any other mask would make a copy of an error unrecognisable.

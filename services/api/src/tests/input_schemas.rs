@@ -128,9 +128,10 @@ async fn every_form_of_a_start_is_converted_and_validated() {
     let trigger = json!({ "function": "other", "key": "${{ event.body.order }}" });
     let applied = world.send("own", "PUT", "/v1/triggers/t", trigger).await;
     assert_eq!(applied.status, 200, "{}", applied.json());
-    let (path, event) = ("/v1/triggers/t/events", json!({ "order": 1, "cents": "twenty" }));
+    let (path, event) =
+        ("/v1/triggers/t/events", json!({ "body": { "order": 1, "cents": "twenty" } }));
     assert_eq!(world.invalid_fields("POST", path, event).await, ["/input/cents"]);
-    world.ok("own", path, json!({ "order": 1, "cents": "2" })).await;
+    world.ok("own", path, json!({ "body": { "order": 1, "cents": "2" } })).await;
     assert_eq!(world.claim("main").await["input"], json!({ "order": "1", "cents": 2 }));
 }
 
@@ -139,12 +140,10 @@ async fn a_message_is_converted_and_validated_even_if_it_waits_for_handlers() {
     let world = installation().await;
     let schema = json!({ "properties": { "message": { "type": "integer" } } });
     world.deploy(json!({ "conversation": {}, "parameters": schema }), json!({})).await;
-    let message = |payload| {
-        json!({ "key": "k", "payload": payload,
-            "start": { "function": "other", "wait_for_handlers": true } })
-    };
-    assert_eq!(world.invalid_fields("POST", "/v1/signals", message("twenty")).await, ["/payload"]);
-    world.ok("own", "/v1/signals", message("20")).await;
+    let message = |payload| json!({ "message": payload, "options": { "wait_for_handlers": true } });
+    let path = "/v1/conversations/other/messages?key=k";
+    assert_eq!(world.invalid_fields("POST", path, message("twenty")).await, ["/payload"]);
+    world.ok("own", path, message("20")).await;
     assert_eq!(world.claim("main").await["input"], json!({ "message": 20 }));
 }
 
