@@ -35,7 +35,7 @@ class LocalSteps(FunctionTest):
         @self.app.task
         async def support() -> list[str]:
             account.set("acme")
-            return await asyncio.gather(*(step() for step in steps))
+            return [*await asyncio.gather(*(step() for step in steps))]
 
         first = self.serve(cache_size=0)
         self.suspended(handle := support.start(), "approved-1")

@@ -64,7 +64,7 @@ class SensitiveTest(FunctionTest):
         with self.assertLogs("standfast") as logs:
             self.blocked(handle := pay.start())
         self.assertEqual(self.runs, [SECRET] * 2)
-        views = [self.cli(command, handle.id) for command in ("explain", "events")]
+        views = [self.cli("explain", handle.id), self.cli("events", handle.id, "--json")]
         for text in *views, self.client.logs(handle.id, "charge-1"), "".join(logs.output):
             self.assertNotIn(SECRET, text)
             self.assertIn("[masked]", text)

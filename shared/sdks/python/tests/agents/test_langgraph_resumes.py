@@ -21,7 +21,7 @@ from standfast.testing import run_task
 from world import World
 
 no_delays = mock.patch("standfast.langgraph._resumes.READ_BACK_DELAYS_SECONDS", [0] * 5)
-without_options = mock.patch("standfast.langgraph._tools.check_outside_task", lambda *_: None)
+without_options = mock.patch("standfast.langgraph._tools.is_guarded", lambda _: False)
 """Stands for another program, which runs the graph without Standfast's options."""
 
 

@@ -13,8 +13,6 @@ from standfast.testing import replay, run_task
 from world import World
 
 CART = Cart()
-JOBS: list[int] = []
-CACHE: dict[str, int] = {}
 
 
 def restart() -> None:
@@ -100,18 +98,3 @@ def test_stated_changes_are_applied_once(world: World, then: str) -> None:
         handle = world.client.task(world.client.fork(handle.id)["id"])
     world.answer(handle, "approval", "approve")
     assert world.finish(handle) == (0 if then == "restart" else 5)
-
-
-def enqueue(_: Cart) -> None:
-    CART.total = CACHE["total"] = 80
-    JOBS.append(1)
-
-
-def test_a_global_that_a_restart_would_lose_is_refused() -> None:
-    async def main() -> int:
-        await use("enqueue", CART, enqueue)
-        return len(JOBS)
-
-    restart()
-    with pytest.raises(Exception, match="enqueue changed `JOBS`"):
-        run_task(App().task(main))

@@ -153,12 +153,17 @@ def test_a_module_level_context_needs_its_changes(world: World, run: Any) -> Non
     assert (world.finish(handle), CART.items) == ("paid", [])
 
 
-def test_a_tool_that_only_reads_continues(world: World) -> None:
-    async def pay(ctx: pydantic_ai.RunContext[Cart]) -> str:
+@dataclass(frozen=True)
+class Quote:
+    price: int = 3
+
+
+def test_a_tool_with_a_frozen_context_continues(world: World) -> None:
+    async def pay(ctx: pydantic_ai.RunContext[Quote]) -> str:
         return charge(ctx.deps.price)
 
     prompt = world.model.script(PAY, results)
-    handle = world.start(lambda it: run_pydantic(world.model.url, it, Cart(), pay), prompt)
+    handle = world.start(lambda it: run_pydantic(world.model.url, it, Quote(), pay), prompt)
     world.answer(handle, "uncertain_effect", "happened", receipt="paid")
     assert world.finish(handle) == "paid"
 

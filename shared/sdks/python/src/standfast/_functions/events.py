@@ -134,8 +134,7 @@ class Events:
         self._alarm: asyncio.TimerHandle | None = None
         self._alarm_for: Timer | None = None
         self._jobs = 0
-        #: With their functions and arguments.
-        self.running_jobs: dict[Job, Any] = {}
+        self.running_jobs: dict[Job, None] = {}
         #: Every event that the code has created during a replay, even if it is over.
         self._by_position: dict[str, Event] = {}
         self._groups: defaultdict[tuple[object, ...], list[Event]] = defaultdict(list)
@@ -183,13 +182,13 @@ class Events:
             function = functools.partial(context.run, function)
         if not self.is_durable:
             return submit(executor, function, *args)
-        job = self._track(submit(executor, function, *args), (function, args))
+        job = self._track(submit(executor, function, *args))
         self.code.waits.add(job, Wait.IO)
         return job.outer
 
-    async def await_thread(self, work: Awaitable[Any], code: Any) -> Any:
+    async def await_thread(self, work: Awaitable[Any]) -> Any:
         """Awaits a thread that a library manages, and makes its end an event."""
-        job = self._track(OwnFuture(loop=self.code.loop), code)
+        job = self._track(OwnFuture(loop=self.code.loop))
         try:
             try:
                 ended = Returned(await work)
@@ -204,10 +203,10 @@ class Events:
     def has_running_thread(self) -> bool:
         return len(self.running_jobs) > self.code.waits.blocked_threads
 
-    def _track(self, inner: asyncio.Future[Any], code: Any) -> Job:
+    def _track(self, inner: asyncio.Future[Any]) -> Job:
         job = Job(self._key("job", -1), inner)
         self._jobs += 1
-        self.running_jobs[job] = code
+        self.running_jobs[job] = None
         self._remember(job)
         note_work(job.outer)
         job.inner.add_done_callback(lambda _: self._job_ended(job))

@@ -54,7 +54,7 @@ def _wrap_anyio() -> None:
         async def run_in_thread(*args: Any, **kwargs: Any) -> Any:
             owner, work = _owner(), run(*args, **kwargs)
             if owner and owner.events.is_durable and owner.loop is asyncio.get_running_loop():
-                work = owner.events.await_thread(work, args)
+                work = owner.events.await_thread(work)
             return await work
 
         module.AsyncIOBackend.run_sync_in_worker_thread = classmethod(run_in_thread)

@@ -36,7 +36,6 @@ class Branch:
         self._responses: SimpleQueue[Returned] = SimpleQueue()
         self._request: Awaitable[Any] | Returned = Returned()
         self._yielded: asyncio.Future[None]
-        self.code: Callable[[], Any]
         self._thread: threading.Thread
         self._watchdog: asyncio.TimerHandle
         self._has_turn = self._is_cancelled = False
@@ -51,7 +50,7 @@ class Branch:
         return self._responses.get().unwrap()
 
     async def run(self, code: Callable[[], Any], context: contextvars.Context) -> Any:
-        self.code, context = code, context.copy()
+        context = context.copy()
         context.run(origin.set, origin.get())
         self._thread = threading.Thread(
             target=context.run, args=[self._main, code], name="standfast-task", daemon=True

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import copy
 import dataclasses
-from typing import Any, get_args, get_origin
+import functools
+import sys
+from typing import Any, get_args, get_origin, get_type_hints
 
 from langchain_core.messages import BaseMessage
 from langgraph.prebuilt import ToolRuntime
@@ -36,8 +38,22 @@ def _without_messages(state: Any) -> Any:
 
     fields = records.fields_of(state) if is_record(type(state)) else state
     if isinstance(fields, dict) and any(map(is_history, fields.values())):
-        return {key: it for key, it in fields.items() if not is_history(it)}
+        private = _private_keys(sys.modules.get("langchain.agents.middleware.types"))
+        return {key: it for key, it in fields.items() if not (is_history(it) or key in private)}
     return None if is_history(state) else state
+
+
+@functools.cache
+def _private_keys(middleware: Any) -> frozenset[str]:
+    """Returns the state in which LangChain's own middleware counts calls and notes edits."""
+
+    def is_private(hint: Any) -> bool:
+        return hint is middleware.PrivateStateAttr or any(map(is_private, get_args(hint)))
+
+    classes = middleware.AgentMiddleware.__subclasses__() if middleware else ()
+    schemas = {it.state_schema for it in classes if it.__module__.startswith("langchain.")}
+    hints = (get_type_hints(it, include_extras=True).items() for it in schemas)
+    return frozenset(key for each in hints for key, hint in each if is_private(hint))
 
 
 def copied(value: Any, own: Copy | None) -> Any:
