@@ -181,8 +181,8 @@ pub const REPEATED_CALLS_FORMAT: u32 = 22;
 pub const UNSAVED_TURN_FORMAT: u32 = 23;
 /// The format of detached tasks that may repeat an earlier one: an older program would not wait.
 pub const REPEATED_START_FORMAT: u32 = 24;
-/// The format of local calls, the contexts of tools and conditional approvals. An older program
-/// would run a step in another process, and under an approval that does not cover it.
+/// The format of local calls, the contexts of tools, conditional approvals, apps and the slots of
+/// tasks. An older program would run a step in another process, or without its approval or slot.
 pub const FLOOR_FORMAT: u32 = 25;
 /// The maximum number of guards that a step stores. The nearest ones are kept.
 pub const GUARDS_MAX: usize = 16;

@@ -160,6 +160,7 @@ impl Change {
     fn format(&self) -> u32 {
         match self {
             Self::StepReady { is_exempt: true, .. }
+            | Self::LimitsPassed(_)
             | Self::JournalChanged(JournalChange::Withdrawn { .. }) => FLOOR_FORMAT,
             Self::StepHeld { hold, .. } if hold.asked.iter().any(|it| it.is_end_user()) => {
                 FLOOR_FORMAT
@@ -192,7 +193,6 @@ impl Change {
 
     fn older_format(&self) -> u32 {
         match self {
-            Self::LimitsPassed(_) => FORMAT,
             Self::StepThrottled(_) | Self::StepUnthrottled(_) | Self::StartReached => FLOW_FORMAT,
             Self::FunctionSuspended(_)
             | Self::JournalChanged(_)
