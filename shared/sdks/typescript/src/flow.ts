@@ -53,7 +53,7 @@ export type DelayedStart = ({ in?: string; at?: never } | { at?: string | Date; 
 
 /** The flow control options of a step. */
 export interface StepFlow {
-  /** A number is the maximum that run at once. A task keeps its slot until it ends. */
+  /** A number is the maximum that run at once. A task counts until it ends, also while it waits. */
   concurrency?: number | ConcurrencyLimit;
   /** Limits how often attempts start. */
   rate?: RateLimit;

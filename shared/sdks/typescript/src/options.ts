@@ -1,7 +1,7 @@
 // Rejects misspelled options, which JavaScript callers would otherwise not notice.
 
 /** A known name is suggested if at most this share of its letters differs. */
-const DIFFERENCE_MAX = 0.4;
+const DIFFERENCE_MAX = 0.45;
 
 export function checkOptions(options: object, known: readonly string[]): void {
   if (typeof options !== "object" || options === null) {

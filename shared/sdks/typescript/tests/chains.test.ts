@@ -187,12 +187,12 @@ test("a caller's lease keeps the definition's approvals and thresholds", async (
   const job = app.task("unserved", () => 1, {
     lease: { approve: ["irreversible"], limits: { usd: { ask: 1, limit: 2 } } },
   });
-  const task = await job.start(undefined, { lease: { approve: [], limits: { usd: 5 } } });
+  const task = await job.start(undefined, { lease: { approve: [], limits: { usd: 1.5 } } });
   expect((await rig.client.lease(task.id)).limits).toMatchObject([
-    { ask_micros: 1_000_000, limit_micros: 5_000_000 },
+    { ask_micros: 1_000_000, limit_micros: 1_500_000 },
   ]);
-  const pay = () => runStep("pay", () => 1, { effect: "irreversible" });
-  const child = app.task("guarded", pay, { lease: { approve: ["irreversible"] } });
+  const pay = app.step("pay", () => 1, { effect: "irreversible" });
+  const child = app.task("guarded", () => pay(), { lease: { approve: ["irreversible"] } });
   const parent = app.task("parent", () => child(undefined, { lease: { approve: [] } }));
   await expect(runTask(parent)).rejects.toThrow("would wait forever");
 });

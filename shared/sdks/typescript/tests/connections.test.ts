@@ -7,7 +7,7 @@ import { createServer } from "node:http";
 import * as https from "node:https";
 import { describe, expect, test } from "vitest";
 import { type Address, Client, ConfigurationError, TaskCancelled, Worker } from "../src/index.js";
-import { BINARY, gate, listen, ReverseProxy, Rig, until } from "./rig.js";
+import { gate, listen, ReverseProxy, Rig, until } from "./rig.js";
 
 const rig = new Rig();
 
@@ -143,9 +143,6 @@ test("a local worker and client follow their server across a restart", async () 
   const handle = await rig.client.startPlan({ kind: "restart", steps });
   const result = handle.result();
   await rig.server.kill();
-  // From then on the server requires a token, which the client must read again.
-  const create = ["token", "create", "--role", "admin", "--principal", "user:ana"];
-  execFileSync(BINARY, create, { cwd: rig.server.folder });
   await rig.server.start();
   await handle.signal("go");
   expect(await result).toBe("back");

@@ -53,7 +53,7 @@ test("outside a task, definitions are plain typed functions", async () => {
   const byName = () => app.client.startFunction<typeof job>("job", { ms: 0 }).result();
   expectTypeOf(byName).returns.resolves.toBeString();
   expectTypeOf(job.start).parameter(0).toEqualTypeOf<{ ms: number }>();
-  expect(await job({ ms: 0 })).toBe("1970-01-01T00:00:00.000Z");
+  expect(await job.function({ ms: 0 })).toBe("1970-01-01T00:00:00.000Z");
   expect((await runHandler(stamp, { ms: 0 })).logs).toEqual(["stamping"]);
   // @ts-expect-error the input is checked
   await expect(stamp({ seconds: 0 })).rejects.toThrow(/output\.at/);
@@ -71,7 +71,7 @@ test("misuse names the problem", async () => {
   await expect(runTask(taskOf(() => call("other")))).rejects.toThrow(/other is not defined/);
   await expect(runTask(taskOf(currentAttempt))).rejects.toThrow(/only available in a step/);
   await expect(sleep(1)).rejects.toThrow(/only available in a running task/);
-  await expect(nested([])).rejects.toThrow(/must be an object/);
+  await expect(nested.function([])).rejects.toThrow(/must be an object/);
   expect(() => app.task("inner", () => 1)).toThrow(/already defined/);
   expect(() => app.step("timer", () => 1)).toThrow(/built in/);
   // @ts-expect-error the option is `retry`
@@ -175,7 +175,7 @@ test("calls beyond the open and local limits wait their turn", async () => {
   };
   const job = taskOf(() => Promise.all(Array.from({ length: 1100 }, () => runStep("work", work))));
   expect((await runTask(job)).calls).toHaveLength(1100);
-  expect(peak).toBe(16);
+  expect(peak).toBe(24);
 });
 
 test("replay accepts patched code and rejects changed code", async () => {
@@ -208,7 +208,7 @@ test("patched is decided per scope, and is true outside a task", async () => {
   const job = taskOf(() => [..."aab"].map((name) => scope(name, () => patched("v2"))));
   const { journal } = await crashAtEveryBoundary(job);
   expect(journal.entries.map(({ step }) => step)).toEqual(["a.patched.v2-1", "b.patched.v2-1"]);
-  expect(await job()).toEqual([true, true, true]);
+  expect(await job.function()).toEqual([true, true, true]);
 });
 
 test("misspelled fakes and approvals are rejected", async () => {
@@ -246,11 +246,12 @@ test("delayed answers race native timers in skipped time", async () => {
   const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
   onTestFinished(() => warn.mockRestore());
   const limited = () => ({ signal: AbortSignal.timeout(600_000) });
-  const job = taskOf(async () => {
+  const app = new App();
+  const pay = app.step("pay", () => "paid", { approval: true });
+  const job = app.task("job", async () => {
     await delay(3_600_000);
-    const pay = { approval: true, effect: "irreversible", ...limited() } as const;
     return [
-      await runStep("pay", () => "paid", pay).catch(() => "late"),
+      await pay({}, limited()).catch(() => "late"),
       await call("slow", {}, { interruptible: true, ...limited() }).catch(() => "late"),
       await waitForSignal("go", limited()).catch(() => "late"),
     ];

@@ -52,7 +52,7 @@ test("inputs and exact results keep their types through steps, children and repl
   expectTypeOf(output.results).toEqualTypeOf<(typeof RICH)[]>();
   expect(output).toEqual({ results: [RICH, RICH], isUndefined: true });
   expect(await rig.client.start(local, RICH).result()).toEqual(RICH);
-  expect(await child(RICH)).toEqual(RICH);
+  expect(await child.function(RICH)).toEqual(RICH);
 });
 
 test("a result that loses its type is reported, or fails if it must be exact", async () => {

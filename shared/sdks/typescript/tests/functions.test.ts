@@ -216,23 +216,26 @@ test.each(["step", "background job"])("cancellation reaches a running %s", async
   expect(after).not.toHaveBeenCalled();
 });
 
-test("a step's options apply everywhere unless a call overrides them", async () => {
+test("a step's options apply everywhere, even if a call waives them", async () => {
   const app = rig.app();
   const undo = app.step("repay", () => null);
   const options = { approval: true, effect: "irreversible", undo } as const;
   const pay = app.step("pay", (_, attempt) => Boolean(attempt.effectKey), options);
   const job = app.task(
     "payer",
-    async () => (await pay({}, { approval: false })) && call<boolean>("pay"),
+    async () => (await pay()) && call<boolean>("pay", {}, { approval: false }),
   );
   const early = await rig.client.start(pay, {}, { waitForHandlers: true });
   await rig.answer(early.id, "main", "approve");
   rig.serve(app);
   await rig.online("pay");
-  const [named, called] = [await rig.client.start<boolean>("pay"), await job.start()];
+  const [named, called] = [
+    await rig.client.start<boolean>("pay", {}, { approval: false }),
+    await job.start(),
+  ];
   await rig.answer(named.id, "main", "approve");
-  await rig.answer(called.id, "pay-2", "approve");
-  for (const task of [early, named, called, await rig.client.start(pay, {}, { approval: false })]) {
+  for (const step of ["pay-1", "pay-2"]) await rig.answer(called.id, step, "approve");
+  for (const task of [early, named, called]) {
     expect(await rig.result(task)).toBe(true);
   }
 });

@@ -19,7 +19,7 @@ export class Rig {
 
   constructor() {
     beforeAll(async () => {
-      this.server = await localServer({ binary: BINARY, env: process.env });
+      this.server = await localServer({ binary: BINARY, env: { ...process.env } });
       this.client = this.server.client;
       process.env.STANDFAST_TOKEN = this.server.token; // For the clients that get only a URL.
     });

@@ -79,7 +79,8 @@ describe("on a server", () => {
 
   async function status(): Promise<Schemas["TaskResult"]> {
     const url = `${rig.server.url}/v1/tasks/${handle.id}/result?follow=true`;
-    return (await (await fetch(url)).json()) as Schemas["TaskResult"];
+    const headers = { authorization: `Bearer ${rig.server.token}` };
+    return (await (await fetch(url, { headers })).json()) as Schemas["TaskResult"];
   }
 
   function held(matches: (hold: Json) => boolean): Promise<Schemas["InboxItem"]> {

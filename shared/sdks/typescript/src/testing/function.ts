@@ -28,6 +28,8 @@ import { ChildCall, VALUES, WAITS } from "./waits.js";
 
 /** The server's limit for a task. */
 const STEPS_MAX = 10_000;
+/** The default `concurrency` of a worker. */
+const SPARE_SLOTS = 8;
 
 /** A task's function, or with `unwinds`, the step that runs that function's cleanup. */
 export class FunctionStep extends Attempted {
@@ -118,7 +120,8 @@ export class FunctionStep extends Attempted {
     });
     const input = copy(this.fields.args, "input");
     const limited = task.lease?.limited ?? [];
-    const host: Omit<FunctionHost, "signal"> = {
+    let spares = 0;
+    const host: Omit<FunctionHost, "signal" | "spareSlots"> = {
       claim: {
         task: task.id,
         step: this.id,
@@ -128,14 +131,15 @@ export class FunctionStep extends Attempted {
         ...world.origin,
       },
       isDraining: false,
-      spareSlots: Infinity,
       clock: () => world.clock.now,
       log: (line) => void world.record.logs.push(line),
       wake: () => this.wake(),
       handler: (name) => world.fake(name).handler ?? task.definition.registry.steps.get(name)?.run,
       sync: async (request) => this.sync(copy(request, "request")),
-      runCall: async ({ step }, handler) => {
+      runCall: async ({ step }, handler, isSpare) => {
+        spares += Number(isSpare);
         await Promise.race([(this.calls.get(step) as HandlerStep).runLocally(handler), detached]);
+        spares -= Number(isSpare);
         return undefined;
       },
     };
@@ -143,7 +147,17 @@ export class FunctionStep extends Attempted {
     this.cached = this.exception = undefined;
     this.status = "running";
     const work = async (signal: AbortSignal) => {
-      const driver = new Driver({ ...host, signal }, task.definition, cached);
+      const driver = new Driver(
+        {
+          ...host,
+          signal,
+          get spareSlots() {
+            return SPARE_SLOTS - spares;
+          },
+        },
+        task.definition,
+        cached,
+      );
       const exit = await driver.run();
       if (exit === "suspended") this.cached = driver.execution;
       return signal.aborted ? undefined : exit;

@@ -16,6 +16,7 @@ export interface JsonSchema {
   items?: JsonSchema;
   prefixItems?: JsonSchema[];
   patternProperties?: object;
+  $comment?: string;
   $ref?: string;
   $defs?: Record<string, JsonSchema>;
   definitions?: Record<string, JsonSchema>;
@@ -36,6 +37,8 @@ type ZodType = { _zod: { optin?: string; def: { type: string } } };
 const DEPTH_MAX = 8;
 /** Lookarounds and backreferences. The server rejects them, so only the task checks such a pattern. */
 const BACKTRACKING = /\(\?<?[=!]|\\[1-9k]/;
+/** Marks a type that has no JSON Schema, but still needs a value. */
+const BUILT_IN = "built-in";
 const BOUNDS = ["minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum"];
 
 /** Returns the JSON Schema of the values that a schema accepts. */
@@ -104,7 +107,9 @@ export function shapeOf(root: JsonSchema): JsonSchema {
     const fields = Object.entries(node.properties).map(([name, it]) => [name, inner(it)] as const);
     const properties = Object.fromEntries(fields);
     // A field of any type may be `undefined`, and is then omitted.
-    const required = (node.required ?? []).filter((name) => properties[name]?.type);
+    const required = (node.required ?? []).filter(
+      (name) => properties[name]?.type || node.properties?.[name]?.$comment === BUILT_IN,
+    );
     const isOpen = node.additionalProperties !== false || node.patternProperties !== undefined;
     return { ...shape, properties, required, additionalProperties: isOpen };
   };
@@ -126,6 +131,7 @@ function withTypeTags(shape: JsonSchema): JsonSchema {
 /** Zod accepts more than its JSON Schema says with `catch`, `preprocess` and optional items. */
 function widen({ zodSchema, jsonSchema }: ZodNode): void {
   const { type, in: first, element } = zodSchema._zod.def;
+  if (["date", "bigint", "set", "map"].includes(type)) jsonSchema.$comment = BUILT_IN;
   if (element?._zod.optin === "optional") delete jsonSchema.items;
   if (type !== "catch" && first?._zod.def.type !== "transform") return;
   for (const keyword of Object.keys(jsonSchema)) Reflect.deleteProperty(jsonSchema, keyword);

@@ -50,7 +50,7 @@ export class Intake {
     try {
       while (!signal.aborted) {
         const announced = await this.retrying(() => this.announce(false, signal));
-        await this.retrying(() => this.schedules.apply(signal));
+        await this.retrying(() => this.schedules.apply(build, signal));
         if (!announced || signal.aborted) return;
         if (!wasAccepted) onAccepted?.(this.queues);
         wasAccepted = true;

@@ -28,10 +28,10 @@ export class DeclaredSchedules {
   }
 
   /** Applies each schedule only once, so that a reconnection cannot undo a newer deployment. */
-  async apply(signal: AbortSignal): Promise<void> {
+  async apply(build: string, signal: AbortSignal): Promise<void> {
     for (const [name, { task, http }] of this.pending) {
       const { queue = "default" } = task.options;
-      const owner = this.app && { declared: true, app: this.app.name, queue };
+      const owner = this.app && { declared: true, app: this.app.name, queue, build };
       const body = { ...task.schedule, function: task.name, ...owner };
       await http.once({ method: "PUT", path: ["schedules", name], body }, signal).catch((error) => {
         throw error instanceof ApiError && !error.passes ? rejection(task.name, error) : error;

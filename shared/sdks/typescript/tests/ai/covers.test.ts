@@ -6,7 +6,7 @@ import { expect, test, vi } from "vitest";
 import { CoveredContext } from "../../src/ai/covered-context.js";
 import { type DurableOptions, delegate, durable, durableTools, unrecorded } from "../../src/ai.js";
 import { App, currentAttempt, runStep, type StepOptions, waitForSignal } from "../../src/index.js";
-import { crashAtEveryBoundary, runTask } from "../../src/testing.js";
+import { runTask } from "../../src/testing.js";
 import type { Json } from "../models/wire-formats.js";
 import { gate, until } from "../rig.js";
 import { AgentRig, ask } from "./agent-rig.js";
@@ -88,18 +88,17 @@ test("the changes of a guarded tool reach the task's own objects, and are replay
     context.items[0].price = 0;
     context.seen.add("a");
   });
-  const task = new App().task("shop", async () => {
+  const task = await rig.start(async () => {
     const kept = { price: 2 };
     const context = { items: [{ price: 1 }, kept], seen: new Set() };
     await run(context);
+    await waitForSignal("go");
     return [context.items.length, context.items[0] === kept, kept.price, [...context.seen]];
   });
-  expect((await crashAtEveryBoundary(task, undefined, APPROVES)).output).toEqual([
-    1,
-    true,
-    0,
-    ["a"],
-  ]);
+  await rig.answer(task.id, "charge-1", "approve");
+  await rig.suspended(task.id, "signal.go-1");
+  await task.signal("go");
+  expect(await rig.result(task)).toEqual([1, true, 0, ["a"]]);
 });
 
 test.each(["option", "lease"])("a tool that its task creates is refused (%s)", async (asker) => {
@@ -110,7 +109,9 @@ test.each(["option", "lease"])("a tool that its task creates is refused (%s)", a
     return ask(durable({ model, tools }, { tools: { charge } }));
   };
   const task = new App().task("shop", body, { lease: { approve: ["irreversible"] } });
-  await expect(runTask(task, { cents: 10 }, asker === "lease" ? APPROVES : {})).rejects.toThrow("its task has created it");
+  await expect(runTask(task, { cents: 10 }, asker === "lease" ? APPROVES : {})).rejects.toThrow(
+    "its task has created it",
+  );
   expect(pay).not.toHaveBeenCalled();
 });
 

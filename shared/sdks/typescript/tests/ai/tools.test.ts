@@ -172,13 +172,26 @@ test("if needsApproval throws, the task fails and the tool does not run", async 
 
 test.each([
   [{ cents: 500 }, "refunded 500"],
-  [{ cents: "many" }, "the modified arguments are invalid"],
-  [{ cents: 5, currency: "EUR" }, "would change or drop the modified `currency`"],
+  [{ cents: 13 }, "the modified arguments are invalid"],
+  [{ cents: 5.5 }, "would change or drop the modified `cents`"],
 ])("an approver modifies the arguments to %j", async (input, expected) => {
   const { model } = await scripted(calling(["refund", { cents: 1999 }]));
-  const task = await rig.start(() => ask(durable({ model, tools: refunds(true).tools })));
+  const cents = z.number().refine((it) => it !== 13).transform(Math.round);
+  const tools = { refund: { ...refunds(true).tools.refund, inputSchema: z.object({ cents }) } };
+  const task = await rig.start(() => ask(durable({ model, tools })));
   await rig.answer(task.id, "refund-1", "modify", { input });
   expect(await rig.result(task)).toContain(expected);
+});
+
+test("the server refuses modified arguments of the wrong shape", async () => {
+  const { model } = await scripted(calling(["refund", { cents: 1999 }]));
+  const { tools, sent } = refunds(true);
+  const task = await rig.start(() => ask(durable({ model, tools })));
+  for (const input of [800, { cents: "many" }, { cents: 5, currency: "EUR" }]) {
+    const answer = rig.answer(task.id, "refund-1", "modify", { input });
+    await expect(answer).rejects.toMatchObject({ status: 422 });
+  }
+  expect(sent()).toEqual([]);
 });
 
 test("a standing approval covers the tool's later calls", async () => {
