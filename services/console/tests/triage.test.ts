@@ -129,7 +129,9 @@ test("the cancel preview follows the mode, and counts the steps that it omits", 
   await region("ask: approval").waitFor();
   await button("Cancel task…").click();
   await dialog().getByText("Keep side effect of book (room 4): undo mode would undo it").waitFor();
-  await dialog().getByText("Skip ask (on hold: approval)").waitFor();
+  await dialog()
+    .getByText("Skip ask (on hold: approval, with its irreversible side effect)")
+    .waitFor();
   await dialog().getByText("Not listed 190 more steps").waitFor();
   await dialog().getByRole("radio", { name: /^undo/ }).check();
   await expect
