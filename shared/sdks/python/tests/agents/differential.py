@@ -27,6 +27,7 @@ from dataclasses import dataclass, field
 from multiprocessing.process import BaseProcess
 from pathlib import Path
 from typing import Any, TypeVar
+from unittest import mock
 
 import pytest
 
@@ -244,8 +245,10 @@ def compare(cases: Sequence[Case], *, isolate: bool = False) -> dict[str, Compar
     with tempfile.TemporaryDirectory() as name, contextlib.closing(Server()) as server:
         plain = _run_plainly(cases, Path(name, "plain"), isolate)
         server.start()
-        task = _Tasks(cases, Path(name, "task"), server).run(kills=False)
-        killed = _Tasks(cases, Path(name, "killed"), server).run(kills=True)
+        # Each case defines its tools in its task, only so that they can report to its `Env`.
+        with mock.patch("standfast._agents.covers.task_variable", lambda *_: None):
+            task = _Tasks(cases, Path(name, "task"), server).run(kills=False)
+            killed = _Tasks(cases, Path(name, "killed"), server).run(kills=True)
     return {c.name: Comparison(*runs) for c, *runs in zip(cases, plain, task, killed, strict=True)}
 
 

@@ -120,7 +120,7 @@ class Runner:
         """Announces over HTTP before each connection: that tells an outage from a bad proxy."""
         # Only once, so that a reconnection cannot undo a newer deployment.
         if self._app and self._app.schedules and await self._retry(self._announce):
-            await self._retry(self._app.apply_schedules)
+            await self._retry(functools.partial(self._app.apply_schedules, self._link.build))
         delays, period = backoff(), POLLING_SECONDS[0]
         upgrade_error: StandfastError | None = None
         while (announced := await self._retry(self._announce)) and not self._stopping.is_set():

@@ -29,13 +29,14 @@ class DeclaredApp:
         """The server deletes the schedules that the app's newest build does not list."""
         return {"schedules": list(self.schedules), **({"app": self.name} if self.name else {})}
 
-    async def apply_schedules(self) -> None:
-        """Tries once. Idempotent."""
+    async def apply_schedules(self, build: str | None) -> None:
+        """Tries once. Idempotent. By `build`, the server ignores an outdated declaration."""
         session = Session(self.target)
         try:
             for name, schedule in self.schedules.items():
+                body = dumps({**schedule, **({"build": build} if build else {})})
                 try:
-                    await session.request(Call("PUT", path("schedules", name), dumps(schedule)))
+                    await session.request(Call("PUT", path("schedules", name), body))
                 except ApiError as error:
                     raise error if error.passes else _rejection(name, error) from None
         finally:
