@@ -29,7 +29,8 @@ export function Command({ text }: { text: string }) {
 /** An error message with its validation errors. */
 export function Failure({ error }: { error: Error | undefined }) {
   if (!error) return null;
-  const faults = error instanceof ApiError ? (error.problem.errors ?? []) : [];
+  const all = error instanceof ApiError ? (error.problem.errors ?? []) : [];
+  const faults = all.filter(({ pointer, message }) => error.message !== `${pointer}: ${message}`);
   return (
     <div class="failure" role="alert">
       <p>{error instanceof ApiError ? <ServerMessage text={error.message} /> : error.message}</p>
