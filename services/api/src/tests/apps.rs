@@ -157,11 +157,13 @@ async fn triggers_start_a_receiver_in_each_app() {
     for app in ["shop", "hr"] {
         apps.announce(own(app, json!({}))).await;
         let trigger = json!({ "exchange": "events", "plan": { "function": "sync", "queue": app },
-            "key": "k", "signal": { "name": app, "key": "k" } });
+            "routing_key": "#", "key": "${{ event.body.order }}",
+            "signal": { "name": app, "key": "${{ event.body.order }}" } });
         let path = format!("/v1/triggers/{app}");
+        let event = json!({ "id": app, "body": { "order": "17" } });
         let saved = apps.send("PUT", &path, trigger).await;
         assert_eq!(saved.status, 200, "{}", saved.json());
-        apps.0.ok("own", &format!("{path}/events"), json!({ "id": app, "body": {} })).await;
+        apps.0.ok("own", &format!("{path}/events"), event).await;
         assert_eq!(apps.poll(app, app).await.status, 200);
     }
 }

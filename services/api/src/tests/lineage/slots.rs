@@ -20,7 +20,8 @@ async fn first() -> Function {
 
 /// Submits another such task, and waits until its limit has queued it.
 async fn waiter(any: &Scenario) -> Scenario {
-    let plan = json!({ "kind": "test", "input": { "usd": 10 }, "steps": [exclusive()] });
+    let plan = json!({ "kind": "test", "input": { "usd": 10 }, "steps": [exclusive()],
+        "wait_for_handlers": true });
     let task = any.of(&any.ok("own", "/v1/tasks", plan).await["id"]);
     assert_waits(&task).await;
     task
@@ -40,7 +41,9 @@ async fn check_holders(task: &Scenario) {
 async fn assert_waits(task: &Scenario) {
     check_holders(task).await;
     assert!(task.claims_nothing().await);
-    assert_eq!(task.get("steps/main").await["waiting_for"], "concurrency");
+    while task.get("steps/main").await["throttled_by"].is_null() {
+        assert!(task.claims_nothing().await);
+    }
 }
 
 async fn assert_starts(task: &Scenario) -> Function {
