@@ -14,7 +14,7 @@ use standfast_domain::rules::Submission;
 use standfast_domain::rules::permissions::{Identity, Permission};
 use standfast_domain::schedule::{Calendar, Creator, RunOutcome, Schedule};
 use standfast_domain::state::index::{SEPARATOR, time_key};
-use standfast_domain::state::record::{FLOW_FORMAT, FORMAT, MAILBOX_FORMAT};
+use standfast_domain::state::record::{FLOOR_FORMAT, FLOW_FORMAT, MAILBOX_FORMAT};
 use standfast_domain::time::{Span, Time};
 
 use super::templates::{SCHEDULE, evaluate_input, run_body};
@@ -355,7 +355,7 @@ impl Automation<'_> {
         let commit = match after {
             Some(schedule) => {
                 let format = match schedule {
-                    Schedule { declaration: Some(_), .. } => FORMAT,
+                    Schedule { declaration: Some(_), .. } => FLOOR_FORMAT,
                     Schedule { key_owner: None, owner: None, .. } => FLOW_FORMAT,
                     _ => MAILBOX_FORMAT,
                 };
