@@ -48,7 +48,7 @@ impl ServiceInstallation {
         Self::start_with_broker(&amqp_url(), claim_length).await
     }
 
-    /// Like [`Self::start_with_broker`], with `appendfsync always`, so that nothing needs accepting.
+    /// Like [`Self::start_with_broker`], with `appendfsync always` and no accepted risk.
     pub async fn start_synced(amqp: &str, claim_length: &'static str) -> Self {
         Self::start_with_servers(
             PrivateRedis::start(&SYNCED_REDIS_OPTIONS).await,

@@ -117,7 +117,8 @@ async fn a_panic_is_an_answer_and_too_many_waits_are_refused() {
     let guarded = axum::Router::new().route("/broken", axum::routing::get(broken)).layer(
         axum::middleware::from_fn_with_state(world.api.clone(), crate::middleware::guard::guard),
     );
-    let answer = guarded.oneshot(request("GET", "/broken", &[], "")).await.unwrap();
+    let broken = super::or_as_owner(request("GET", "/broken", &[], ""));
+    let answer = guarded.oneshot(broken).await.unwrap();
     assert_eq!(answer.status(), 500);
     let all = world.api.waits.available_permits() as u32;
     let _taken = world.api.waits.clone().try_acquire_many_owned(all).unwrap();
