@@ -152,7 +152,9 @@ class Flow(FunctionTest):
         self.app.task(name="greet")(lambda name: name)
         self.serve()
         client = self.client
-        preview = client.preview_schedule("yearly", cron="0 0 1 1 *", function="greet")
+        preview = client.preview_schedule(
+            "yearly", cron="0 0 1 1 *", function="greet", input={"name": "a"}
+        )
         self.assertEqual(len(preview["next_runs"]), 5)
         client.apply_schedule("yearly", cron="0 0 1 1 *", function="greet", input={"name": "a"})
         runs = client.backfill_schedule("yearly", datetime(2020, 6, 1), datetime(2021, 6, 1))

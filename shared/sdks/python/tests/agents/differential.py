@@ -19,6 +19,7 @@ import functools
 import inspect
 import json
 import signal
+import sys
 import tempfile
 import time
 import traceback
@@ -236,6 +237,15 @@ class _Tasks:
         seen.spent = {meter: micros / 1_000_000 for meter, micros in spent.items()}
 
 
+def _without_guards() -> contextlib.ExitStack:
+    """Lets the reference runs use the cases' guarded tools, which refuse to run outside a task."""
+    stack = contextlib.ExitStack()
+    for name in ("_agents.runs", "openai_agents._tools", "langgraph._tools"):
+        if module := sys.modules.get(f"standfast.{name}"):
+            stack.enter_context(mock.patch.object(module, "guards", lambda _: []))
+    return stack
+
+
 def compare(cases: Sequence[Case], *, isolate: bool = False) -> dict[str, Comparison]:
     """Runs the cases in all three ways, on a server of their own.
 
@@ -243,7 +253,8 @@ def compare(cases: Sequence[Case], *, isolate: bool = False) -> dict[str, Compar
     change global state need `isolate`, which forks for the plain runs too.
     """
     with tempfile.TemporaryDirectory() as name, contextlib.closing(Server()) as server:
-        plain = _run_plainly(cases, Path(name, "plain"), isolate)
+        with _without_guards():
+            plain = _run_plainly(cases, Path(name, "plain"), isolate)
         server.start()
         # Each case defines its tools in its task, only so that they can report to its `Env`.
         with mock.patch("standfast._agents.covers.task_variable", lambda *_: None):

@@ -498,3 +498,9 @@ def test_a_guarded_tool_does_not_run_outside_a_task(world: World, agent: Any) ->
         asyncio.run(run(world.model.script(calls("mail"), "done")))
     with pytest.raises(UsageError, match="outside a task"):
         durable(tool(description="Mails.")(mail), effect="irreversible").invoke({})
+
+
+def test_neither_does_one_of_an_agent_without_the_capability(world: World) -> None:
+    own = pydantic_ai.Tool(lambda: 1, name="mail", metadata={"standfast": {"approval": True}})
+    with pytest.raises(UsageError, match="outside a task"):
+        asyncio.run(pydantic_ai.Agent("test", tools=[own]).run("Go"))

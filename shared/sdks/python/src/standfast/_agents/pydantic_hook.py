@@ -42,6 +42,8 @@ def _wrap(package: ModuleType) -> None:
                     "a Pydantic AI agent in a task needs the adapter; run "
                     f"`{install_command('pydantic-ai')}`, or run the agent in an @app.step"
                 ) from adapter
+        elif not isinstance(adapter := _adapter(), ImportError):
+            options = adapter.guarded(agent, options)
         return start(agent, *args, **options)
 
     package.Agent.iter = iter

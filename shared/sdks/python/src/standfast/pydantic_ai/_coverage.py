@@ -40,6 +40,14 @@ def covered(start: Callable[..., Any], agent: Agent[Any, Any], options: dict[str
     return cancellable(start, token) if token and is_in_task else start()
 
 
+def guarded(agent: Agent[Any, Any], options: dict[str, Any]) -> dict[str, Any]:
+    """Returns the options of a run outside a task, in which guarded tools refuse to run."""
+    capabilities = list(options.get("capabilities") or ())
+    if _has_durability([agent.root_capability, *capabilities]):
+        return options
+    return {**options, "capabilities": [*capabilities, StepGuard()]}
+
+
 def _implicit(agent: Agent[Any, Any], options: dict[str, Any]) -> Durability[Any]:
     capability: Durability[Any] = Durability()
     capability._is_implicit = True

@@ -51,7 +51,7 @@ def refuse_skipped_guards(tool_def: ToolDefinition, tool_steps: ToolSteps) -> No
 
 
 class StepGuard(AbstractCapability[Any]):
-    """For an agent without `Durability` that runs inside a step."""
+    """For an agent without `Durability` that runs inside a step or outside a task."""
 
     async def before_tool_execute(
         self,
