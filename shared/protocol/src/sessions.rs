@@ -10,6 +10,4 @@ pub struct SessionView {
     pub principal: String,
     /// The caller's roles, such as `admin` or `publisher`.
     pub roles: Vec<String>,
-    /// Always true, because every caller needs a token.
-    pub by_token: bool,
 }

@@ -69,6 +69,7 @@ async fn an_accepted_result_is_corrected_only_by_its_reviewer() {
     let main = task.claim("main").await;
     let mut review = call("accept-1", 0, json!({ "result": 1 }));
     (review["step"]["uses"], review["kind"]) = (json!("accept"), json!("inline"));
+    review["covers"] = json!({});
     review["step"]["approval"] = json!({ "by": ["user:ana"] });
     task.make(&main, review).await;
     task.answer("ana", "accept-1", "approve").await;

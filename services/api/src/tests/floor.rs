@@ -137,14 +137,14 @@ async fn a_functions_approvers_replace_those_that_its_submitter_named() {
     let start = json!({ "id": "child", "uses": "task", "with": { "plan": plan } });
     task.make(&main, with(call("child", 0, json!({})), json!({ "step": start }))).await;
     task.idle().await;
-    let child = task.of(&task.get("children").await["children"][0]["id"]);
+    let child = task.of(&task.get("steps/child/children").await["children"][0]["id"]);
     assert_eq!(child.question("pay").await["by"], json!(["user:ben"]));
 }
 
 #[tokio::test]
 async fn a_guarded_handler_does_not_run_as_an_undo() {
     let first = json!({ "id": "first", "uses": "other", "function": false,
-        "effect": "idempotent", "undo": { "uses": "echo" } });
+        "effect": "idempotent", "undo": { "uses": "echo", "with": {} } });
     let wait = json!({ "id": "wait", "uses": "timer", "with": { "for": "1h" } });
     let task = Scenario::start(json!([first, wait])).await;
     task.deploy(json!({}), finance()).await;

@@ -7,7 +7,7 @@ use super::policy::{payment, start_early};
 use super::scenario::{Scenario, with};
 
 fn local(id: &str, options: Value) -> Value {
-    with(payment(id, options), json!({ "kind": "local" }))
+    with(payment(id, with(json!({ "uses": "pay" }), options)), json!({ "kind": "local" }))
 }
 
 impl Scenario {
@@ -34,7 +34,7 @@ async fn a_function_waits_for_the_limit_of_its_step_without_a_worker() {
     let task = start_early().await;
     let limited = json!({ "concurrency": 1, "effect": "none" });
     let plan = json!({ "kind": "k", "wait_for_handlers": true,
-        "steps": [{ "id": "holder", "uses": "echo", "concurrency": 1 }] });
+        "steps": [{ "id": "holder", "uses": "echo", "concurrency": { "key": "pay", "max": 1 } }] });
     let main = task.claim("main").await;
     let holder = task.submit(plan).await.claim("holder").await;
     assert!(!task.starts(&main, &local("a", limited.clone())).await);

@@ -262,5 +262,6 @@ async fn effects_are_for_those_who_may_see_the_task() {
     let path = format!("/v1/tasks/{}/effects", task["id"].as_str().unwrap());
     assert_eq!(send("GET", path.clone(), &ana, String::new()).await.status, 200);
     assert_eq!(send("GET", path.clone(), &ben, String::new()).await.problem(), "not_found");
-    assert_eq!(world.get(&path).await.problem(), "unauthorized");
+    let anonymous = world.send_as_is(request("GET", &path, &[], "")).await;
+    assert_eq!(anonymous.problem(), "unauthorized");
 }

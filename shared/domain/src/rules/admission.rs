@@ -206,7 +206,7 @@ fn approved_closure(it: &mut Candidate<'_>) -> Verdict {
         Stage::Claim { .. } => true,
         Stage::Intent(_) => false,
     };
-    if !is_starting || !definition.is_approved_closure() {
+    if !is_starting || !definition.is_closure() || definition.plan.approval.is_none() {
         return Ok(None);
     }
     let name = definition.plan.uses.as_str();

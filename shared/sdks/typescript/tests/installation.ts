@@ -28,6 +28,7 @@ export class Installation {
     const port = String(await freePort());
     this.redis = `redis://127.0.0.1:${port}`;
     const options = ["--port", port, "--bind", "127.0.0.1", "--appendonly", "yes"];
+    options.push("--appendfsync", "always");
     await this.run("redis-server", options, /Ready to accept connections/);
     await this.run(BINARY, ["scheduler"], /scheduler (works|started)/);
   }

@@ -56,6 +56,5 @@ fn view(caller: &Caller) -> SessionView {
     SessionView {
         principal: identity.principal.to_string(),
         roles: identity.roles.iter().map(ToString::to_string).collect(),
-        by_token: true,
     }
 }

@@ -19,7 +19,7 @@ fn tool(calls: u32) -> Value {
 impl Function {
     /// Makes an inline call, and returns its claim if it starts.
     async fn inline(&mut self, id: &str, usd: u32, step: Value, kind: Value) -> Option<Value> {
-        self.call(id, json!({ "usd": usd }), step, kind).await;
+        self.call(id, json!({ "usd": usd }), with(step, json!({ "uses": "pay" })), kind).await;
         self.start_call(id).await
     }
 
@@ -166,6 +166,7 @@ async fn a_closure_waits_for_an_abandoned_one_with_its_name() {
     function.abandon("first").await;
     let mut again = with(call("again", 1, json!({ "usd": 5 })), closure());
     again["step"] = with(again["step"].take(), idempotent());
+    again["step"]["uses"] = json!("pay");
     function.task.make(&function.claim, again).await;
     assert_eq!(function.start_call("again").await, None);
     let hold = function.task.get("steps/again").await["hold"]["message"].to_string();

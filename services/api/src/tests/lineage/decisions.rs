@@ -113,7 +113,7 @@ async fn a_hold_from_an_earlier_release_also_refuses_keep_while_a_task_may_pay()
 #[tokio::test]
 async fn explain_does_not_predict_that_a_call_resumes_a_held_function() {
     let mut function = Function::begin().await;
-    function.call("pay", json!(1), json!({ "approval": true }), json!({})).await;
+    function.call("pay", json!(1), json!({ "approval": true, "effect": "none" }), json!({})).await;
     function.task.make(&function.claim, call("pay", 1, json!(2))).await;
     let next = &function.task.get("explain").await["next"];
     let of_main = next["steps"].as_array().unwrap().iter().filter(|it| it["step"] == "main");

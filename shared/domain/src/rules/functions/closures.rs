@@ -16,7 +16,7 @@ use crate::state::view::{Attempt, View};
 pub(super) fn is_replaced_by(view: &View, new: &NewCall) -> Result<bool, DecideError> {
     let id = &new.plan.id;
     let (stored, state) = (view.definition(id)?, view.step(id)?);
-    Ok(stored.is_approved_closure()
+    Ok(stored.needs_rewrite()
         && matches!(new.call.kind, CallKind::Step | CallKind::Local)
         && stored.plan.uses == new.plan.uses
         && !state.is_settled()

@@ -87,10 +87,13 @@ impl Definition {
         self.call.as_ref().is_some_and(|it| it.kind == CallKind::Inline && it.covers.is_none())
     }
 
-    /// Returns true for a closure that requires approval. It cannot run, but formats before 25 have
-    /// such calls, so a named step with the same name may take its place.
-    pub(crate) fn is_approved_closure(&self) -> bool {
-        self.is_closure() && self.plan.approval.is_some()
+    /// Returns true for a closure or method that a format before 25 stored with an approval. It can
+    /// no longer run, so a named step with the same name may take its place.
+    pub(crate) fn needs_rewrite(&self) -> bool {
+        let has_binds = self.call.as_ref().is_some_and(|call| call.binds.is_some());
+        self.is_closure()
+            && self.plan.approval.is_some()
+            && (has_binds || self.plan.literal.is_none())
     }
 
     /// Returns the stored values that a call receives besides its arguments, and their label.

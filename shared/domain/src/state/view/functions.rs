@@ -93,7 +93,7 @@ impl View {
     /// Returns true for a call whose result can stand for other arguments, because it has no side
     /// effect and nobody decides about it, or because it has to be rewritten as a named step.
     pub fn may_keep_result(&self, step: &StepId) -> Result<bool, DecideError> {
-        if self.definition(step)?.is_approved_closure() {
+        if self.definition(step)?.needs_rewrite() {
             return Ok(true);
         }
         let (plan, state) = (&self.definition(step)?.plan, self.step(step)?);
