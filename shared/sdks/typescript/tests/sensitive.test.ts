@@ -176,10 +176,13 @@ test.each(["together", "apart"])("a model declares its tools' fields, wrapped %s
   expect(reply).toContain('"toolName":"pay"');
 });
 
+// This is the last test, because the restart changes the admin's token.
 test("code that may not read a value gets an error instead of a mask", async () => {
   const roles = ["--principal", "service:shop", "--role", "publisher", "--role", "worker"];
   const env = { PATH: process.env.PATH, STANDFAST_DATA: rig.data };
+  await rig.server.kill();
   const { stdout } = await promisify(execFile)(BINARY, ["token", "create", ...roles], { env });
+  await rig.server.start();
   const address = { url: rig.server.url, token: stdout.trim() };
   const app = new App(address);
   const chat = app.conversation(

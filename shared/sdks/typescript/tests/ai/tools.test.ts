@@ -176,7 +176,10 @@ test.each([
   [{ cents: 5.5 }, "would change or drop the modified `cents`"],
 ])("an approver modifies the arguments to %j", async (input, expected) => {
   const { model } = await scripted(calling(["refund", { cents: 1999 }]));
-  const cents = z.number().refine((it) => it !== 13).transform(Math.round);
+  const cents = z
+    .number()
+    .refine((it) => it !== 13)
+    .transform(Math.round);
   const tools = { refund: { ...refunds(true).tools.refund, inputSchema: z.object({ cents }) } };
   const task = await rig.start(() => ask(durable({ model, tools })));
   await rig.answer(task.id, "refund-1", "modify", { input });
