@@ -1,14 +1,14 @@
 // A new call does not repeat the effect of a failed one, on a server and in the test kit.
 
 import { randomUUID } from "node:crypto";
-import { type ModelMessage, ToolLoopAgent, tool } from "ai";
+import { generateText, type ModelMessage, stepCountIs, ToolLoopAgent, tool } from "ai";
 import { expect, test } from "vitest";
 import { z } from "zod";
 import { durable } from "../src/ai.js";
 import { currentAttempt, Permanent, waitForSignal } from "../src/index.js";
 import { runTask } from "../src/testing.js";
-import { AgentRig, ask } from "./ai/agent-rig.js";
-import { messagesOf } from "./ai/portable.js";
+import { AgentRig } from "./ai/agent-rig.js";
+import { contextOf, messagesOf } from "./ai/portable.js";
 import { scripted } from "./ai/scripted-model.js";
 import { until } from "./rig.js";
 
@@ -136,20 +136,21 @@ function send(): string {
   return "refunded";
 }
 
-test("a tool that is tried again with other captured values is held", async () => {
+test("a tool that is tried again with another context is held", async () => {
   const { model } = await scripted(({ turn }) =>
     turn < 2 ? { calls: [["refund", {}]] } : { text: "Done" },
   );
   const app = rig.app();
   const job = app.task("counting", () => {
-    const context = { calls: 0 };
-    const execute = (): string => {
-      throw new Error(`no response to call ${++context.calls}`);
+    const execute = (_: object, options: object): string => {
+      throw new Error(`no response to call ${++contextOf<{ calls: number }>(options).calls}`);
     };
     const tools = { refund: tool({ inputSchema: z.object({}), execute }) };
-    return ask(durable({ model, tools }, { toolDefaults: { effect: "idempotent" } }));
+    const agent = durable({ model, tools }, { toolDefaults: { effect: "idempotent" } });
+    const settings = { ...agent, experimental_context: { calls: 0 }, stopWhen: stepCountIs(3) };
+    return generateText({ ...settings, prompt: "Hi" }).then(({ text }) => text);
   });
-  await expect(runTask(job, undefined)).rejects.toThrow("refund-2 repeats a failed call");
+  await expect(runTask(job, undefined)).rejects.toThrow("refund-2 may repeat a failed call");
   rig.serve(app);
   await rig.online(job.name);
   await expect((await job.start()).result()).rejects.toMatchObject({ reason: "effect_changed" });
