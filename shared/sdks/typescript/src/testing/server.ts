@@ -17,6 +17,8 @@ import type { WorkerOptions } from "../worker/worker.js";
 /** How long the server or a worker may take to start, on a busy CI machine. */
 const START_MS = 60_000;
 const LOG_CHARACTERS_MAX = 20_000;
+/** The public address. That in the endpoint file accepts only the owner's token. */
+const ADDRESS = /API at (http:\S+) /;
 
 export interface ServerOptions {
   /** Each app is pointed at the server, and gets a worker. */
@@ -95,8 +97,9 @@ export class LocalServer {
     await waitFor("the server", () => {
       if (failure) throw failure;
       const endpoint = this.endpoint();
-      if (!endpoint || endpoint.pid !== child.pid) return false;
-      [this.url, this.token] = [endpoint.url, endpoint.token];
+      const url = ADDRESS.exec(log)?.[1];
+      if (!url || !endpoint || endpoint.pid !== child.pid) return false;
+      [this.url, this.token] = [url, endpoint.token];
       return true;
     });
     this.client ??= await Client.local(this.data);
@@ -137,7 +140,7 @@ export class LocalServer {
     await rm(this.folder, { recursive: true, force: true });
   }
 
-  private endpoint(): { url: string; token: string; pid: number } | undefined {
+  private endpoint(): { token: string; pid: number } | undefined {
     try {
       return JSON.parse(readFileSync(join(this.data, "endpoint"), "utf8"));
     } catch {
