@@ -206,8 +206,11 @@ test("code that may not read a value gets an error instead of a mask", async () 
   expect(await (await turn.task()).status()).toMatchObject({ state: "completed" });
   await expect(turn.edit({ born: "[masked]" })).rejects.toThrow("real value");
   expect(await (await turn.task()).wait()).toMatchObject({ state: "completed" });
-  await expect(checked.start({ born: DATE }).result()).rejects.toMatchObject({
-    data: { born: "[masked]" },
-  });
+  const failure = await checked
+    .start({ born: DATE })
+    .result()
+    .catch((error) => error);
+  expect(failure).toMatchObject({ name: "TaskBlocked" });
+  expect(inspect(failure, { depth: null })).not.toMatch(/too young|1984-03/);
   expect(await checked.start({ born: new Date(0) }).result()).toEqual(DATE);
 });
