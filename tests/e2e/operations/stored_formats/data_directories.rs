@@ -195,6 +195,41 @@ async fn a_repeated_detached_payment_is_held_in_a_data_directory_in_format_24() 
     assert_eq!(run(&["result", second]).trim(), r#""paid by the new build""#);
 }
 
+#[tokio::test]
+async fn approved_closures_of_format_24_continue_as_named_steps() {
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path();
+    let _processes = serve_refunds(directory, "format-24-closures").await;
+    let run = |arguments: &[&str]| output_text(&binary::run(directory, arguments));
+    let page = binary::run_json(directory, &["list"], &[0]);
+    let task = page["tasks"][0]["id"].as_str().unwrap();
+    // The second closure was approved but has not run, and its approval cannot be carried over.
+    let request = run(&["approve", task, "--wait", "--yes"]);
+    assert!(request.contains(r#"refund {"cents":20}"#), "{request}");
+    let result: Value = serde_json::from_str(&run(&["result", task])).unwrap();
+    assert_eq!(result, json!(["10 paid by a closure", "20 paid by a step"]));
+    assert!(run(&["verify", task]).contains("the hash chain is intact"));
+}
+
+#[tokio::test]
+async fn a_task_keeps_its_slot_and_its_approval_in_a_data_directory_in_format_25() {
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path();
+    let _processes = serve_refunds(directory, "format-25").await;
+    let run = |arguments: &[&str]| output_text(&binary::run(directory, arguments));
+    let page = binary::run_json(directory, &["list"], &[0]);
+    let [second, first] = [0, 1].map(|it| page["tasks"][it]["id"].as_str().unwrap());
+    assert!(run(&["explain", second]).contains(&format!("held by {first}/main")));
+    run(&["approve", first, "--yes"]);
+    for (task, expected) in [
+        (first, json!(["100 paid by the old build", "900 paid by the new build"])),
+        (second, json!(["5 paid by the new build"])),
+    ] {
+        assert_eq!(serde_json::from_str::<Value>(&run(&["result", task])).unwrap(), expected);
+        assert!(run(&["verify", task]).contains("the hash chain is intact"));
+    }
+}
+
 /// Starts a server on a copy of a sample, and the sample's worker.
 async fn serve_refunds(directory: &Path, format: &str) -> impl Sized {
     copy_folder(&sample(&format!("{format}/embedded")), &directory.join(".standfast"));
