@@ -25,7 +25,11 @@ async fn an_approval_wakes_the_function_instead_of_queueing_its_step() {
     task.answer("own", "pay", "approve").await;
     let main = task.claim("main").await;
     assert!(task.claims_nothing().await);
-    assert!(task.starts(&main, &pay).await);
+    // Whatever the code sends under the same fingerprint, the approved input runs.
+    let mut changed = pay;
+    changed["step"]["args"]["fee"] = json!(900);
+    let synced = task.report(&main, "sync", json!({ "calls": [changed], "start": ["pay"] })).await;
+    assert_eq!(synced["claims"][0]["input"], json!({ "usd": 10 }));
     task.assert_state("running").await;
 }
 

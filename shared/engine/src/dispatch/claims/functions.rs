@@ -301,8 +301,10 @@ impl ClaimService {
         let Some(claim) = claim.filter(|claim| claim.request.as_ref() == Some(request)) else {
             return Ok(None);
         };
-        let call = view.definition(&step).map_err(view_error)?.call.as_ref();
-        let has_input = call.map(|call| call.fingerprint.as_str()) == sent_fingerprint
+        let definition = view.definition(&step).map_err(view_error)?;
+        // An approved step runs from its stored input. A fingerprint may omit parts of that.
+        let has_input = definition.plan.approval.is_none()
+            && definition.call.as_ref().map(|call| call.fingerprint.as_str()) == sent_fingerprint
             && view.step(&step).map_err(view_error)?.input_key(&step).is_none();
         let records = view.subset(claim_keys(&step).into_iter().chain(super::lease_keys(view)));
         let claim_request = StepClaimRequest::of(view.task(), &step, claim);
