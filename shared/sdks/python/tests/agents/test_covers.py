@@ -415,6 +415,10 @@ class Row:
     cents = 10
 
 
+class Ticket(Row):
+    def close(self) -> None: ...
+
+
 class Settings(BaseModel, arbitrary_types_allowed=True):
     cents: int = 10
     row: Row = Field(default_factory=Row, exclude=True)
@@ -424,6 +428,12 @@ class Settings(BaseModel, arbitrary_types_allowed=True):
 def test_a_context_that_cannot_be_stored_cannot_be_approved(world: World, context: Any) -> None:
     task = world.task(lambda _: use("charge", context, repr, approval=True))
     with pytest.raises(UsageError, match=r"cannot store `deps.*type Row.*exclude"):
+        run_task(task, {"prompt": ""})
+
+
+def test_an_object_with_a_close_method_is_not_taken_for_a_connection(world: World) -> None:
+    task = world.task(lambda _: use("charge", Ticket(), repr, approval=True))
+    with pytest.raises(UsageError, match=r"cannot store `deps.*type Ticket"):
         run_task(task, {"prompt": ""})
 
 

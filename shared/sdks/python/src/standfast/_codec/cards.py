@@ -1,7 +1,7 @@
 """The JSON with which an approval shows and covers a default or a context.
 
-It differs whenever the data differs, and is the same in every process. Connections, secret types
-and excluded fields are not data.
+It differs whenever the data differs, and is the same in every process. Context managers,
+secret types and excluded fields are not data.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ SHOWN_CHARS_MAX = 16_000
 
 NOT_DATA: Any = object()
 
-_CONNECTION_METHODS = ("__enter__", "__aenter__", "close", "aclose")
+_CONTEXT_MANAGER_METHODS = ("__enter__", "__aenter__")
 
 
 class Card:
@@ -66,7 +66,7 @@ class Card:
             return self._members(vars(value))
         if isinstance(value, (dict, list, tuple, set, frozenset, deque)):
             self.entered[id(value)] = value
-        elif any(hasattr(kind, name) for name in _CONNECTION_METHODS):
+        elif any(hasattr(kind, name) for name in _CONTEXT_MANAGER_METHODS):
             return NOT_DATA
         if isinstance(value, Mapping):
             return self._members(value)
