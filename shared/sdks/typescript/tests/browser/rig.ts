@@ -40,7 +40,9 @@ export async function conversation() {
   const think = app.step(`think-${randomUUID()}`, stream, {
     retry: { max_attempts: 3, backoff: "1ms" },
   });
-  const pay = app.step("pay", (cents: number) => `paid ${cents}`, { approval: true });
+  const pay = app.step("pay", (cents: number) => `paid ${cents}`, {
+    approval: { by: "end_user" },
+  });
   const turn = async (history: string[], text: string) => {
     history.push(text);
     if (text === "fail") throw new Permanent("a secret reason");
