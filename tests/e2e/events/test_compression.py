@@ -31,6 +31,7 @@ def site(tmp_path: Path) -> Iterator[Installation]:
 @contextmanager
 def scheduler(site: Installation, action: str) -> Iterator[None]:
     process = site.spawn_server("scheduler", **{f"STANDFAST_{action.upper()}_AFTER": "1s"})
+    process.wait_until_ready()
     yield
     process.stop(signal.SIGTERM)
 

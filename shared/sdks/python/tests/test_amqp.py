@@ -39,7 +39,7 @@ from standfast import (
 from standfast.amqp import AmqpPublisher
 
 AMQP = os.environ.get("STANDFAST_TEST_AMQP", "amqp://guest:guest@127.0.0.1:5672/%2f")
-DURABLE = ["--appendonly", "yes", "--appendfsync", "always", "--maxmemory-policy", "noeviction", "--save", ""]
+DURABLE = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""]
 
 
 def free_port() -> int:

@@ -39,6 +39,12 @@ class Refusals(unittest.TestCase):
 
         self.assertRaisesRegex(sf.UsageError, rewrite, run_task, main)
 
+    def test_a_condition_that_the_server_cannot_evaluate(self) -> None:
+        approvals: list[Any] = [bool, "cents > 500", {"if": bool}]
+        for approval in approvals:
+            with self.assertRaisesRegex(TypeError, '"args.cents > 500"'):
+                sf.App().step(name="pay", approval=approval)(lambda: None)
+
     def test_a_closure_whatever_its_condition_says(self) -> None:
         for is_large in (True, False):
             code = functools.partial(sf.run_step, "pay", self.fail, approval=is_large)

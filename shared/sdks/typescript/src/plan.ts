@@ -232,13 +232,32 @@ export function fieldOf(option: string): string {
   return option === "completeWhen" ? "complete_when" : option;
 }
 
+const CONDITION = '`approval: { if: "args.cents > 500" }`';
+// biome-ignore lint/suspicious/noTemplateCurlyInString: a template for the server
+const TEMPLATE = '"${{ input.customer }}"';
+
+/** Options are sent as JSON, which would silently drop a function. */
+function rejectFunctions(path: string, value: unknown): void {
+  if (typeof value === "function") {
+    const example = path.startsWith("approval") ? CONDITION : TEMPLATE;
+    throw new TypeError(
+      `${path}: the server evaluates this option, so it cannot be a function. ` +
+        `Write an expression such as ${example}`,
+    );
+  }
+  if (typeof value !== "object" || value === null) return;
+  for (const [name, part] of Object.entries(value)) rejectFunctions(`${path}.${name}`, part);
+}
+
 /** Converts the short form of one option. */
 export function expand(option: string, value: unknown): unknown {
   if (option === "cost") return expandCost(value as StepFieldOptions["cost"]);
+  rejectFunctions(option, value);
   if (value === undefined || (typeof value === "object" && !(value instanceof Date))) return value;
   switch (option) {
     case "approval":
-      return value === true ? {} : value;
+      if (typeof value === "boolean") return value && {};
+      throw new TypeError(`approval: expected true or an object, such as ${CONDITION}`);
     case "operators":
     case "approvers":
     case "viewers":

@@ -4872,8 +4872,6 @@ export interface components {
         };
         /** @description The authenticated caller. */
         SessionView: {
-            /** @description Always true, because every caller needs a token. */
-            by_token: boolean;
             /** @description The principal, such as `user:ana`. */
             principal: string;
             /** @description The caller's roles, such as `admin` or `publisher`. */

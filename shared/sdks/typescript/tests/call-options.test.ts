@@ -36,6 +36,21 @@ test.each<[string, StartOptions]>([
   expect(() => callOptions("pay", DEFINED, given)).toThrow(`\`${term}\` would weaken`);
 });
 
+test.each<[string, object]>([
+  ["approval", { approval: Boolean }],
+  ["approval", { approval: "cents > 500" }],
+  ["approval.if", { approval: { if: Boolean } }],
+  ["approval.by.0", { approval: { by: [String] } }],
+  ["concurrency.key", { concurrency: { key: String, max: 1 } }],
+])("`%s` is refused unless the server can evaluate it", async (term, options) => {
+  const app = new App();
+  expect(() => app.step("pay", () => 1, options)).toThrow(`${term}: `);
+  expect(() => app.task("order", () => 1, options)).toThrow(`${term}: `);
+  const step = app.step("other", () => 1);
+  const caller = app.task("caller", () => step(undefined, options));
+  await expect(runTask(caller, {})).rejects.toThrow(`${term}: `);
+});
+
 test.each<[StartOptions, object]>([
   [{ approval: true }, { approval }],
   [{ approval: { expires: "5m" } }, { approval: { ...approval, expires: "5m" } }],

@@ -224,6 +224,7 @@ class App:
         - `pinned` keeps each run on the build that has started it, even if another could replay it.
         """
         check_flag("pinned", pinned)
+        check_options(options, TaskOptions, "name", "cron", "acceptance", "pinned")
 
         def define(function: Callable[P, R]) -> Task[P, R]:
             function = _undecorated_method(function)

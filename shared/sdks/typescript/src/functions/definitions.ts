@@ -349,6 +349,7 @@ export function splitSchedule(
   const schedule = typeof cron === "string" ? { cron } : cron;
   if (schedule !== undefined) checkOptions(schedule, SCHEDULE_OPTIONS);
   if (queue) options.queue ??= queue;
+  expandAll(options); // Throws now instead of at the first start.
   return { options, schedule, isPinned: pinned };
 }
 

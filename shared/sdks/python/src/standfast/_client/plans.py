@@ -80,9 +80,11 @@ class HandlerCall:
         return {**self._plan, "steps": [{**self._step, "args": args}]}
 
 
-def check_options(options: Mapping[str, Any], known: type) -> None:
+def check_options(options: Mapping[str, Any], known: type, *others: str) -> None:
+    """`others` are the options that the caller takes as parameters."""
     if unknown := options.keys() - known.__annotations__.keys():
-        raise TypeError(f"unknown option {min(unknown)!r}; use {', '.join(known.__annotations__)}")
+        names = ", ".join([*others, *known.__annotations__])
+        raise TypeError(f"unknown option {min(unknown)!r}; use {names}")
 
 
 def function_fields(options: Mapping[str, Any]) -> Json:
@@ -173,6 +175,11 @@ def _expand(name: str, value: Any) -> Any:
     """Converts the short form of an option to its plan field."""
     if name == "sensitive":
         return sensitive_field(value)
+    if name == "approval" and not isinstance(value, (bool, Mapping)):
+        raise TypeError(
+            '`approval` must be True or a mapping, such as {"if": "args.cents > 500"} to ask only '
+            f"for some calls; found {type(value).__name__}"
+        )
     if name == "cost" and "estimate" not in value:
         return {"estimate": value}
     if isinstance(value, Mapping):
@@ -200,6 +207,12 @@ def _expand(name: str, value: Any) -> Any:
 
 
 def _expand_field(option: str, field: str, value: Any) -> Any:
+    if callable(value):
+        example = "args.cents > 500" if field == "if" else "${{ input.customer }}"
+        raise TypeError(
+            f"the server evaluates `{field}` of `{option}`, so it cannot be a function; "
+            f'write an expression such as "{example}"'
+        )
     if isinstance(value, timedelta) or field in _DURATION_FIELDS.get(option, ()):
         return duration_field(value)
     return time_field(value) if (option, field) == ("start", "at") else value
