@@ -179,7 +179,7 @@ class Handles(FunctionTest):
         self.assertEqual(self.finish(handle), 20)
 
     def test_a_continuation_keeps_the_options_of_its_start(self) -> None:
-        @self.app.task(goal="defined", deadline="2h", lease={"limits": {"usd": 1}})
+        @self.app.task(goal="defined", deadline="2h", lease={"limits": {"usd": 9}})
         async def job(is_first: bool = True) -> None:
             if is_first:
                 await sf.continue_as_new(False)
@@ -248,9 +248,14 @@ class Kit(unittest.TestCase):
     def test_options_keep_the_approvals_and_actions_of_the_lease(self) -> None:
         lease = {"approve": ["irreversible"], "limits": {"usd": {"limit": 9, "then": "fail"}}}
 
-        @sf.App().task(lease=lease)
+        app = sf.App()
+
+        @app.step(name="pay", effect="irreversible", cost={"usd": 2})
+        async def charge() -> None: ...
+
+        @app.task(name="order", lease=lease)
         async def pay() -> None:
-            await sf.run_step("pay", lambda: None, effect="irreversible", cost={"usd": 2})
+            await charge()
 
         self.assertRaises(TaskStuck, run_task, pay.options(lease={"approve": []}))
         tight = pay.options(lease={"limits": {"usd": 1}})

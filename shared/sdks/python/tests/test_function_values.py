@@ -178,9 +178,10 @@ class Values(FunctionTest):
         plan = {"function": "tagged", "arguments": {"tags": '["a"]'}}
         self.assertEqual(self.finish(self.client.start_plan(plan)), ["a"])
         with self.assertRaisesRegex(sf.ApiError, "/arguments/tags"):
-            self.client.start_plan({**plan, "arguments": {"tags": "[1]"}})
+            self.client.start_plan({**plan, "arguments": {"tags": "[true]"}})
         with self.assertLogs("standfast", "WARNING") as logs:
-            self.finish(self.client.start_function("tagged", {"tags": [1]}))
+            unchecked = {"function": "tagged", "input": {"tags": [True]}, "wait_for_handlers": True}
+            self.finish(self.client.start_plan(unchecked))
         self.assertIn("tags[0]: expected a string", logs.output[0])
 
     def test_an_effect_keeps_its_receipt_if_the_result_is_refused(self) -> None:

@@ -40,7 +40,9 @@ class Calls(FunctionTest):
         planned = self.client.start_plan({"kind": "plan", "steps": [step]})
         self.assertEqual(self.finish(planned), "hi b")
         replay(greet, self.client.journal(planned.id, "agent"))
-        self.assertIn("greet(name)", self.blocked(self.client.start_function("greet")).message)
+        self.assertRaisesRegex(sf.ApiError, "/input/name", self.client.start_function, "greet")
+        unchecked = self.client.start_plan({"function": "greet", "wait_for_handlers": True})
+        self.assertIn("greet(name)", self.blocked(unchecked).message)
 
     def test_a_conversation_is_sent_once_with_two_requests_per_call(self) -> None:
         @self.app.step

@@ -21,7 +21,7 @@ from forked_workers import forked
 from harness import PATIENCE_SECONDS, PROGRAM, until
 from langchain_cases import THREAD, chat_model
 from scripted_model import Answer, Failure, results
-from standfast import TaskCancelled, UsageError, request_input
+from standfast import ApiError, TaskCancelled, UsageError, request_input
 from standfast._functions.driver import LOCAL_CALLS_MAX
 from standfast.langchain import create_agent, durable
 from standfast.langgraph import START, MessagesState, StateGraph
@@ -98,13 +98,12 @@ def test_a_graph_survives_a_kill_waits_for_approval_and_stops_at_its_budget(
     assert ledger.read_text().split() == ["lookup", "hanging", "refund-3"]
 
 
-def test_an_invalid_edit_blocks_and_a_rejection_reaches_the_model(world: World) -> None:
+def test_an_invalid_edit_is_refused_and_a_rejection_reaches_the_model(world: World) -> None:
     handle = world.start(
         asking(agent_of(world, tool_steps=ASKS)), world.model.script(REFUND, results)
     )
-    world.answer(handle, "approval", "modify", input={"cents": "many"})
-    assert "are invalid" in world.hold(handle, "failures")["hold"]["message"]
-    world.retry(handle)
+    with pytest.raises(ApiError, match="/input/cents"):
+        world.answer(handle, "approval", "modify", input={"cents": "many"})
     world.answer(handle, "approval", "reject", note="Too late.")
     assert world.finish(handle) == "An approver rejected this call: Too late."
 

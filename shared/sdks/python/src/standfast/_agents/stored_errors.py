@@ -26,6 +26,7 @@ _HTTP_PACKAGES = ("httpx", "httpx2")
 _CREDENTIAL_HEADER = re.compile(
     r"(?<!idempotency-)key$|token$|session|signature|assertion|auth|jwt", re.IGNORECASE
 )
+_AUTHORIZATION = re.compile(r"\b(Bearer|Basic) \S{8,}")
 ENCODING_HEADERS = ("content-encoding", "content-length", "transfer-encoding")
 """These do not apply to a body that has been decoded."""
 
@@ -37,6 +38,7 @@ def safe_headers(headers: Mapping[str, str], bytes_max: int | None = None) -> di
         for name, value in headers.items()
         if isinstance(name, str) and isinstance(value, str)
         if not (is_sensitive(name) or _CREDENTIAL_HEADER.search(name))
+        if not _AUTHORIZATION.search(value)
     }
     while bytes_max and len(json.dumps(kept)) > bytes_max:
         del kept[max(kept, key=lambda name: len(name + kept[name]))]

@@ -59,6 +59,7 @@ class HandlerCall:
         target = None if isinstance(handler, str) else Handler.of(handler)
         self._input_type = target.input_type if target else Any
         self.result_type: Any = result_type or (target.output_type if target else Any)
+        step: Json = {}
         for name, value in options.items():
             if name not in StartOptions.__annotations__:
                 known = ", ".join(StartOptions.__annotations__)
@@ -67,8 +68,9 @@ class HandlerCall:
                     f"The options are key, result_type, {known}"
                 )
             if value is not None:
-                fields = self._step if name in STEP_FIELDS else self._plan
-                fields |= overridden(fields, {name: encode(_expand(name, value), name)})
+                fields = step if name in STEP_FIELDS else self._plan
+                fields[name] = encode(_expand(name, value), name)
+        self._step = overridden(self._step, step)
         if "priority" in self._step:  # Steps that the handler adds inherit it from the task.
             self._plan["priority"] = self._step["priority"]
 
