@@ -112,7 +112,7 @@ async fn an_amendment_replaces_args() {
     let mut plan = chain(&["a", "b"]);
     plan["steps"][1]["args"] = json!({ "old": true });
     let task = world.submit(&plan).await;
-    command(&world, &task, "amend", json!({ "inputs": { "b": { "new": DATA } } })).await;
+    command(&world, &task, "amend", json!({ "inputs": { "b": DATA } })).await;
     succeed(&world, json!(null)).await;
-    assert_eq!(world.claim().await["input"], json!({ "new": DATA }));
+    assert_eq!(world.claim().await["input"], DATA);
 }

@@ -61,13 +61,36 @@ async fn a_modified_input_is_converted_or_leaves_the_request_open() {
 }
 
 #[tokio::test]
+async fn a_call_without_a_schema_keeps_the_fields_and_types_of_its_input() {
+    let world = installation().await;
+    world.deploy(json!({}), json!({})).await;
+    let task = world.submit(start(json!({}))).await;
+    let current = json!({ "cents": 1200, "lines": [{ "id": "a" }, { "id": "b" }], "note": null });
+    let mut refund = call("refund", 0, current.clone());
+    refund["step"]["approval"] = json!(true);
+    task.make(&task.claim("main").await, refund).await;
+    for (input, field) in [
+        (json!(800), "/input"),
+        (with(current.clone(), json!({ "cents": "twenty" })), "/input/cents"),
+        (with(current.clone(), json!({ "lines": [{}] })), "/input/lines/0/id"),
+        (json!({ "cents": 800, "note": null }), "/input/lines"),
+    ] {
+        let answer = task.modification("refund", input).await;
+        assert_eq!(task.invalid_fields("POST", "steps/refund/answers", answer).await, [field]);
+    }
+    let typed = json!({ "cents": "800", "lines": [{ "id": 7 }], "note": "late", "urgent": true });
+    let answer = task.modification("refund", typed.clone()).await;
+    task.ok("own", "steps/refund/answers", answer).await;
+    let converted = with(typed, json!({ "cents": 800, "lines": [{ "id": "7" }] }));
+    assert_eq!(task.claim("refund").await["input"], converted);
+}
+
+#[tokio::test]
 async fn a_modification_need_not_fit_what_only_a_later_build_requires() {
     let world = installation().await;
     let refund = with(step("refund", &[]), json!({ "args": { "usd": 12 }, "approval": true }));
     let plan = json!({ "kind": "test", "wait_for_handlers": true, "steps": [refund] });
     let task = world.submit(plan).await;
-    let answer = task.modification("refund", json!(8)).await;
-    assert_eq!(task.invalid_fields("POST", "steps/refund/answers", answer).await, ["/input"]);
     let order = json!({ "required": ["order"], "properties": { "usd": { "type": "integer" } } });
     world.deploy(json!({}), json!({ "parameters": order })).await;
     let answer = task.modification("refund", json!({ "usd": "8" })).await;
@@ -125,7 +148,8 @@ async fn every_form_of_a_start_is_converted_and_validated() {
     let schedule = with(start(json!({ "cents": "twenty" })), json!({ "cron": "0 3 * * *" }));
     assert_eq!(world.invalid_fields("PUT", "/v1/schedules/s", schedule).await, ["/input/cents"]);
 
-    let trigger = json!({ "function": "other", "key": "${{ event.body.order }}" });
+    let trigger =
+        json!({ "exchange": "orders", "function": "other", "key": "${{ event.body.order }}" });
     let applied = world.send("own", "PUT", "/v1/triggers/t", trigger).await;
     assert_eq!(applied.status, 200, "{}", applied.json());
     let (path, event) =

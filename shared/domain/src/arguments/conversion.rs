@@ -3,7 +3,9 @@
 //! Only a value whose type the schema rejects is converted, and only between a number or boolean
 //! and its spelling. Valid input therefore never changes.
 
-use serde_json::{Number, Value};
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Number, Value, json};
 
 use super::{has_type, types};
 use crate::plan::LiteralInput;
@@ -19,6 +21,31 @@ const MARKERS: [&str; 3] = ["$python", "$typescript", "$types"];
 /// Returns the JSON Pointer and new value of everything in `input` that needs converting.
 pub fn conversions(input: &Value, schema: &Value) -> Vec<(String, Value)> {
     Schema { root: schema }.conversions(input, schema)
+}
+
+/// Returns the schema of the values that have at least the fields of `value`, with the same types.
+/// `null`, the items of an empty array and what an SDK has wrapped can be anything.
+pub fn schema_like(value: &Value) -> Value {
+    match value {
+        Value::Null => json!({}),
+        Value::Bool(_) => json!({ "type": "boolean" }),
+        Value::Number(_) => json!({ "type": "number" }),
+        Value::String(_) => json!({ "type": "string" }),
+        Value::Array(items) => {
+            let forms = items.iter().map(schema_like).map(|it| (it.to_string(), it));
+            match &Vec::from_iter(BTreeMap::from_iter(forms).into_values())[..] {
+                [] => json!({ "type": "array" }),
+                [form] => json!({ "type": "array", "items": form }),
+                forms => json!({ "type": "array", "items": { "anyOf": forms } }),
+            }
+        }
+        Value::Object(fields) if fields.contains_key("$value") => json!({}),
+        Value::Object(fields) => {
+            let fields = fields.iter().filter(|(name, _)| !MARKERS.contains(&name.as_str()));
+            let all = Map::from_iter(fields.map(|(name, it)| (name.clone(), schema_like(it))));
+            json!({ "type": "object", "required": Vec::from_iter(all.keys()), "properties": all })
+        }
+    }
 }
 
 struct Schema<'s> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use standfast_domain::arguments::conversion::schema_like;
 use standfast_domain::error::DecideError;
 use standfast_domain::ids::TaskId;
 use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
@@ -31,11 +32,10 @@ impl Submitter<'_> {
                 true => tool_parameters(step).map(InputSchema),
                 false => InputSchema::of(&step.plan, announced.definitions()),
             };
-            let has_fields = previous.is_object() && previous.get("$value").is_none();
             let faults = match schema {
                 Some(schema) => pairs(schema.conform_replacement(&mut input, &previous)),
-                None if has_fields && !input.is_object() => {
-                    vec![(String::new(), "expected an object, like the current input".to_owned())]
+                None if step.call.is_some() && matches!(step.plan.uses, Uses::Handler(_)) => {
+                    conform_without_schema(&mut input, &previous)
                 }
                 None => Vec::new(),
             };
@@ -65,6 +65,13 @@ impl Submitter<'_> {
         };
         self.registry.check(conform).await?
     }
+}
+
+/// Converts and validates the new input of a call whose types the server does not know.
+fn conform_without_schema(input: &mut Value, previous: &Value) -> Vec<(String, String)> {
+    let rule = "without a schema, a new input keeps the fields and types of the current one";
+    let faults = InputSchema(&schema_like(previous)).conform_replacement(input, previous);
+    faults.into_iter().map(|it| (it.pointer, format!("{}; {rule}", it.message))).collect()
 }
 
 /// Returns the schema that an inline call has declared. A handler of the same name is unrelated.
