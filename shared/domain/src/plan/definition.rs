@@ -172,7 +172,7 @@ impl HandlerDefinition {
         step.defaults.clone_from(&own.defaults);
     }
 
-    /// Applies the definition to a task that runs nothing else, and has set the options in `fields`.
+    /// Applies the definition to a task that runs nothing else, and sets the options in `fields`.
     pub(super) fn apply_to_task(
         &self,
         task: &mut Plan,

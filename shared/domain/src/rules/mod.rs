@@ -55,9 +55,7 @@ use crate::state::view::{Attempt, View};
 use crate::time::Span;
 
 pub use crate::callback_urls::CallbackId;
-pub use approvals::ask::ApprovalDecision;
-pub use approvals::ask::Verdict;
-pub use approvals::ask::approval_request_content;
+pub use approvals::ask::{ApprovalDecision, Verdict, approval_request_content};
 pub use approvals::audience::{is_for_staff, names_approvers};
 pub use approvals::corrections::require_corrector;
 pub use approvals::escalate::Escalation;

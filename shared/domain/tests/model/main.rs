@@ -287,7 +287,7 @@ fn a_stop_between_child_outcomes_upholds_invariants() {
 
 #[test]
 fn no_step_runs_without_approval() {
-    check(scenarios::approval, 3576);
+    check(scenarios::approval, 3594);
 }
 
 #[test]

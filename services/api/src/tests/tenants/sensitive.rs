@@ -187,7 +187,7 @@ async fn a_sensitive_steps_errors_and_logs_are_hidden_wherever_they_propagate() 
 
     let failure = child.get("steps/read").await["failure"].take();
     assert_eq!([&failure["class"], &failure["error"]["type"]], ["permanent", "HttpError"]);
-    assert_eq!(failure["message"], "HttpError: [masked]");
+    assert_eq!(failure["message"], "[masked]");
     let auditor = shop.with_roles(&[Role::Publisher, Role::Auditor]).await.header(REVEAL, "true");
     for path in ["steps/read", "steps/read/log", "events"] {
         let shown = auditor.get(&format!("/v1/tasks/{}/{path}", child.task)).await;

@@ -141,7 +141,9 @@ fn vote(
 ) -> Result<Decision, DecideError> {
     let (mut result, answer) = (Decision::default(), decision.verdict.answer());
     if decision.verdict == Verdict::ApproveAlways {
-        result.changes.extend(standing::grant(view, definition, state, request, decision, given)?);
+        let (groups, may_answer) = (&decision.groups, decision.may_answer);
+        let granted = standing::grant(view, definition, state, request, groups, may_answer, given)?;
+        result.changes.extend(granted);
     }
     if answer == Answer::Approve && request.has_vote_of(&given.actor) {
         return Ok(result);

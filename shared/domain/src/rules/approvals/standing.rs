@@ -2,12 +2,12 @@
 //!
 //! They are stored in the gate, so no claim can slip past a revocation.
 
-use super::ask::ApprovalDecision;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::HandlerName;
 use crate::plan::Uses;
 use crate::rules::approvals::audience;
 use crate::rules::decision::{Decision, DecisionContext};
+use crate::rules::permissions::Groups;
 use crate::state::event::{Change, StandingChange};
 use crate::state::hold::{Answer, HoldReason};
 use crate::state::record::{
@@ -47,15 +47,16 @@ pub(super) fn grant(
     definition: &Definition,
     state: &StepState,
     request: &ApprovalRequestState,
-    decision: &ApprovalDecision,
+    groups: &Groups,
+    may_answer: bool,
     given: &DecisionContext,
 ) -> Result<Option<Change>, DecideError> {
     let refuse =
         |why| CommandRejection::AnswerNotApplicable { answer: Answer::Approve, why }.into();
     let (tool, approvers) = subject(view, definition, state, request)?.map_err(refuse)?;
     let (named, standing) = (&approvers.by, view.gate()?.standing);
-    let is_named = named.iter().any(|it| audience::matches_actor(it, &decision.groups, given));
-    if !(is_named || (named.is_empty() && decision.may_answer)) {
+    let is_named = named.iter().any(|it| audience::matches_actor(it, groups, given));
+    if !(is_named || (named.is_empty() && may_answer)) {
         return Err(refuse("an escalation covers only this request".to_owned()));
     }
     if votes_for(&standing, &tool, &approvers).any(|vote| vote.by.is_same_person(&given.actor)) {

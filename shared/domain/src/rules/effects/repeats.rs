@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::requests::{self, args_digest};
+use super::requests::{self, args_digest, is_declared, is_opaque};
 use super::reversals;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
@@ -66,12 +66,6 @@ impl NewEffect<'_> {
             (own, other) => own == other,
         }
     }
-}
-
-/// Returns true for the declared effect of a closure. It has no stored request, so equal digests
-/// prove nothing, and an operator decides wherever they would.
-pub(crate) fn is_opaque(step: &Definition, name: &str) -> bool {
-    step.is_closure() && is_declared(name)
 }
 
 /// Returns true if the receipt of a step's `own` effect does not cover a request.
@@ -294,11 +288,6 @@ fn first_standing(
         undone = view.undone_entries(&entries)?;
     }
     Ok(entries.into_iter().find(|it| !undone.contains(&it.key)))
-}
-
-/// Returns true for the names of a step's declared effect: `main`, or `main.…` in the SDKs.
-pub(super) fn is_declared(name: &str) -> bool {
-    name.split('.').next() == Some(MAIN_EFFECT)
 }
 
 /// Returns true if an effect may be a changed version of an earlier one.

@@ -9,7 +9,7 @@ use crate::rules::steps::transitions::current_input;
 use crate::state::hold::{ComparedRequests, Hold};
 use crate::state::outcome::truncate;
 use crate::state::record::{
-    Definition, Effect, EffectClass, Key, Payload, Record, StepState, sender_of,
+    Definition, Effect, EffectClass, Key, MAIN_EFFECT, Payload, Record, StepState, sender_of,
 };
 use crate::state::superseded::SupersededEffect;
 use crate::state::view::{View, key_in};
@@ -204,6 +204,17 @@ impl ComparedRequests {
         let [earlier, new] = [earlier, new].map(|it| truncate(&it[start..], SHOWN_BYTES_MAX));
         format!("Earlier request: {cut}{earlier}. New request: {cut}{new}")
     }
+}
+
+/// Returns true for the names of a step's declared effect: `main`, or `main.…` in the SDKs.
+pub(super) fn is_declared(name: &str) -> bool {
+    name.split('.').next() == Some(MAIN_EFFECT)
+}
+
+/// Returns true for the declared effect of a closure. It has no stored request, so equal digests
+/// prove nothing, and an operator decides wherever they would.
+pub(crate) fn is_opaque(step: &Definition, name: &str) -> bool {
+    step.is_closure() && is_declared(name)
 }
 
 #[cfg(test)]

@@ -85,7 +85,7 @@ pub(crate) fn hold(
     let args_sha256 = args_digest(view, new.step, state)?.filter(|_| new.name == MAIN_EFFECT);
     // A deployment may have changed the class of the step, and with it the name that it records.
     let declared = NewEffect { name: MAIN_EFFECT, ..new };
-    let is_reclassified = new.class != EffectClass::Idempotent && repeats::is_declared(new.name);
+    let is_reclassified = new.class != EffectClass::Idempotent && requests::is_declared(new.name);
     let (found, sent, retry_hold) = match retry_lookup::find(view, new, new.request_sha256)? {
         Some(same) => match same.hold(view, new)? {
             None => return Ok(None),

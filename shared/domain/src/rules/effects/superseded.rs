@@ -127,7 +127,7 @@ pub(super) fn may_have_changed(
     name: &str,
     effect: &Effect,
 ) -> Result<bool, DecideError> {
-    if !super::repeats::is_opaque(step, name) || !view.header()?.has_superseded {
+    if !super::requests::is_opaque(step, name) || !view.header()?.has_superseded {
         return Ok(false);
     }
     let own = view.effect_ref(&step.plan.id, name, effect);

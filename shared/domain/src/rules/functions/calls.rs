@@ -125,7 +125,7 @@ pub(super) fn add(
             new.push(call);
         } else if view.definition(id)?.called_by() != Some(&function.plan.id) {
             return Err(invalid(format!("the plan already has a step `{id}`; rename one of them")));
-        } else if closures::is_replaced_by(view, call)? {
+        } else if closures::is_replaced_by(view, plan, call.call.kind)? {
             return closures::withdraw(view, caller.at, id, given);
         } else if let Some(input) = changed_input(view, call)?
             && !adoption::keeps_open_call(view, claim, id, &input, caller.received)?

@@ -3,9 +3,9 @@
 //! Their code has to become a named step with the same name, whose call then takes the closure's
 //! place and asks again.
 
-use super::NewCall;
 use crate::error::DecideError;
 use crate::ids::StepId;
+use crate::plan::StepPlan;
 use crate::rules::attempts::end_attempt;
 use crate::rules::decision::{Decision, DecisionContext};
 use crate::state::event::{Change, JournalChange};
@@ -13,12 +13,16 @@ use crate::state::record::CallKind;
 use crate::state::view::{Attempt, View};
 
 /// Returns true if a named step is called in place of an open closure that requires approval.
-pub(super) fn is_replaced_by(view: &View, new: &NewCall) -> Result<bool, DecideError> {
-    let id = &new.plan.id;
+pub(super) fn is_replaced_by(
+    view: &View,
+    new: &StepPlan,
+    kind: CallKind,
+) -> Result<bool, DecideError> {
+    let id = &new.id;
     let (stored, state) = (view.definition(id)?, view.step(id)?);
     Ok(stored.needs_rewrite()
-        && matches!(new.call.kind, CallKind::Step | CallKind::Local)
-        && stored.plan.uses == new.plan.uses
+        && matches!(kind, CallKind::Step | CallKind::Local)
+        && stored.plan.uses == new.uses
         && !state.is_settled()
         && state.effects_unresolved == 0
         && view.claim(id)?.is_none())

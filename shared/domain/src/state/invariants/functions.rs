@@ -17,8 +17,11 @@ pub(super) fn check(records: &Records, header: &Header, errors: &mut Vec<String>
         let Some(function) = &state.function else { continue };
         check_journal(records, step, function, errors);
         let needs_function = |call: &StepId| {
-            let state = records.get(&Key::Step(call.clone()));
-            matches!(state, Some(Record::Step(it)) if matches!(it.status, StepStatus::Ready { .. }) && it.throttled_by().is_none())
+            let Some(Record::Step(state)) = records.get(&Key::Step(call.clone())) else {
+                return false;
+            };
+            matches!(state.status, StepStatus::Ready { .. })
+                && state.throttled_by().is_none()
                 && !records.contains_key(&Key::Claim(call.clone()))
         };
         let has_work = function.open.is_empty() || function.inline.iter().any(needs_function);

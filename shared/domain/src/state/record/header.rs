@@ -15,10 +15,13 @@ use crate::time::Time;
 pub const FIRST_HASH: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 
 /// The states of a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskState {
     /// Accepted; no step has started.
+    #[default]
     Queued,
     /// A step is ready, running or waiting for a retry.
     Running,
@@ -99,10 +102,11 @@ impl fmt::Display for TaskOutcome {
 }
 
 /// The phase of a task's lifecycle.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "phase")]
 pub enum Phase {
     /// Its planned steps are running.
+    #[default]
     Main,
     /// It is ending: running attempts are cancelled or drained, and no planned step starts.
     Closing {
@@ -147,7 +151,7 @@ impl Phase {
 }
 
 /// The record that every logged commit guards. To stay small, it holds counts instead of lists.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Header {
     /// The displayed state, derived from the other fields by [`Header::shown`].
     pub state: TaskState,
@@ -364,78 +368,18 @@ pub struct Header {
 
 impl Header {
     /// Creates the header of a task that was just accepted.
-    #[expect(clippy::too_many_lines, reason = "one line for each field")]
     pub fn new(at: Time, steps: u32, finally_open: u32, deadline_at: Option<Time>) -> Self {
         Self {
-            state: TaskState::Queued,
-            phase: Phase::Main,
             created_at: at,
             changed_at: at,
-            started: false,
             steps,
             open: steps,
             finally_open,
-            needs_cleanup: Vec::new(),
-            permits: Vec::new(),
-            cleanups: 0,
-            active: 0,
-            waiting: 0,
-            blocked: 0,
-            task_holds: 0,
-            mismatched: 0,
-            paused: false,
-            suspended_timers: 0,
-            succeeded: 0,
-            failed: 0,
-            skipped: 0,
-            attempts: 0,
-            attempts_lost: 0,
-            people_ms: 0,
-            cost_usd_micros: 0,
-            effects: 0,
-            effects_confirmed: 0,
-            effects_unresolved: 0,
-            confirmations: 0,
-            undo_top: 0,
-            undos: 0,
-            undo_open: 0,
-            children: 0,
-            children_open: 0,
-            cascade: None,
-            children_undone_after: None,
-            is_child: false,
             round: 1,
-            rewinding: 0,
-            input_round: 0,
             order_chunks: (steps + finally_open).div_ceil(LIST_CHUNK as u32),
-            roots_from: None,
-            has_stale_entries: false,
-            checkpoint: None,
-            next_action: None,
             deadline_at,
-            failure: None,
-            has_new_goal: false,
-            cleans_again: false,
-            remove_at: None,
-            results: 0,
-            result: 0,
-            has_result_queues: false,
-            has_blocked_child: false,
-            revised: 0,
-            policy_changes: 0,
-            has_superseded: false,
-            retry_keys: 0,
-            has_added_guards: false,
-            rank: Rank::default(),
-            start_at: None,
-            start_by: None,
-            workspace: None,
-            lineage: None,
-            tenant_budget: None,
-            has_published: false,
-            sensitive_in: None,
-            next_event: 0,
             hash: FIRST_HASH.to_owned(),
+            ..Self::default()
         }
     }
 

@@ -129,8 +129,8 @@ impl Definition {
         lines
     }
 
-    /// Removes the context from evidence that ends with [`Self::bound_values`]. An end user must not
-    /// see the application's data.
+    /// Removes the context from evidence that ends with [`Self::bound_values`]. An end user must
+    /// not see the application's data.
     pub fn hide_context(&self, evidence: &mut Vec<Value>) {
         evidence.truncate(evidence.len().saturating_sub(self.context_lines().len()));
         if self.context().is_some() {
