@@ -148,8 +148,8 @@ async fn every_form_of_a_start_is_converted_and_validated() {
     let schedule = with(start(json!({ "cents": "twenty" })), json!({ "cron": "0 3 * * *" }));
     assert_eq!(world.invalid_fields("PUT", "/v1/schedules/s", schedule).await, ["/input/cents"]);
 
-    let trigger =
-        json!({ "exchange": "orders", "function": "other", "key": "${{ event.body.order }}" });
+    let trigger = json!({ "exchange": "orders", "routing_key": "#", "function": "other",
+        "key": "${{ event.body.order }}" });
     let applied = world.send("own", "PUT", "/v1/triggers/t", trigger).await;
     assert_eq!(applied.status, 200, "{}", applied.json());
     let (path, event) =

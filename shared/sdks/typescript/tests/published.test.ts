@@ -128,7 +128,7 @@ describe("published values", () => {
     const large = served(() => publish("text", "a".repeat(70_000)));
     await expect(large.start().result()).rejects.toThrow("64 KiB");
     await expect(runTask(large)).rejects.toThrow("64 KiB");
-    await large(); // A direct call has no clients.
+    await large.function(); // A direct call has no clients.
   });
 });
 
@@ -226,6 +226,10 @@ describe("callbacks", () => {
       const { task, urls } = await ordered(kind);
       for (const to of ["callback-1", "order-1", "callback-1.wait"]) {
         await rewind(task.id, to);
+        if (kind === "closure" && to !== "callback-1.wait") {
+          await expect(task.result(SOON)).rejects.toThrow("A closure has no stored request");
+          await rig.client.answer({ task: task.id, step: "order-1" }, "keep");
+        }
         expect(await task.result(SOON)).toBe("first");
       }
       expect(urls).toHaveLength(1);

@@ -107,6 +107,10 @@ describe("on a server", () => {
     const [[kind, subject]] = Object.entries(event) as [[string, Json[string]]];
     if (["completed", "blocked"].includes(when)) {
       await until(async () => (await status()).status === when);
+    } else if (kind === "resume") {
+      // The function waits in its queue, because only it can run the call.
+      await until(async () => (await client.journal(handle.id)).open.includes(when));
+      await until(async () => (await client.step(handle.id, "main")).state !== "running");
     } else if (when) await until(async () => (await callsAtRest()).includes(when));
     if (after) await until(() => code.ran.includes(after) || code.hanging.has(after));
     switch (kind) {
@@ -115,7 +119,7 @@ describe("on a server", () => {
       case "reject":
       case "respond": {
         const { task, question } = await held((it) => it.step === subject);
-        const input = kind === "modify" ? { value } : value;
+        const input = kind === "modify" ? { value, padded: false, padding: "" } : value;
         const fields = kind === "reject" ? { note: value } : { input };
         const digest = question?.digest ?? null;
         return client.answer({ task, step: subject }, kind, { digest, ...fields });
