@@ -235,3 +235,13 @@ async fn a_step_is_sensitive_even_if_it_was_submitted_before_its_definition() {
     task.report(&task.claim("read").await, "complete", encoded_failure(1, "permanent")).await;
     assert_masked(&shop, &task, &["read"]).await;
 }
+
+#[tokio::test]
+async fn a_worker_learns_of_sensitive_input_before_any_step_is_called() {
+    let world = crate::tests::policy::installation().await;
+    world.deploy(json!({}), json!({ "sensitive": "ssn" })).await;
+    for (field, expected) in [("ssn", json!(["args"])), ("order", json!(null))] {
+        let task = world.submit(json!({ "function": "other", "input": { field: SSN } })).await;
+        assert_eq!(task.claim("main").await["sensitive"], expected);
+    }
+}

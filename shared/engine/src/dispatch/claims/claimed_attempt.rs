@@ -3,6 +3,7 @@
 use standfast_domain::error::{CommandRejection, DecideError};
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::plan::Uses;
+use standfast_domain::plan::sensitive::ARGUMENTS;
 use standfast_domain::queries::sensitive;
 use standfast_domain::rules::leases::restricts_tools;
 use standfast_domain::rules::lineage::LineageCommand;
@@ -38,6 +39,13 @@ impl ClaimService {
         Ok(claimed)
     }
 
+    /// Returns true if a task's input has a field that a step of its app declares sensitive.
+    async fn has_sensitive_input(&self, task: &TaskId) -> Result<bool, EngineError> {
+        let declared = self.engine.declared_names().await?;
+        let has_field = |view: &View| Ok(!sensitive::declared_input(view, &declared)?.is_empty());
+        Ok(!declared.is_empty() && self.engine.query(task, has_field).await?)
+    }
+
     /// Assembles an attempt without the arguments that a call shares with earlier ones.
     pub(super) async fn assemble_as_stored(
         &self,
@@ -67,6 +75,9 @@ impl ClaimService {
                 Ok(Vec::from_iter(names.into_iter().map(str::to_owned)))
             };
             claimed.sensitive = Some(Box::pin(self.engine.query(&request.task, names)).await?);
+        }
+        if definition.plan.function && Box::pin(self.has_sensitive_input(&request.task)).await? {
+            claimed.sensitive.get_or_insert_default().push(ARGUMENTS.to_owned());
         }
         let restricts = |view: &View| restricts_tools(view, &request.step);
         claimed.restricts_tools = match restricts(&view) {
