@@ -107,7 +107,8 @@ def test_an_approver_edits_and_rejects_commands(
     model = openai_model(world.model.url, responses_api=True)
     agent = Agent[None]("agent", model=model, tools=[shell])
     handle = start(world, agent, turn, turn, tool_steps={kind: {"approval": True}})
-    world.answer(handle, "approval", "modify", input={field: ["pwd"]})
+    action = world.client.step(handle.id, world.hold(handle, "approval")["hold"]["step"])["input"]
+    world.answer(handle, "approval", "modify", input={**action, field: ["pwd"]})
     world.answer(handle, "approval", "reject")
     assert re.fullmatch(".*ran pwd.*An approver rejected.*", world.finish(handle))
 

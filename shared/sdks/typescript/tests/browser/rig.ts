@@ -12,7 +12,11 @@ export const rig = new FunctionRig();
 export async function mint(request: object): Promise<string> {
   const response = await fetch(`${rig.server.url}/v1/scoped-tokens`, {
     method: "POST",
-    headers: { "content-type": "application/json", "standfast-user": "u-17" },
+    headers: {
+      authorization: `Bearer ${rig.server.token}`,
+      "content-type": "application/json",
+      "standfast-user": "u-17",
+    },
     body: JSON.stringify({ can: ["read", "stream", "send", "stop", "answer"], ...request }),
   });
   if (!response.ok) throw new Error(await response.text());
