@@ -72,7 +72,7 @@ export class Server {
     await rm(this.folder, { recursive: true });
   }
 
-  /** Gives a browser context a session. */
+  /** Signs a browser context in. */
   async signIn(context: BrowserContext, token = this.token): Promise<void> {
     const headers = { Authorization: `Bearer ${token}` };
     await context.request.post(`${this.url}/v1/session`, { headers, failOnStatusCode: true });

@@ -68,7 +68,7 @@ impl SensitiveData {
         }
     }
 
-    /// Masks a text that may quote an error or a value. Returns true if that changed it.
+    /// Masks text that may quote an error or a value. Returns true if that changed it.
     pub fn mask_message(&self, text: &mut String) -> bool {
         self.errors.hide_text(text) | self.values.mask_text(text) | self.inputs.mask_text(text)
     }

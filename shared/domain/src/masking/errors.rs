@@ -63,7 +63,7 @@ impl HiddenErrors {
         }
     }
 
-    /// Masks the copies of messages in a text, which may have shortened them. Returns true if
+    /// Masks the copies of messages in `text`, which may have shortened them. Returns true if
     /// there were any.
     pub fn hide_text(&self, text: &mut String) -> bool {
         let (mut hidden, mut copied) = (String::new(), 0);

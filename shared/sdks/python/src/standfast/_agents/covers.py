@@ -184,7 +184,7 @@ def running_on(own: Copy | None, holder: Any, *names: str) -> Iterator[None]:
 
 
 def _fields(context: Json) -> Iterator[tuple[str, Any]]:
-    """Gives each field of an object its own line, so that a long one hides no other."""
+    """Puts each field of an object on its own line, so that a long one hides no other."""
     for name, data in context.items():
         if isinstance(data, dict):
             yield from ((f"{name}.{field}", it) for field, it in data.items())
