@@ -60,25 +60,3 @@ class StaleCacheTest(FunctionTest):
             return [await self.echo(1), await self.echo(2)]
 
         self.assertEqual(self.run_with_detour(middle), ([1, 2], 2))
-
-
-class UndescribedCallTest(FunctionTest):
-    def test_an_open_wait_without_a_description_is_not_sent_again(self) -> None:
-        """An earlier server omits the description of a call that settles during the request."""
-        sync = Driver._sync
-
-        @self.app.task
-        async def job() -> Any:
-            return await asyncio.gather(sf.wait_for_signal("b"), sf.wait_for_signal("b"))
-
-        async def undescribed(driver: Driver, *arguments: Any) -> Any:
-            return {**await sync(driver, *arguments), "described": {}}
-
-        with patch.object(Driver, "_sync", undescribed):
-            self.serve(cache_size=0)
-            handle = job.start()
-            for number in (1, 2):
-                self.suspended(handle, "signal.b-2")
-                self.assertNotIn("signal.b-3", self.client.journal(handle.id)["open"])
-                handle.signal("b", number)
-            self.assertEqual(self.finish(handle), [1, 2])

@@ -11,9 +11,9 @@ from typing import Any
 from standfast import App, call, patched, scope
 from standfast._functions.cache import Cache
 from standfast._functions.driver import Local
-from standfast._functions.execution import RUNTIME
 from standfast._functions.identity import CallIds, canonical, digest
 from standfast._functions.sharing import share
+from standfast._functions.versions import RUNTIME
 from standfast._handlers import Handler
 from standfast.testing._handlers import invoke
 from standfast.testing._journal import MemoryHost, MemoryJournal, restore

@@ -14,7 +14,7 @@ from pathlib import Path
 from random import Random
 from typing import TypeVar
 
-from commands import python_worker, typescript_worker
+from commands import SDKS, python_worker, typescript_worker
 from grammar import Program
 from oracle import Row
 from python_source import python_source
@@ -34,19 +34,19 @@ def source(program: Program) -> str:
     return (typescript_source if program.dialect == "typescript" else python_source)(program)
 
 
-def build(language: str, programs: Sequence[Program], sdks: Path, folder: Path) -> list[str]:
+def build(language: str, programs: Sequence[Program], folder: Path) -> list[str]:
     """Writes the programs to the folder, and returns the command of their worker."""
     for program in programs:
         suffix = "py" if language == "python" else "ts"
         (folder / f"program_{program.seed}.{suffix}").write_text(source(program), "utf-8")
     if language == "python":
-        return python_worker("python_steps", sdks)
+        return python_worker("python_steps", SDKS)
     seeds = [program.seed for program in programs]
     lines = [f'import {{ main as p{seed} }} from "./program_{seed}.ts";' for seed in seeds]
     table = ", ".join(f"{seed}: p{seed}" for seed in seeds)
     lines += ['import { serve } from "steps";', f"await serve({{ {table} }});"]
     (folder / "worker.ts").write_text("\n".join(lines), "utf-8")
-    return typescript_worker(folder / "worker.ts", sdks, folder)
+    return typescript_worker(folder / "worker.ts", SDKS, folder)
 
 
 class Ledger:

@@ -16,7 +16,6 @@ from collections import Counter
 from pathlib import Path
 from random import Random
 
-from commands import SDKS
 from grammar import FEATURES, Program, generate
 from oracle import executions
 from program_run import Run
@@ -40,7 +39,6 @@ def parse() -> argparse.Namespace:
     add("--print", action="store_true", help="print the programs instead of running them")
     add("--width", type=int, default=60, help="how many programs run at once")
     add("--patience", type=float, default=120, help="seconds that a program may stall")
-    add("--sdks", type=Path, default=SDKS, help="another version of shared/sdks")
     add("--without", nargs="+", default=[], choices=FEATURES, help="constructs to leave out")
     return parser.parse_args()
 
@@ -59,7 +57,7 @@ def details(run: Run, options: argparse.Namespace) -> str:
 
 async def run_all(programs: list[Program], options: argparse.Namespace, folder: Path) -> bool:
     distinct = list({program.seed: program for program in programs}.values())
-    command = build(options.language, distinct, options.sdks.resolve(), folder)
+    command = build(options.language, distinct, folder)
     width, began = min(options.width, len(programs)), time.monotonic()
     queue = iter(enumerate(programs))
     counts: Counter[str] = Counter()

@@ -1,5 +1,6 @@
 """Records journal fixtures with a released SDK, through a proxy that keeps the worker's requests.
 
+STANDFAST_TEST_BINARY must name the server of the same release.
 The expected outcome of each is the one that the same SDK reaches after a restart.
 """
 

@@ -319,7 +319,7 @@ class RunningAttempt(AttemptState):
             }
             body["outcome"] = failed(failure["class"], messages[failure["cause"]])
             body.pop("result", None)
-        if self._rejection or self._link.is_legacy:
+        if self._rejection:
             body.pop("error", None)
         elif self._invocation and self._has_effects:
             body["error"], self._is_left_running = {"cause": STILL_RUNNING}, True
@@ -461,13 +461,8 @@ class RunningAttempt(AttemptState):
     async def reserve(self, more: dict[str, Fraction]) -> None:
         await self._ask_lease("reserve", {"cost": self.costs.total(more)})
 
-    async def headroom(self, more: dict[str, Fraction]) -> Headroom | None:
-        try:
-            room = await self._ask_lease("headroom", {"cost": self.costs.total(more)})
-        except ApiError as error:
-            if error.status == 404:
-                return None
-            raise
+    async def headroom(self, more: dict[str, Fraction]) -> Headroom:
+        room = await self._ask_lease("headroom", {"cost": self.costs.total(more)})
         return Headroom(room["reserved_micros"], room["unspent_micros"])
 
     async def _ask_lease(self, route: str, body: Json) -> Any:

@@ -265,7 +265,7 @@ class AmqpTaskHandle(Generic[R]):
         line = json.loads(message)
         if problem := line.get("problem"):
             raise ApiError(problem["status"], problem)
-        if successor(line["result"].get("output")):  # An earlier SDK ran it.
+        if successor(line["result"].get("output")):  # A stored chain of detached tasks.
             raise StandfastError(
                 f"task {self.id} has continued as new, and the broker does not deliver the result "
                 "of its successor; read it with `client.task(id).result()`"

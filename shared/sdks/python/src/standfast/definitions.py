@@ -33,6 +33,7 @@ from ._client.plans import (
     function_fields,
     idempotency_key,
 )
+from ._client.submissions import batch_item
 from ._direct import refuse_lost_call
 from ._floor import overridden
 from ._functions.binding import NO_INSTANCE, DefinedStep, variable_of
@@ -53,7 +54,7 @@ from ._functions.steps import (
     remote_option,
     step_fields,
 )
-from ._functions.values import call_encoding, released_form, start_encoding
+from ._functions.values import call_encoding, start_encoding
 from ._transport.loops import block_on
 from ._worker.state import current
 from .errors import CodecError, UsageError
@@ -519,9 +520,8 @@ class Task(_Definition[P, R]):
 
     async def _submit(self, kind: type[Any], args: Json) -> Any:
         plan = {"function": self.name, "input": args, "wait_for_handlers": True, **self._fields}
-        submission = await self._operations()._start(
-            plan | start_encoding(args), self._key, lambda: released_form(args)
-        )
+        item = batch_item(plan | start_encoding(args), self._key)
+        submission = await self._operations()._submit(item)
         return self._handle(kind, submission)
 
     def _detach(self, kind: type[Any], args: Json) -> Any:

@@ -66,7 +66,7 @@ class _Handle:
             if not (digest := preview.get("digest")):
                 raise UsageError("the task changed during the preview; preview it again")
             mode = preview["mode"]
-        # With `undo`, a task that an earlier SDK has continued would accept the command itself.
+        # With `undo`, the first of a chain of detached tasks would accept the command itself.
         task = await self._chain.latest() if mode == "undo" else self.id
         stop = self._operations.stop
         return await self._chain.send(stop, task, mode=mode or "halt", reason=reason, digest=digest)

@@ -246,7 +246,7 @@ class Worker:
         # The ID is chosen here, so processes forked from one `Worker` each have their own.
         link = Link(f"py-{uuid.uuid4().hex}", session, mailbox, executor, Slots(self._concurrency))
         link.captures_logs, link.is_stopped = self._captures_logs, lambda: self._is_stopped
-        link.build, link.owns_process = self._build, owns_process
+        link.build, link.owns_process = self._build or "", owns_process
         try:
             runner = Runner(link, self._handlers, self._queues, self._cache, self._app)
             self._active = mailbox, runner

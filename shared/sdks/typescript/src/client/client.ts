@@ -236,20 +236,16 @@ export class Client extends InstallationClient {
   /** Waits until a job has completed, failed or been cancelled, and returns its last generation. */
   async wait(task: string): Promise<Schemas["TaskView"]> {
     for (;;) {
-      // Result streams are shared, but do not wait for a blocked task. Older servers have none.
-      const waiting = TASK_ID.test(task)
-        ? this.connection.results.wait(String(task), {})
-        : undefined;
-      const result = await waiting?.catch((error) => {
-        if (!(error instanceof ApiError) || error.passes) throw error;
+      const { results } = this.connection;
+      // Result streams are shared, but do not wait for a blocked task. One bad ID would fail them.
+      const waiting = TASK_ID.test(task) ? results.wait(String(task), {}) : results.peek(task);
+      const result = await waiting.catch((error) => {
         // The result may be sensitive, but only its task is needed.
-        return error.status === 403 ? this.connection.results.peek(task) : undefined;
+        if (error instanceof ApiError && error.status === 403) return results.peek(task);
+        throw error;
       });
-      if (result && ["completed", "failed", "cancelled"].includes(result.state)) {
-        return this.get(result.task);
-      }
-      for await (const _ of this.events(result?.task ?? task));
-      if (!result) return this.get(task);
+      if (["completed", "failed", "cancelled"].includes(result.state)) return this.get(result.task);
+      for await (const _ of this.events(result.task));
     }
   }
 

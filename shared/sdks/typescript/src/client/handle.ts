@@ -125,7 +125,7 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
       }
       this.#anchor = view?.lineage?.first ?? this.#anchor;
       let latest = view ? (view.lineage?.latest ?? task) : await this.#anchor;
-      // An earlier SDK names its successor only in its result.
+      // A stored chain of detached tasks names each successor only in a result.
       if (latest === task && view?.state === "completed") {
         latest = (await this.#connection.results.peek(task)).task;
       }
@@ -326,8 +326,8 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
   }
 
   /**
-   * Sends a command. The server forwards it along a chain, but not to the successor of a task that an
-   * earlier SDK has continued.
+   * Sends a command. The server forwards it along a chain, but not along a stored chain of detached
+   * tasks.
    */
   async #onLatest<R extends object>(
     send: (task: string) => Promise<R>,

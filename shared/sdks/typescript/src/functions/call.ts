@@ -17,6 +17,7 @@ import {
 import { type Trace, WRITER_MARK } from "./recorded.js";
 import type { Result } from "./result.js";
 import { difference, SHARED_BYTES_MIN, sizeOf } from "./sharing.js";
+import { SINCE } from "./versions.js";
 
 const ERRORS = {
   failed: StepFailed,
@@ -173,7 +174,7 @@ export class Call {
     if (covers && (spec.step.approval || spec.step.effect)) message.covers = covers;
     if (spec.isInterruptible) message.interruptible = true;
     if (this.overtakes.length > 0) message.overtakes = this.overtakes.splice(0).slice(-BATCH_MAX);
-    if (runtime > 1) message.hint = this.hint;
+    if (runtime >= SINCE.hints) message.hint = this.hint;
     if (this.shareable === undefined) return message;
     let best = 0;
     for (const base of this.bases) {

@@ -9,6 +9,7 @@ import type { CallIds } from "./identity.js";
 import { currentBranch } from "./promises.js";
 import type { Description, JournalEntry } from "./protocol.js";
 import { areTwins, RecordedCalls, Trace } from "./recorded.js";
+import { SINCE } from "./versions.js";
 
 /** The number of recent calls whose arguments are kept for sharing, in total and per handler. */
 const BASES_MAX = 6;
@@ -93,9 +94,9 @@ export class Calls {
     const stored = this.sharesArguments ? this.host.conversation?.base : undefined;
     const call = new Call(name, stem, spec, receiver, this.trace(), position, this.bases, stored);
     const next = this.ids.peek(stem);
-    if (spec.closure && this.host.runtime > 1) this.traceClosure(call, next);
+    if (spec.closure && this.host.runtime >= SINCE.hints) this.traceClosure(call, next);
     if (call.mayNeedApproval) this.approvals.add(call);
-    if (this.host.runtime > 1) this.abandoned.add(call);
+    if (this.host.runtime >= SINCE.abandonedCalls) this.abandoned.add(call);
     call.isCancelled = spec.signal?.aborted ?? false;
     const id = this.match(call, next);
     if (id === undefined) {
@@ -226,7 +227,8 @@ export class Calls {
 
   private match(call: Call, next: string): string | undefined {
     const { activity, runtime } = this.host;
-    if (runtime === 1 || !this.recorded.hasStem(call.stem) || this.kept.has(next)) return next;
+    if (runtime < SINCE.hints || !this.recorded.hasStem(call.stem) || this.kept.has(next))
+      return next;
     const isOrdered = activity.isOrdered && !this.recorded.isUnordered;
     if (isOrdered && (this.isGap(next) || !activity.isWaiting)) return next;
     const id = this.recorded.match(call, next);

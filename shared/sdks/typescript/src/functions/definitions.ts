@@ -34,6 +34,7 @@ import {
 import type { Sensitive } from "../values/sensitive.js";
 import type { Middleware } from "./middleware.js";
 import { RUNTIME } from "./protocol.js";
+import { SINCE } from "./versions.js";
 
 /**
  * The options of a task. Values are written as in a plan; durations look like `30s`.
@@ -464,7 +465,9 @@ export function functionPlan(
 
 /** Encodes the input of a step or task. The fingerprints in a version 1 journal cover plain JSON. */
 export function encodeInput(name: string, input: unknown, runtime: number): Snapshot {
-  return runtime < 2 ? new Snapshot(input, `${name}.input`) : packInput(input, `${name}.input`);
+  return runtime < SINCE.typedValues
+    ? new Snapshot(input, `${name}.input`)
+    : packInput(input, `${name}.input`);
 }
 
 export function taskInput(name: string, input: unknown = {}, runtime = RUNTIME): Snapshot {

@@ -28,6 +28,7 @@ import {
 } from "./protocol.js";
 import { lags, Suspension } from "./suspension.js";
 import { Timers } from "./timers.js";
+import { SINCE } from "./versions.js";
 
 /** The calls that a function can always run at once. Further ones need its worker's spare slots. */
 const OWN_SLOTS = 16;
@@ -591,10 +592,7 @@ export class Driver implements Runner {
     while (this.isBehind && !this.exit) await this.sync({});
     const { unread } = execution;
     while (unread.length > 0 && !this.exit) {
-      await this.sync({ unread: unread.splice(0, BATCH_MAX) }).catch((error) => {
-        // An older server has no mailboxes.
-        if (!String(error).includes("unknown field `unread`")) throw error;
-      });
+      await this.sync({ unread: unread.splice(0, BATCH_MAX) });
     }
     this.exit ??= ending;
   }
@@ -612,7 +610,8 @@ export class Driver implements Runner {
     const isPatient = this.waitedMs < BUSY_MS_MAX;
     if (pending.size === 0 && !timers.hasDurable) {
       const isOccupied = activity.isBusy || timers.isDueSoon || (activity.isWaiting && isPatient);
-      if (isOccupied || !timers.hasPending || this.execution.runtime === 1) return this.stall();
+      if (isOccupied || !timers.hasPending || this.execution.runtime < SINCE.nativeTimers)
+        return this.stall();
       if (this.execution.cleanup) return this.stall();
     } else if (isPatient && (activity.isBusy || timers.isDueSoon)) return this.poll();
     const lagMs = Math.min(2 * (lags.get(this.definition) ?? 0), REPLAY_MS_MAX);

@@ -35,6 +35,7 @@ import { Streams } from "./streams.js";
 import { TimedOutCalls } from "./timed-out.js";
 import { followTimeoutSignals } from "./timeout-signal.js";
 import { Timers } from "./timers.js";
+import { SINCE } from "./versions.js";
 
 /** Unwound code that makes more calls than this is retrying them for ever, and is left waiting. */
 const UNWOUND_CALLS_MAX = 10_000;
@@ -209,7 +210,7 @@ export class Execution implements Scope {
 
   /** Whether unread signals go back to their mailboxes, rather than to a successor. */
   get returnsSignals(): boolean {
-    return this.runtime > 1 && !this.signals.isSealed;
+    return this.runtime >= SINCE.signalOffers && !this.signals.isSealed;
   }
 
   /** The waits whose signals the code has not received, including those of undelivered entries. */
@@ -263,7 +264,7 @@ export class Execution implements Scope {
       this.calls = new Calls(this, new CallIds(cleanup.function), false);
       this.timers = new Timers(this, cleanup.function);
     }
-    if (runtime === 1) this.timers.release();
+    if (runtime < SINCE.nativeTimers) this.timers.release();
   }
 
   receive(entry: JournalEntry): void {
@@ -316,7 +317,7 @@ export class Execution implements Scope {
   /** Warns once about each approval that would run a call which the code no longer awaits. */
   warnOfLostApprovals(): void {
     const { approvals } = this.calls;
-    for (const call of this.runtime > 1 ? approvals : []) {
+    for (const call of this.runtime >= SINCE.abandonedCalls ? approvals : []) {
       const { id, spec, receiver, isCancelled } = call;
       if (isCancelled || !spec.step.approval || receiver.node?.isWanted !== false) continue;
       if (this.warned.has(call)) continue;
@@ -410,8 +411,8 @@ export class Execution implements Scope {
     if (spec.kind !== "value")
       this.masker.add("args", spec.args, spec.sensitive ?? spec.step.sensitive);
     if (spec.target.startsWith("model:")) this.modelCalls++;
-    if (this.runtime > 1) observeCallers();
-    if (this.runtime > 1 && spec.step.uses === "signal" && !spec.id) {
+    if (this.runtime >= SINCE.abandonedCalls) observeCallers();
+    if (this.runtime >= SINCE.signalOffers && spec.step.uses === "signal" && !spec.id) {
       this.streams.noteSignal(name, result.node);
       this.signals.wait(name, spec, result);
     } else {
@@ -480,7 +481,7 @@ export class Execution implements Scope {
     const { fields, step, sensitive = step.sensitive } = call.spec;
     if (fields?.kind !== "publish") this.masker.add("result", entry.output, sensitive);
     const { node } = call.receiver;
-    const isFloating = this.runtime > 1 && node?.isFloating;
+    const isFloating = this.runtime >= SINCE.abandonedCalls && node?.isFloating;
     const isDropped = entry.status === "cancelled" && !call.isCancelled;
     if (isDropped && this.isForgotten(call)) this.fail(notAwaited([call.id]));
     if (isDropped && this.ending && call.isWait) {
@@ -560,7 +561,7 @@ export class Execution implements Scope {
     const { node } = receiver;
     const isWork = spec.kind !== "value" && spec.step.uses !== "timer" && !spec.signal?.aborted;
     const hasReturned = this.ending && "output" in this.ending && !this.cleanup;
-    if (!isWork || !hasReturned || this.runtime === 1 || !node) return false;
+    if (!isWork || !hasReturned || this.runtime < SINCE.abandonedCalls || !node) return false;
     if (this.streams.overtaken.has(receiver) && node.isFloating) return true;
     // A pool of callbacks settles its promises by hand, so the graph does not show their readers.
     return node.readers.length === 0 || (node.isFloating && !this.activity.hasOpenPromises);

@@ -48,8 +48,7 @@ function check(request: Request): void {
   const message =
     "a model was called without being durable, so no budget or approval applies and every " +
     `replay would ask it again; ${client.advice}, or call it in a step`;
-  // An older copy of this package may be running the task.
-  const hasBudget = execution.limited?.some((meter) => METERS.includes(meter));
+  const hasBudget = execution.limited.some((meter) => METERS.includes(meter));
   if (hasBudget && !execution.wasPassed && !execution.cleanup) {
     const error = misuse(message);
     execution.fail(error);

@@ -18,6 +18,7 @@ import {
   isSameFunction,
 } from "./frames.js";
 import type { Origin } from "./loans.js";
+import { SINCE } from "./versions.js";
 
 /** The number of frames in which to look for an enclosing `new Promise`. */
 const EXECUTOR_FRAMES_MAX = 12;
@@ -538,7 +539,7 @@ function passCancellation(
   { execution }: Activity,
 ): Promise<unknown> {
   // During a cleanup, the code may well collect its cancelled branches in this way.
-  if (execution.runtime === 1 || execution.cleanup?.hasBegun) return result;
+  if (execution.runtime < SINCE.abandonedCalls || execution.cleanup?.hasBegun) return result;
   const check = (reasons: unknown[]) => {
     const { cleanup } = execution;
     if (cleanup && reasons.includes(cleanup.error)) throw cleanup.error;

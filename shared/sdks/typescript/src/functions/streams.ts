@@ -16,6 +16,7 @@ import { IS_BUNDLED, LIBRARY } from "./frames.js";
 import { enteredFunctions, type PromiseNode } from "./promises.js";
 import { Result } from "./result.js";
 import { sourceOf } from "./source.js";
+import { SINCE } from "./versions.js";
 
 /** Code that makes more calls in sequence may be a loop that ends only with the stream. */
 const ROUNDS_MAX = 100;
@@ -96,7 +97,7 @@ export class Streams {
   /** Begins a stream with `length` paced deltas, unless the journal was recorded without pacing. */
   open(length: number, signal: AbortSignal | undefined, hasTail: boolean): Pace | undefined {
     const { execution, causes: outer } = this;
-    if (execution.runtime < 3) return undefined;
+    if (execution.runtime < SINCE.pacedStreams) return undefined;
     if (this.count === 0) execution.returnChecks.push(() => this.checkPassed());
     if (IS_BUNDLED && !hasWarnedOfBundle) {
       hasWarnedOfBundle = true;

@@ -200,7 +200,7 @@ export class MeteredCall implements Demand {
       const signals = signal ? [signal, attempt.signal] : [attempt.signal];
       await Reservations.of(attempt).acquire(this, AbortSignal.any(signals));
     } else if (!covers(estimate, bound)) {
-      this.fit((await attempt.headroom(bound))?.reserved ?? estimate);
+      this.fit((await attempt.headroom(bound)).reserved);
     }
     this.withdrawEstimate = attempt.assumeCost(estimate);
   }

@@ -60,7 +60,7 @@ export class Reservations {
       this.released = new AbortController();
       const taken = sum([...this.shares.values()]);
       const room = await this.attempt.headroom(sum([taken, demand.bound]));
-      if (!room || !covers(room.unspent, demand.estimate)) break;
+      if (!covers(room.unspent, demand.estimate)) break;
       const free = less(room.reserved, taken);
       if (covers(free, demand.estimate)) return free;
       const hasOwnCalls = this.shares.size > 0;

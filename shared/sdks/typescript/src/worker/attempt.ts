@@ -73,7 +73,7 @@ export interface AttemptBackend {
   download(artifact: Schemas["InputArtifact"]): Promise<Uint8Array>;
   reserve(cost: Cost): Promise<void>;
   /** All amounts are totals of the attempt. */
-  headroom(total: Cost): Promise<Headroom | undefined>;
+  headroom(total: Cost): Promise<Headroom>;
   effect(effect: Effect<unknown>): Promise<unknown>;
 }
 
@@ -99,9 +99,9 @@ export class Attempt {
   readonly idempotencyKey: string;
   /** The meters that the task's lease limits, such as `usd`. */
   readonly limited: readonly string[];
-  /** Whether an approver has approved this step. Older servers do not report it. */
+  /** Whether an approver has approved this step. */
   readonly approved: boolean;
-  /** Whether a lease lists the tools that the task may use. Older servers do not report it. */
+  /** Whether a lease lists the tools that the task may use. */
   readonly restrictsTools: boolean;
 
   constructor(
@@ -231,14 +231,13 @@ export class Attempt {
 
   /**
    * Reserves as much of a cost as is free. Unlike `reserve`, it never holds the task, and is not
-   * charged if the worker is lost. Returns the amounts beyond the costs recorded so far, or
-   * `undefined` if the server is too old.
+   * charged if the worker is lost. Returns the amounts beyond the costs recorded so far.
    */
-  async headroom(cost: Cost): Promise<Headroom | undefined> {
+  async headroom(cost: Cost): Promise<Headroom> {
     const { costs } = this.backend.additions;
     const spent = costs.total();
     const room = await this.backend.headroom(costs.total(cost));
-    return room && { reserved: less(room.reserved, spent), unspent: less(room.unspent, spent) };
+    return { reserved: less(room.reserved, spent), unspent: less(room.unspent, spent) };
   }
 
   /** @internal Charges a cost if the attempt ends before the returned function is called. */

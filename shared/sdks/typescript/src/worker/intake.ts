@@ -13,8 +13,6 @@ import { DeclaredSchedules } from "./schedules.js";
 
 /** How long one HTTP claim waits for a step. */
 const CLAIM_MS = 20_000;
-/** Older servers accept one queue per claim, so several queues are polled in short turns. */
-const TURN_MS = 250;
 /** How long the worker polls before it tries a WebSocket again. Doubles after each failure. */
 const FALLBACK_MS = 2000;
 const FALLBACK_MS_MAX = 120_000;
@@ -30,11 +28,9 @@ export class Intake {
   private readonly stopping = new AbortController();
   /** Aborted when shutdown no longer waits for an unresponsive API. */
   private readonly abandoning = new AbortController();
-  /** `undefined` if the server predates builds. */
-  private build: string | undefined;
+  private build = "";
   private isAnnounced = false;
   private hasWarned = false;
-  private turn = 0;
 
   constructor(
     private readonly pool: Pool,
@@ -55,7 +51,7 @@ export class Intake {
         if (!wasAccepted) onAccepted?.(this.queues);
         wasAccepted = true;
         const startedAt = performance.now();
-        const { wasOpen, reason } = await this.connect(announced);
+        const { wasOpen, reason } = await this.connect();
         if (signal.aborted) return;
         if (reason instanceof ApiError && !reason.passes) throw reason;
         failures = wasOpen && performance.now() - startedAt >= STABLE_MS ? 0 : failures + 1;
@@ -87,12 +83,9 @@ export class Intake {
   }
 
   /** Serves one WebSocket connection until it closes. */
-  private async connect(
-    announced: Schemas["Announced"],
-  ): Promise<{ wasOpen: boolean; reason: Error }> {
+  private async connect(): Promise<{ wasOpen: boolean; reason: Error }> {
     const { pool } = this;
     try {
-      if (!announced.websocket) throw new Error("the server does not support it");
       const Socket = await loadWebSocket();
       if (!Socket) throw new Error("the package `ws` could not be loaded");
       const endpoint = await pool.http.locator.endpoint();
@@ -162,10 +155,7 @@ export class Intake {
   private claimRequest(deadline: number): object {
     const { pool, queues } = this;
     const wait_ms = Math.min(CLAIM_MS, Math.max(0, Math.ceil(deadline - performance.now())));
-    const request = { worker: pool.id, build: this.build, handlers: pool.names, wait_ms };
-    if (queues.length === 1) return { ...request, queue: queues[0] };
-    if (!pool.isOldServer) return { ...request, queues };
-    return { ...request, queue: queues[this.turn++ % queues.length], wait_ms: TURN_MS };
+    return { worker: pool.id, build: this.build, handlers: pool.names, queues, wait_ms };
   }
 
   private async keepAnnouncing(intervalMs: number, done: AbortSignal): Promise<void> {
@@ -189,22 +179,13 @@ export class Intake {
   private async announce(leaving: boolean, signal: AbortSignal): Promise<Schemas["Announced"]> {
     const { pool } = this;
     const call = { method: "POST" as const, path: ["workers"], body: this.announcement(leaving) };
-    try {
-      const announced = await pool.http.once<Schemas["Announced"]>(call, signal);
-      this.isAnnounced = !leaving;
-      if (announced.websocket) pool.isOldServer = false;
-      return announced;
-    } catch (error) {
-      // Older servers reject `host`, `pid` and `build`.
-      if (pool.isOldServer || !(error instanceof ApiError && error.status === 422)) throw error;
-      pool.isOldServer = true;
-      this.build = undefined;
-      return this.announce(leaving, signal);
-    }
+    const announced = await pool.http.once<Schemas["Announced"]>(call, signal);
+    this.isAnnounced = !leaving;
+    return announced;
   }
 
   private announcement(leaving: boolean): Schemas["Announce"] {
-    const { id, names, functions, stepDefaults, concurrency, freeSlots, isOldServer } = this.pool;
+    const { id, names, functions, stepDefaults, concurrency, freeSlots } = this.pool;
     const defaults = [...functions.definitions].map(([name, task]) => [name, taskDefaults(task)]);
     return {
       worker: id,
@@ -216,8 +197,9 @@ export class Intake {
       ...(defaults.length > 0 && { functions: Object.fromEntries(defaults) }),
       ...(stepDefaults.size > 0 && { steps: Object.fromEntries(stepDefaults) }),
       ...this.schedules.announced,
-      ...(this.build && { build: this.build }),
-      ...(!isOldServer && { host: hostname(), pid: process.pid }),
+      build: this.build,
+      host: hostname(),
+      pid: process.pid,
     };
   }
 

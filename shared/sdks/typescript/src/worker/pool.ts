@@ -34,7 +34,6 @@ export class Pool implements AttemptHost {
   /** The same attempts by key. A store failover can lose a claim and then issue it again. */
   private readonly running = new TransientMap<string, RunningAttempt>();
   connection: Connection | undefined;
-  isOldServer = false;
   /** `draining` starts no attempts. `forced` also hands back the running ones. */
   state: "working" | "draining" | "forced" = "working";
 

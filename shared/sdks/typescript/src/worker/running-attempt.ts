@@ -56,8 +56,6 @@ export interface AttemptHost {
   readonly http: Http;
   readonly id: string;
   readonly workspaces: Workspaces;
-  /** Whether the server predates error details. */
-  readonly isOldServer: boolean;
   /** Sends a request over the socket. Returns `undefined` if HTTP must be used instead. */
   request(attempt: RunningAttempt, request: AttemptRequest): Promise<unknown> | undefined;
   /** Frees the attempt's slot. Idempotent. */
@@ -319,17 +317,9 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     await this.askLease("reserve", { cost: this.additions.costs.total(more) });
   }
 
-  async headroom(cost: Cost): Promise<Headroom | undefined> {
-    try {
-      const room = await this.askLease<Schemas["HeadroomResponse"]>("headroom", { cost });
-      return {
-        reserved: fromMicros(room.reserved_micros),
-        unspent: fromMicros(room.unspent_micros),
-      };
-    } catch (error) {
-      if (error instanceof ApiError && error.type === "not_found") return undefined;
-      throw error;
-    }
+  async headroom(cost: Cost): Promise<Headroom> {
+    const room = await this.askLease<Schemas["HeadroomResponse"]>("headroom", { cost });
+    return { reserved: fromMicros(room.reserved_micros), unspent: fromMicros(room.unspent_micros) };
   }
 
   private async askLease<T extends { stop?: boolean }>(route: string, fields: object): Promise<T> {
@@ -553,8 +543,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
       // The other classes have an intent, which their exchange withdraws.
       const effect = this.claim.effect?.class === "idempotent" ? ending.effect : undefined;
       const outcome = { ...ending, error: undefined, notSent: undefined, effect, cost_usd_micros };
-      const error = this.host.isOldServer ? undefined : this.errorOf(ending);
-      return { worker, attempt, epoch, outcome, cost, error };
+      return { worker, attempt, epoch, outcome, cost, error: this.errorOf(ending) };
     }
     const { status, output } = ending;
     const artifacts = [...this.artifacts];

@@ -4,10 +4,8 @@ import { ApiError } from "../errors.js";
 import type { TaskDefinition } from "../functions/definitions.js";
 import type { Http } from "../transport/http.js";
 
-const ADVICE: Record<number, string> = {
-  403: "`cron` needs a token with the `submit` permission, such as one with the roles `worker` and `publisher`",
-  404: "upgrade the server to a version with schedules",
-};
+const FORBIDDEN_ADVICE =
+  "`cron` needs a token with the `submit` permission, such as one with the roles `worker` and `publisher`";
 
 export class DeclaredSchedules {
   /** Set for the worker of an `App`. Another worker may have only some of an app's tasks. */
@@ -42,7 +40,7 @@ export class DeclaredSchedules {
 }
 
 function rejection(name: string, { status, type, errors, message }: ApiError): ApiError {
-  const advice = ADVICE[status] ? `; ${ADVICE[status]}` : "";
+  const advice = status === 403 ? `; ${FORBIDDEN_ADVICE}` : "";
   const detail = `cannot apply the schedule of task ${name}: ${message.split("\n")[0]}${advice}`;
   return new ApiError(status, { type: `/${type}`, detail, errors });
 }

@@ -105,7 +105,7 @@ def meter_chat(name: str, fields: dict[str, Any]) -> None:
 
 
 def _check_model(name: str, fields: dict[str, Any]) -> None:
-    """Without a budget, it is like any other I/O in a task's code, which earlier releases allow."""
+    """Without a budget, it is like any other I/O in a task's code."""
     remedy = (
         "install `langchain` and `genai-prices`, and wrap it in "
         "`standfast.langchain.durable(…)`, or run it in an @app.step"

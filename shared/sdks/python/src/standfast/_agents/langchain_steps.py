@@ -126,7 +126,7 @@ class StepUsage(Mapping[str, Fraction]):
         """A callback cannot await, so an async step's first call overlaps this request."""
         reading = self._reading
         is_known = reading.done() and not (reading.cancelled() or reading.exception())
-        return (reading.result() if is_known else None) or Headroom({}, {})
+        return reading.result() if is_known else Headroom({}, {})
 
 
 def _declared_estimate(state: Any) -> Mapping[str, Any]:

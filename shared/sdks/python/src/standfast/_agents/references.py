@@ -11,6 +11,7 @@ from typing import Any
 from .. import durable, sync
 from .._functions.context import execution_for
 from .._functions.execution import Execution
+from .._functions.versions import Since
 from .._worker.state import current
 from ..definitions import Step, Task
 from .objects import innermost, is_application, note_task_package
@@ -18,7 +19,8 @@ from .objects import innermost, is_application, note_task_package
 
 def predates_coverage() -> bool:
     """Whether the task began under a release that left agents without the adapter alone."""
-    return isinstance(execution := current.get(), Execution) and execution.runtime == 1
+    execution = current.get()
+    return isinstance(execution, Execution) and execution.runtime < Since.AGENT_COVERAGE
 
 
 def makes_durable_calls(function: Any) -> bool:

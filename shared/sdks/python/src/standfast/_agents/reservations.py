@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from fractions import Fraction
 
-from .._worker.state import AttemptState, Headroom
+from .._worker.state import AttemptState
 from ..errors import LimitReached
 
 ONE = 1_000_000
@@ -107,17 +107,14 @@ class Share:
                 return None
             raise
         wanted = self._others() + self._bound
-        if wanted == expected or not (room := await self._headroom(wanted)):
+        if wanted == expected:
             return self.estimate
+        room = await self._state.headroom(_fractions(wanted))
         others = self._others()
         return {meter: it - others[meter] for meter, it in self._left(room.reserved).items()}
 
-    async def _headroom(self, more: Micros) -> Headroom | None:
-        return await self._state.headroom(_fractions(more))
-
     async def _unspent(self) -> dict[str, int]:
-        room = await self._headroom(Counter())
-        return self._left(room.unspent) if room else {}
+        return self._left((await self._state.headroom({})).unspent)
 
     def _others(self) -> Micros:
         return sum((it._held for it in self._ledger.shares.copy()), Counter())

@@ -41,7 +41,7 @@ class Chain:
         return (await self._operations._masked_status(self._first))["task"]
 
     async def send(self, command: Callable[..., Awaitable[T]], task: str, **fields: Any) -> T:
-        """The server forwards a command to the latest task, unless an earlier SDK started that."""
+        """Follows a stored chain of detached tasks, along which the server does not forward."""
         while True:
             try:
                 response = await command(task=task, **fields)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import json
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import Any, TypeVar, cast
 
 from typing_extensions import Self
@@ -14,15 +14,12 @@ from .._codec import Channel, dumps, encode, pack
 from .._delegation import NO_DELEGATION, Delegation
 from .._transport.endpoint import Target
 from .._transport.session import RESPONSE_SECONDS, Call, path
-from ..errors import ApiError, StandfastError
+from ..errors import StandfastError
 from ..types import Json
 from .connections import Connections
 from .delegating import binds_at_call, resolve
-from .plans import (
-    task_id,
-)
+from .plans import task_id
 from .results import timed_out
-from .submissions import batch_item
 
 T = TypeVar("T")
 
@@ -90,17 +87,6 @@ class Requests:
 
     async def _submit(self, item: bytes) -> types.Submission:
         return await (await self._connections.get()).submissions(self._delegation).submit(item)
-
-    async def _start(
-        self, plan: Json, key: str | None, released_input: Callable[[], Json | None]
-    ) -> types.Submission:
-        """Submits a function. A key may have been used by an SDK that sent another input form."""
-        try:
-            return await self._submit(batch_item(plan, key))
-        except ApiError as error:
-            if error.type != "key_reused" or (released := released_input()) is None:
-                raise
-        return await self._submit(batch_item({**plan, "input": released}, key))
 
     async def _submit_all(self, items: list[bytes]) -> list[types.Submission | StandfastError]:
         return await (await self._connections.get()).submissions(self._delegation).submit_all(items)

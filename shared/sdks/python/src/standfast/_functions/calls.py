@@ -30,7 +30,7 @@ class Hint(NamedTuple):
     position: str
     label: str
     captures: Captures
-    #: Written as a plus sign before `seen`, which earlier releases can parse.
+    #: Written as a plus sign before `seen`.
     lists_changes: bool = False
     #: The starts of the timers that no earlier call has stored.
     starts: tuple[str, ...] = ()

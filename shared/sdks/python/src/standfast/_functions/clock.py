@@ -12,6 +12,8 @@ import time
 from types import FrameType
 from typing import TYPE_CHECKING
 
+from .versions import Since
+
 if TYPE_CHECKING:
     from .execution import Execution
 
@@ -80,7 +82,7 @@ class Clock:
         return estimate if self._is_relative else self._recorded(code, now)
 
     def _recorded(self, code: Execution, now: float) -> float:
-        if code.runtime == 1 or code.is_frozen:
+        if code.runtime < Since.NATIVE_EVENTS or code.is_frozen:
             return now + code.clock_offset
         if self._epoch is None:
             self._epoch = time.time() - now

@@ -18,10 +18,11 @@ from .calls import Call
 from .cleanup import Cleanup
 from .delivery import Delivery, Mismatch
 from .events import DURABLE_TIMERS_MAX, Event, Timer, own_kind
-from .execution import RUNTIME, Execution
+from .execution import Execution
 from .identity import canonical, digest
 from .pacing import POLL_SECONDS, Pacing, Restart
 from .signals import Offer
+from .versions import RUNTIME, Since
 from .waits import Wait
 
 BATCH_CALLS_MAX = 25
@@ -198,13 +199,18 @@ class Driver:
         """Takes the most urgent action. Returns the outcome once the attempt can complete."""
         code = self.code
         await code.idle()
-        if code.runtime == 1 and code.entries and not code.returned:
+        if code.runtime < Since.HINTS and code.entries and not code.returned:
             await self._pacing.finish_short_waits()
         code.changed.clear()
         if code.returned and not code.is_frozen:
             code.freeze(code.returned)
             is_success = not code.returned.error and not code.cleanup
-            if is_success and code.tasks and self._cleanup_steps and code.runtime > 1:
+            if (
+                is_success
+                and code.tasks
+                and self._cleanup_steps
+                and code.runtime >= Since.UNWINDING
+            ):
                 code.unwind_branches()
                 return None
         if (
@@ -363,7 +369,7 @@ class Driver:
 
     def _room(self) -> int:
         """Returns how many more calls the code can open."""
-        reserved = RESERVED_CALLS if self.code.runtime > 1 else 0
+        reserved = RESERVED_CALLS if self.code.runtime >= Since.NATIVE_EVENTS else 0
         return max(OPEN_CALLS_MAX - reserved - len(self.code.open), 0)
 
     def _can_send(self) -> bool:

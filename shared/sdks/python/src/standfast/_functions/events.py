@@ -27,6 +27,7 @@ from .origins import Origin, calling_library, current_origin, origin
 from .starts import Key, Starts
 from .streams import note_work
 from .tasks import OwnFuture
+from .versions import Since
 from .waits import Wait
 
 if TYPE_CHECKING:
@@ -168,14 +169,15 @@ class Events:
 
     @property
     def stores_starts(self) -> bool:
-        return self.code.runtime > 3 and not self.skips_time
+        return self.code.runtime >= Since.TIMER_STARTS and not self.skips_time
 
     def _rebuild_heap(self) -> None:
         self._heap = [(it.when(), number, it) for _, number, it in self._heap if it in self.timers]
         heapq.heapify(self._heap)
 
     def add_job(self, submit: Any, executor: Any, function: Any, args: Any) -> Any:
-        if self.code.runtime > 1 and (executor is None or isinstance(executor, ThreadPoolExecutor)):
+        is_thread = executor is None or isinstance(executor, ThreadPoolExecutor)
+        if is_thread and self.code.runtime >= Since.NATIVE_EVENTS:
             # With the function's context, a step that the thread calls is recorded.
             context = contextvars.copy_context()
             context.run(origin.set, Origin.of(current_origin(), None))

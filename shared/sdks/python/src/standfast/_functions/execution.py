@@ -33,14 +33,7 @@ from .sharing import BASES_MAX, Base
 from .signals import Signals
 from .streams import note_call
 from .tasks import FunctionTask, OwnFuture
-
-RUNTIME = 4
-"""The latest version of the replay rules.
-
-Version 1 matches calls by ID alone, gives a signal only to the wait that the server chose, and does
-not record native timers. Versions 1 and 2 hand over the deltas of a model's stream all at once.
-Versions 1 to 3 do not store the start of every timer.
-"""
+from .versions import RUNTIME, Since
 
 TEARDOWN_CALLS_MAX = 100
 """Discarded code that keeps catching its cancellation is left waiting after this many calls."""
@@ -184,7 +177,7 @@ class Execution(Scheduler):
                 self.finish(Returned(error=error))
 
         self.is_catching_up = bool(self.replay.ids)
-        self.events.is_durable = self.runtime > 1
+        self.events.is_durable = self.runtime >= Since.NATIVE_EVENTS
         if (then := self.replay.time_at(0)) is not None:
             self.clock_offset = min(then - time.time(), 0)
         self._advance_clock()
@@ -245,7 +238,7 @@ class Execution(Scheduler):
         if call.id:
             return
         call.id = self.ids.next(*path)
-        if self.runtime > 1:
+        if self.runtime >= Since.HINTS:
             own = current_origin()
             call.position, call.label = own.position(call.stem), own.label
             if call.closure:
@@ -296,7 +289,9 @@ class Execution(Scheduler):
 
     def _is_signal(self, call: Call) -> bool:
         """A callback's body belongs to one wait, so it is delivered like any other result."""
-        is_wait = self.runtime > 1 and call.kind == "step" and call.step["uses"] == "signal"
+        if self.runtime < Since.SIGNAL_OFFERS:
+            return False
+        is_wait = call.kind == "step" and call.step["uses"] == "signal"
         return is_wait and call.step.get("with", {}).get("name") != CALLBACK_SIGNAL
 
     @property
@@ -306,7 +301,7 @@ class Execution(Scheduler):
     def submit(self, call: Call) -> None:
         call.seen, call.bases = self.seen, () if self.cleanup else self._bases
         call.state = None if self.cleanup else self.state
-        if self.runtime > 1:
+        if self.runtime >= Since.HINTS:
             point = self.seen, self.events_seen, self.delivered_at
             hint = Hint(*point, call.position, call.label, call.captures, call.lists_changes)
             call.hint = str(hint)
@@ -494,7 +489,7 @@ class Execution(Scheduler):
             if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
                 return id
         # Returning would cancel it, unlike a call that can start at once.
-        for call in self.pending_calls() if self.runtime > 1 else ():
+        for call in self.pending_calls() if self.runtime >= Since.UNWINDING else ():
             if call.is_overtaken:
                 return call.id
             if call.step.get("approval", False) is not False:

@@ -98,7 +98,7 @@ class StepHandler(Handler):
             raise TypeError(f"{self.name}(): {error}") from None
         named.update(named.pop(self._rest, {}))
         channel, packed = channel_here(Channel.CALL), Arguments()
-        packed.identity, packed.values_given = {}, named
+        packed.identity = {}
         for name, value in named.items():
             packed[name], packed.identity[name] = self._argument(name, value, channel)
         return packed

@@ -22,6 +22,7 @@ from .background import Listeners, is_idle_task, is_listening
 from .calls import Call
 from .origins import calling_library
 from .tasks import FunctionTask, OwnFuture
+from .versions import Since
 from .waits import Wait
 
 if TYPE_CHECKING:
@@ -68,7 +69,7 @@ def pacing_execution() -> Execution | None:
     """Returns the calling function, unless its journal was recorded without pacing."""
     code: Any = current.get()
     is_own = getattr(code, "is_scheduler", False) and code.loop is asyncio._get_running_loop()
-    return code if is_own and code.runtime > 2 else None
+    return code if is_own and code.runtime >= Since.PACED_STREAMS else None
 
 
 def note_call(call: Call) -> None:

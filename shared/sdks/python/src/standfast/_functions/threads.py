@@ -20,6 +20,7 @@ from .._worker.state import Returned
 from .execution import Execution
 from .origins import origin
 from .tasks import OwnFuture
+from .versions import Since
 from .waits import Wait
 
 CHECK_SECONDS = 0.02
@@ -102,7 +103,7 @@ class Branch:
         if not is_locked and elapsed < TURN_SECONDS:
             self._watch(elapsed)
         # Version 1 identifies calls by their order, which overlapping threads would change.
-        elif execution.runtime > 1 or execution.threads == 1:
+        elif execution.runtime >= Since.HINTS or execution.threads == 1:
             execution.waits.add(self, Wait.LOCK if is_locked else Wait.THREAD)
             self._end_turn()
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from .._codec import Channel, decode, encode, pack
+from .._codec import Channel, decode, pack
 from .._codec import Stored as Stored
 from .._codec.markers import has_markers
 from .._worker.state import current
 from ..types import Json
+from .versions import RUNTIME, Since
 
 CALL_ENCODING = "python"
 """The `encoding` of a call whose arguments and result are both Python's."""
@@ -23,13 +24,12 @@ class Arguments(dict[str, Any]):
 
     #: What the call's fingerprint covers.
     identity: Json
-    #: The values before packing.
-    values_given: Json
 
 
 def channel_here(channel: Channel) -> Channel:
     """Returns `channel`, unless the current function's journal requires the old rules."""
-    return Channel.VERSION_1 if getattr(current.get(), "runtime", None) == 1 else channel
+    is_typed = getattr(current.get(), "runtime", RUNTIME) >= Since.TYPED_VALUES
+    return channel if is_typed else Channel.VERSION_1
 
 
 def call_encoding() -> Json:
@@ -61,12 +61,3 @@ def external_decoder(result_type: Any) -> Callable[[Any], Any]:
 def external_input(value: Any, name: str) -> Any:
     """Packs the input of a handler that may be in any language."""
     return pack(value, Any, name, channel_here(Channel.OUTPUT))
-
-
-def released_form(args: Json) -> Json | None:
-    """Returns the input that SDKs before runtime version 2 sent, if it was another."""
-    try:
-        released: Json = encode(getattr(args, "values_given", args), "input")
-    except ValueError:
-        return None
-    return None if released == args else released

@@ -30,10 +30,7 @@ class Link:
         self.workspaces = Workspaces(session)
         #: The open connection.
         self.socket: Socket | None = None
-        #: True if the server predates worker connections, and rejects the fields added with them.
-        self.is_legacy = False
-        #: `None` if the server predates builds.
-        self.build: str | None = None
+        self.build = ""
         self.captures_logs = False
         #: False inside a host application, whose process-wide settings must stay as they are.
         self.owns_process = False

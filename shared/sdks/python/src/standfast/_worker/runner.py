@@ -20,7 +20,7 @@ from .._running import RunningAttempt
 from .._transport.loops import TaskSet
 from .._transport.retries import backoff, is_transient
 from .._transport.session import RESPONSE_SECONDS, Call, path
-from ..errors import ApiError, StandfastError, Unreachable
+from ..errors import StandfastError, Unreachable
 from ..types import Json
 from .link import Link
 from .load import LoadMonitor
@@ -124,19 +124,14 @@ class Runner:
         delays, period = backoff(), POLLING_SECONDS[0]
         upgrade_error: StandfastError | None = None
         while (announced := await self._retry(self._announce)) and not self._stopping.is_set():
-            if upgrade_error or self._link.is_legacy:
+            if upgrade_error:
                 if not self._has_warned:
                     self._has_warned = True
-                    remedy = "Upgrade the server to a version with WebSocket support"
-                    if upgrade_error:
-                        remedy = (
-                            "If a proxy is in front of the API, allow WebSocket upgrades for "
-                            f"/v1/workers/connect. The upgrade failed with: {upgrade_error}"
-                        )
                     log.warning(
-                        "WebSocket is unavailable, so the worker polls over HTTP: "
-                        "steps still run, but more slowly. %s",
-                        remedy,
+                        "WebSocket is unavailable, so the worker polls over HTTP: steps still run, "
+                        "but more slowly. If a proxy is in front of the API, allow WebSocket "
+                        "upgrades for /v1/workers/connect. The upgrade failed with: %s",
+                        upgrade_error,
                     )
                 await self._poll_for(period, announced["again_ms"] / 1000)
                 upgrade_error, period = None, min(period * 2, POLLING_SECONDS[1])
@@ -164,8 +159,7 @@ class Runner:
         return None
 
     def _identity(self) -> Json:
-        link = self._link
-        return {"worker": link.worker, **({"build": link.build} if link.build else {})}
+        return {"worker": self._link.worker, "build": self._link.build}
 
     def _announcement(self) -> Json:
         handlers = list(self._handlers.values())
@@ -186,18 +180,9 @@ class Runner:
         }
 
     async def _announce(self) -> Json:
-        body, session = self._announcement(), self._link.session
-        try:
-            response: Json = await session.request(Call.post(path("workers"), body))
-        except ApiError as error:
-            if error.status != 422:
-                raise
-            for field in ("host", "pid", "build"):  # An older server rejects them.
-                body.pop(field, None)
-            response = await session.request(Call.post(path("workers"), body))
-            self._link.build = None
+        call = Call.post(path("workers"), self._announcement())
+        response: Json = await self._link.session.request(call)
         self._is_announced = True
-        self._link.is_legacy = not response.get("websocket")
         return response
 
     async def _connect(self) -> StandfastError | None:
@@ -277,14 +262,7 @@ class Runner:
     def _claim_call(self) -> Call:
         """Builds a poll. Its key makes a retry return the claim whose response was lost."""
         body: Json = {**self._identity(), "handlers": list(self._handlers)}
-        body["wait_ms"] = CLAIM_SECONDS * 1000
-        if len(self._queues) == 1:
-            body["queue"] = self._queues[0]
-        elif self._link.is_legacy:  # It takes one queue per poll, so the queues take short turns.
-            self._queues = [*self._queues[1:], self._queues[0]]
-            body |= {"queue": self._queues[0], "wait_ms": 100}
-        else:
-            body["queues"] = self._queues
+        body |= {"queues": self._queues, "wait_ms": CLAIM_SECONDS * 1000}
         timeout = CLAIM_SECONDS + RESPONSE_SECONDS
         return Call.post(path("claims"), body, key=uuid.uuid4().hex, timeout=timeout)
 

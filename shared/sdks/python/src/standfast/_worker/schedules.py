@@ -11,11 +11,10 @@ from .._transport.session import Call, Session, path
 from ..errors import ApiError
 from ..types import Json
 
-_ADVICE = {
-    403: "`cron=` needs a token with the `submit` permission, such as one with the roles "
-    "`worker` and `publisher`",
-    404: "upgrade the server to a version with schedules",
-}
+_FORBIDDEN_ADVICE = (
+    "`cron=` needs a token with the `submit` permission, such as one with the roles "
+    "`worker` and `publisher`"
+)
 
 
 @dataclass(frozen=True)
@@ -29,12 +28,12 @@ class DeclaredApp:
         """The server deletes the schedules that the app's newest build does not list."""
         return {"schedules": list(self.schedules), **({"app": self.name} if self.name else {})}
 
-    async def apply_schedules(self, build: str | None) -> None:
+    async def apply_schedules(self, build: str) -> None:
         """Tries once. Idempotent. By `build`, the server ignores an outdated declaration."""
         session = Session(self.target)
         try:
             for name, schedule in self.schedules.items():
-                body = dumps({**schedule, **({"build": build} if build else {})})
+                body = dumps({**schedule, "build": build})
                 try:
                     await session.request(Call("PUT", path("schedules", name), body))
                 except ApiError as error:
@@ -44,6 +43,6 @@ class DeclaredApp:
 
 
 def _rejection(name: str, error: ApiError) -> ApiError:
-    advice = f"; {_ADVICE[error.status]}" if error.status in _ADVICE else ""
+    advice = f"; {_FORBIDDEN_ADVICE}" if error.status == 403 else ""
     detail = f"cannot apply the schedule `{name}`: {error.detail}{advice}"
     return ApiError(error.status, {**error.problem, "detail": detail})

@@ -102,8 +102,8 @@ class AttemptState(ABC):
     async def reserve(self, more: dict[str, Fraction]) -> None: ...
 
     @abstractmethod
-    async def headroom(self, more: dict[str, Fraction]) -> Headroom | None:
-        """Reserves as much of `more` as is free. Returns `None` if the server is too old."""
+    async def headroom(self, more: dict[str, Fraction]) -> Headroom:
+        """Reserves as much of `more` as is free."""
 
     @abstractmethod
     async def upload(self, name: str, content: bytes) -> Json: ...

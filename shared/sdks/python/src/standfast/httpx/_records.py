@@ -20,6 +20,7 @@ from .._codec import clip, encode
 from .._codec.exceptions import FAILURE
 from .._functions.identity import canonical, digest
 from .._functions.streams import Stream
+from .._functions.versions import Since
 from .._worker.state import current
 from ..errors import StepFailed, UsageError
 from ..types import Json
@@ -116,7 +117,8 @@ class _Paced(httpx2.SyncByteStream, httpx2.AsyncByteStream):
 
 def _response(stored: Json, headers: dict[str, str]) -> httpx2.Response:
     body = zlib.decompress(base64.b64decode(stored["body"]))
-    is_paced = "paced_bytes" in stored and getattr(current.get(), "runtime", 0) > 2
+    runtime = getattr(current.get(), "runtime", 0)
+    is_paced = "paced_bytes" in stored and runtime >= Since.PACED_STREAMS
     stream = _Paced(body, stored["paced_bytes"]) if is_paced else httpx2.ByteStream(body)
     return httpx2.Response(stored["status"], headers=stored["head"] | headers, stream=stream)
 

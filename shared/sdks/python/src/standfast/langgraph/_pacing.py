@@ -17,6 +17,7 @@ from .._functions.streams import (
     paced,
     warn_of_stall,
 )
+from .._functions.versions import Since
 from ._journal import Journal
 from ._runs import graph_runs
 from ._scopes import Scope, active, can_call, on_task, repeated
@@ -56,7 +57,9 @@ async def _catch_up(execution: Execution, pace: Stream) -> None:
 
 def paced_chunks(chunks: Sequence[T]) -> AsyncGenerator[T, None]:
     scope = active.get()
-    return _in_scope(chunks, scope) if scope and scope.execution.runtime > 2 else paced(chunks)
+    if scope and scope.execution.runtime >= Since.PACED_STREAMS:
+        return _in_scope(chunks, scope)
+    return paced(chunks)
 
 
 async def _in_scope(chunks: Sequence[T], scope: Scope) -> AsyncGenerator[T, None]:

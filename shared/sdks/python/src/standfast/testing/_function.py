@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 from .._durations import parse_duration
 from .._functions.cache import Cache
 from .._functions.driver import Local
-from .._functions.execution import RUNTIME
+from .._functions.versions import RUNTIME
 from .._worker.outcomes import failed
 from .._worker.state import Returned
 from ..errors import Permanent
