@@ -15,7 +15,7 @@ export class Unreachable extends Error {
 
 /**
  * The URL or token is malformed, the certificate is untrusted, or the server redirects to another
- * origin. The request is not retried.
+ * origin or has another protocol version. The request is not retried.
  */
 export class ConfigurationError extends Unreachable {
   override name = "ConfigurationError";

@@ -47,7 +47,9 @@ class Proxy:
                 completion.get("error", {}).pop("stack", None)  # It has local paths.
                 fields = completion.keys() - {"worker", "attempt", "epoch"}
                 self.completions[task][step] = {it: completion[it] for it in sorted(fields)}
-        return web.Response(status=reply.status, body=content, content_type=reply.content_type)
+        kept = ("Content-Type", "Standfast-Protocol")
+        passed = {name: reply.headers[name] for name in kept if name in reply.headers}
+        return web.Response(status=reply.status, body=content, headers=passed)
 
 
 async def record(api: Api, proxy: Proxy, name: str) -> Case:

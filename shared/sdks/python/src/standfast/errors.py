@@ -16,7 +16,7 @@ class StandfastError(Exception):
 
 
 class ConfigurationError(StandfastError, ValueError):
-    """A URL, token or proxy setting is malformed."""
+    """A URL, token or proxy setting is malformed, or the server has another protocol version."""
 
 
 class Unreachable(StandfastError):

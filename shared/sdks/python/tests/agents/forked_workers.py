@@ -136,6 +136,7 @@ class DoomedWorker:
         claims = json.loads(self._report.read_text())
         self._report.unlink()
         headers = {"Authorization": f"Bearer {server.token}", "Content-Type": "application/json"}
+        headers["Standfast-Protocol"] = "1"
         for task, path, holder in claims:
             self.passed[task] = [it["step"] for it in server.client.journal(task)["entries"]]
             body = json.dumps({**holder, "reason": "killed"}).encode()

@@ -3,6 +3,7 @@
 import { readFile } from "node:fs/promises";
 import { join, resolve } from "node:path";
 import { ConfigurationError, Unreachable } from "../errors.js";
+import { PROTOCOL_HEADER, PROTOCOL_VERSION } from "./protocol.js";
 import { exchange } from "./request.js";
 
 const DEFAULT_URL = "http://127.0.0.1:8080";
@@ -117,7 +118,10 @@ function endpointOf(address: string, token: string | undefined): Endpoint {
     throw new ConfigurationError("url: expected no credentials or query; use `token` to sign in");
   }
   const secret = cleanToken(token);
-  const headers = secret ? { Authorization: `Bearer ${secret}` } : {};
+  const headers = {
+    [PROTOCOL_HEADER]: PROTOCOL_VERSION,
+    ...(secret && { Authorization: `Bearer ${secret}` }),
+  };
   return { origin, prefix: origin.pathname.replace(/\/+$/, ""), headers };
 }
 

@@ -4,6 +4,7 @@ import { decode, encode } from "../codec.js";
 import { ApiError, ConfigurationError, Unreachable } from "../errors.js";
 import type { Schemas } from "../types.js";
 import { type Address, type Endpoint, Locator } from "./address.js";
+import { ProtocolMismatch } from "./protocol.js";
 import { exchange, FileError, type Request, type Response } from "./request.js";
 import { backoffMs, isTransient, pause, tlsAdvice } from "./retry.js";
 
@@ -136,6 +137,8 @@ export class Http {
     const { status, location } = response;
     const problem = objectOf(response) as Schemas["Problem"] | undefined;
     const isOurs = typeof problem?.type === "string" && /\/[a-z_]+$/.test(problem.type);
+    if (isOurs && problem.type.endsWith("/protocol_mismatch"))
+      return new ProtocolMismatch(problem.detail);
     if (isOurs) return ApiError.of(status, problem);
     if (status === 413) {
       const detail = `the request is too large for the proxy at ${origin.origin}; raise its limit`;

@@ -2,6 +2,7 @@
 
 import { ApiError, EncodingError } from "../errors.js";
 import type { ReportAnswer } from "../machine/types.js";
+import { ProtocolMismatch } from "../transport/protocol.js";
 
 /** Returns whether the API reported that the worker no longer holds the claim. */
 export function isFenced(error: unknown): boolean {
@@ -11,6 +12,7 @@ export function isFenced(error: unknown): boolean {
 /** Classifies the error of a failed report. */
 export function reportAnswer(error: unknown): ReportAnswer {
   if (error instanceof EncodingError) return "refused";
+  if (error instanceof ProtocolMismatch) return "denied";
   if (!(error instanceof ApiError)) return "unreachable";
   if (isFenced(error)) return "fenced";
   if (error.passes) return "unreachable";

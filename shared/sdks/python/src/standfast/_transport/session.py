@@ -20,6 +20,7 @@ from yarl import URL
 
 from .._codec import dumps, encode
 from ..errors import ApiError, StandfastError, Unreachable
+from . import protocol
 from .endpoint import Endpoint, Target
 from .retries import (
     PATIENCE_SECONDS,
@@ -155,7 +156,7 @@ class Session:
         try:
             return await self._http.ws_connect(
                 URL(endpoint.url + path, encoded=True),
-                headers=endpoint.headers,
+                headers={**endpoint.headers, protocol.HEADER: protocol.VERSION},
                 proxy=self._proxy,
                 max_msg_size=FRAME_BYTES_MAX + 1,
             )
@@ -167,7 +168,7 @@ class Session:
         if self._http.closed:
             raise StandfastError("the client was closed")
         endpoint = self._endpoint or await self._locate()
-        headers = {**endpoint.headers, **(call.headers or {})}
+        headers = {**endpoint.headers, **(call.headers or {}), protocol.HEADER: protocol.VERSION}
         if call.key:
             headers["Idempotency-Key"] = call.key
         data: bytes | BinaryIO | None = call.content
@@ -248,6 +249,8 @@ class Session:
             return self._foreign(response)
         if not error.type.isidentifier():
             return self._foreign(response)
+        if error.type == "protocol_mismatch":
+            return protocol.ProtocolMismatch(error.detail)
         if response.status == 401 and self._target.folder:
             self._endpoint = None
             if await self._locate() != endpoint:

@@ -10,6 +10,7 @@ from typing import Any
 
 from .._codec import clip
 from .._codec.exceptions import data_of, failure_of
+from .._transport.protocol import ProtocolMismatch
 from ..errors import (
     ApiError,
     AttemptEnded,
@@ -51,6 +52,8 @@ def is_fenced(error: Exception) -> bool:
 
 def report_answer(error: Exception) -> str:
     """Classifies a failed request for the attempt machine."""
+    if isinstance(error, ProtocolMismatch):
+        return "denied"
     if not isinstance(error, ApiError) or error.passes:
         return "unreachable"
     if is_fenced(error):

@@ -257,7 +257,8 @@ class Runner:
     async def _keep_announcing(self, interval: float) -> None:
         while True:
             await asyncio.sleep(interval)
-            await self._retry(self._announce)
+            with contextlib.suppress(StandfastError):  # The next poll raises it too.
+                await self._retry(self._announce)
 
     def _claim_call(self) -> Call:
         """Builds a poll. Its key makes a retry return the claim whose response was lost."""
