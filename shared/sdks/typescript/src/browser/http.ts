@@ -1,6 +1,7 @@
 // Requests with a scoped token, which is refreshed when the server refuses it.
 
 import { parseExact, stringifyExact } from "../exact-json.js";
+import { eventDataParser } from "../sse.js";
 import type { ScopeEvent } from "./wire.js";
 
 /** The delays between them add up to several seconds, which covers a server restart. */
@@ -79,17 +80,13 @@ export class Http {
       const init = { signal: connection.signal };
       const { response, token } = await this.open(`/stream?${query}`, init, "text/event-stream");
       const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
-      let rest = "";
+      const parse = eventDataParser();
       while (reader) {
         const { done, value } = await reader.read();
         if (done) return;
         clearTimeout(silence);
         silence = setTimeout(close, SILENCE_MS_MAX);
-        const lines = (rest + value).split("\n");
-        rest = lines.pop() ?? "";
-        const events = lines
-          .filter((line) => line.startsWith("data:"))
-          .map((line) => parseExact(line.slice("data:".length)) as ScopeEvent);
+        const events = parse(value).map((data) => parseExact(data) as ScopeEvent);
         if (events.some(({ type }) => type === "expired")) this.discard(token);
         if (events.length > 0) yield events;
       }

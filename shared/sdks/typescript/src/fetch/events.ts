@@ -1,5 +1,6 @@
-// Splits a stream of server-sent events without changing its text.
+// Splits a stream of server-sent events without changing its text, which the model's client reads.
 
+import { eventDataParser } from "../sse.js";
 import type { Json } from "./apis.js";
 
 const AFTER_EVENT = /(?<=\n\r?\n|\r\r)/;
@@ -27,9 +28,9 @@ export async function* readEvents(body: AsyncIterable<Uint8Array>): AsyncGenerat
   if (tail) yield searched + tail;
 }
 
+/** A provider may omit the ending of its last event. */
 export function dataOf(event: string): string {
-  const lines = event.split(/[\r\n]+/).filter((line) => line.startsWith("data:"));
-  return lines.map((line) => line.slice("data:".length).trim()).join("\n");
+  return eventDataParser()(`${event}\n\n`).join("\n").trim();
 }
 
 /** Returns `undefined` unless the text is a JSON object. */

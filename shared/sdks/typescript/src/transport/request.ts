@@ -3,6 +3,7 @@
 import { createReadStream, createWriteStream } from "node:fs";
 import * as http from "node:http";
 import * as https from "node:https";
+import { eventDataParser } from "../sse.js";
 
 /** Idle connections are closed before servers and proxies typically close them. */
 const POOL = { keepAlive: true, timeout: 4000 };
@@ -139,7 +140,6 @@ function save(incoming: http.IncomingMessage, path: string): Promise<void> {
   });
 }
 
-/** The server writes each event's data, with its ID and type, on one line. */
 function readEvents(
   incoming: http.IncomingMessage,
   { onOpen, onEvent }: EventReader,
@@ -150,13 +150,8 @@ function readEvents(
     return;
   }
   onOpen();
-  let partial = "";
-  // Unlike `readLines`, this drops an unfinished last line, which a reconnection delivers whole.
-  incoming.setEncoding("utf8").on("data", (text: string) => {
-    const lines = (partial + text).split("\n");
-    partial = lines.pop() ?? "";
-    for (const line of lines) if (line.startsWith("data:")) onEvent(line.slice(5));
-  });
+  const parse = eventDataParser();
+  incoming.setEncoding("utf8").on("data", (text: string) => parse(text).forEach(onEvent));
 }
 
 function readLines(

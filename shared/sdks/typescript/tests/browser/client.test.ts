@@ -9,7 +9,7 @@ import { waitForSignal } from "../../src/index.js";
 import { until } from "../rig.js";
 import { conversation, follow, mint, PATIENT, rig } from "./rig.js";
 
-test("the bundle has no dependencies, and runs with only web APIs", async () => {
+test("the bundle has only an event parser from outside, and runs with only web APIs", async () => {
   const { outputFiles, metafile } = await build({
     entryPoints: ["src/browser/index.ts"],
     platform: "browser",
@@ -19,7 +19,8 @@ test("the bundle has no dependencies, and runs with only web APIs", async () => 
     write: false,
   });
   const others = Object.keys(metafile.inputs).filter((it) => !it.startsWith("src/browser/"));
-  expect(others).toEqual(["src/exact-json.ts"]);
+  const own = others.filter((it) => !it.includes("node_modules/eventsource-parser/"));
+  expect(own).toEqual(["src/exact-json.ts", "src/sse.ts"]);
   const web = { fetch, crypto, AbortController, AbortSignal, TextDecoderStream, URLSearchParams };
   const timers = { setTimeout, clearTimeout, queueMicrotask };
   const sdk = runInNewContext(`${outputFiles[0]?.text}; sdk`, { ...web, ...timers });
