@@ -7,7 +7,7 @@ use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::state::index;
 use standfast_domain::state::invariants::{self, Records};
 use standfast_domain::state::record::{Header, Key, Record};
-use standfast_tests::memory_store::MemoryStoreContents;
+use standfast_stores::memory::MemoryStoreContents;
 
 /// Reads a field's name.
 pub fn key_of(field: &str) -> Option<Key> {

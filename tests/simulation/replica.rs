@@ -1,7 +1,7 @@
 //! A replica that lags as far as it can: it has only what some process has confirmed.
 
 use standfast_engine::ports::{StoreError, Timeline};
-use standfast_tests::memory_store::{MemoryStore, MemoryStoreContents};
+use standfast_stores::memory::{MemoryStore, MemoryStoreContents};
 
 #[derive(Default)]
 pub struct Replica {

@@ -9,7 +9,7 @@ use standfast_domain::commit::{IndexScope, Scope};
 use standfast_domain::ids::TaskId;
 use standfast_domain::state::invariants::Records;
 use standfast_engine::queries::verify::verify;
-use standfast_tests::memory_store::MemoryStoreContents;
+use standfast_stores::memory::MemoryStoreContents;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 

@@ -15,7 +15,7 @@ use standfast_domain::time::{Span, Time};
 use standfast_engine::Engine;
 use standfast_engine::blobs::BlobStore;
 use standfast_engine::dispatch::claims::CLAIM_DURATION;
-use standfast_tests::memory_store::{AppliedCommit, MemoryStore, MemoryStoreContents};
+use standfast_stores::memory::{AppliedCommit, MemoryStore, MemoryStoreContents};
 use tokio_util::sync::CancellationToken;
 
 use crate::external_system::{EffectCheckRecord, ExternalSystem, ReceivedRequest};

@@ -10,7 +10,7 @@ use standfast_domain::time::Time;
 use standfast_engine::ports::{
     IndexRange, LoadRequest, Replication, ScopeContents, Store, StoreError, StoreHealth, Timeline,
 };
-use standfast_tests::memory_store::MemoryStore;
+use standfast_stores::memory::MemoryStore;
 
 use crate::faults::InjectedFault;
 use crate::process::SimulatedProcess;

@@ -7,7 +7,6 @@ pub mod cluster;
 pub mod embedded;
 pub mod hooked_store;
 pub mod length;
-pub mod memory_store;
 pub mod mock_http;
 pub mod namespace;
 pub mod ports;

@@ -17,7 +17,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::serve::ListenerExt;
 use standfast_domain::ids::WorkerId;
 use standfast_domain::rules::permissions::Identity;
@@ -39,6 +38,8 @@ use tokio_util::task::TaskTracker;
 
 use crate::middleware::auth::AuthMode;
 use crate::routes::admin::health::AdminEndpoints;
+
+pub use axum::Router;
 
 pub use crate::middleware::auth;
 pub use crate::routes::admin::health as admin;

@@ -19,7 +19,7 @@ use crate::commands::inspect::{
     artifacts, check, checkpoints, children, cost, effects, events, explain, inbox, list, logs,
     queues, report, signals, status, steps, workers,
 };
-use crate::commands::serve::{api, dev, scheduler, worker};
+use crate::commands::serve::{api, dev, scheduler, test_server, worker};
 use crate::commands::start::{function, init, plan, result, run, submit};
 
 /// Durable tasks for long-running agents.
@@ -166,6 +166,8 @@ pub enum CliCommand {
     Scheduler(scheduler::SchedulerArgs),
     /// Start a worker for the built-in `exec` and `http` handlers
     Worker(worker::WorkerArgs),
+    /// Serve the SDKs' test kits on standard input and output, in memory and in virtual time
+    TestServer(test_server::TestServerArgs),
     /// Check whether a server process is ready
     Health(health::HealthArgs),
     /// Print a shell completion script
@@ -226,7 +228,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     ("Automate", &["conversation", "schedule", "trigger"]),
-    ("Serve", &["dev", "api", "scheduler", "worker"]),
+    ("Serve", &["dev", "api", "scheduler", "worker", "test-server"]),
     (
         "Admin",
         &[

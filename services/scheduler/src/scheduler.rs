@@ -71,6 +71,15 @@ impl Scheduler {
         self.shared.gauges.clone()
     }
 
+    /// Fires the timers and checks the limits that are due, and continues follow-up work, once.
+    /// For an installation whose clock moves only on request.
+    #[boxed]
+    pub async fn run_due(&self) -> Result<(), EngineError> {
+        Timers::default().run_once(&self.shared).await?;
+        Limits.run_once(&self.shared).await?;
+        WorkSweep.run_once(&self.shared).await
+    }
+
     /// Carries out all duties until `shutdown`.
     #[boxed]
     pub async fn run(self, shutdown: CancellationToken) {

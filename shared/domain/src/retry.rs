@@ -23,6 +23,7 @@ pub fn next_attempt_at(
     state: &StepState,
     failure: &Failure,
     now: Time,
+    jitter: bool,
 ) -> Option<Time> {
     let retry = &definition.plan.retry;
     let again = match failure.class {
@@ -37,7 +38,7 @@ pub fn next_attempt_at(
         return None;
     }
     let wait = backoff(retry, state.charged);
-    let wait = jittered(wait, task, definition, state.attempt);
+    let wait = if jitter { jittered(wait, task, definition, state.attempt) } else { wait };
     let at = now.after(wait.max(failure.retry_after.unwrap_or_default()));
     let first = state.first_ready_at.unwrap_or(now);
     let elapsed = retry.max_elapsed.is_none_or(|most| at.since(first) <= most);

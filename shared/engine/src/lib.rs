@@ -25,6 +25,7 @@ use crate::ports::StoreError;
 pub use crate::request_error::RequestError;
 pub use crate::runtime::conflict::retry_on_conflict;
 pub use crate::runtime::core::EngineCounters;
+pub use crate::runtime::core::limiter::{LIMITS, parse_limit_member};
 pub use crate::runtime::engine::{
     DeliveryOutcome, DueDelivery, Engine, LimitStatus, QueueOptions, QueueSettings, ReadySteps,
 };

@@ -505,6 +505,10 @@ pub trait Clock: Send + Sync {
     fn monotonic(&self) -> Duration;
     /// Sleeps, in virtual time under simulation.
     async fn sleep(&self, span: Duration);
+    /// Whether retry delays get jitter. A user's test expects exact delays.
+    fn has_jitter(&self) -> bool {
+        true
+    }
 }
 
 /// A source of randomness for unique IDs.

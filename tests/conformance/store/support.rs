@@ -9,9 +9,9 @@ use standfast_domain::commit::{
 use standfast_domain::ids::{Partition, TaskId};
 use standfast_domain::time::Time;
 use standfast_engine::ports::{IndexRange, LoadRequest, Store};
+use standfast_stores::memory::MemoryStore;
 use standfast_stores::redb::RedbStore;
 use standfast_stores::redis::{RedisOptions, RedisStore};
-use standfast_tests::memory_store::MemoryStore;
 use tempfile::TempDir;
 
 /// Where a store keeps its things; what is left there goes when this is dropped.

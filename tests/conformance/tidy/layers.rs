@@ -39,6 +39,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("standfast-scheduler", SCHEDULER),
     ("standfast-worker", WORKER),
     ("standfast-bench", BENCH),
+    ("standfast-test-server", TEST_SERVER),
     ("standfast", BINARY),
     ("standfast-example-rust-worker", &["standfast-sdk"]),
     (TESTS, ALL_CRATES),
@@ -79,6 +80,17 @@ const BENCH: &[&str] = &[
     "standfast-worker",
 ];
 
+/// The test server runs installations on the in-memory adapters.
+const TEST_SERVER: &[&str] = &[
+    "standfast-api",
+    "standfast-brokers",
+    "standfast-domain",
+    "standfast-engine",
+    "standfast-protocol",
+    "standfast-scheduler",
+    "standfast-stores",
+];
+
 /// The binary connects ports to adapters.
 const BINARY: &[&str] = &[
     "standfast-api",
@@ -91,6 +103,7 @@ const BINARY: &[&str] = &[
     "standfast-scheduler",
     "standfast-sdk",
     "standfast-stores",
+    "standfast-test-server",
     "standfast-http-client",
     "standfast-worker",
 ];

@@ -16,7 +16,7 @@ use crate::commands::inspect::{
     artifacts, check, checkpoints, children, cost, effects, events, explain, inbox, list, logs,
     queues, report, signals, status, steps, workers,
 };
-use crate::commands::serve::{api, dev, scheduler, worker};
+use crate::commands::serve::{api, dev, scheduler, test_server, worker};
 use crate::commands::start::{function, init, plan, result, run, submit};
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -118,6 +118,7 @@ async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
         CliCommand::Api(args) => api::execute(args).await,
         CliCommand::Scheduler(args) => scheduler::execute(args).await,
         CliCommand::Worker(args) => worker::execute(args).await,
+        CliCommand::TestServer(_) => test_server::execute().await,
         CliCommand::Bench(args) => interruptible(bench::execute(args)).await,
         CliCommand::Health(args) => interruptible(health::execute(args)).await,
     }

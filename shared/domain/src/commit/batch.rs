@@ -88,6 +88,8 @@ pub struct BatchContext<'a> {
     /// Whether to write notifications to the outbox.
     pub notifies: bool,
     pub pause: Option<crate::recovery::StorePause>,
+    /// Whether retry delays get jitter.
+    pub jitter: bool,
 }
 
 impl BatchContext<'_> {
@@ -432,6 +434,7 @@ fn apply_decision(
         actor: actor.clone(),
         changes_max: context.changes_max,
         pause: context.pause,
+        jitter: context.jitter,
     };
     let Decision { changes, payloads } = decide(view, command, &given)?;
     let ahead = matches!(command, Command::Submit(submission) if submission.prewritten);

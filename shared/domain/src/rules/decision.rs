@@ -14,6 +14,8 @@ pub struct DecisionContext {
     /// The approximate number of records that fit in one commit.
     pub changes_max: usize,
     pub pause: Option<crate::recovery::StorePause>,
+    /// Whether retry delays get jitter.
+    pub jitter: bool,
 }
 
 /// The result of deciding a command.

@@ -66,13 +66,17 @@ pub const TASKS: &str = "tasks";
 pub const CREATION_GRACE: Span = Span::from_secs(60 * 60);
 /// Separates the parts of a member; no name contains it.
 pub const SEPARATOR: &str = "|";
+/// How the name of every [`ready_index`] starts.
+pub const READY_PREFIX: &str = "ready:";
+/// How the name of every [`held_index`] starts.
+pub const HELD_PREFIX: &str = "held:";
 
 /// One entry: an index's name and a member.
 pub type IndexEntry = (String, String);
 
 /// Returns the index of ready steps of a queue.
 pub fn ready_index(queue: &Queue) -> String {
-    ["ready:", queue.as_str()].concat()
+    [READY_PREFIX, queue.as_str()].concat()
 }
 
 /// Returns the index of a queue's steps that are waiting for a limit. Members are as in
@@ -282,7 +286,7 @@ pub fn parse_signal_member(member: &str) -> Option<TaskId> {
 
 /// Returns the index of open holds of a reason.
 pub fn held_index(reason: HoldReason) -> String {
-    format!("held:{reason}")
+    format!("{HELD_PREFIX}{reason}")
 }
 
 /// Formats a member of a [`held_index`]. `step` is `None` for a task-level hold.

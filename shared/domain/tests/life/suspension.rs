@@ -129,6 +129,7 @@ impl State {
             evaluator,
             notifies: false,
             pause: None,
+            jitter: true,
         };
         let staged = loop {
             let decided = decide_batch(&mut view, &batch, &[], &context);

@@ -91,8 +91,14 @@ impl ModelScenario {
         let batch =
             [BatchCommand { command, actor: &actor, wanted_keys: &[], chained_claim: None }];
         let (changes_max, evaluator, notifies) = (self.room, self, false);
-        let context =
-            BatchContext { now: state.now, changes_max, evaluator, notifies, pause: None };
+        let context = BatchContext {
+            now: state.now,
+            changes_max,
+            evaluator,
+            notifies,
+            pause: None,
+            jitter: true,
+        };
         for _ in 0..ROUNDS_MAX {
             let decided = decide_batch(view, &batch, &[], &context)
                 .and_then(|mut decided| decided.stage(view, state.next_commit()).map(|()| decided));

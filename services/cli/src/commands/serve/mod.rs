@@ -3,4 +3,5 @@
 pub mod api;
 pub mod dev;
 pub mod scheduler;
+pub mod test_server;
 pub mod worker;

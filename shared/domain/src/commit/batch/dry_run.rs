@@ -19,8 +19,14 @@ pub(super) fn apply(
     now: Time,
     evaluator: &dyn Evaluator,
 ) -> Result<(), DecideError> {
-    let context =
-        BatchContext { now, changes_max: CHANGES_MAX, evaluator, notifies: false, pause: None };
+    let context = BatchContext {
+        now,
+        changes_max: CHANGES_MAX,
+        evaluator,
+        notifies: false,
+        pause: None,
+        jitter: true,
+    };
     apply_command(view, command, &Principal::system(), &context, &mut Vec::new())
 }
 

@@ -184,7 +184,8 @@ pub(crate) fn after_failure(
     let after =
         StepState { attempt: state.attempt + 1, charged: state.charged + 1, ..state.into_owned() };
     let counted = shift_for_pauses(&after, &view.gate()?, given.now);
-    if let Some(at) = retry::next_attempt_at(view.task(), definition, &counted, failure, given.now)
+    let (task, now) = (view.task(), given.now);
+    if let Some(at) = retry::next_attempt_at(task, definition, &counted, failure, now, given.jitter)
         && !transitions::is_abandoned(view, definition)?
     {
         let at = aftermath.not_before.map_or(at, |not_before| at.max(not_before));

@@ -187,7 +187,14 @@ impl DomainHarness {
             .collect();
         let evaluator = &self.evaluator();
         let (changes_max, notifies) = (self.soft_max, true);
-        let context = BatchContext { now: self.now, changes_max, evaluator, notifies, pause: None };
+        let context = BatchContext {
+            now: self.now,
+            changes_max,
+            evaluator,
+            notifies,
+            pause: None,
+            jitter: true,
+        };
         for _ in 0..2_000 {
             let decided = decide_batch(view, &commands, &[], &context)
                 .and_then(|mut decided| decided.stage(view, id).map(|()| decided));

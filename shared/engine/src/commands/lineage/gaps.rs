@@ -142,6 +142,7 @@ impl Engine {
             actor: Principal::system(),
             changes_max: BATCH_MAX,
             pause: None,
+            jitter: true,
         };
         let plan = match self.query(task, |it| decide(it, &preview, &given)).await {
             Err(EngineError::Refused(CommandRejection::RewindNotConfirmed(plan))) => plan,

@@ -26,6 +26,7 @@ impl Engine {
             actor: actor.clone(),
             changes_max: 0,
             pause: None,
+            jitter: true,
         };
         for parent in
             self.query(task, |view| steps_covered_by(view, completion, step, &given)).await?

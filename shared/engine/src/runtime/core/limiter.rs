@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use standfast_domain::commit::{Commit, CommitId, Scope, StoredRecord};
 use standfast_domain::flow::{Limit, LimitId, LimitRequest, Rank, Terms, Ticket, Waiter};
+use standfast_domain::state::index::SEPARATOR;
 use standfast_domain::state::record::FLOW_FORMAT;
 use standfast_domain::time::{Span, Time};
 use tokio::sync::{mpsc, oneshot};
@@ -269,6 +270,12 @@ impl Actor {
             None => self.known.remove(&id),
         };
     }
+}
+
+/// Parses a member of [`LIMITS`].
+pub fn parse_limit_member(member: &str) -> Option<(Time, LimitId)> {
+    let (due, field) = member.split_once(SEPARATOR)?;
+    Some((Time(due.parse().ok()?), LimitId::from_field(field)?))
 }
 
 pub(crate) fn load_request(id: &LimitId) -> LoadRequest {

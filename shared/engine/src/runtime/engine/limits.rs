@@ -14,7 +14,7 @@ use standfast_domain::flow::{
 use standfast_domain::ids::{Partition, Principal, TaskId};
 use standfast_domain::rules::Command;
 use standfast_domain::rules::flow::{FlowCommand, waiting_for};
-use standfast_domain::state::index::{SEPARATOR, time_key};
+use standfast_domain::state::index::time_key;
 use standfast_domain::state::record::{Header, Key, Record, StepStatus};
 use standfast_domain::state::view::{Attempt, View};
 use standfast_domain::time::Span;
@@ -22,7 +22,7 @@ use standfast_domain::time::Span;
 use super::Engine;
 use crate::ports::crash;
 use crate::ports::{BATCH_MAX, IndexRange, READ_RETRY_TIMEOUT};
-use crate::runtime::core::limiter::{LIMITS, LimitOperation, load_request};
+use crate::runtime::core::limiter::{LIMITS, LimitOperation, load_request, parse_limit_member};
 use crate::runtime::versioned;
 use crate::{EngineError, ExecutionResult};
 
@@ -230,7 +230,7 @@ impl Engine {
             ..IndexRange::first_page(*partition, LIMITS)
         };
         let pages = self.store().poll_ranges(&Vec::from_iter(partitions.iter().map(due))).await?;
-        let ids = pages.iter().flatten().filter_map(|member| parse_member(member));
+        let ids = pages.iter().flatten().filter_map(|member| Some(parse_limit_member(member)?.1));
         let checks: Vec<_> =
             ids.map(|id| self.core.limiter.call(id, LimitOperation::Check)).collect();
         futures::future::join_all(checks).await.into_iter().try_for_each(|result| result.map(drop))
@@ -265,7 +265,8 @@ impl Engine {
     pub async fn list_limits(&self) -> Result<(u64, Vec<LimitStatus>), EngineError> {
         let pages: Vec<_> = Partition::all().map(|it| IndexRange::first_page(it, LIMITS)).collect();
         let members = self.store().read_ranges(&pages).await?;
-        let ids: Vec<_> = members.iter().flatten().filter_map(|it| parse_member(it)).collect();
+        let ids = members.iter().flatten().filter_map(|it| Some(parse_limit_member(it)?.1));
+        let ids = Vec::from_iter(ids);
         let index = |partition| (IndexScope::Partition(partition), LIMITS.to_owned());
         let counts =
             self.store().count_entries(&Vec::from_iter(Partition::all().map(index))).await?;
@@ -275,8 +276,4 @@ impl Engine {
 
 fn keeps(header: &Header, limit: &LimitId, ticket: &Ticket) -> bool {
     header.slots().any(|slot| slot.limit == *limit && slot.ticket == *ticket)
-}
-
-fn parse_member(member: &str) -> Option<LimitId> {
-    LimitId::from_field(member.split_once(SEPARATOR)?.1)
 }

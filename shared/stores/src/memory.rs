@@ -1,4 +1,4 @@
-//! A deterministic in-memory store for the simulator. It passes the store conformance suite.
+//! A deterministic store in memory, for the test server and the simulator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -10,7 +10,7 @@ use standfast_domain::commit::{
 };
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::Time;
-use standfast_engine::ports::{
+use standfast_ports::{
     BATCH_MAX, IndexRange, LoadRequest, MARKERS_MAX, ScopeContents, Store, StoreError, StoreHealth,
 };
 
@@ -28,8 +28,9 @@ pub struct MemoryStoreContents {
     pub indexes: BTreeMap<IndexScope, BTreeMap<String, BTreeSet<String>>>,
 }
 
-/// What the store said to one commit.
+/// The result of one commit.
 pub struct AppliedCommit {
+    /// What the store returns.
     pub answer: CommitResult,
     /// True if it was written now, false if it was refused or had been written before.
     pub written: bool,
@@ -43,24 +44,25 @@ pub struct MemoryStore {
 }
 
 impl MemoryStore {
-    /// Makes an empty store over a clock; the time it gives never goes back.
+    /// Creates an empty store. Its time follows `clock`, but never goes back.
     pub fn new(clock: impl Fn() -> Time + Send + Sync + 'static) -> Self {
         let latest = Mutex::new(Time(0));
         Self { contents: Mutex::default(), latest, clock: Box::new(clock) }
     }
 
-    /// Gives the time.
+    /// Returns the time.
     pub fn time(&self) -> Time {
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         *latest = (*latest).max((self.clock)());
         *latest
     }
 
-    /// Looks at everything.
+    /// Locks the contents.
     pub fn contents(&self) -> MutexGuard<'_, MemoryStoreContents> {
         self.contents.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The synchronous form of [`Store::load`].
     pub fn load_now(&self, loads: &[LoadRequest]) -> Vec<Vec<Option<StoredRecord>>> {
         let contents = self.contents();
         let one = |load: &LoadRequest| {
@@ -73,22 +75,26 @@ impl MemoryStore {
         loads.iter().map(one).collect()
     }
 
+    /// The synchronous form of [`Store::commit`].
     pub fn commit_now(&self, commits: &[Commit]) -> Vec<AppliedCommit> {
         let mut contents = self.contents();
         commits.iter().map(|commit| contents.commit(commit)).collect()
     }
 
+    /// The synchronous form of [`Store::read_events`].
     pub fn events_now(&self, scope: &Scope, from: u64, limit: usize) -> Vec<Vec<u8>> {
         let contents = self.contents();
         let events = contents.events.get(scope).into_iter().flat_map(|events| events.range(from..));
         events.take(limit).map(|(_, event)| event.clone()).collect()
     }
 
+    /// The synchronous form of [`Store::read_ranges`].
     pub fn ranges_now(&self, ranges: &[IndexRange]) -> Vec<Vec<String>> {
         let contents = self.contents();
         ranges.iter().map(|range| contents.range(range)).collect()
     }
 
+    /// The synchronous form of [`Store::count_entries`].
     pub fn counts_now(&self, indexes: &[(IndexScope, String)]) -> Vec<u64> {
         let contents = self.contents();
         let count = |(home, index): &(IndexScope, String)| {
@@ -98,10 +104,12 @@ impl MemoryStore {
         indexes.iter().map(count).collect()
     }
 
+    /// The synchronous form of [`Store::read_records`].
     pub fn records_now(&self, scope: &Scope) -> Vec<(String, StoredRecord)> {
         self.contents().records.get(scope).cloned().into_iter().flatten().collect()
     }
 
+    /// The synchronous form of [`Store::replace`].
     pub fn replace_now(&self, scope: &Scope, guard: &Guard, new: &ScopeContents) -> bool {
         let mut contents = self.contents();
         if contents.record(scope, &guard.field).map(|found| found.version) != guard.version {
@@ -118,13 +126,14 @@ impl MemoryStore {
         true
     }
 
+    /// The synchronous form of [`Store::erase`].
     pub fn erase_now(&self, task: &TaskId, limit: usize) -> bool {
         self.contents().erase(&Scope::Task(task.clone()), limit)
     }
 }
 
 impl MemoryStoreContents {
-    /// Gives one record.
+    /// Returns one record.
     pub fn record(&self, scope: &Scope, field: &str) -> Option<&StoredRecord> {
         self.records.get(scope)?.get(field)
     }

@@ -1,0 +1,134 @@
+//! Reads what a namespace waits for from its indexes.
+
+use serde::Serialize;
+use standfast_domain::flow::LimitKind;
+use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::rules::TimerKind;
+use standfast_domain::state::hold::{Hold, HoldReason};
+use standfast_domain::state::index::{self, INBOX, READY_PREFIX, TIMERS, TimerEntry, WORK};
+use standfast_domain::state::record::{Key, Record, StepState, StepStatus};
+use standfast_domain::time::Time;
+use standfast_engine::{Engine, EngineError, LIMITS, parse_limit_member};
+
+use crate::installation::Installation;
+
+#[derive(Serialize)]
+pub(crate) struct NamespaceState {
+    now_ms: Time,
+    next_ms: Option<Time>,
+    ready: Vec<ReadyStep>,
+    holds: Vec<OpenHold>,
+}
+
+#[derive(Serialize)]
+struct ReadyStep {
+    task: TaskId,
+    step: StepId,
+    queue: String,
+}
+
+#[derive(Serialize)]
+struct OpenHold {
+    task: TaskId,
+    step: Option<StepId>,
+    reason: HoldReason,
+    message: String,
+    since_ms: Time,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    signal: Option<String>,
+}
+
+pub(crate) async fn read(installation: &Installation) -> Result<NamespaceState, EngineError> {
+    let now = installation.clock.now();
+    let ready = members(installation, |name| name.starts_with(READY_PREFIX));
+    let ready = ready.into_iter().filter_map(|(member, index)| {
+        let (_, task, step) = index::parse_ready_member(&member)?;
+        Some(ReadyStep { task, step, queue: index.strip_prefix(READY_PREFIX)?.to_owned() })
+    });
+    Ok(NamespaceState {
+        now_ms: now,
+        next_ms: changes_at(installation).filter(|due| *due > now).min(),
+        ready: ready.collect(),
+        holds: holds(installation).await?,
+    })
+}
+
+/// Returns the index entries that a scheduler would look at now.
+pub(crate) fn due_entries(installation: &Installation) -> Vec<String> {
+    let end = index::time_key(Time(installation.clock.now().0.saturating_add(1)));
+    let all = members(installation, |name| [TIMERS, LIMITS, WORK, INBOX].contains(&name));
+    let is_due = |(member, index): &(String, String)| match index.as_str() {
+        TIMERS => *member < end && timer(member).is_some(),
+        LIMITS => *member < end,
+        _ => true,
+    };
+    all.into_iter().filter(is_due).map(|(member, _)| member).collect()
+}
+
+pub(crate) async fn step_state(
+    engine: &Engine,
+    task: &TaskId,
+    step: &StepId,
+) -> Result<Option<StepState>, EngineError> {
+    Ok(match record(engine, task, Key::Step(step.clone())).await? {
+        Some(Record::Step(state)) => Some(state),
+        _ => None,
+    })
+}
+
+/// Returns the times at which a task may change. Reminders and the checks of concurrency limits
+/// would recur for ever, and so hide that a task is stuck.
+fn changes_at(installation: &Installation) -> impl Iterator<Item = Time> {
+    let all = members(installation, |name| [TIMERS, LIMITS].contains(&name));
+    all.into_iter().filter_map(|(member, index)| match index.as_str() {
+        TIMERS => timer(&member).filter(|it| it.kind != TimerKind::Remind).map(|it| it.due),
+        _ => parse_limit_member(&member).filter(|it| it.1.kind == LimitKind::Rate).map(|it| it.0),
+    })
+}
+
+/// Parses a timer, unless it is one of retention, which a namespace does not apply.
+fn timer(member: &str) -> Option<TimerEntry> {
+    TimerEntry::parse(member)
+        .filter(|it| !matches!(it.kind, TimerKind::Remove | TimerKind::Creation))
+}
+
+async fn holds(installation: &Installation) -> Result<Vec<OpenHold>, EngineError> {
+    let (engine, mut open) = (&installation.engine, Vec::new());
+    for (member, name) in members(installation, |name| name.starts_with(index::HELD_PREFIX)) {
+        let Some((since, task, step)) = index::parse_held_member(&member) else { continue };
+        let found: Vec<Hold> =
+            match record(engine, &task, step.clone().map_or(Key::Gate, Key::Step)).await? {
+                Some(Record::Gate(gate)) => gate.holds.clone(),
+                Some(Record::Step(state)) => match &state.status {
+                    StepStatus::Held { hold } => vec![Hold::clone(hold)],
+                    _ => Vec::new(),
+                },
+                _ => Vec::new(),
+            };
+        let is_listed = |hold: &Hold| hold.since == since && index::held_index(hold.reason) == name;
+        open.extend(found.into_iter().filter(is_listed).map(|hold| OpenHold {
+            task: task.clone(),
+            step: step.clone(),
+            reason: hold.reason,
+            message: hold.message,
+            since_ms: since,
+            signal: hold.signal.map(|signal| signal.name),
+        }));
+    }
+    Ok(open)
+}
+
+async fn record(engine: &Engine, task: &TaskId, key: Key) -> Result<Option<Record>, EngineError> {
+    Ok(engine.read(task, std::slice::from_ref(&key)).await?.remove(&key).flatten())
+}
+
+/// Returns the members of some indexes in all partitions, in order, each with its index.
+fn members(installation: &Installation, is_wanted: impl Fn(&str) -> bool) -> Vec<(String, String)> {
+    let contents = installation.store.contents();
+    let indexes = contents.indexes.values().flatten().filter(|(name, _)| is_wanted(name));
+    let mut all = Vec::from_iter(indexes.flat_map(|(name, members)| {
+        members.iter().map(move |member| (member.clone(), name.clone()))
+    }));
+    all.sort();
+    all
+}
