@@ -25,6 +25,7 @@ SUITES = "standfast-tests"
 PYTHON_SDK = "shared/sdks/python"
 TYPESCRIPT_SDK = "shared/sdks/typescript"
 CONSOLE = "services/console"
+API_SNAPSHOTS = "services/api/src/tests/snapshots/"
 VECTORS = ("shared/attempt/vectors", "shared/sdks/vectors")
 # Changes to these affect every package.
 WORKSPACE_FILES = ("Cargo.toml", "Cargo.lock", "clippy.toml")
@@ -143,7 +144,7 @@ def changed(files: list[str], packages: list[Any]) -> Iterator[str]:
     if any(file.endswith(".md") for file in files) or touches("tests/e2e/docs/"):
         yield "module e2e docs::"
     scripts = (PYTHON_SDK, ".ci/", "examples/", "services/release/", "tests/run", "tests/scripts/")
-    references = (TYPESCRIPT_SDK, "shared/sdk/src/", "docs/reference/")
+    references = (TYPESCRIPT_SDK, "shared/sdk/src/", "docs/reference/", API_SNAPSHOTS)
     if any(file.endswith(".py") for file in files) or touches(*scripts, *references):
         yield "scripts"
     if files:

@@ -165,6 +165,7 @@ stage_scripts() {
     "$STANDFAST_TEST_PYTHON" -m mypy --config-file $sdk/pyproject.toml --cache-dir "$TARGET/mypy" \
         $sdk/src $sdk/tests tests/e2e/docs tests/e2e/sdks/replay tests/scripts/lib \
         services/cli/src/commands/start/init/python
+    tests/scripts/sdk-clients --check
     tests/scripts/sdk-reference --check
     require_programs prometheus promtool
     promtool test rules services/prometheus/alerts.test.yaml

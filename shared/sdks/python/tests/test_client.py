@@ -84,6 +84,52 @@ class Clients(ServerTest):
 
         self.assertEqual(asyncio.run(count()), 2)
 
+    def test_tasks_are_amended_and_cancelled_in_bulk(self) -> None:
+        steps = [*WAITING["steps"], {"id": "say", "uses": "echo", "needs": ["go"]}]
+        self.work(echo)
+        plan = {"kind": "bulk", "steps": steps}
+        first, *others = [it["id"] for it in self.client.submit_many([plan] * 4)]
+        amended = self.client.amend(first, goal="Say hi", inputs={"say": {"text": "hi"}})
+        self.assertEqual((amended["changed"], self.client.get(first)["goal"]), (True, "Say hi"))
+        self.client.signal("go", first)
+        self.client.wait(first)
+        self.assertEqual(self.client.step(first, "say")["output"], {"text": "hi"})
+
+        self.assertEqual(self.client.count_stops({"kind": "bulk"})["tasks"], 3)
+        self.assertEqual(self.client.stop_many({"kind": "bulk"}, 2, reason="late")["stopped"], 2)
+
+        async def stop_the_rest() -> int:
+            async with AsyncClient(self.server.url, self.server.token) as client:
+                return (await client.stop_many({"kind": "bulk"}, 2))["stopped"]
+
+        self.assertEqual(asyncio.run(stop_the_rest()), 1)
+        self.assertEqual({self.client.wait(it)["state"] for it in others}, {"cancelled"})
+
+    def test_child_tasks_are_listed(self) -> None:
+        step = {"id": "each", "uses": "task", "with": {"plan": WAITING, "each": [1, 2]}}
+        parent = self.client.submit({"kind": "parent", "steps": [step]})["id"]
+        until("the children", lambda: len(list(self.client.children(parent))) == 2)
+        children = list(self.client.children(parent))
+        self.assertEqual([it["index"] for it in children], [0, 1])
+        own = self.client.step_children(parent, "each")
+        self.assertEqual([it["id"] for it in own], [it["id"] for it in children])
+
+    def test_webhooks_are_added_rotated_and_removed(self) -> None:
+        url = f"{Proxy(self, self.server.url).url}/healthz"
+        added = self.client.add_webhook("audit", url, events=["task.failed"])
+        self.assertEqual(self.client.webhooks(), [added["webhook"]])
+        rotated = self.client.rotate_webhook("audit", overlap_ms=1000)
+        self.assertNotEqual(rotated["secret"], added["secret"])
+        self.assertFalse(self.client.enable_webhook("audit")["disabled"])
+        self.assertEqual([self.client.remove_webhook("audit") for _ in range(2)], [True, False])
+
+    def test_a_path_parameter_is_text(self) -> None:
+        task = self.client.submit(WAITING)["id"]
+        for name in (f"{task}/explain", f"{task}?a=b", f"{task}#", f"../tasks/{task}"):
+            with self.assertRaises(ApiError) as caught:
+                self.client.get(name)
+            self.assertEqual(caught.exception.type, "not_found")
+
     def test_input_is_literal(self) -> None:
         self.work(echo)
         values: list[Any] = [

@@ -11,9 +11,9 @@ from .symbols import ROOT, Symbol
 #: Public modules without `__all__`. Their exports are the classes and functions that they define.
 PLAIN_MODULES = ("amqp", "sync")
 #: These types mirror the HTTP API, which documents their fields.
-RESPONSES = ("standfast.types._responses.", "standfast.types._messages.")
-#: `Client` derives its methods from the async ones, as in `get = _method(Operations.get)`.
-BLOCKING = re.compile(r"_(?:method|iterator)\(Operations\.(\w+)\)")
+RESPONSES = "standfast.types._responses."
+#: `Client` derives its methods from the async ones, as in `wait = _method(Operations.wait)`.
+BLOCKING = re.compile(r"_(?:method|iterator)\(\w+\.(\w+)\)")
 OPERATIONS = "_client.operations.Operations"
 #: The SDK creates these and most errors, so their constructors are not part of the API.
 NOT_CONSTRUCTED = re.compile(
@@ -107,7 +107,7 @@ def describe_member(item: griffe.Object) -> Symbol:
     if not isinstance(item, griffe.Attribute):
         return describe(item)
     if wrapped := BLOCKING.fullmatch(str(item.value)):
-        operation = item.package[OPERATIONS][wrapped[1]]
+        operation = item.package[OPERATIONS].all_members[wrapped[1]]
         symbol = describe(operation.final_target if operation.is_alias else operation)
         blocking = symbol.signature.removeprefix("async ")
         symbol.signature = re.sub(r"Async\w+\[(\w+)(, None)?\]$", r"Iterator[\1]", blocking)

@@ -10,13 +10,13 @@ from uuid import UUID
 
 from typing_extensions import Self, Unpack
 
-from ._client.blocking import iterate
 from ._client.conversations import Mailbox
 from ._client.delegating import binds_at_call
 from ._client.message_ids import message_id, refuse_in_task
 from ._client.operations import Operations
 from ._client.plans import function_fields
 from ._client.results import output_of
+from ._client.wrappers import iterate
 from ._codec import Channel, pack
 from ._floor import overridden
 from ._functions.states import decode_state

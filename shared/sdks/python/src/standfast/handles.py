@@ -8,13 +8,13 @@ from typing import Any, Generic, TypeVar, cast
 
 from typing_extensions import Unpack
 
-from ._client.blocking import iterate
 from ._client.continuations import GENERATIONS_MAX, Chain
 from ._client.operations import Operations
 from ._client.plans import check_options, task_id
 from ._client.published import Published
 from ._client.results import output_of, seconds
 from ._client.tokens import approval_link, only_request, scoped_token
+from ._client.wrappers import iterate
 from ._transport.loops import block_on
 from .errors import UsageError
 from .types import (

@@ -19,24 +19,24 @@ import {
   type CallArguments,
   callPlan,
   type FunctionPlan,
-  type LeaseTerms,
   type Plan,
   type StartOptions,
   submissionKey,
 } from "../plan.js";
-import { type ActingOptions, delegationOf } from "../tenancy.js";
+import { type ActingOptions, delegationOf, idOf } from "../tenancy.js";
 import { activeTraceparent } from "../tracing.js";
 import type { Address } from "../transport/address.js";
 import { download } from "../transport/artifacts.js";
-import { Http, LONG_POLL_MS } from "../transport/http.js";
+import { type Call, Http, LONG_POLL_MS } from "../transport/http.js";
 import { PATIENCE_MS } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
 import { encodePlain } from "../values/pack.js";
+import type { Cost } from "../worker/costs.js";
 import { type Connection, Connections, type Filter } from "./connection.js";
 import { type Held, StartingTask, TaskHandle } from "./handle.js";
-import { InstallationClient } from "./installation.js";
 import { type Key, keyOf, refuseInTask, type SendSignalOptions, signalFields } from "./messages.js";
 import { sum } from "./reports.js";
+import { Routes } from "./routes.js";
 import { readStream, type StreamEvent, type StreamOptions } from "./stream.js";
 import { type TaskFilter, taskQuery } from "./task-filter.js";
 
@@ -59,7 +59,6 @@ export interface LogOptions {
 type FunctionResult<T> = T extends TaskDefinition<never, infer Output> ? Result<Output> : T;
 
 type KeptSignal = SendSignalOptions & { key: Key } & ({ keep: unknown } | { start: unknown });
-type Approvals = Schemas["StandingApprovalList"];
 
 /**
  * Starts, inspects and controls tasks. Connects on first use and does not need to be closed.
@@ -68,7 +67,7 @@ type Approvals = Schemas["StandingApprovalList"];
  * few streams. After `continueAsNew`, its methods read only the generation whose ID you pass,
  * except for `wait`, `lease` and `stopPlan`. A `TaskHandle` follows the whole job.
  */
-export class Client extends InstallationClient {
+export class Client extends Routes {
   private readonly connections: Connections;
 
   constructor(options: ClientOptions = {}) {
@@ -163,11 +162,6 @@ export class Client extends InstallationClient {
     return new Conversation(() => this.connection, name) as RemoteConversation<T>;
   }
 
-  /** Yields the caller's conversations, most recently active first. */
-  conversations(): AsyncGenerator<Schemas["ConversationView"]> {
-    return this.connection.items("conversations", ["conversations"]);
-  }
-
   /** Starts a task from a plan. Concurrent calls share requests. */
   startPlan<T = unknown>(
     plan: Plan | FunctionPlan,
@@ -217,11 +211,6 @@ export class Client extends InstallationClient {
     return Promise.allSettled(submissions);
   }
 
-  /** Returns a task. */
-  get(task: string): Promise<Schemas["TaskView"]> {
-    return this.read(["tasks", task]);
-  }
-
   /** Yields a task's events as they occur, until the task ends. */
   events(task: string, after?: string): AsyncGenerator<Schemas["EventView"]> {
     return this.connection.client.eventPages(task, after);
@@ -247,21 +236,6 @@ export class Client extends InstallationClient {
       if (["completed", "failed", "cancelled"].includes(result.state)) return this.get(result.task);
       for await (const _ of this.events(result.task));
     }
-  }
-
-  /** Explains a task's status, its next steps and what stopping it would do. */
-  explain(task: string): Promise<Schemas["Explain"]> {
-    return this.read(["tasks", task, "explain"]);
-  }
-
-  /** Returns a step, including its `output`. */
-  step(task: string, step: string): Promise<Schemas["StepView"]> {
-    return this.read(["tasks", task, "steps", step]);
-  }
-
-  /** Yields a task's side effects, with their requests and receipts. */
-  effects(task: string): AsyncGenerator<Schemas["EffectView"]> {
-    return this.connection.items("effects", ["tasks", task, "effects"]);
   }
 
   /** Yields the child tasks and detached tasks that a task's steps have started. */
@@ -302,11 +276,6 @@ export class Client extends InstallationClient {
     return this.connection.client.logPages(task, step, options, LONG_POLL_MS);
   }
 
-  /** Lists a task's artifacts. */
-  async artifacts(task: string): Promise<Schemas["ArtifactView"][]> {
-    return (await this.read<Schemas["ArtifactPage"]>(["tasks", task, "artifacts"])).artifacts;
-  }
-
   /** Downloads an artifact and verifies its digest. */
   async artifact(task: string, step: string, name: string): Promise<Uint8Array> {
     const found = (await this.step(task, step)).artifacts?.find((item) => item.name === name);
@@ -325,16 +294,6 @@ export class Client extends InstallationClient {
     return this.list({ ...filter, text });
   }
 
-  /** Yields the approvals and other holds that wait for the caller, oldest first. */
-  inbox(): AsyncGenerator<Schemas["InboxItem"]> {
-    return this.connection.items("items", ["inbox"]);
-  }
-
-  /** Returns a step's open request. Unlike `inbox`, it includes the workspace's `diffs`. */
-  question(task: string, step: string): Promise<Schemas["Question"]> {
-    return this.read(["tasks", task, "steps", step, "question"]);
-  }
-
   /**
    * Summarizes outcomes, costs and waiting times by task kind. Accepts the filters of `list`,
    * except `waiting`.
@@ -345,22 +304,6 @@ export class Client extends InstallationClient {
     const parts = this.connection.items<Schemas["KindReport"]>("kinds", ["report"], query);
     for await (const part of parts) kinds.set(part.kind, sum(part, kinds.get(part.kind)));
     return [...kinds.values()].sort((one, other) => (one.kind < other.kind ? -1 : 1));
-  }
-
-  /** Returns a task's budget, permissions and spending. */
-  lease(task: string): Promise<Schemas["LeaseView"]> {
-    return this.read(["tasks", task, "lease"]);
-  }
-
-  /** Renews, narrows or revokes a task's lease. Omitted terms are unchanged. */
-  changeLease(
-    task: string,
-    action: Schemas["LeaseAction"],
-    lease?: LeaseTerms,
-    reason?: string,
-  ): Promise<Schemas["LeaseView"]> {
-    const body = { action, lease, reason };
-    return this.send({ method: "POST", path: ["tasks", task, "lease"], body });
   }
 
   /**
@@ -376,22 +319,6 @@ export class Client extends InstallationClient {
     const path = ["tasks", target.task, ...(step ? ["steps", step] : []), "answers"];
     const body = { answer, ...more, digest: more.digest ?? digest };
     return this.send({ method: "POST", path, body, idempotent: false });
-  }
-
-  /** Lists the tools that are approved for the rest of a task, by `approve` with `always`. */
-  async standingApprovals(task: string): Promise<Approvals["items"]> {
-    return (await this.read<Approvals>(["tasks", task, "standing-approvals"])).items;
-  }
-
-  /** Makes a tool's later calls ask again, and returns the remaining approvals. Idempotent. */
-  async revokeStandingApproval(task: string, tool: string): Promise<Approvals["items"]> {
-    const path = ["tasks", task, "standing-approvals", tool];
-    return (await this.send<Approvals>({ method: "DELETE", path })).items;
-  }
-
-  /** Permanently deletes a finished task, which frees its idempotency key. Needs an admin token. */
-  purge(task: string): Promise<{ purged: number; pending: number }> {
-    return this.send({ method: "DELETE", path: ["tasks", task], idempotent: false });
   }
 
   /** Stores a signal until one task with its key receives it. */
@@ -420,56 +347,6 @@ export class Client extends InstallationClient {
     return this.connection.items("messages", ["signals"], filter);
   }
 
-  /** Previews a `stop`, and returns the `digest` that confirms it. */
-  stopPlan(task: string, mode: Schemas["StopMode"] = "halt"): Promise<Schemas["StopPlan"]> {
-    return this.read(["tasks", task, "stop-plan"], { mode });
-  }
-
-  /**
-   * Stops a task. Idempotent. With the `digest` from `stopPlan`, throws `ApiError` (`plan_moved`) and
-   * stops nothing if the preview is outdated.
-   */
-  stop(task: string, request: Schemas["StopRequest"] = {}): Promise<Schemas["Stopped"]> {
-    return this.send({ method: "POST", path: ["tasks", task, "stop"], body: request });
-  }
-
-  /** Makes a principal such as `user:ben` the task's owner. Idempotent. */
-  handOver(task: string, to: string, reason?: string): Promise<Schemas["HandedOver"]> {
-    return this.send({ method: "POST", path: ["tasks", task, "hand-over"], body: { to, reason } });
-  }
-
-  /** Takes a step over from the workers. It is held until you `answer` with its result. */
-  take(task: string, step: string, reason?: string): Promise<Schemas["StepChangeResponse"]> {
-    const path = ["tasks", task, "steps", step, "take"];
-    return this.send({ method: "POST", path, body: { reason } });
-  }
-
-  /** Adds an approver, such as `group:finance`, to a step's open request. Idempotent. */
-  escalate(
-    task: string,
-    step: string,
-    to: string,
-    reason?: string,
-  ): Promise<Schemas["StepChangeResponse"]> {
-    const path = ["tasks", task, "steps", step, "escalate"];
-    return this.send({ method: "POST", path, body: { to, reason } });
-  }
-
-  /** Pauses a task. Running attempts finish, and no new ones start. */
-  pause(task: string, reason?: string): Promise<Schemas["Paused"]> {
-    return this.send({ method: "POST", path: ["tasks", task, "pause"], body: { reason } });
-  }
-
-  /** Resumes a paused task. */
-  resume(task: string, reason?: string): Promise<Schemas["Paused"]> {
-    return this.send({ method: "POST", path: ["tasks", task, "resume"], body: { reason } });
-  }
-
-  /** Lists a task's checkpoints. */
-  checkpoints(task: string, query: Filter = {}): Promise<Schemas["CheckpointPage"]> {
-    return this.read(["tasks", task, "checkpoints"], query);
-  }
-
   /** Previews a rewind to a step or checkpoint. The default target is the failed steps. */
   rewindPlan(
     task: string,
@@ -479,56 +356,42 @@ export class Client extends InstallationClient {
     return this.send({ method: "POST", path: ["tasks", task, "rewind", "plan"], body });
   }
 
-  /**
-   * Rewinds a task, so that a step and its dependents run again. Pass the `digest` from
-   * `rewindPlan`. Idempotent.
-   */
-  rewind(task: string, request: Schemas["RewindRequest"]): Promise<Schemas["RewindResponse"]> {
-    return this.send({ method: "POST", path: ["tasks", task, "rewind"], body: request });
+  /** Limits what a tenant spends per calendar day or month. `{}` removes the budget. Idempotent. */
+  async setTenantBudget(
+    tenant: Key,
+    limits: Cost,
+    options: { per?: "day" | "month" } = {},
+  ): Promise<Schemas["TenantBudgetView"]> {
+    checkOptions(options, ["per"]);
+    // JSON would omit it, and so remove the limit.
+    const unset = Object.keys(limits).find((meter) => limits[meter] === undefined);
+    if (unset) throw new TypeError(`limits.${unset}: expected a number, found undefined`);
+    const body = { limits, per: options.per ?? "month" };
+    return this.send({ method: "PUT", path: ["tenants", idOf("tenant", tenant), "budget"], body });
   }
 
-  /** Previews which steps a fork would keep and which it would run. */
-  forkPlan(task: string, request: Schemas["ForkRequest"] = {}): Promise<Schemas["ForkPlan"]> {
-    return this.send({ method: "POST", path: ["tasks", task, "forks", "plan"], body: request });
+  /** Returns a tenant's budget, and its usage in the current period. */
+  async tenantBudget(tenant: Key): Promise<Schemas["TenantBudgetView"]> {
+    return this.read(["tenants", idOf("tenant", tenant), "budget"]);
   }
 
-  /**
-   * Starts a new task from a step or checkpoint of this one. By default it keeps all settled steps.
-   * The same key and request return the same task.
-   */
-  fork(
-    task: string,
-    request: Schemas["ForkRequest"] = {},
-    key = `ts-${randomUUID()}`,
-  ): Promise<Schemas["Submitted"]> {
-    return this.send({ method: "POST", path: ["tasks", task, "forks"], body: request, key });
+  /** Sends a message to a trigger over HTTP. `id` is the message ID, which deduplicates it. */
+  sendEvent(
+    trigger: string,
+    body: unknown,
+    options: Omit<Schemas["TriggerEvent"], "body"> = {},
+  ): Promise<Schemas["TriggerEventResponse"]> {
+    const event = { ...options, body, id: options.id ?? `ts-${randomUUID()}` };
+    const path = ["triggers", trigger, "events"];
+    return this.send({ method: "POST", path, body: event, traceparent: activeTraceparent() });
   }
 
-  /** Previews `rewindMany`. */
-  countRewinds(
-    request: Schemas["CountRewindsRequest"],
-  ): Promise<Omit<Schemas["CountRewindsResponse"], "next_cursor">> {
-    return this.pages(["rewinds", "count"], request);
+  private read<T>(path: string[], query?: Filter): Promise<T> {
+    return this.send({ method: "GET", path, ...(query && { query }) });
   }
 
-  /**
-   * Reruns the failed steps of at most `expected` matching tasks. If the call is interrupted,
-   * repeat it to continue.
-   */
-  rewindMany(
-    request: Schemas["RewindManyRequest"],
-  ): Promise<Omit<Schemas["RewindManyResponse"], "next_cursor">> {
-    return this.pages(["rewinds"], request);
-  }
-
-  /** Checks a task's history against its records. */
-  verify(task: string): Promise<Schemas["VerifyReport"]> {
-    return this.read(["tasks", task, "verify"]);
-  }
-
-  /** Restores damaged records from the task's history. Requires the admin role. */
-  repair(task: string): Promise<Schemas["RepairReport"]> {
-    return this.send({ method: "POST", path: ["tasks", task, "repair"], body: {} });
+  private async send<T>(call: Call): Promise<T> {
+    return this.connection.send(call);
   }
 
   /** Reports invalid arguments through the handle, like all other errors. */
@@ -553,13 +416,8 @@ export class Client extends InstallationClient {
   }
 
   private async *childPages(task: string): AsyncGenerator<Schemas["ChildView"]> {
-    const steps = ["tasks", task, "steps"];
-    for await (const { id, children } of this.connection.items<Schemas["StepView"]>(
-      "steps",
-      steps,
-    )) {
-      if (children)
-        yield* this.connection.items<Schemas["ChildView"]>("children", [...steps, id, "children"]);
+    for await (const { id, children } of this.steps(task)) {
+      if (children) yield* this.stepChildren(task, id);
     }
   }
 
@@ -575,27 +433,6 @@ export class Client extends InstallationClient {
       if (page.ended || (waitMs === 0 && page.next_offset === offset)) return;
       attempt = page.attempt || attempt;
       offset = page.next_offset;
-    }
-  }
-
-  /** Sends a request for each page, and adds up their counts and lists. */
-  private async pages<T extends object>(path: string[], request: object): Promise<T> {
-    const all: Record<string, unknown> = {};
-    for (let cursor: string | undefined; ;) {
-      const body = { ...request, ...(cursor && { cursor }) };
-      const { next_cursor, ...page } = await this.send<{ next_cursor?: string }>({
-        method: "POST",
-        path,
-        body,
-      });
-      for (const [name, value] of Object.entries(page) as [string, unknown][]) {
-        const known = all[name];
-        if (typeof known === "number") all[name] = known + (value as number);
-        else if (Array.isArray(known)) all[name] = known.concat(value);
-        else all[name] ??= value;
-      }
-      if (!next_cursor) return all as T;
-      cursor = next_cursor;
     }
   }
 }

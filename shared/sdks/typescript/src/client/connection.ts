@@ -44,6 +44,27 @@ export class Connection {
       query = page.next_cursor ? { ...filter, cursor: page.next_cursor as string } : undefined;
     }
   }
+
+  /** Sends a request for each page, and adds up their counts and lists. */
+  async total<T extends object>(path: string[], request: object): Promise<T> {
+    const all: Record<string, unknown> = {};
+    for (let cursor: string | undefined; ;) {
+      const body = { ...request, ...(cursor && { cursor }) };
+      const { next_cursor, ...page } = await this.send<{ next_cursor?: string }>({
+        method: "POST",
+        path,
+        body,
+      });
+      for (const [name, value] of Object.entries(page) as [string, unknown][]) {
+        const known = all[name];
+        if (typeof known === "number") all[name] = known + (value as number);
+        else if (Array.isArray(known)) all[name] = known.concat(value);
+        else all[name] ??= value;
+      }
+      if (!next_cursor) return all as T;
+      cursor = next_cursor;
+    }
+  }
 }
 
 export class Connections {

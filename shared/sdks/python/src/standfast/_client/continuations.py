@@ -107,19 +107,16 @@ class Chain:
 
     async def _children(self, task: str) -> AsyncGenerator[str, None]:
         """Yields the latest generation of each task that the task's steps have started."""
-        async for step in self._operations.steps(task):
-            if not step.get("children"):
-                continue
-            async for child in self._operations._children(task, step["id"]):
-                if found := await _found(self._operations.get(child["id"])):
-                    lineage = found.get("lineage")
-                    yield lineage.get("latest", found["id"]) if lineage else found["id"]
-                elif child["state"] != "cancelled":  # It may never have been created.
-                    log.warning(
-                        "the effects of task %s omit those of %s, which you cannot view",
-                        self._first,
-                        child["id"],
-                    )
+        async for child in self._operations.children(task):
+            if found := await _found(self._operations.get(child["id"])):
+                lineage = found.get("lineage")
+                yield lineage.get("latest", found["id"]) if lineage else found["id"]
+            elif child["state"] != "cancelled":  # It may never have been created.
+                log.warning(
+                    "the effects of task %s omit those of %s, which you cannot view",
+                    self._first,
+                    child["id"],
+                )
 
     async def stream(self, after: int | None) -> AsyncGenerator[StreamEvent, None]:
         """Joins the tasks' streams. Only the last one's `end` event is passed on."""

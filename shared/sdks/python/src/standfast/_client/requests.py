@@ -38,7 +38,7 @@ def _get(*segments: str, **params: Any) -> Call:
 def _field(value: Any, name: str) -> Any:
     if name == "payload":
         return pack(value, Any, name, Channel.EXTERNAL)
-    if name in ("input", "output", "receipt"):
+    if name in ("input", "inputs", "output", "receipt"):
         # This refuses secrets. Its result would escape the markers of an edited, stored value.
         pack(value, Any, name)
     return encode(value, name)
@@ -47,6 +47,19 @@ def _field(value: Any, name: str) -> Any:
 def _post(*segments: str, **fields: Any) -> Call:
     body = {name.rstrip("_"): _field(value, name) for name, value in _given(**fields).items()}
     return Call("POST", path(*segments), dumps(body))
+
+
+def _delete(*segments: str) -> Call:
+    return Call("DELETE", path(*segments))
+
+
+def _accumulate(total: Json, page: Json) -> None:
+    """Adds a page's counts and lists to the total. Strings keep their first value."""
+    for name, value in page.items():
+        if name not in total:
+            total[name] = value
+        elif not isinstance(value, str):
+            total[name] += value
 
 
 @binds_at_call
@@ -84,6 +97,16 @@ class Requests:
             if page.get("next_cursor") is None:
                 return
             params["cursor"] = page["next_cursor"]
+
+    async def _total(self, *segments: str, **fields: Any) -> Json:
+        """Sends a request for each page of a bulk operation, and adds up the responses."""
+        total: Json = {}
+        while True:
+            page = await self._send(Json, _post(*segments, **fields))
+            fields["cursor"] = page.pop("next_cursor", None)
+            _accumulate(total, page)
+            if not fields["cursor"]:
+                return total
 
     async def _submit(self, item: bytes) -> types.Submission:
         return await (await self._connections.get()).submissions(self._delegation).submit(item)

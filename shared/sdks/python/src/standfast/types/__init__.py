@@ -1,6 +1,6 @@
 """Types of options and responses. At run time, all of them are plain dictionaries."""
 
-from ._messages import ConversationEvent, ConversationInfo, Message
+from ._journal import Journal
 from ._options import (
     AcceptanceOptions,
     ConcurrencyLimit,
@@ -17,9 +17,13 @@ from ._options import (
     TaskOptions,
 )
 from ._responses import (
+    Amended,
     Answered,
     Artifact,
     CheckpointPage,
+    Child,
+    ConversationEvent,
+    ConversationInfo,
     Effect,
     ErrorDetails,
     Event,
@@ -31,12 +35,12 @@ from ._responses import (
     HandedOver,
     Hold,
     InboxItem,
-    Journal,
     Json,
     KindReport,
     Lease,
     Limit,
     Lineage,
+    Message,
     Purged,
     Question,
     Queue,
@@ -53,26 +57,33 @@ from ._responses import (
     Step,
     StepChange,
     StepState,
+    StopCount,
     StopItem,
+    StoppedMany,
     StopPlan,
     Submission,
     Task,
     TaskChange,
     TaskResult,
     TaskState,
+    TenantBudget,
     Trigger,
     Triggered,
     VerifyReport,
+    Webhook,
+    WebhookSecret,
     WorkerInfo,
 )
 from ._streams import ChunkEvent, EndEvent, GapEvent, RetryEvent, StreamEvent
-from ._tenants import TaskTokenOptions, TenantBudget, TokenOptions
+from ._tokens import TaskTokenOptions, TokenOptions
 
 __all__ = [
     "AcceptanceOptions",
+    "Amended",
     "Answered",
     "Artifact",
     "CheckpointPage",
+    "Child",
     "ChunkEvent",
     "ConcurrencyLimit",
     "ConversationEvent",
@@ -124,8 +135,10 @@ __all__ = [
     "StepChange",
     "StepOptions",
     "StepState",
+    "StopCount",
     "StopItem",
     "StopPlan",
+    "StoppedMany",
     "StreamEvent",
     "Submission",
     "Task",
@@ -139,5 +152,7 @@ __all__ = [
     "Trigger",
     "Triggered",
     "VerifyReport",
+    "Webhook",
+    "WebhookSecret",
     "WorkerInfo",
 ]

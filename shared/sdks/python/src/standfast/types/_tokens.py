@@ -1,23 +1,11 @@
-"""The budgets of tenants, and the options of scoped tokens."""
+"""The options of scoped tokens."""
 
 from collections.abc import Sequence
-from typing import Literal
 from uuid import UUID
 
-from typing_extensions import NotRequired, TypedDict
+from typing_extensions import TypedDict
 
 from ._options import Duration
-from ._responses import Limit
-
-
-class TenantBudget(TypedDict):
-    """A tenant's budget, and its usage in the current period."""
-
-    tenant: str
-    #: Empty if the tenant has no budget.
-    limits: list[Limit]
-    per: NotRequired[Literal["day", "month"]]
-    resets_at: NotRequired[str]
 
 
 class TokenOptions(TypedDict, total=False):

@@ -1,0 +1,1 @@
+"""Generates parts of the SDKs. Run it with `tests/scripts/sdk-clients`."""
