@@ -29,7 +29,7 @@ from ._worker.invocation import Invocation
 from ._worker.link import Link
 from ._worker.logs import LogWriter
 from ._worker.outcomes import completion_of, failed, is_fenced, report_answer
-from ._worker.socket import Reply, now_ms
+from ._worker.socket import Reply
 from ._worker.state import AttemptState, Headroom, Perform, Returned
 from ._workspace import Workspace
 from .errors import ApiError, AttemptEnded, LimitReached, Permanent, StandfastError
@@ -75,7 +75,7 @@ class RunningAttempt(AttemptState):
         self.captures_logs = link.captures_logs
         self.log_package = str(getattr(handler._declared, "__module__", "")).partition(".")[0]
         self._holder = {"worker": link.worker, "attempt": claim["attempt"], "epoch": claim["epoch"]}
-        self._machine = AttemptMachine(claim, _random.choice(_SETTINGS), now_ms())
+        self._machine = AttemptMachine(claim, _random.choice(_SETTINGS), self._now_ms())
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = float("inf")
         self._tasks = TaskSet()
@@ -106,9 +106,12 @@ class RunningAttempt(AttemptState):
     def __str__(self) -> str:
         return f"{self._handler.name} ({self.claim['task']}/{self.claim['step']})"
 
+    def _now_ms(self) -> float:
+        return self.mailbox.loop.time() * 1000
+
     def handle(self, event: Json) -> None:
         """Passes an event to the machine and starts the resulting actions."""
-        now = now_ms()
+        now = self._now_ms()
         for action in self._machine.handle(now, event):
             self._execute(action)
         # Waking early is harmless, so the timer is replaced only by an earlier one.
@@ -201,11 +204,14 @@ class RunningAttempt(AttemptState):
         completion = completion_of(returned.error)
         if not self.cancelled and completion["outcome"]["class"] != "rate_limited":
             with contextlib.suppress(Exception):
-                if isinstance(returned.error, LimitReached):
-                    log.warning("%s reached a limit: %s", str(self), returned.error)
-                else:
-                    log_failure(self, returned.error, "%s failed", str(self))
+                self._log_failure(returned.error)
         self.mailbox.post(self._returned, completion, returned.error)
+
+    def _log_failure(self, error: BaseException) -> None:
+        if isinstance(error, LimitReached):
+            log.warning("%s reached a limit: %s", str(self), error)
+        else:
+            log_failure(self, error, "%s failed", str(self))
 
     def _returned(self, completion: Json, error: BaseException | None) -> None:
         jobs = [it for it in self.jobs.copy() if not it.done()] if error else []
@@ -429,7 +435,7 @@ class RunningAttempt(AttemptState):
             raise
 
     def holds_claim(self) -> bool:
-        return self._machine.holds_claim(now_ms())
+        return self._machine.holds_claim(self._now_ms())
 
     def log(self, line: bytes) -> None:
         if self._machine.is_over:

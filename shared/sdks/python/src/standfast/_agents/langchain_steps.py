@@ -130,7 +130,6 @@ class StepUsage(Mapping[str, Fraction]):
 
 
 def _declared_estimate(state: Any) -> Mapping[str, Any]:
-    """A claim has no estimate. A worker knows that of the definition, and the test kit any."""
-    handler, step = getattr(state, "_handler", None), getattr(state, "_step", None)
-    fields = getattr(step, "fields", None) or getattr(handler, "step_defaults", None) or {}
+    """A claim has no estimate. A worker knows that of the definition."""
+    fields = getattr(getattr(state, "_handler", None), "step_defaults", None) or {}
     return dict(fields.get("cost", {}).get("estimate", {}))

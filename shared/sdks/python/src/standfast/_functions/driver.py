@@ -44,7 +44,7 @@ Local = Mapping[str, tuple[Handler, Any]]
 
 
 class Host(Protocol):
-    """A worker's connection, or the test kit's journal.
+    """A worker's connection, or the journal of an offline replay.
 
     It may also have `is_full` (no slot is free), `skips_time` (suspending takes no time) and
     `wake()` (resumes the function after its suspension).

@@ -16,7 +16,6 @@ from .._transport.retries import backoff
 from .._transport.session import RESPONSE_SECONDS
 from .._worker.link import Link
 from .._worker.outcomes import report_answer
-from .._worker.socket import now_ms
 from ..errors import ApiError, Permanent, StandfastError
 from ..types import Json
 from .cache import Cache
@@ -31,7 +30,7 @@ WAKE_TRIES = 20
 _PROGRESS = {"type": "progress", "details": True}
 
 
-class _Sync(NamedTuple):
+class Sync(NamedTuple):
     """A request and its retries."""
 
     request: Json
@@ -112,7 +111,7 @@ class RunningFunction(RunningAttempt):
         self.handle(_PROGRESS)
 
     def _sync(self, request: Json, local: Local, future: asyncio.Future[Json]) -> None:
-        sync = _Sync(request, local, future, backoff(longest=2.0), now_ms())
+        sync = Sync(request, local, future, backoff(longest=2.0), self._now_ms())
         if self._log and request.get("suspend"):
             self._tasks.spawn(self._log.flush()).add_done_callback(lambda _: self._send(sync))
         else:
@@ -121,17 +120,16 @@ class RunningFunction(RunningAttempt):
                 self._log.hurry()
             self._send(sync)
 
-    def _send(self, sync: _Sync) -> None:
+    def _send(self, sync: Sync) -> None:
         if not self._machine.is_over and not self.cancelled:
             reply = functools.partial(self._received, sync)
             self._request("sync", sync.request, RESPONSE_SECONDS, reply)
 
-    def _received(self, sync: _Sync, response: Json | StandfastError) -> None:
-        respond = functools.partial(self._link.executor.mailbox.post, settle, sync.future)
+    def _received(self, sync: Sync, response: Json | StandfastError) -> None:
         if not isinstance(response, StandfastError):
             self._prefers_http = False
             self._synced(response, sync.local, sync.requested_at)
-            respond(response)
+            self._respond(sync, response)
         elif (answer := report_answer(response)) == "unreachable":
             self._prefers_http = True
             delay = response.retry_after if isinstance(response, ApiError) else None
@@ -139,9 +137,12 @@ class RunningFunction(RunningAttempt):
         elif answer == "fenced":
             self._received(sync, {"status": "ended"})
         elif answer == "refused":
-            respond(Permanent(f"the server rejected a call: {response}"))
+            self._respond(sync, Permanent(f"the server rejected a call: {response}"))
         else:
-            respond(response)
+            self._respond(sync, response)
+
+    def _respond(self, sync: Sync, response: Json | StandfastError) -> None:
+        self._link.executor.mailbox.post(settle, sync.future, response)
 
     def _synced(self, response: Json, local: Local, requested_at: float) -> None:
         for claim in response.get("claims", ()):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -45,7 +44,7 @@ class EffectExchange:
             case "check_effect":
                 return {"type": "effect_checked", "result": await self._check()}
             case "send_effect":
-                in_time = time.monotonic() * 1000 < action["before_ms"]
+                in_time = asyncio.get_running_loop().time() * 1000 < action["before_ms"]
                 return {
                     "type": "effect_sent",
                     "result": await self._send() if in_time else "too_late",

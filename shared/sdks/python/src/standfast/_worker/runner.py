@@ -45,6 +45,17 @@ LEAVE_SECONDS = 3.0
 log = logging.getLogger("standfast")
 
 
+def definitions(handlers: list[Handler]) -> Json:
+    """Returns the fields of an announcement that describe the worker's code."""
+    functions = {h.name: h.announced_options() for h in handlers if h.defaults}
+    steps = {h.name: h.announced_step for h in handlers if not h.defaults and h.announced_step}
+    return {
+        **({"functions": functions} if functions else {}),
+        **({"steps": steps} if steps else {}),
+        "handlers": [{"name": h.name} for h in handlers],
+    }
+
+
 class Runner:
     """One run of a worker, on the worker's own event loop."""
 
@@ -162,16 +173,11 @@ class Runner:
         return {"worker": self._link.worker, "build": self._link.build}
 
     def _announcement(self) -> Json:
-        handlers = list(self._handlers.values())
-        functions = {h.name: h.announced_options() for h in handlers if h.defaults}
-        steps = {h.name: h.announced_step for h in handlers if not h.defaults and h.announced_step}
         return {
-            **({"functions": functions} if functions else {}),
-            **({"steps": steps} if steps else {}),
+            **definitions(list(self._handlers.values())),
             **(self._app.announcement() if self._app else {}),
             **self._identity(),
             "queues": self._queues,
-            "handlers": [{"name": name} for name in list(self._handlers)],
             "concurrency": self._link.slots.limit,
             "running": self._link.slots.used,
             "leaving": self._stopping.is_set(),

@@ -1,12 +1,12 @@
-"""Runs tasks and handlers in tests: in memory, or on a throwaway server."""
+"""Runs tasks and handlers in tests: on the real engine in skipped time, or on a throwaway server."""
 
 from ._handlers import HandlerRun, RunOptions, run_handler, run_handler_async
+from ._replay import replay, replay_async
 from ._script import (
     EXPIRE,
     After,
     Cancel,
     Modify,
-    NotSimulated,
     Reject,
     ReplayMismatch,
     Script,
@@ -16,14 +16,7 @@ from ._script import (
     UnusedScript,
 )
 from ._server import LocalServer, local_server, server_fixture
-from ._tasks import (
-    crash_test,
-    crash_test_async,
-    replay,
-    replay_async,
-    run_task,
-    run_task_async,
-)
+from ._tasks import crash_test, crash_test_async, run_task, run_task_async
 
 __all__ = [
     "EXPIRE",
@@ -32,7 +25,6 @@ __all__ = [
     "HandlerRun",
     "LocalServer",
     "Modify",
-    "NotSimulated",
     "Reject",
     "ReplayMismatch",
     "RunOptions",

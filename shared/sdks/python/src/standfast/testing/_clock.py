@@ -1,118 +1,66 @@
-"""The time of a test run, which skips to the next timer whenever no code is running."""
+"""The event loop of a test's worker. Its clock moves only when the run says so."""
 
 from __future__ import annotations
 
 import asyncio
-import heapq
-import itertools
+import functools
+import math
+import selectors
+import sys
 import time
-from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, field
-from datetime import datetime, timedelta
 from typing import Any
 
-SLOW_SECONDS = 0.1
-"""Code that ends sooner takes no time, so that runs are repeatable. Slower code takes real time."""
+from .._transport.loops import settle
 
-Action = Callable[[], object]
+if sys.platform == "win32":
+    _Selector, _real_time = selectors.SelectSelector, time.monotonic
+else:
+    _Selector = selectors.PollSelector  # Unlike epoll, it is not shared with a forked child.
+    # Tools that freeze time replace `time.monotonic`.
+    _real_time = functools.partial(time.clock_gettime, time.CLOCK_MONOTONIC)
 
-
-@dataclass(order=True)
-class Timer:
-    due: datetime
-    number: int
-    action: Action | None = field(compare=False)
-
-    def cancel(self) -> None:
-        self.action = None
+WAIT_SECONDS_MAX = 3600.0
+"""A selector rejects timeouts of weeks."""
 
 
-class Activity:
-    """Code that is really running."""
+class _IdleSelector(_Selector):
+    """Resolves `idle` instead of blocking."""
 
-    def __init__(self, clock: Clock, work: Coroutine[Any, Any, Any]) -> None:
-        self._clock, self.task = clock, asyncio.ensure_future(work)
-        self.touch()
+    idle: asyncio.Future[float | None] | None = None
 
-    def touch(self) -> None:
-        """Counts its duration from now."""
-        self.since, self.real_since = self._clock.now, time.monotonic()
-
-    def cancel(self) -> None:
-        self.touch()
-        self.task.cancel()
+    def select(self, timeout: float | None = None) -> Any:
+        if not self.idle or self.idle.done():
+            return super().select(timeout)
+        if not (events := super().select(0)) and timeout != 0:
+            settle(self.idle, timeout)
+        return events
 
 
-class Clock:
-    def __init__(self, now: datetime) -> None:
-        self.now = now
-        self._timers: list[Timer] = []
-        self._numbers = itertools.count()
-        self._activities: set[Activity] = set()
-        self._changed = asyncio.Event()
-        self._failure: BaseException | None = None
-        self._is_closed = False
+class VirtualLoop(asyncio.SelectorEventLoop):
+    """The worker's timeouts and heartbeats use its timers. User code runs on another loop."""
 
-    def after(self, delay: timedelta, action: Action) -> Timer:
-        """Schedules an action. Actions that are due together run in the order of scheduling."""
-        timer = Timer(self.now + max(delay, timedelta()), next(self._numbers), action)
-        heapq.heappush(self._timers, timer)
-        self._changed.set()
-        return timer
+    def __init__(self) -> None:
+        self._idle_selector, self._seconds = _IdleSelector(), 0.0
+        #: The real seconds that it has spent in `wait`.
+        self.waited = 0.0
+        super().__init__(self._idle_selector)
 
-    def soon(self, action: Action) -> Timer:
-        return self.after(timedelta(), action)
+    def time(self) -> float:
+        return self._seconds
 
-    def run(self, work: Coroutine[Any, Any, Any], then: Callable[[Any], None]) -> Activity:
-        """Starts code. `then` receives its result, or `None` if it was cancelled."""
+    def skip(self, ms: int) -> None:
+        self._seconds += ms / 1000 + 1e-6  # Rounding must not leave it just before a timer.
 
-        def ended(task: asyncio.Future[Any]) -> None:
-            self._activities.remove(activity)
-            self._changed.set()
-            try:
-                if not self._is_closed:
-                    then(None if task.cancelled() else task.result())
-            except Exception as error:
-                self.fail(error)
+    async def idle(self) -> int | None:
+        """Waits until no callback is ready. Returns the milliseconds until the next timer."""
+        self._idle_selector.idle = self.create_future()
+        seconds = await self._idle_selector.idle
+        return None if seconds is None else max(math.ceil(seconds * 1000 - 0.01), 0)
 
-        activity = Activity(self, work)
-        activity.task.add_done_callback(ended)
-        self._activities.add(activity)
-        return activity
-
-    def fail(self, error: BaseException) -> None:
-        """Ends the run with an error that the task's code cannot catch."""
-        self._failure = self._failure or error
-        self._changed.set()
-
-    async def run_until(self, is_done: Callable[[], bool]) -> bool:
-        """Returns false if nothing is left that could make `is_done` true."""
-        while not self._failure:
-            while self._timers and not self._timers[0].action:
-                heapq.heappop(self._timers)
-            if is_done() or not (self._timers or self._activities):
-                return is_done()
-            seconds = self._real_delay(self._timers[0].due) if self._timers else 60
-            if seconds > 0:
-                self._changed.clear()
-                handle = asyncio.get_running_loop().call_later(seconds, self._changed.set)
-                await self._changed.wait()
-                handle.cancel()
-            elif (timer := heapq.heappop(self._timers)).action:
-                self.now = timer.due
-                timer.action()
-        raise self._failure
-
-    async def close(self) -> None:
-        self._is_closed = True
-        for activity in self._activities:
-            activity.cancel()
-        await asyncio.gather(*(it.task for it in self._activities), return_exceptions=True)
-
-    def _real_delay(self, due: datetime) -> float:
-        """A timer fires while code runs only if that code has really taken so long."""
-        if not self._activities:
-            return 0
-        reached = min(it.real_since + (due - it.since).total_seconds() for it in self._activities)
-        slow = max(it.real_since for it in self._activities) + SLOW_SECONDS
-        return max(reached, slow) - time.monotonic()
+    def wait(self, seconds: float) -> bool:
+        """Blocks in real time until another thread posts a callback. Returns whether it blocked."""
+        if seconds > 0:
+            started = _real_time()
+            self._idle_selector.select(min(seconds, WAIT_SECONDS_MAX))
+            self.waited += _real_time() - started
+        return seconds > 0

@@ -9,6 +9,7 @@ import os
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
 from fractions import Fraction
 from pathlib import Path
 from typing import Any
@@ -104,7 +105,7 @@ async def run_handler_async(
     """Like `run_handler`, on the current event loop."""
     check_options(options, RunOptions)
     target, state = Handler.of(handler), LocalAttempt(input, options)
-    state.claim |= scripted_delegation(options)
+    state.claim |= claim_fields(scripted_delegation(options))
     with tempfile.TemporaryDirectory(prefix="standfast-") as folder:
         state.workspace = Path(options.get("workspace", folder)).absolute()
         returned = await invoke(target, state)
@@ -120,10 +121,9 @@ async def run_handler_async(
     return run
 
 
-async def invoke(target: Handler, state: AttemptState, shared: Executor | None = None) -> Returned:
-    """The attempts of one test run share an executor, like those of one worker."""
+async def invoke(target: Handler, state: AttemptState) -> Returned:
     loop = asyncio.get_running_loop()
-    executor = shared or Executor(loop)
+    executor = Executor(loop)
     finished: asyncio.Future[Returned] = loop.create_future()
 
     def done(returned: Returned) -> None:
@@ -140,12 +140,11 @@ async def invoke(target: Handler, state: AttemptState, shared: Executor | None =
         await asyncio.wait([finished], timeout=UNWIND_SECONDS)
         raise
     finally:
-        if not shared:
-            executor.close()
+        executor.close()
 
 
 class LocalAttempt(AttemptState):
-    """Records what a worker would send to the server."""
+    """Records what a worker would send to the server, and responds as the options say."""
 
     def __init__(self, value: Any, options: RunOptions) -> None:
         self._artifacts = options.get("input_artifacts", {})
@@ -179,7 +178,7 @@ class LocalAttempt(AttemptState):
         self.run.chunks.append(json.loads(chunk))
 
     async def source(self, name: str, version: str) -> None:
-        if not matches(self._data, name):
+        if not any(fnmatchcase(name, pattern) for pattern in self._data):
             raise LimitReached(f"the lease does not allow the data source {name}")
         self.run.sources[name] = version
 
@@ -191,12 +190,10 @@ class LocalAttempt(AttemptState):
                 raise LimitReached(f"{amount} {meter} exceeds the limit of {self._limits[meter]}")
 
     async def headroom(self, more: dict[str, Fraction]) -> Headroom:
-        total, unspent = self.costs.total(more), self._unspent()
+        total = self.costs.total(more)
+        unspent = {meter: round(limit * 1_000_000) for meter, limit in self._limits.items()}
         wanted = {meter: round(total.get(meter, 0) * 1_000_000) for meter in unspent}
         return Headroom({meter: min(it, unspent[meter]) for meter, it in wanted.items()}, unspent)
-
-    def _unspent(self) -> dict[str, int]:
-        return {meter: round(limit * 1_000_000) for meter, limit in self._limits.items()}
 
     async def upload(self, name: str, content: bytes) -> Json:
         self.run.artifacts[name] = content
@@ -204,9 +201,6 @@ class LocalAttempt(AttemptState):
 
     async def download(self, artifact: Json) -> bytes:
         return self._artifacts[artifact["step"], artifact["name"]]
-
-    def key_of(self, effect: str) -> str:
-        return f"{self.claim['task']}/{self.claim['step']}/{effect}/1"
 
     async def effect(self, name: str, intent: Json, perform: Perform) -> Returned:
         if self._requests.setdefault(name, intent["request"]) != intent["request"]:
@@ -217,21 +211,19 @@ class LocalAttempt(AttemptState):
         if name in self.run.receipts:
             return Returned(self.run.receipts[name], stored=True)
         self.run.effects[name] = intent["request"]
-        returned = await perform("send", self.key_of(name))
+        returned = await perform("send", f"test/main/{name}/1")
         if returned.error is None:
             self.run.receipts[name] = encode(returned.value, "receipt")
         return returned
 
 
-def scripted_delegation(options: Mapping[str, Any]) -> Json:
-    """Returns the `tenant` and `user` of a test's claims."""
+def scripted_delegation(options: Mapping[str, Any]) -> Delegation:
     given = Delegation.of(options.get("tenant", OMITTED), options.get("user", OMITTED), None)
-    found = given.within(acting.get())
-    return {name: it for name, it in (("tenant", found.tenant), ("user", found.user)) if it}
+    return given.within(acting.get())
 
 
-def matches(patterns: Sequence[str], name: str) -> bool:
-    return any(name.startswith(it[:-1]) if it.endswith("*") else name == it for it in patterns)
+def claim_fields(of: Delegation) -> Json:
+    return {name: it for name, it in (("tenant", of.tenant), ("user", of.user)) if it}
 
 
 def _describe(step: str, name: str, content: bytes) -> Json:

@@ -45,10 +45,10 @@ class After:
 
 @dataclass(frozen=True)
 class Cancel:
-    """Cancels the task this long after it starts. With `undo`, its effects are undone first."""
+    """Cancels the task this long after it starts. `mode` is that of `TaskHandle.cancel`."""
 
     after: Duration
-    mode: Literal["halt", "undo"] = "halt"
+    mode: Literal["halt", "drain", "undo"] = "halt"
 
 
 class Script(TypedDict, total=False):
@@ -143,16 +143,6 @@ class ReplayMismatch(AssertionError):
 
 class TaskStuck(AssertionError):
     """The task waits for an operator, or for an answer or signal that the test does not provide."""
-
-
-class NotSimulated(AssertionError):
-    """The outcome depends on something that only a real server does."""
-
-    def __init__(self, subject: str) -> None:
-        super().__init__(
-            f"the test kit does not simulate {subject}; "
-            "run this test on a real server with `standfast.testing.local_server`"
-        )
 
 
 class UnusedScript(UserWarning):

@@ -27,6 +27,11 @@ if TYPE_CHECKING:
 START_SECONDS = 60.0
 """How long the server or a worker may take to start or stop, on a busy CI machine."""
 
+INSTALL_ADVICE = (
+    "install the `standfast-server` package of the SDK's version, add the `standfast` command to "
+    "the PATH, or set STANDFAST_BINARY to its path"
+)
+
 
 class LocalServer:
     """`standfast dev` on a free loopback port, with its data in a temporary directory.
@@ -41,7 +46,7 @@ class LocalServer:
     def __init__(
         self, *, binary: str | os.PathLike[str] | None = None, env: Mapping[str, str] | None = None
     ) -> None:
-        self._binary = _find_binary(binary)
+        self._binary = find_binary(binary)
         self._env = {k: v for k, v in os.environ.items() if not k.startswith("STANDFAST_")}
         self._env |= env or {}
         self._folder = tempfile.TemporaryDirectory(prefix="standfast-")
@@ -155,15 +160,14 @@ def server_fixture(
     return pytest.fixture(scope=scope)(fixture)
 
 
-def _find_binary(given: str | os.PathLike[str] | None) -> str:
+def find_binary(given: str | os.PathLike[str] | None) -> str:
     name = os.fspath(given or os.environ.get("STANDFAST_BINARY") or "standfast")
     # The environment's scripts are not on the PATH unless it is activated, as in an IDE.
     path = os.pathsep.join([sysconfig.get_path("scripts"), os.environ.get("PATH", os.defpath)])
     if found := shutil.which(name, path=path):
         return os.path.abspath(found)
     raise ConfigurationError(
-        f"the server `{name}` was not found; add it to the PATH, "
-        "or set STANDFAST_BINARY to the path of the `standfast` command"
+        f"the server `{name}` was not found, and tests run on it; {INSTALL_ADVICE}"
     )
 
 
