@@ -15,6 +15,8 @@ from standfast.types import Json
 
 FILE = json.loads((Path(__file__).parents[2] / "vectors/scenarios.json").read_text())
 HANGING = ("hang", "talk")
+"""The steps that run until they are cancelled. Tests replace them with slow fakes."""
+
 BEHAVIOUR = ("value", "fails", "costs", "reserves", "reads", "pauses", "sends", "padded")
 PADDING = "x" * 300
 
@@ -34,8 +36,6 @@ class Interpreter:
         self.app = sf.App()
         self.ran: list[str] = []
         self.tasks: set[str] = set()
-        #: The steps that are waiting to be cancelled.
-        self.hanging: set[str] = set()
         #: The task and step that first sent each idempotency key.
         self.senders: dict[str, tuple[str, str]] = {}
         self.version = 0
@@ -60,8 +60,6 @@ class Interpreter:
 
     async def _behave(self, name: str, does: Json) -> Any:
         attempt, value, fails = sf.current_attempt(), does.get("value"), does.get("fails", 0)
-        if name in HANGING:
-            return await self._hang(name)
         assert "padded" not in does or does["padding"] == PADDING
         self.ran.append(f"{name} {value}")
 
@@ -87,13 +85,6 @@ class Interpreter:
         if "sends" in does:
             return await attempt.effect("send", does["sends"], value, finish)
         return await finish()
-
-    async def _hang(self, name: str) -> None:
-        self.hanging.add(name)
-        try:
-            await asyncio.Event().wait()
-        finally:
-            self.hanging.remove(name)
 
     async def _run(self, program: list[Json]) -> list[Any]:
         return [await self._begin(operation) for operation in program]

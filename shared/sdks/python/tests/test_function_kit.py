@@ -1,4 +1,4 @@
-"""The function runtime and the test kit, without a server."""
+"""The function runtime, and the API of the test kit."""
 
 from __future__ import annotations
 
@@ -22,11 +22,12 @@ from typing_extensions import assert_type
 
 import standfast as sf
 from standfast import sync
+from standfast._durations import parse_duration
 from standfast.testing import (
     EXPIRE,
     After,
+    Cancel,
     Modify,
-    NotSimulated,
     Reject,
     ReplayMismatch,
     TaskStuck,
@@ -208,12 +209,11 @@ class Kit(unittest.TestCase):
         self.assertRaises(sf.Rejected, run_task, flow, approvals={pay: False})
 
     def test_durations_have_the_grammar_of_the_server(self) -> None:
-        flow = task(lambda text: sync.sleep(text))
         minutes = {"5 minutes": 5, "1h 30m": 90, "1.5h": 90, "1w": 10080, "60000ms": 1}
         for text, expected in {**minutes, "PT5M": 5, "P1DT1H": 1500}.items():
-            self.assertEqual(run_task(flow, {"text": text}).elapsed, timedelta(minutes=expected))
+            self.assertEqual(parse_duration(text), timedelta(minutes=expected))
         for text in ("", "5", "1 month", "30m1h", "1.h", "P", "P1M", "P1DT"):
-            self.assertRaisesRegex(ValueError, "invalid duration", run_task, flow, {"text": text})
+            self.assertRaisesRegex(ValueError, "invalid duration", parse_duration, text)
 
     def test_fakes_are_retried_like_steps(self) -> None:
         @task
@@ -305,7 +305,8 @@ class Kit(unittest.TestCase):
             return [caught.exception.task, *sync.parallel(partial(child, 1), partial(child, 2))]
 
         run = run_task(task(flow))
-        self.assertEqual(run.output, [f"test-{child.name}-1", 2, 1])
+        self.assertEqual(run.output[1:], [2, 1])
+        self.assertIn(run.output[0], run.journal["entries"][0]["message"])
         self.assertEqual(run.started, [(child.name, {"n": 3})])
 
     def test_delayed_answers_race_native_timers_in_skipped_time(self) -> None:
@@ -352,23 +353,17 @@ class Kit(unittest.TestCase):
             run_task(flow, cancel=0.3)
         self.assertEqual(stopped, [True])
 
-    def test_limits_and_retries_take_time(self) -> None:
+    def test_slow_fakes_overlap_and_time_out_in_skipped_time(self) -> None:
         def minutes(fake: Any, **options: Any) -> float:
             calls = [partial(double.options(**options).blocking, n) for n in (1, 1, 2)]
             run = run_task(task(lambda: sync.parallel(*calls)), fakes={double: fake})
             return run.elapsed / timedelta(minutes=1)
 
-        slow = After("1m", 0)
-        self.assertEqual(minutes(slow), 1)
-        self.assertEqual(minutes(slow, concurrency=1), 3)
-        self.assertEqual(minutes(slow, concurrency={"max": 1, "key": "${{ args.n }}"}), 2)
-        self.assertEqual(minutes(0, rate={"limit": 2, "per": "hour"}), 60)
-        self.assertEqual(minutes(0, rate={"limit": 60, "per": "hour", "burst": 1}), 2)
-        self.assertEqual(minutes([0, 0, OSError(), OSError(), 0], retry={"backoff": "20s"}), 1)
-        self.assertEqual(minutes([0, 0, sf.RateLimited(retry_after=300), 0]), 5)
+        self.assertEqual(minutes(After("1m", 0)), 1)
+        self.assertEqual(minutes(After("3d", 0), timeout="4d"), 3 * 24 * 60)
         self.assertEqual(minutes([0, 0, After("1h"), 0], timeout={"heartbeat": "59s"}), 1)
-        self.assertRaisesRegex(TaskStuck, "timed out", minutes, slow, timeout={"total": "30s"})
-        self.assertEqual(run_task(task(lambda: 1).options(start="1m")).elapsed.seconds, 60)
+        with self.assertRaisesRegex(TaskStuck, "timed out"):
+            minutes(After("1m", 0), timeout={"total": "30s"})
 
     def test_a_task_fails_by_its_own_options(self) -> None:
         nap = task(lambda hours: sync.sleep(3600 * hours) or 1 / 0)
@@ -378,7 +373,7 @@ class Kit(unittest.TestCase):
         run = run_task(late.options(on_failure="fail"), {"hours": 1}, check=False)
         self.assertEqual((run.status, type(run.error)), ("failed", ZeroDivisionError))
         stuck = task(asyncio.Event().wait).options(timeout="1ms", retry=1)
-        self.assertRaisesRegex(TaskStuck, "timed out", run_task, stuck)
+        self.assertRaisesRegex(TaskStuck, "exceeded its `timeout`", run_task, stuck)
 
     def test_an_uncertain_effect_is_checked_instead_of_repeated(self) -> None:
         sent: list[str] = []
@@ -393,19 +388,66 @@ class Kit(unittest.TestCase):
         run = run_task(task(lambda: sync.run_step("book", book)))
         self.assertEqual((run.output, len(sent)), (1, 1))
 
-    def test_what_is_not_simulated_is_refused(self) -> None:
+    def test_a_step_can_add_steps(self) -> None:
         def adds() -> None:
-            sync.current_attempt().add_step({"id": "more", "uses": "double"})
+            sync.current_attempt().add_step({"id": "more", "uses": "double", "args": {"n": 2}})
 
-        limited = double.options(concurrency={"max": 1, "key": "${{ args.n + 1 }}"}).blocking
-        for flow in (
-            task(lambda: sync.run_step("adds", adds)),
-            task(lambda: sync.parallel(partial(limited, 1), partial(limited, 2))),
-            task(lambda: double.blocking(1)).options(lease={"limit": {"usd": 1}}),
-            task(lambda: double.blocking(1)).options(lease={"limits": {"seconds": 1}}),
-        ):
-            with self.assertRaisesRegex(NotSimulated, "local_server"):
-                run_task(flow, fakes={double: After("1m", 0)})
+        run = run_task(task(lambda: sync.run_step("adds", adds)))
+        self.assertEqual(run.steps, [("adds", None), ("double", {"n": 2})])
+
+    def test_conditions_and_limit_keys_are_whole_expressions(self) -> None:
+        echo = task(lambda text: text).options(complete_when="input.text.startsWith('t')")
+        self.assertEqual(run_task(echo, {"text": "text"}).output, "text")
+        self.assertRaisesRegex(TaskStuck, "is false", run_task, echo, {"text": "other"})
+        limited = double.options(concurrency={"max": 1, "key": "${{ args.n % 2 }}"}).blocking
+        flow = task(lambda: sync.parallel(*(partial(limited, n) for n in (1, 2, 3))))
+        self.assertEqual(run_task(flow, fakes={double: After("1m", 0)}).elapsed.seconds, 120)
+
+    def test_draining_lets_a_running_step_finish(self) -> None:
+        flow = task(lambda: [double.blocking(n) for n in (1, 2)])
+        for cancel, seconds in ((Cancel("10s"), 10), (Cancel("10s", "drain"), 60)):
+            run = run_task(flow, fakes={double: After("1m", 0)}, cancel=cancel)
+            self.assertEqual((run.status, run.elapsed.seconds), ("cancelled", seconds))
+            self.assertEqual(run.steps, [("double", {"n": 1})])
+
+    def test_the_server_rejects_invalid_options_and_answers(self) -> None:
+        flow = task(lambda: sync.request_input("How many?", result_type=int))
+        with self.assertRaisesRegex(sf.ApiError, "limit"):
+            run_task(flow.options(lease={"limit": {"usd": 1}}))
+        self.assertRaisesRegex(AssertionError, "not accept 'x'", run_task, flow, inputs=["x"])
+        self.assertRaises(sf.Skipped, run_task, flow, inputs=[Reject("no")])
+
+    def test_steps_and_tasks_of_other_apps_need_fakes(self) -> None:
+        other = sf.App(name="other").task(name="elsewhere")(lambda n: n)
+        flow = task(lambda: [other(1), sync.call("http", {"url": "https://example.test"})])
+        run = crash_test(flow, fakes={other: After("1h", 5), "http-1": [{"status": 200}]})
+        self.assertEqual((run.output, run.elapsed.seconds), ([5, {"status": 200}], 3600))
+        self.assertRaisesRegex(TaskStuck, "no task elsewhere", run_task, flow)
+        self.assertRaisesRegex(TaskStuck, "no step http", run_task, flow, fakes={other: 5})
+        self.assertRaises(sf.ChildFailed, run_task, flow, fakes={other: OSError()})
+
+    def test_the_run_includes_children_and_earlier_generations(self) -> None:
+        async def work() -> None:
+            attempt = sf.current_attempt()
+            attempt.cost(usd=1, tokens=5)
+            attempt.log("line")
+            attempt.emit("chunk")
+            await attempt.source("crm", "2")
+
+        child = task(lambda: sync.run_step("work", work))
+
+        async def flow(last: bool = False) -> None:
+            await child()
+            if not last:
+                await sf.continue_as_new(True)
+
+        run = crash_test(task(flow))
+        self.assertEqual((run.cost, run.sources), ({"usd": 2, "tokens": 10}, {"crm": "2"}))
+        self.assertEqual((run.logs, run.chunks), (["line"] * 2, ["chunk"] * 2))
+
+    def test_a_crash_uses_no_retry_and_takes_no_time(self) -> None:
+        flow = task(lambda: [double.blocking(1), sync.now().isoformat()]).options(retry=1)
+        self.assertEqual(crash_test(flow).output, [2, "2030-01-01T00:00:00+00:00"])
 
     def test_a_decision_against_a_step_that_never_asks_fails_the_test(self) -> None:
         with self.assertRaisesRegex(AssertionError, "ran without asking"):

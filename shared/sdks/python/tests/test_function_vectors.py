@@ -9,14 +9,13 @@ from pathlib import Path
 from typing import Any
 
 from standfast import App, call, patched, scope
-from standfast._functions.cache import Cache
 from standfast._functions.driver import Local
 from standfast._functions.identity import CallIds, canonical, digest
 from standfast._functions.sharing import share
 from standfast._functions.versions import RUNTIME
 from standfast._handlers import Handler
 from standfast.testing._handlers import invoke
-from standfast.testing._journal import MemoryHost, MemoryJournal, restore
+from standfast.testing._replay import MemoryHost, MemoryJournal
 from standfast.types import Json
 
 VECTORS = json.loads((Path(__file__).parents[2] / "vectors" / "functions.json").read_bytes())
@@ -53,7 +52,7 @@ async def first_request(handler: Handler, case: Any) -> Json:
             found["missing"] = request["missing"]
         return journal.response(request, "ended" if found else "running")
 
-    host = MemoryHost({"attempt": 2, "input": {"script": case["script"]}}, {}, Cache(), sync)
+    host = MemoryHost({"attempt": 2, "input": {"script": case["script"]}}, {}, sync)
     output = (await invoke(handler, host)).unwrap()
     return found or {"output": output}
 
@@ -76,8 +75,6 @@ class FunctionVectors(unittest.TestCase):
             with self.subTest(case["name"]):
                 sent, shared = share(case["base"], case["args"])
                 self.assertEqual((sent, shared), (case["sent"], case["shared"]))
-                restore(case["base"], sent, shared)
-                self.assertEqual(sent, case["args"])
 
     def test_replay(self) -> None:
         handler = App().task(interpret)._handler

@@ -1,4 +1,4 @@
-"""Runs the scenarios that all SDKs share, on a real server and in the test kit."""
+"""Runs the scenarios that all SDKs share, in the test kit unless they need an operator."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ from standfast.testing import (
 from standfast.types import InboxItem, Json, TaskResult
 
 SCENARIOS = {f"scenario{number}": it for number, it in enumerate(FILE["scenarios"])}
+ON_SERVER = {name: it for name, it in SCENARIOS.items() if it.get("server_only")}
 CRASHED_CALLS_MAX = 20
 """A crash test reruns the task twice for each call."""
 
@@ -47,14 +48,15 @@ class InKit(Scenarios):
         code, expected, events = Interpreter(), scenario["expect"], scenario.get("events", [])
         task = code.define(name, scenario.get("options", {}))
         input, script = {"program": scenario["do"]}, _script(events)
-        if "hold" in expected or any("answer" in event for event in events):
-            with self.assertRaises(TaskStuck) as caught:
+        if "hold" in expected:
+            with self.assertRaisesRegex(TaskStuck, rf"needs an operator \({expected['hold']}\)"):
                 run_task(task, input, **script)
-            self.assertNotIn("script a response", str(caught.exception))
             return self.check(expected, code.ran)
         run = run_task(task, input, **script)
         found = vars(run) | {"entries": run.journal["entries"], "cost": run.cost.get("usd", 0)}
         self.check(expected, code.ran, **found)
+        if run.status == "completed":
+            replay(task, run.journal)
         if len(run.journal["entries"]) <= CRASHED_CALLS_MAX:
             crash_test(task, input, **script)
 
@@ -68,7 +70,7 @@ class OnServer(Scenarios, ServerTest):
         super().setUpClass()
         cls.code, cls.tasks, workers = Interpreter(), {}, contextlib.ExitStack()
         cls.addClassCleanup(workers.close)
-        for name, scenario in SCENARIOS.items():
+        for name, scenario in ON_SERVER.items():
             queue = {"queue": "cached"} if scenario.get("cached") else {}
             cls.tasks[name] = cls.code.define(name, scenario.get("options", {}) | queue)
         serve = partial(cls.server.serve, cls.code.app, concurrency=1)
@@ -83,18 +85,8 @@ class OnServer(Scenarios, ServerTest):
         for event in scenario.get("events", ()):
             self.wait(event)
             self.apply(event)
-        if "hold" in expected:
-            self.held(reason=expected["hold"])
-            return self.check(expected, code.ran)
         result = until("the end", self.result)
-        until("the cancellation of steps", lambda: not code.hanging)
         task = result["task"]
-        cleanups = [
-            client.step(id, step["id"])
-            for id in list(code.tasks)
-            for step in client.steps(id)
-            if step["id"] == "main~cleanup-1" and step["state"] == "failed"
-        ]
         self.check(
             expected,
             code.ran,
@@ -102,7 +94,6 @@ class OnServer(Scenarios, ServerTest):
             output=result.get("output"),
             entries=client.journal(task)["entries"],
             cost=client.get(task)["cost_usd_micros"] / 1e6,
-            cleanup_errors=[step["failure"]["message"] for step in cleanups],
         )
         self.assertTrue(client.verify(task)["ok"])
         if result["status"] == "completed":
@@ -120,13 +111,13 @@ class OnServer(Scenarios, ServerTest):
         return until(f"a hold with {hold}", find)
 
     def calls_at_rest(self) -> list[str]:
-        """Returns the open calls, unless a function is running or starting its continuation."""
+        """Returns the open calls, unless a function is running."""
         calls: list[str] = []
         for task in list(self.code.tasks):
             calls += self.client.journal(task)["open"]
             if self.client.step(task, "main")["state"] in ("ready", "running"):
                 return []
-        return [] if any(call.startswith("scenario") for call in calls) else calls
+        return calls
 
     def wait(self, event: Json) -> None:
         if (when := event.get("when")) in ("completed", "blocked"):
@@ -140,28 +131,14 @@ class OnServer(Scenarios, ServerTest):
             )
         elif when:
             until(when, lambda: when in self.calls_at_rest())
-        if "after" in event:
-            until(event["after"], lambda: event["after"] in {*self.code.ran, *self.code.hanging})
 
     def apply(self, event: Json) -> None:
-        client, handle, value = self.client, self.handle, event.get("value")
+        client, handle = self.client, self.handle
         match next(iter(event.items())):
-            case "approve" | "modify" | "reject" | "respond" as answer, step:
-                item = self.held(step=step)
-                given: Json = {"reject": {"note": value}, "modify": {"input": {"value": value}}}
-                fields = given.get(answer, {} if value is None else {"input": value})
-                client.answer(
-                    item["task"], answer, step, digest=item["question"]["digest"], **fields
-                )
             case "answer", answer:
                 client.answer(self.held(reason=event["hold"])["task"], answer, event.get("step"))
-            case "signal", name if event.get("child"):
-                (child,) = self.code.tasks - {handle.id}
-                client.task(child).signal(name)
             case "signal", name:
-                handle.signal(name, value, key=event.get("key"))
-            case "cancel", mode:
-                handle.cancel(mode=mode)
+                handle.signal(name, event.get("value"))
             case "resume", _:
                 handle.resume()
             case "rewind", request:
@@ -205,12 +182,11 @@ def _select(found: Any, expected: Any) -> Any:
     return found
 
 
-def _add_tests(suite: type[InKit | OnServer]) -> None:
-    for name, scenario in SCENARIOS.items():
-        if suite is OnServer or not scenario.get("server_only"):
-            method = "test_" + re.sub(r"\W+", "_", scenario["name"])
-            setattr(suite, method, partialmethod(suite.play, name, scenario))
+def _add_tests(suite: type[InKit | OnServer], scenarios: Json) -> None:
+    for name, scenario in scenarios.items():
+        method = "test_" + re.sub(r"\W+", "_", scenario["name"])
+        setattr(suite, method, partialmethod(suite.play, name, scenario))
 
 
-_add_tests(InKit)
-_add_tests(OnServer)
+_add_tests(InKit, {name: it for name, it in SCENARIOS.items() if name not in ON_SERVER})
+_add_tests(OnServer, ON_SERVER)

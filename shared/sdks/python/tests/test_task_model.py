@@ -12,7 +12,7 @@ import standfast as sf
 from function_harness import FunctionTest
 from harness import until
 from standfast import sync, types
-from standfast.testing import NotSimulated, TaskStuck, crash_test, run_task
+from standfast.testing import TaskStuck, crash_test, run_task
 
 DRAFT = "checkpoint.drafted-1/draft.md"
 
@@ -234,16 +234,6 @@ class InKit(unittest.TestCase):
             run_task(report, {"text": "text", "pages": 0})
         with self.assertRaisesRegex(TaskStuck, "draft.md` does not exist"):
             run_task(report, {"text": None, "pages": 3})
-
-    def test_a_condition_is_evaluated_or_refused(self) -> None:
-        def run(condition: str) -> None:
-            run_task(report.options(complete_when=condition), {"text": "text", "pages": 3})
-
-        report = _report(sf.App())
-        run("!has(steps.main.output.error) && (input.nope == 1 || size(input.text) == 4)")
-        run("steps['main'].status == \"succeeded\"")
-        self.assertRaises(TaskStuck, run, "input.nope != 1")
-        self.assertRaises(NotSimulated, run, "input.text.startsWith('t')")
 
 
 def _report(app: sf.App) -> sf.Task[..., Any]:

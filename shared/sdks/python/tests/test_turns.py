@@ -17,14 +17,13 @@ from function_harness import FunctionTest
 from harness import PATIENCE_SECONDS
 from standfast.testing import (
     After,
-    NotSimulated,
     ReplayMismatch,
+    TaskStuck,
     UnusedScript,
     crash_test,
     replay,
     run_task,
 )
-from standfast.testing._journal import apply_patch
 
 
 class Booking(BaseModel):
@@ -213,11 +212,7 @@ class KitTest(unittest.TestCase):
         input = {"message": "a"}
         self.assertRaisesRegex(ValueError, "busy", self.define, busy="stear")
         self.assertRaisesRegex(TypeError, "steer", run_task, self.define(), input, messages=["b"])
-        self.assertRaises(NotSimulated, run_task, self.define(budget={"usd": 0.5}), input)
+        with self.assertRaisesRegex(TaskStuck, r"\(limit\)"):
+            run_task(self.define(budget={"usd": 0.5}), input)
         with self.assertWarnsRegex(UnusedScript, "messages"):
             run_task(self.define(busy="steer"), input, messages=[After("1h", "b")])
-
-    def test_it_applies_the_shared_patches(self) -> None:
-        for case in json.loads((Path(__file__).parents[2] / "vectors/patches.json").read_bytes()):
-            value, copies = case["patch"]["value"], case["patch"].get("copies", ())
-            self.assertEqual(apply_patch(case["base"], value, copies), case["value"])

@@ -165,7 +165,7 @@ def request_input(
     by: str | Sequence[str] | None = None,
     result_type: type[T] | None = None,
 ) -> Pending[T]:
-    """Asks a person and returns the answer. Raises `Rejected`, or `Expired` after `timeout`.
+    """Asks a person and returns the answer. Raises `Skipped`, or `Expired` after `timeout`.
 
     The answer must match the JSON Schema `schema`. Its default is derived from `result_type` if
     that is a Pydantic model, `str`, `bool`, `int` or `float`.

@@ -14,7 +14,6 @@ from .._worker.state import Perform, Returned
 from ..errors import StandfastError
 from ..types import Json
 from ._script import StepRun, TaskStuck
-from ._values import recorded
 
 if TYPE_CHECKING:
     from ._worker import KitWorker
@@ -93,9 +92,10 @@ class KitAttempt(RunningAttempt):
         super()._returned(completion, error)
 
     def _end(self) -> None:
-        run = self.worker.record.run
+        run, reported = self.worker.record.run, self.costs.reported()
+        self.worker.record.reported_micros.update({k: round(v * 1e6) for k, v in reported.items()})
         if self.claim.get("effect") and self._was_sent:
-            run.effects.append(recorded(self.claim["handler"], self.claim.get("input")))
+            run.effects.append(self.worker.record.step_run(self.claim))
         if self.response.get("state") == "succeeded":
             run.artifacts |= self._uploads
             if name := self.on_success.get("checkpoint"):

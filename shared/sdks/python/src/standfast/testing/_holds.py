@@ -34,46 +34,41 @@ class Holds:
         changes = self._namespace.changes
         waits = {(it["task"], it["step"]): it for it in holds if it["reason"] in SCRIPTED}
         self._served &= waits.keys()
-        signals = []
+        self.signal_ms = None
         for key, hold in waits.items():
             if key in self._served:
                 continue
             if hold.get("signal", CALLBACK_SIGNAL) != CALLBACK_SIGNAL:
-                signals.append(hold)
+                self._signal(key, hold)
             elif delay := delay_ms(item := self._take(key, hold)):
                 self._worker.after(delay, functools.partial(self._give_late, hold, item))
             else:
                 self._give(hold, item)
-        self._send_oldest(signals)
         return self._namespace.changes > changes
+
+    def _signal(self, key: Key, hold: Json) -> None:
+        """A signal's key and task are known only once the code waits, so it is kept until then."""
+        name, now_ms = hold["signal"], self._namespace.now_ms
+        if isinstance(signal := self._answers.peek("signals", name), After):
+            if self._answers.is_used_up("signals", name):
+                return
+            if (sent_ms := self._start_ms + delay_ms(signal)) > now_ms:
+                self.signal_ms = min(sent_ms, self.signal_ms or sent_ms)
+                return
+            self._worker.record.signal_times[key] = sent_ms
+        self._served.add(key)
+        self._give(hold, self._answers.take("signals", name))
 
     def _take(self, key: Key, hold: Json) -> Any:
         self._served.add(key)
         if hold["reason"] == "input":
             return self._answers.take("inputs", "input")
         if hold["reason"] == "signal":
-            name = hold["signal"]
-            table = ("callbacks", "callback") if name == CALLBACK_SIGNAL else ("signals", name)
-            return self._answers.take(*table)
+            return self._answers.take("callbacks", "callback")
         names = key[1], self._namespace.get(path("tasks", key[0], "steps", key[1]))["uses"]
         self._answers.asked.add(key)
         self._answers.called.update(names)
         return self._answers.take("approvals", *names)
-
-    def _send_oldest(self, waits: list[Json]) -> None:
-        """Later signals wait for the next round, in which the code may wait for others."""
-        times = (self._sent_ms(wait["signal"]) for wait in waits)
-        self.signal_ms = min((it for it in times if it is not None), default=None)
-        if self.signal_ms is not None and self.signal_ms <= self._namespace.now_ms:
-            for wait in waits:
-                if self._sent_ms(wait["signal"]) == self.signal_ms:
-                    self._give(wait, self._take((wait["task"], wait["step"]), wait))
-
-    def _sent_ms(self, name: str) -> int | None:
-        if not isinstance(signal := self._answers.peek("signals", name), After):
-            return self._namespace.now_ms
-        is_sent = self._answers.is_used_up("signals", name)
-        return None if is_sent else self._start_ms + delay_ms(signal)
 
     def _give_late(self, hold: Json, item: Any) -> None:
         fields = ("task", "step", "reason")
@@ -95,7 +90,8 @@ def _answer(hold: Json, value: Any) -> Json:
     if hold["reason"] == "signal":
         return {"answer": "signal", "input": external(value, "signal")}
     if isinstance(value, Reject):
-        return {"answer": "reject", "note": value.note, "by": value.by}
+        answer = "skip" if hold["reason"] == "input" else "reject"
+        return {"answer": answer, "note": value.note, "by": value.by}
     if hold["reason"] == "input":
         return {"answer": "respond", "input": external(value, "input")}
     if isinstance(value, Modify):

@@ -25,7 +25,7 @@ from ._server import INSTALL_ADVICE, find_binary
 CLAIM_MS = 24 * 3600 * 1000
 """Long, so that a fake that takes hours needs few heartbeats."""
 
-USAGE_ERROR = 2
+USAGE_ERROR = 64
 """The exit status of a command that does not know its arguments."""
 
 _names = itertools.count(1)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import random
 import uuid
+from collections import Counter
 from collections.abc import Iterable
 from datetime import datetime, timedelta, timezone
 
 from .._functions.identity import canonical, digest
 from ..types import Json
 from ._pipe import Namespace
-from ._script import TaskRun
+from ._script import StepRun, TaskRun
 from ._values import recorded
 
 Key = tuple[str, str]
@@ -33,6 +34,10 @@ class Record:
         self.mismatches: dict[Key, tuple[str, Exception | None]] = {}
         #: The steps that have run the cleanup of a function.
         self.cleanups: dict[Key, None] = {}
+        #: When the script sent each signal, which may be long before its wait received it.
+        self.signal_times: dict[Key, int] = {}
+        #: The sum of the costs that the attempts have reported.
+        self.reported_micros: Counter[str] = Counter()
         self._settled: set[Key] = set()
         self._random = random.Random(0)
 
@@ -62,6 +67,7 @@ class Record:
         """Returns the IDs of the calls whose entries no earlier response had."""
         ids = []
         for entry in entries:
+            self.dated(function[0], entry)
             if (key := (function[0], entry["step"])) in self._settled:
                 continue
             self._settled.add(key)
@@ -70,6 +76,11 @@ class Record:
             if entry["status"] == "succeeded" and (name := call["step"].get("checkpoint")):
                 self.checkpoint(name, call.get("next_action"))
         return ids
+
+    def dated(self, task: str, entry: Json) -> Json:
+        if (sent_ms := self.signal_times.get((task, entry["step"]))) is not None:
+            entry["signal_at_ms"] = sent_ms
+        return entry
 
     def checkpoint(self, name: str, next_action: str | None) -> None:
         self.run.checkpoints.append(name)
@@ -86,4 +97,9 @@ class Record:
         """Adds an attempt of a step, unless it only uploads the files of a checkpoint."""
         call = self.calls.get((claim["task"], claim["step"]), {"step": {}})
         if "checkpoint" not in call["step"]:
-            self.run.steps.append(recorded(claim["handler"], claim.get("input")))
+            self.run.steps.append(self.step_run(claim))
+
+    def step_run(self, claim: Json) -> StepRun:
+        call = self.calls.get((claim["task"], claim["step"]))
+        is_closure = call and "args" not in call["step"]
+        return recorded(claim["handler"], None if is_closure else claim.get("input"))

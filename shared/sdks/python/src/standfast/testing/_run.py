@@ -56,7 +56,8 @@ class Run:
         self.output: Any = None
         self.state: Json = {}
         self._handlers, self._handler, self._crash_at = handlers, handler, crash_at
-        self._acting, self._cancel = scripted_delegation(script), script.get("cancel")
+        self._acting, cancel = scripted_delegation(script), script.get("cancel")
+        self._cancel = cancel if cancel is None or isinstance(cancel, Cancel) else Cancel(cancel)
         self._start = script.get("now", START).astimezone(timezone.utc)
         #: How far the default start is from the time at which a test computes a task's options.
         self._offset = timedelta() if "now" in script else START - datetime.now(timezone.utc)
@@ -106,6 +107,7 @@ class Run:
                 self._record = Record(self.run, self._namespace)
                 parts = self._handlers, self.answers, self._record, self._crashes
                 worker = self._worker = KitWorker(self._loop, self._namespace, executor, *parts)
+                self.answers.called.add(self._handler.name)
                 stack.push_async_callback(worker.close)
                 self._submit(worker, self._shifted(fields), args)
                 await self._serve(worker, Holds(worker, self.answers))
@@ -141,8 +143,7 @@ class Run:
             call = Call("POST", path("tasks"), body, headers=self._acting.headers())
             self._task = self._namespace.call(call)["id"]
         self._is_own[self._task] = True
-        if self._cancel is not None:
-            cancel = self._cancel if isinstance(self._cancel, Cancel) else Cancel(self._cancel)
+        if cancel := self._cancel:
             worker.after(to_ms(cancel.after), lambda: self._stop(cancel.mode))
 
     def _stop(self, mode: str) -> None:
@@ -187,6 +188,8 @@ class Run:
             task = self._namespace.get(path("tasks", new))
             if parent := task.get("parent"):
                 worker.parents[new] = parent["step"]
+                if self._cancel and self._cancel.mode == "undo":
+                    self._set_clock(self._namespace.now_ms + 1)  # Undos are ordered by time.
             self._is_own[new] = bool(parent) or task.get("lineage", {}).get("first") == self._task
             if not self._is_own[new]:
                 self._namespace.post(path("tasks", new, "stop"))
@@ -196,7 +199,7 @@ class Run:
         if not (ready := self._own(worker, "ready")) or self._polled == self._namespace.changes:
             return False
         state = self._namespace.state()
-        if worker.claim(list(dict.fromkeys(it["queue"] for it in ready))):
+        if worker.claim(ready):
             return True
         self._polled = self._namespace.changes if self._namespace.state() == state else 0
         return not self._polled
@@ -247,17 +250,23 @@ class Run:
                 "script a response in `approvals`, `signals`, `inputs` or `callbacks`"
             )
         if not self._loop.wait(worker.real_delay(due)):
-            self._loop.skip(due - now)
-            namespace.set_clock(due)
+            self._set_clock(due)
+
+    def _set_clock(self, now_ms: int) -> None:
+        self._loop.skip(now_ms - self._namespace.now_ms)
+        self._namespace.set_clock(now_ms)
 
     def _read_outcome(self) -> None:
         run, get, result = self.run, self._namespace.get, self._result()
         task = result["task"]
         run.status, self.output = result["status"], result.get("output")
         run.elapsed = EPOCH + timedelta(milliseconds=self._namespace.now_ms) - self._start
-        run.journal, run.labels = self._journal(task), get(path("tasks", task))["labels"]
+        view = get(path("tasks", task))
+        run.journal, run.labels = self._journal(task), view["labels"]
         run.published = get(path("tasks", task, "published"))["values"]
-        spent = get(path("tasks", task, "lease"))["spent_micros"]
+        # Without a lease, the server counts only dollars.
+        lease, spent = get(path("tasks", task, "lease")), dict(self._record.reported_micros)
+        spent |= lease["spent_micros"] if lease["leased"] else {"usd": view["cost_usd_micros"]}
         run.cost = {meter: it / 1e6 for meter, it in spent.items() if it and meter not in COUNTED}
         for key in self._record.cleanups:
             if (step := get(path("tasks", key[0], "steps", key[1])))["state"] == "failed":
@@ -266,7 +275,7 @@ class Run:
         if run.status != "completed" and not is_as_scripted:
             kind = TaskFailed if run.status == "failed" else TaskCancelled
             run.error = self._exception(result) or kind(cast(Any, result))
-        if self._cancel is not None and not is_as_scripted:
+        if self._cancel and not is_as_scripted:
             self.answers.missed.append("`cancel`")
         if self.turn:
             self.state = self.turn.stored_state()
@@ -278,6 +287,6 @@ class Run:
         while True:
             route = path("tasks", task, "steps", "main", "journal")
             page = dict(self._namespace.get(f"{route}?from={len(entries)}"))
-            entries += page["entries"]
+            entries += (self._record.dated(task, entry) for entry in page["entries"])
             if len(entries) >= page.pop("length"):
                 return cast(Journal, page | {"entries": entries})

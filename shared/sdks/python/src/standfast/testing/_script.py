@@ -18,7 +18,7 @@ EXPIRE: Any = object()
 
 @dataclass(frozen=True)
 class Reject:
-    """Rejects an approval or an input request."""
+    """Rejects an approval, or skips an input request."""
 
     note: str | None = None
     by: str = "user:test"

@@ -28,8 +28,8 @@ START_SECONDS = 60.0
 """How long the server or a worker may take to start or stop, on a busy CI machine."""
 
 INSTALL_ADVICE = (
-    "install the `standfast-server` package of the SDK's version, add the `standfast` command to "
-    "the PATH, or set STANDFAST_BINARY to its path"
+    "install the `standfast_server` wheel that `services/release/build` makes beside this SDK's, "
+    "or set STANDFAST_BINARY to the path of the `standfast` command"
 )
 
 

@@ -93,12 +93,15 @@ class KitWorker:
         response = self.namespace.post(path("workers"), **identity, **body)
         self._announce_at = self.namespace.now_ms + response["again_ms"]
 
-    def claim(self, queues: list[str]) -> bool:
-        """Starts the next ready step. Returns false if there is none."""
+    def claim(self, ready: list[Json]) -> bool:
+        """Starts one of the ready steps. Returns false if none can start."""
+        queues, names = list({it["queue"]: 0 for it in ready}), [*self._handlers, *self._foreign]
+        if all(it["step"] == "main" for it in ready):  # A poll's cost grows with its handlers.
+            names = [name for name in names if name in self._answers.called]
         if new := [queue for queue in queues if queue not in self._queues]:
             self._queues, self._announce_at = self._queues | dict.fromkeys(new), 0
         self.announce()
-        poll = {"queues": queues, "handlers": [*self._handlers, *self._foreign], "wait_ms": 0}
+        poll = {"queues": queues, "handlers": names, "wait_ms": 0}
         if claim := self.namespace.post(path("claims"), worker=self._link.worker, **poll):
             claim["requested_at_ms"] = self._loop.time() * 1000
             self._link.slots.take()
