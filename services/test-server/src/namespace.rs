@@ -4,9 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
-use standfast_domain::ids::{Principal, StepId, TaskId};
-use standfast_domain::rules::Command;
-use standfast_domain::state::record::{Key, Record};
 use standfast_domain::time::{Span, Time};
 use standfast_engine::commands::submission::HandlerCatalog;
 use standfast_engine::dispatch::claims::CLAIM_DURATION;
@@ -33,13 +30,6 @@ pub(crate) struct NamespaceOptions {
 #[serde(deny_unknown_fields)]
 struct ClockRequest {
     now_ms: Time,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct CrashRequest {
-    task: TaskId,
-    step: StepId,
 }
 
 pub(crate) struct Namespace {
@@ -77,9 +67,6 @@ impl Namespace {
                 self.settle().await?;
                 Ok(Response::json(&state::read(installation).await?))
             }
-            ("POST", "/test/crashes") => {
-                self.crash(request.json()?).await.map(|()| Response::empty())
-            }
             ("POST", "/test/answers") => {
                 answers::give(installation, request.json()?).await.map(|()| Response::empty())
             }
@@ -99,16 +86,5 @@ impl Namespace {
             self.installation.scheduler.run_due().await?;
             previous = due;
         }
-    }
-
-    async fn crash(&self, CrashRequest { task, step }: CrashRequest) -> Result<(), Failure> {
-        let (engine, key) = (&self.installation.engine, Key::Claim(step.clone()));
-        let found = engine.read(&task, std::slice::from_ref(&key)).await?.remove(&key);
-        let Some(Some(Record::Claim(claim))) = found else {
-            return Err(Failure::invalid(format!("step `{step}` is not running")));
-        };
-        let command = Command::ExpireClaim { step, attempt: claim.attempt, proven: true };
-        engine.execute(&task, command, Principal::system(), Vec::new()).await?;
-        Ok(())
     }
 }

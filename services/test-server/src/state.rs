@@ -4,9 +4,9 @@ use serde::Serialize;
 use standfast_domain::flow::LimitKind;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::rules::TimerKind;
-use standfast_domain::state::hold::{Hold, HoldReason};
+use standfast_domain::state::hold::{Hold, HoldClass, HoldReason};
 use standfast_domain::state::index::{self, INBOX, READY_PREFIX, TIMERS, TimerEntry, WORK};
-use standfast_domain::state::record::{Key, Record, StepState, StepStatus};
+use standfast_domain::state::record::{Gate, Key, Record, StepState, StepStatus};
 use standfast_domain::time::Time;
 use standfast_engine::{Engine, EngineError, LIMITS, parse_limit_member};
 
@@ -25,6 +25,8 @@ struct ReadyStep {
     task: TaskId,
     step: StepId,
     queue: String,
+    attempt: u32,
+    epoch: u32,
 }
 
 #[derive(Serialize)]
@@ -32,6 +34,7 @@ struct OpenHold {
     task: TaskId,
     step: Option<StepId>,
     reason: HoldReason,
+    class: &'static str,
     message: String,
     since_ms: Time,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -40,15 +43,10 @@ struct OpenHold {
 
 pub(crate) async fn read(installation: &Installation) -> Result<NamespaceState, EngineError> {
     let now = installation.clock.now();
-    let ready = members(installation, |name| name.starts_with(READY_PREFIX));
-    let ready = ready.into_iter().filter_map(|(member, index)| {
-        let (_, task, step) = index::parse_ready_member(&member)?;
-        Some(ReadyStep { task, step, queue: index.strip_prefix(READY_PREFIX)?.to_owned() })
-    });
     Ok(NamespaceState {
         now_ms: now,
         next_ms: changes_at(installation).filter(|due| *due > now).min(),
-        ready: ready.collect(),
+        ready: ready_steps(installation).await?,
         holds: holds(installation).await?,
     })
 }
@@ -92,6 +90,21 @@ fn timer(member: &str) -> Option<TimerEntry> {
         .filter(|it| !matches!(it.kind, TimerKind::Remove | TimerKind::Creation))
 }
 
+async fn ready_steps(installation: &Installation) -> Result<Vec<ReadyStep>, EngineError> {
+    let (engine, mut ready) = (&installation.engine, Vec::new());
+    for (member, name) in members(installation, |name| name.starts_with(READY_PREFIX)) {
+        let Some((_, task, step)) = index::parse_ready_member(&member) else { continue };
+        let attempt = step_state(engine, &task, &step).await?.map_or(0, |it| it.attempt) + 1;
+        let gate = match record(engine, &task, Key::Gate).await? {
+            Some(Record::Gate(gate)) => gate,
+            _ => Gate::default(),
+        };
+        let queue = name[READY_PREFIX.len()..].to_owned();
+        ready.push(ReadyStep { task, step, queue, attempt, epoch: gate.epoch });
+    }
+    Ok(ready)
+}
+
 async fn holds(installation: &Installation) -> Result<Vec<OpenHold>, EngineError> {
     let (engine, mut open) = (&installation.engine, Vec::new());
     for (member, name) in members(installation, |name| name.starts_with(index::HELD_PREFIX)) {
@@ -110,6 +123,10 @@ async fn holds(installation: &Installation) -> Result<Vec<OpenHold>, EngineError
             task: task.clone(),
             step: step.clone(),
             reason: hold.reason,
+            class: match hold.reason.facts().class {
+                HoldClass::Waiting => "waiting",
+                HoldClass::Blocked => "blocked",
+            },
             message: hold.message,
             since_ms: since,
             signal: hold.signal.map(|signal| signal.name),

@@ -116,17 +116,30 @@ fn time_passes_only_on_request_and_only_in_its_namespace() {
 }
 
 #[test]
-fn a_retry_waits_exactly_its_backoff_and_a_crash_ends_an_attempt() {
+fn a_clock_can_start_at_the_epoch() {
+    let mut kit = Kit::new();
+    kit.ok("PUT", "/test", json!({ "now_ms": 0 }));
+    let task = kit.submit(json!([{ "id": "wait", "uses": "timer", "with": { "for": "1h" } }]));
+    assert_eq!(kit.state()["holds"][0]["class"], "waiting");
+    assert_eq!(kit.skip() + START, HOUR);
+    assert_eq!(kit.status(&task), "completed");
+}
+
+#[test]
+fn a_retry_waits_exactly_its_backoff() {
     let mut kit = Kit::new();
     let retry = json!({ "max_attempts": 3, "backoff": "1h", "max_backoff": "1d", "factor": 2 });
     let task = kit.submit(json!([{ "id": "a", "uses": "work", "retry": retry }]));
-    assert_eq!(kit.state()["ready"], json!([{ "task": task, "step": "a", "queue": "default" }]));
+    assert_eq!(
+        kit.state()["ready"],
+        json!([{ "task": task, "step": "a", "queue": "default", "attempt": 1, "epoch": 1 }])
+    );
     let claim = kit.claim();
     kit.complete(&claim, json!({ "status": "failed", "class": "retryable", "message": "down" }));
     assert_eq!(kit.skip(), HOUR);
-    assert_eq!(kit.claim()["attempt"], 2);
-    kit.ok("POST", "/test/crashes", json!({ "task": task, "step": "a" }));
-    assert_eq!(kit.send("POST", "/test/crashes", json!({ "task": task, "step": "a" })).0, 422);
+    assert_eq!(kit.state()["ready"][0]["attempt"], 2);
+    let claim = kit.claim();
+    kit.complete(&claim, json!({ "status": "failed", "class": "retryable", "message": "down" }));
     assert_eq!(kit.skip(), 3 * HOUR);
     assert_eq!(kit.succeed()["attempt"], 3);
     assert_eq!(kit.status(&task), "completed");
