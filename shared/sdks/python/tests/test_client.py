@@ -96,13 +96,13 @@ class Clients(ServerTest):
         self.assertEqual(self.client.step(first, "say")["output"], {"text": "hi"})
 
         self.assertEqual(self.client.count_stops({"kind": "bulk"})["tasks"], 3)
-        self.assertEqual(self.client.stop_many({"kind": "bulk"}, 2, reason="late")["stopped"], 2)
+        self.assertRaisesRegex(ApiError, "expected 2", self.client.stop_many, {"kind": "bulk"}, 2)
 
-        async def stop_the_rest() -> int:
+        async def stop_all() -> int:
             async with AsyncClient(self.server.url, self.server.token) as client:
-                return (await client.stop_many({"kind": "bulk"}, 2))["stopped"]
+                return (await client.stop_many({"kind": "bulk"}, 3, reason="late"))["stopped"]
 
-        self.assertEqual(asyncio.run(stop_the_rest()), 1)
+        self.assertEqual(asyncio.run(stop_all()), 3)
         self.assertEqual({self.client.wait(it)["state"] for it in others}, {"cancelled"})
 
     def test_child_tasks_are_listed(self) -> None:

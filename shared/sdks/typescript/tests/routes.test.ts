@@ -20,8 +20,8 @@ test("tasks are amended and cancelled in bulk", async () => {
 
   const filter = { kind: "bulk" };
   expect(await client.countStops({ filter })).toMatchObject({ tasks: 3 });
-  expect(await client.stopMany({ filter, expected: 2 })).toMatchObject({ stopped: 2 });
-  expect(await client.stopMany({ filter, expected: 2 })).toMatchObject({ stopped: 1 });
+  await expect(client.stopMany({ filter, expected: 2 })).rejects.toThrow("expected 2");
+  expect(await client.stopMany({ filter, expected: 3 })).toMatchObject({ stopped: 3 });
   for (const other of others) expect((await other.wait()).state).toBe("cancelled");
 });
 

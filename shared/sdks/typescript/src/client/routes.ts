@@ -148,9 +148,10 @@ export abstract class Routes {
   }
 
   /**
-   * Cancels up to `expected` tasks that match `filter`, such as `{"kind": "import"}`.
+   * Cancels the tasks that match `filter`, such as `{"kind": "import"}`.
    *
-   * If the call is interrupted, repeat it to continue.
+   * It cancels at most `expected`, and fails with `ApiError` if more match. If the call is
+   * interrupted, repeat it to continue.
    */
   async stopMany(
     request: Schemas["StopManyRequest"],

@@ -164,9 +164,10 @@ class Routes(Requests):
         mode: str | None = None,
         reason: str | None = None,
     ) -> types.StoppedMany:
-        """Cancels up to `expected` tasks that match `filter`, such as `{"kind": "import"}`.
+        """Cancels the tasks that match `filter`, such as `{"kind": "import"}`.
 
-        If the call is interrupted, repeat it to continue.
+        It cancels at most `expected`, and fails with `ApiError` if more match. If the call is
+        interrupted, repeat it to continue.
         """
         return cast(
             types.StoppedMany,
