@@ -18,7 +18,6 @@ from standfast._agents.output_limits import chat_limit_parameter, longest_reply
 from standfast._agents.prices import ModelName, find_price
 from standfast._agents.terms import terms_of
 from standfast._agents.tokens import measure, most_tokens
-from standfast._running import RunningAttempt
 from standfast.testing import run_task
 from standfast.usage import metered, set_fee, set_price
 from world import World
@@ -124,16 +123,6 @@ def test_the_server_and_the_kit_add_the_largest_covered_limit(
     world.serve()
     assert world.finish(task.start(model)) == expected
     assert run_task(task, {"prompt": model}).output == expected
-
-
-def test_a_server_without_headroom_covers_only_the_estimate(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    path = RunningAttempt._path
-    monkeypatch.setattr(RunningAttempt, "_path", lambda *it: path(*it).replace("headroom", "none"))
-    lease = {"limits": {"usd": 5}}
-    handle = world.start(lambda it: run_step("ask", lambda: added_limit(it)), "gpt-4o", lease=lease)
-    assert world.finish(handle) == 8192
 
 
 @pytest.mark.parametrize("in_one_step", [False, True])

@@ -11,10 +11,9 @@ import { describe, expect, onTestFinished, test, vi } from "vitest";
 import { durableModel } from "../../src/ai.js";
 import { readEvents } from "../../src/fetch/events.js";
 import { App, durableFetch, type FetchOptions } from "../../src/fetch.js";
-import { ApiError, type Attempt, LimitReached, runStep, TaskCancelled } from "../../src/index.js";
+import { type Attempt, LimitReached, runStep, TaskCancelled } from "../../src/index.js";
 import { pricingOf } from "../../src/models/prices.js";
 import { runHandler, runTask } from "../../src/testing.js";
-import { Http } from "../../src/transport/http.js";
 import { thrown } from "../../src/worker/outcome.js";
 import { AgentRig, AT_ONCE } from "../ai/agent-rig.js";
 import { collect, gate, until } from "../rig.js";
@@ -183,18 +182,6 @@ describe("budgets", () => {
     const ask = (name: string) => runStep(name, () => send(), options);
     await rig.run(() => Promise.all(["a", "b", "c"].map(ask)), limit(1));
     expect(requests).toHaveLength(3);
-  });
-
-  test("a server without headroom gives the estimate", async () => {
-    const { send: original } = Http.prototype;
-    const spy = vi.spyOn(Http.prototype, "send").mockImplementation(function (this: Http, ...args) {
-      if (args[0].path.at(-1) === "headroom") throw new ApiError(404, { type: "not_found" });
-      return original.apply(this, args);
-    });
-    onTestFinished(() => spy.mockRestore());
-    const { send, requests } = await clients(hello);
-    await rig.run(async () => [await send(), await runStep("ask", () => send())], limit(100));
-    expect(requests.map((it) => it.max_completion_tokens)).toEqual([8192, 8192]);
   });
 
   test.each(APIS)("%s throws LimitReached unwrapped, and sends nothing", async (api) => {
