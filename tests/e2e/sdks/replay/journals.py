@@ -83,7 +83,8 @@ class Restoration:
         return await self.api.request("/claims", body)
 
     async def sync(self, **request: Any) -> Any:
-        return await self.post(self.function, "sync", **request, **{"from": self.length})
+        request |= {"from": self.length, "runtime": self.case.get("runtime", 1)}
+        return await self.post(self.function, "sync", **request)
 
     async def post(self, claim: Case, action: str, **fields: Any) -> Any:
         body = {"worker": WORKER, "attempt": claim["attempt"], "epoch": claim["epoch"], **fields}
@@ -124,17 +125,23 @@ async def outcome(api: Api, task: str, folder: Path) -> Case:
     }
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("language", choices=["python", "typescript"])
-    language = parser.parse_args().language
-    cases = json.loads((FIXTURES / f"{language}.json").read_text("utf-8"))
+def count_failures(language: str, fixture: Path) -> int:
+    cases = json.loads(fixture.read_text("utf-8"))
     outcomes = asyncio.run(finish(language, SDKS, cases))
     failed = [name for name, case in cases.items() if outcomes[name] != case["outcome"]]
     for name in failed:
         print(f"{name}:\n  expected {cases[name]['outcome']}\n  got      {outcomes[name]}")
-    print(f"{len(cases)} {language} journals: {len(failed)} failed")
-    raise SystemExit(bool(failed))
+    print(f"{fixture.name}: {len(failed)} of {len(cases)} journals failed")
+    return len(failed)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("language", choices=["python", "typescript"])
+    language = parser.parse_args().language
+    fixtures = sorted(FIXTURES.glob(f"{language}-*.json"))
+    assert fixtures, f"{FIXTURES} has no journals for {language}"
+    raise SystemExit(bool(sum(count_failures(language, it) for it in fixtures)))
 
 
 if __name__ == "__main__":

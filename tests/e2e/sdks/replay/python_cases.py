@@ -1,4 +1,4 @@
-"""The functions whose open tasks are in tests/fixtures/journals/python.json.
+"""The functions whose open tasks are in tests/fixtures/journals/python-*.json.
 
 Each ends by waiting for the signal `resume`. Changing one invalidates its recorded journal.
 """

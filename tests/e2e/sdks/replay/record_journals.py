@@ -28,6 +28,7 @@ class Proxy:
         self.calls: dict[str, dict[str, Any]] = defaultdict(dict)
         self.completions: dict[str, dict[str, Any]] = defaultdict(dict)
         self.functions: list[str] = []
+        self.runtime = 1
 
     async def forward(self, request: web.BaseRequest) -> web.Response:
         if "Upgrade" in request.headers:
@@ -40,7 +41,9 @@ class Proxy:
             case ["workers"]:
                 self.functions = list(json.loads(body)["functions"])
             case ["claims", task, _, "sync"]:
-                for call in json.loads(body).get("calls", []):
+                sync = json.loads(body)
+                self.runtime = sync.get("runtime", 1)
+                for call in sync.get("calls", []):
                     self.calls[task].setdefault(call["step"]["id"], call)
             case ["claims", task, step, "complete"]:
                 completion = json.loads(body)
@@ -76,7 +79,12 @@ async def record(api: Api, proxy: Proxy, name: str) -> Case:
         for field in entry.keys() - {"step", "status", "fingerprint", *["output"] * is_signal}:
             del entry[field]
     calls = list(proxy.calls[task].values())
-    return {"calls": calls, "completions": completions, "entries": entries}
+    return {
+        "runtime": proxy.runtime,
+        "calls": calls,
+        "completions": completions,
+        "entries": entries,
+    }
 
 
 async def record_all(language: str, sdks: Path, folder: Path) -> dict[str, Case]:
@@ -104,7 +112,7 @@ async def record_all(language: str, sdks: Path, folder: Path) -> dict[str, Case]
 
 def dump(value: Any, depth: int = 0) -> str:
     """Writes each call, completion and entry on a line."""
-    if depth == 3 or not value:
+    if depth == 3 or not value or isinstance(value, int):
         return json.dumps(value)
     if isinstance(value, dict):
         ends, items = "{}", [f'"{key}": {dump(it, depth + 1)}' for key, it in value.items()]
@@ -121,7 +129,8 @@ def main() -> None:
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         cases = asyncio.run(record_all(options.language, options.sdks.resolve(), Path(folder)))
-    (FIXTURES / f"{options.language}.json").write_text(f"{dump(cases)}\n", "utf-8")
+    (runtime,) = {it["runtime"] for it in cases.values()}
+    (FIXTURES / f"{options.language}-{runtime}.json").write_text(f"{dump(cases)}\n", "utf-8")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-// The functions whose open tasks are in tests/fixtures/journals/typescript.json.
+// The functions whose open tasks are in tests/fixtures/journals/typescript-*.json.
 //
 // Each ends by waiting for the signal `resume`. Changing one invalidates its recorded journal.
 
