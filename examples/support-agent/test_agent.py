@@ -1,4 +1,4 @@
-"""Tests the agent without a server: `python -m unittest`."""
+"""Tests the agent in skipped time: `python -m unittest`."""
 
 import unittest
 

@@ -297,7 +297,9 @@ pub fn python_with_pika() -> Command {
         "{program} cannot import pika: run `pip install pika`, or name a Python that has it in \
          STANDFAST_TEST_PYTHON"
     );
-    Command::new(program)
+    let mut python = Command::new(program);
+    python.env("STANDFAST_BINARY", binary::binary_path()); // For the SDK's test kit.
+    python
 }
 
 /// Returns stdout followed by stderr.

@@ -2,6 +2,7 @@
 # Sourced before each shell block. Maps the commands that a reader would install or build to the
 # ones in this checkout, so that the tests neither compile nor download anything.
 
+export STANDFAST_BINARY="$DOCS_BINARY" # For the test kits.
 standfast() { PYTHONPATH="$DOCS_ROOT/shared/sdks/python/src:${PYTHONPATH:-}" "$DOCS_BINARY" "$@"; }
 
 PATH="$DOCS_ROOT/tests/e2e/docs/bin:$PATH"

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import functools
-import json
 import unittest
 from collections.abc import Iterator
 from datetime import date
-from pathlib import Path
 from typing import Any
 
 from pydantic import BaseModel

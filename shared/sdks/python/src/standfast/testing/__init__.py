@@ -1,4 +1,4 @@
-"""Runs tasks and handlers in tests: on the real engine in skipped time, or on a throwaway server."""
+"""Runs tasks and handlers in tests: in skipped time, or on a throwaway server."""
 
 from ._handlers import HandlerRun, RunOptions, run_handler, run_handler_async
 from ._replay import replay, replay_async

@@ -35,7 +35,9 @@ class KitAttempt(RunningAttempt):
     is_active = False
     #: The namespace's clock and the loop's `waited` at its last progress.
     since: tuple[int, float] = 0, 0.0
-    _is_delayed = _has_own_effects = _was_sent = False
+    _is_delayed = False
+    #: True if the effect that its step declares was not sent, or was replaced by its own.
+    _is_unsent = False
 
     @property
     def key(self) -> tuple[str, str]:
@@ -88,13 +90,13 @@ class KitAttempt(RunningAttempt):
             self.worker.record.exceptions[self.key] = error
         if error and self.claim.get("is_faked_task"):
             completion["outcome"]["class"] = "permanent"  # The fake stands for the whole task.
-        self._was_sent = self.was_called and not self._has_own_effects and not means_not_sent(error)
+        self._is_unsent |= means_not_sent(error)
         super()._returned(completion, error)
 
     def _end(self) -> None:
         run, reported = self.worker.record.run, self.costs.reported()
         self.worker.record.reported_micros.update({k: round(v * 1e6) for k, v in reported.items()})
-        if self.claim.get("effect") and self._was_sent:
+        if self.claim.get("effect") and self.was_called and not self._is_unsent:
             run.effects.append(self.worker.record.step_run(self.claim))
         if self.response.get("state") == "succeeded":
             run.artifacts |= self._uploads
@@ -123,7 +125,7 @@ class KitAttempt(RunningAttempt):
                 self.worker.record.run.effects.append(StepRun(name, intent["request"]))
             return await perform(function, key)
 
-        self._has_own_effects = True
+        self._is_unsent = True
         return await super().effect(name, intent, observe)
 
 

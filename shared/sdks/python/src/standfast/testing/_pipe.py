@@ -35,8 +35,8 @@ class Pipe:
     """The server exits when its input closes, so it cannot outlive this process."""
 
     def __init__(self) -> None:
-        self._binary, self._lock, self._has_responded = find_binary(None), threading.Lock(), False
-        self._errors = tempfile.TemporaryFile()  # noqa: SIM115
+        self._binary, self.lock, self._has_responded = find_binary(None), threading.Lock(), False
+        self._errors, self._last_errors = tempfile.TemporaryFile(buffering=0), ""
         self.process = Popen(
             [self._binary, "test-server"],
             bufsize=0,
@@ -52,7 +52,7 @@ class Pipe:
     def exchange(self, head: Json, body: bytes) -> tuple[int, bytes]:
         """Returns the status and body of the response."""
         unsent = memoryview(b"%b\n%b" % (dumps(head | {"length": len(body)}), body))
-        with self._lock:
+        with self.lock:
             try:
                 while unsent:
                     unsent = unsent[self._input.write(unsent) :]
@@ -68,23 +68,29 @@ class Pipe:
         return response["status"], content
 
     def _failure(self) -> StandfastError:
-        self._input.close()
-        if (status := self.process.wait()) == USAGE_ERROR and not self._has_responded:
+        if (status := self.close()) == USAGE_ERROR and not self._has_responded:
             return self._mismatch()
-        self._errors.seek(0)
-        errors = self._errors.read().decode(errors="replace")[-2000:]
-        return Unreachable(f"`{self._binary} test-server` exited with status {status}:\n{errors}")
+        command = f"`{self._binary} test-server`"
+        return Unreachable(f"{command} exited with status {status}:\n{self._last_errors}")
 
     def _mismatch(self) -> StandfastError:
         return protocol.ProtocolMismatch(
             f"{self._binary} is from another release than this SDK; {INSTALL_ADVICE}"
         )
 
-    def close(self) -> None:
-        """Takes no lock, because the thread that holds one does not exist after a fork."""
-        for file in (self._input, self._output.raw, self._errors.raw):
+    def close(self) -> int:
+        """Returns the exit status. Idempotent."""
+        if not self._input.closed:
+            self._input.close()
+            self.process.wait()
+            self._errors.seek(0)
+            self._last_errors = self._errors.read().decode(errors="replace")[-2000:]
+            self.close_files()
+        return self.process.returncode
+
+    def close_files(self) -> None:
+        for file in (self._input, self._output.raw, self._errors):
             file.close()
-        self.process.wait()  # In a forked child, this returns at once.
 
 
 class Shared:
@@ -104,11 +110,15 @@ class Shared:
     def close(self) -> None:
         pipe, self._pipe = self._pipe, None
         if pipe:
-            pipe.close()
+            with pipe.lock:
+                pipe.close()
 
     def after_fork(self) -> None:
-        self._lock = threading.Lock()
-        self.close()
+        """The server belongs to the parent, whose threads may have held the locks."""
+        pipe, self._pipe, self._lock = self._pipe, None, threading.Lock()
+        if pipe:
+            pipe.process.returncode = 0
+            pipe.close_files()
 
 
 shared = Shared()

@@ -128,8 +128,8 @@ class Run:
         shifted = dict(fields)
         for name in fields.keys() & {"deadline", "start"}:
             terms = fields[name] if isinstance(fields[name], dict) else {"at": fields[name]}
-            if ":" in str(terms.get("at")):
-                at = parse_time(terms["at"]) + self._offset
+            with contextlib.suppress(ValueError):  # It is a duration.
+                at = parse_time(str(terms.get("at"))) + self._offset
                 shifted[name] = terms | {"at": at.isoformat(timespec="milliseconds")}
         return shifted
 
@@ -173,8 +173,8 @@ class Run:
                     heapq.heappop(worker.agenda)[2]()
             elif holds.answer(self._own(worker, "holds")) or self._claim(worker) or worker.notify():
                 pass
-            elif self._is_over(worker):
-                return self._read_outcome()
+            elif outcome := self._outcome(worker):
+                return self._read(outcome)
             else:
                 self._skip(worker, holds, timer_ms if worker.attempts else None)
 
@@ -207,19 +207,19 @@ class Run:
     def _result(self) -> Json:
         return cast(Json, self._namespace.get(path("tasks", self._task, "result") + "?follow=true"))
 
-    def _is_over(self, worker: KitWorker) -> bool:
+    def _outcome(self, worker: KitWorker) -> Json | None:
         """Raises if the task needs an operator, unless its own exception has blocked it."""
-        result = self._result()
-        if result["state"] in ENDED:
-            return True
+        if (result := self._result())["state"] in ENDED:
+            return result
         for hold in self._own(worker, "holds"):
             # A running step withdraws its request for more budget if it succeeds without.
             if hold["class"] != "blocked" or (hold["reason"] == "limit" and worker.is_busy):
                 continue
-            if hold["reason"] == "failures" and self._exception(result):
-                return True
-            raise self._explain(hold, result)
-        return False
+            blocked = {"task": result["task"], "status": "blocked", "error": hold}
+            if hold["reason"] == "failures" and self._exception(blocked):
+                return blocked
+            raise self._explain(hold)
+        return None
 
     def _exception(self, result: Json) -> BaseException | None:
         """Returns the exception of the task's own code, if that is what stopped it."""
@@ -227,8 +227,8 @@ class Run:
         key = error.get("task", result["task"]), error.get("step")
         return self._record.exceptions.get(key) if key == (result["task"], "main") else None
 
-    def _explain(self, hold: Json, result: Json) -> BaseException:
-        key = hold["task"], hold["step"] or result.get("error", {}).get("step")
+    def _explain(self, hold: Json) -> BaseException:
+        key = hold["task"], hold["step"]
         if hold["reason"] == "replay_mismatch" and key in self._record.mismatches:
             id, cause = self._record.mismatches[key]
             return cause or ReplayMismatch(id, f"does not match the journal: {hold['message']}")
@@ -241,7 +241,10 @@ class Run:
         """Moves the clock to the next timer, or waits if code is running."""
         namespace, now = self._namespace, self._namespace.now_ms
         times = [namespace.state()["next_ms"], holds.signal_ms]
-        times += [None if timer_ms is None else now + timer_ms, *(it[0] for it in worker.agenda[:1])]
+        times += [
+            None if timer_ms is None else now + timer_ms,
+            *(it[0] for it in worker.agenda[:1]),
+        ]
         if (due := min((it for it in times if it is not None), default=None)) is None:
             waits = self._own(worker, "holds")
             names = [it["step"] for it in waits if it["reason"] in SCRIPTED]
@@ -256,9 +259,8 @@ class Run:
         self._loop.skip(now_ms - self._namespace.now_ms)
         self._namespace.set_clock(now_ms)
 
-    def _read_outcome(self) -> None:
-        run, get, result = self.run, self._namespace.get, self._result()
-        task = result["task"]
+    def _read(self, result: Json) -> None:
+        run, get, task = self.run, self._namespace.get, result["task"]
         run.status, self.output = result["status"], result.get("output")
         run.elapsed = EPOCH + timedelta(milliseconds=self._namespace.now_ms) - self._start
         view = get(path("tasks", task))
