@@ -19,7 +19,6 @@ from ._transport.loops import block_on
 from ._transport.retries import PATIENCE_SECONDS
 from .conversations import Conversation
 from .handles import AsyncTaskHandle, TaskHandle
-from .types import Json as Json
 from .types import StartOptions, Submission, TaskOptions
 
 T = TypeVar("T")
