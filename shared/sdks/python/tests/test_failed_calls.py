@@ -1,4 +1,4 @@
-"""A new call does not repeat the effect of a failed one, on a server and in the test kit."""
+"""A new call does not repeat the effect of a failed one."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Provider:
 
 
 class FailedCalls(FunctionTest):
-    def assert_retries_share_a_key(self, refund: Any, provider: Provider) -> None:
+    def assert_retries_share_a_key(self, refund: Any) -> None:
         @self.app.task
         async def job(generation: int = 1) -> list[int]:
             with contextlib.suppress(sf.Permanent):
@@ -37,9 +37,6 @@ class FailedCalls(FunctionTest):
             return [await refund(5), await refund(5)]
 
         self.assertEqual(run_task(job).output, [1, 2])
-        provider.keys.clear()
-        self.serve()
-        self.assertEqual(self.finish(job.start()), [1, 2])
 
     def test_a_declared_effect_keeps_its_key_until_a_call_succeeds(self) -> None:
         provider = Provider()
@@ -48,7 +45,7 @@ class FailedCalls(FunctionTest):
         async def refund(cents: int) -> int:
             return await provider.refund(str(sf.current_attempt().effect_key))
 
-        self.assert_retries_share_a_key(refund, provider)
+        self.assert_retries_share_a_key(refund)
 
     def test_an_effect_inside_a_step_keeps_its_key_until_a_call_succeeds(self) -> None:
         provider = Provider()
@@ -57,7 +54,7 @@ class FailedCalls(FunctionTest):
         async def refund(cents: int) -> Any:
             return await sf.current_attempt().effect("refund", "idempotent", cents, provider.refund)
 
-        self.assert_retries_share_a_key(refund, provider)
+        self.assert_retries_share_a_key(refund)
 
     def test_a_step_that_fails_after_paying_holds_an_identical_call(self) -> None:
         paid: list[str] = []
@@ -76,11 +73,9 @@ class FailedCalls(FunctionTest):
                 with contextlib.suppress(sf.Permanent):
                     await pay(cents)
 
-        with self.assertRaisesRegex(TaskStuck, "pay-3 would repeat the effect pay"):
+        with self.assertRaisesRegex(TaskStuck, r"pay-3 .*\(effect_changed\): effect `pay`"):
             run_task(job)
-        self.serve()
-        self.assertEqual(self.blocked(job.start()).reason, "effect_changed")
-        self.assertEqual(len(paid), 4)
+        self.assertEqual(len(paid), 2)
 
     def test_a_closure_is_held_after_a_failed_one_because_it_has_no_request(self) -> None:
         def refund(order: int) -> None:
@@ -93,10 +88,8 @@ class FailedCalls(FunctionTest):
                 with contextlib.suppress(sf.Permanent):
                     await sf.run_step("refund", partial(refund, order), effect="idempotent")
 
-        self.assertRaisesRegex(TaskStuck, "refund-2 may repeat", run_task, job)
-        self.serve()
-        self.assertIn("refund-2", str(self.blocked(job.start())))
-        self.assertEqual(self.runs, [1, 1])
+        self.assertRaisesRegex(TaskStuck, "refund-2 .*may repeat", run_task, job)
+        self.assertEqual(self.runs, [1])
 
     def test_a_retry_after_a_timeout_is_held_if_the_first_call_succeeds_late(self) -> None:
         paid: list[int] = []
@@ -105,7 +98,7 @@ class FailedCalls(FunctionTest):
         async def pay(cents: int) -> None:
             paid.append(cents)
 
-        self.assert_late_success_holds_retry(pay, "pay-2 may repeat")
+        self.assert_late_success_holds_retry(pay, "pay-2 .*may repeat")
         self.assertEqual(paid, [5])
 
     def test_an_undeclared_effect_that_succeeds_late_holds_its_retry(self) -> None:

@@ -110,7 +110,7 @@ class LostRaces(FunctionTest):
         timeouts = (wait_with_timeout, logging_callback, shield, gather_in_a_helper)
         for first in (*timeouts, failing_sibling, hedge):
             for delay in ("1s", "1m"):
-                held = self.assertRaisesRegex(TaskStuck, "pay-2 may repeat")
+                held = self.assertRaisesRegex(TaskStuck, "pay-2 .*may repeat")
                 with self.subTest(first.__name__, delay=delay), held:
                     self.count_payments(first, delay)
 

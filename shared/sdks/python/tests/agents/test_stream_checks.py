@@ -394,7 +394,7 @@ def test_a_task_fails_if_it_drops_a_check_in_a_child_task(story: Any) -> None:
 
 @pytest.mark.parametrize("stream", [from_openai_agents, from_pydantic_ai, from_client])
 def test_a_journal_of_version_2_is_not_paced(story: Any, stream: Any, monkeypatch: Any) -> None:
-    for module in ("_functions.execution", "testing._function"):
+    for module in ("_functions.execution", "_functions.driver"):
         monkeypatch.setattr(f"standfast.{module}.RUNTIME", 2)
     task = task_of(lambda: read(stream(*story), lambda: run_step("judge", int)))
     assert crash_test(task).output >= WORDS

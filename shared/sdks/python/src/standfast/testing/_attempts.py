@@ -13,7 +13,7 @@ from .._worker.outcomes import means_not_sent
 from .._worker.state import Perform, Returned
 from ..errors import StandfastError
 from ..types import Json
-from ._script import StepRun, TaskStuck
+from ._script import StepRun
 
 if TYPE_CHECKING:
     from ._worker import KitWorker
@@ -152,7 +152,7 @@ class KitFunction(KitAttempt, RunningFunction):
             self.worker.record.ended(self.key, sync.request, cause)
         try:
             super()._received(sync, response)
-        except TaskStuck as error:  # A claimed call has no handler.
+        except Exception as error:  # The script lacks a fake, or has an invalid answer.
             self.worker.namespace.failure = error
 
     def _respond(self, sync: Sync, response: Json | StandfastError) -> None:
@@ -161,7 +161,11 @@ class KitFunction(KitAttempt, RunningFunction):
         if not isinstance(response, dict) or response["status"] != "running":
             return respond(sync, response)
         claims = response.get("claims", ())
-        self.worker.may_hold |= self._made_calls and len(response.get("open", ())) > len(claims)
+        may_wait = self._made_calls and len(response.get("open", ())) > len(claims)
+        if may_wait and self.worker.answer_holds():
+            # As on a server, a signal that was sent earlier arrives with its wait.
+            poll = {k: v for k, v in sync.request.items() if k not in ("calls", "start")}
+            response = self.worker.namespace.post(self._path("sync"), **self._holder, **poll)
         # Unaware of its slow fakes, the function suspends, and time can be skipped.
         response["claims"] = [it for it in claims if not it.get("is_delayed")]
         if settled := self.worker.record.new_entries(self.key, response.get("entries", ())):

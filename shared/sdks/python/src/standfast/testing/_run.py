@@ -155,6 +155,7 @@ class Run:
     async def _serve(self, worker: KitWorker, holds: Holds) -> None:
         """Takes the most urgent action whenever the worker's loop is idle."""
         namespace, loop = self._namespace, self._loop
+        worker.answer_holds = lambda: holds.answer(self._own(worker, "holds"))
         while True:
             timer_ms = await loop.idle()
             if namespace.failure:
@@ -163,15 +164,12 @@ class Run:
                 return
             if loop.wait(worker.head_start()):
                 continue
-            if worker.may_hold:
-                worker.may_hold = False
-                holds.answer(self._own(worker, "holds"))
             if worker.turns:
                 worker.turns.popleft()()
             elif worker.agenda and worker.agenda[0][0] <= namespace.now_ms:
                 while worker.agenda and worker.agenda[0][0] <= namespace.now_ms:
                     heapq.heappop(worker.agenda)[2]()
-            elif holds.answer(self._own(worker, "holds")) or self._claim(worker) or worker.notify():
+            elif worker.answer_holds() or self._claim(worker) or worker.notify():
                 pass
             elif outcome := self._outcome(worker):
                 return self._read(outcome)
@@ -211,14 +209,15 @@ class Run:
         """Raises if the task needs an operator, unless its own exception has blocked it."""
         if (result := self._result())["state"] in ENDED:
             return result
-        for hold in self._own(worker, "holds"):
-            # A running step withdraws its request for more budget if it succeeds without.
-            if hold["class"] != "blocked" or (hold["reason"] == "limit" and worker.is_busy):
-                continue
+        holds = [it for it in self._own(worker, "holds") if it["class"] == "blocked"]
+        # A running step withdraws its request for more budget if it succeeds without.
+        holds = [it for it in holds if it["reason"] != "limit" or not worker.is_busy]
+        for hold in holds:
             blocked = {"task": result["task"], "status": "blocked", "error": hold}
             if hold["reason"] == "failures" and self._exception(blocked):
                 return blocked
-            raise self._explain(hold)
+        if holds:
+            raise self._explain(holds)
         return None
 
     def _exception(self, result: Json) -> BaseException | None:
@@ -227,14 +226,18 @@ class Run:
         key = error.get("task", result["task"]), error.get("step")
         return self._record.exceptions.get(key) if key == (result["task"], "main") else None
 
-    def _explain(self, hold: Json) -> BaseException:
-        key = hold["task"], hold["step"]
-        if hold["reason"] == "replay_mismatch" and key in self._record.mismatches:
-            id, cause = self._record.mismatches[key]
-            return cause or ReplayMismatch(id, f"does not match the journal: {hold['message']}")
-        subject = f"step {hold['step']}" if hold["step"] else "the task"
-        stuck = TaskStuck(f"{subject} needs an operator ({hold['reason']}): {hold['message']}")
-        stuck.__cause__ = self._record.exceptions.get(key)
+    def _explain(self, holds: list[Json]) -> BaseException:
+        lines, cause = [], None
+        for hold in holds:
+            key, reason, message = (hold["task"], hold["step"]), hold["reason"], hold["message"]
+            if reason == "replay_mismatch" and key in self._record.mismatches:
+                id, error = self._record.mismatches[key]
+                return error or ReplayMismatch(id, f"does not match the journal: {message}")
+            subject = f"step {hold['step']}" if hold["step"] else "the task"
+            lines.append(f"{subject} needs an operator ({reason}): {message}")
+            cause = cause or self._record.exceptions.get(key)
+        stuck = TaskStuck("\n".join(lines))
+        stuck.__cause__ = cause
         return stuck
 
     def _skip(self, worker: KitWorker, holds: Holds, timer_ms: int | None) -> None:

@@ -54,8 +54,8 @@ class KitWorker:
         self.turns: deque[Action] = deque()
         #: What the script does at certain times.
         self.agenda: list[tuple[int, int, Action]] = []
-        #: Whether a new call may be waiting for the script.
-        self.may_hold = False
+        #: Gives the script's answers that are due, and returns whether there were any.
+        self.answer_holds: Callable[[], bool] = bool
         #: The call that started each child task.
         self.parents: dict[str, str] = {}
         self._current: KitAttempt | None = None
