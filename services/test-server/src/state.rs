@@ -6,8 +6,10 @@ use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::rules::TimerKind;
 use standfast_domain::state::hold::{Hold, HoldClass, HoldReason};
 use standfast_domain::state::index::{self, INBOX, READY_PREFIX, TIMERS, TimerEntry, WORK};
-use standfast_domain::state::record::{Gate, Key, Record, StepState, StepStatus};
+use standfast_domain::state::record::{Gate, Key, Record, StepState};
 use standfast_domain::time::Time;
+use standfast_engine::queries::records::find_task;
+use standfast_engine::queries::step_status::open_hold;
 use standfast_engine::{Engine, EngineError, LIMITS, parse_limit_member};
 
 use crate::installation::Installation;
@@ -94,7 +96,7 @@ async fn ready_steps(installation: &Installation) -> Result<Vec<ReadyStep>, Engi
     let (engine, mut ready) = (&installation.engine, Vec::new());
     for (member, name) in members(installation, |name| name.starts_with(READY_PREFIX)) {
         let Some((_, task, step)) = index::parse_ready_member(&member) else { continue };
-        let attempt = step_state(engine, &task, &step).await?.map_or(0, |it| it.attempt) + 1;
+        let attempt = step_state(engine, &task, &step).await?.map_or(1, |it| it.attempt);
         let gate = match record(engine, &task, Key::Gate).await? {
             Some(Record::Gate(gate)) => gate,
             _ => Gate::default(),
@@ -109,15 +111,7 @@ async fn holds(installation: &Installation) -> Result<Vec<OpenHold>, EngineError
     let (engine, mut open) = (&installation.engine, Vec::new());
     for (member, name) in members(installation, |name| name.starts_with(index::HELD_PREFIX)) {
         let Some((since, task, step)) = index::parse_held_member(&member) else { continue };
-        let found: Vec<Hold> =
-            match record(engine, &task, step.clone().map_or(Key::Gate, Key::Step)).await? {
-                Some(Record::Gate(gate)) => gate.holds.clone(),
-                Some(Record::Step(state)) => match &state.status {
-                    StepStatus::Held { hold } => vec![Hold::clone(hold)],
-                    _ => Vec::new(),
-                },
-                _ => Vec::new(),
-            };
+        let found = open_holds(engine, &task, step.as_ref()).await?;
         let is_listed = |hold: &Hold| hold.since == since && index::held_index(hold.reason) == name;
         open.extend(found.into_iter().filter(is_listed).map(|hold| OpenHold {
             task: task.clone(),
@@ -133,6 +127,23 @@ async fn holds(installation: &Installation) -> Result<Vec<OpenHold>, EngineError
         }));
     }
     Ok(open)
+}
+
+/// Returns the holds of a step, or the task's own. A task that is ending leaves stale ones behind.
+async fn open_holds(
+    engine: &Engine,
+    task: &TaskId,
+    step: Option<&StepId>,
+) -> Result<Vec<Hold>, EngineError> {
+    let Some(found) = find_task(engine, task).await? else { return Ok(Vec::new()) };
+    let Some(step) = step else { return Ok(found.gate.holds) };
+    let definition = record(engine, task, Key::Definition(step.clone())).await?;
+    Ok(match (definition, step_state(engine, task, step).await?) {
+        (Some(Record::Definition(definition)), Some(state)) => {
+            Vec::from_iter(open_hold(&found.header.phase, definition.step_group(), &state).cloned())
+        }
+        _ => Vec::new(),
+    })
 }
 
 async fn record(engine: &Engine, task: &TaskId, key: Key) -> Result<Option<Record>, EngineError> {

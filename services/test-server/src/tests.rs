@@ -200,6 +200,18 @@ fn an_answer_stands_for_any_permitted_quorum() {
 }
 
 #[test]
+fn a_task_that_is_ending_no_longer_waits() {
+    let mut kit = Kit::new();
+    let wait = json!({ "id": "a", "uses": "signal", "with": { "name": "paid" } });
+    let plan =
+        json!({ "kind": "test", "steps": [wait], "finally": [{ "id": "b", "uses": "work" }] });
+    let task = kit.ok("POST", "/v1/tasks", plan)["id"].as_str().unwrap().to_owned();
+    kit.ok("POST", &format!("/v1/tasks/{task}/stop"), json!({}));
+    let state = kit.state();
+    assert_eq!([&state["holds"], &state["ready"][0]["step"]], [&json!([]), &json!("b")]);
+}
+
+#[test]
 fn a_signal_gets_the_key_and_sender_of_its_wait() {
     let mut kit = Kit::new();
     let with = json!({ "name": "paid", "key": "17", "by": "service:bank" });
