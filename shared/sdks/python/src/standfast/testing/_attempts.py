@@ -148,7 +148,7 @@ class KitFunction(KitAttempt, RunningFunction):
 
     def _received(self, sync: Sync, response: Json | StandfastError) -> None:
         if isinstance(response, dict) and response["status"] == "ended":
-            cause = self.driver and self.driver.code.unexpected_error()
+            cause = self.driver.code.unexpected_error() if self.driver else None
             self.worker.record.ended(self.key, sync.request, cause)
         try:
             super()._received(sync, response)

@@ -79,7 +79,7 @@ class ScriptedTurn:
         return self._namespace.call(Call(method, url, body, query, headers=self._headers))
 
     def _message(self, number: int) -> Any:
-        return self._call("GET", "messages", **{"from": number, "count": 1})["messages"][0]
+        return self._call("GET", "messages", None, **{"from": number, "count": 1})["messages"][0]
 
     def unread(self) -> list[Any]:
         read = {k for k, v in self._numbers.items() if self._message(v)["status"] == "steered"}
