@@ -13,13 +13,12 @@ use std::time::Duration;
 
 use clap::Args;
 use standfast_domain::ids::Principal;
-use standfast_engine::commands::function_index;
 use standfast_sdk::Client;
 
 use crate::failure::CliError;
 use crate::wiring::embedded::{self, EmbeddedInstallation};
 use crate::wiring::endpoint::{self, Endpoint};
-use crate::wiring::stores::{self, DATA_DEFAULT};
+use crate::wiring::stores::DATA_DEFAULT;
 
 /// How long to retry an unavailable API. Short, because a user is waiting.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -119,12 +118,6 @@ pub struct ApiConnection {
 }
 
 impl ApiConnection {
-    /// Completes the index of open functions, if no server is running whose scheduler would.
-    pub async fn index_functions(&self) -> Result<(), CliError> {
-        let Some(own) = &self.embedded else { return Ok(()) };
-        function_index::complete(own.engine()).await.map_err(stores::failure)
-    }
-
     /// Shuts down the embedded API, if any.
     pub async fn close(self) {
         if let Some(own) = self.embedded {

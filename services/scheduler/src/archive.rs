@@ -9,10 +9,11 @@ use std::sync::atomic::Ordering;
 use futures::{StreamExt, TryStreamExt};
 use standfast_domain::commit::{Commit, IndexChange, Scope};
 use standfast_domain::ids::{Partition, TaskId};
+use standfast_domain::state::format::{FORMAT, content_of};
 use standfast_domain::state::index::{TASKS, parse_task_member, task_member, time_key};
 use standfast_domain::time::{Span, Time};
 use standfast_engine::EngineError;
-use standfast_engine::archive::{ArchiveOutcome, FORMAT, FinishedTask, QUEUE, TaskLocation, Tier};
+use standfast_engine::archive::{ArchiveOutcome, FinishedTask, QUEUE, TaskLocation, Tier};
 use standfast_engine::ports::{IndexRange, LoadRequest};
 use tokio::sync::Semaphore;
 
@@ -228,6 +229,6 @@ fn backoff(start: Time, earliest: Time) -> Time {
 
 /// An unreadable cursor starts the scan again, which is harmless.
 fn decode_cursor(bytes: &[u8]) -> Option<String> {
-    let member = std::str::from_utf8(bytes).ok()?.strip_prefix(&format!("{FORMAT} "))?;
+    let member = str::from_utf8(content_of(bytes, String::new).ok()?).ok()?;
     parse_task_member(member).map(|_| member.to_owned())
 }

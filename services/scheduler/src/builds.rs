@@ -13,7 +13,6 @@ use standfast_domain::state::index::{
     FUNCTIONS, RESTRICTED, build_range, held_index, parse_function_member, parse_held_member,
 };
 use standfast_engine::EngineError;
-use standfast_engine::commands::function_index;
 use standfast_engine::ports::IndexRange;
 use standfast_engine::queries::builds::count_functions;
 
@@ -91,7 +90,6 @@ impl BuildSweep {
         &self,
         shared: &SchedulerContext,
     ) -> Result<Vec<IndexRange>, EngineError> {
-        function_index::complete(&shared.engine).await?;
         if *self.connected == ConnectedBuilds::default() {
             return Ok(Vec::new());
         }

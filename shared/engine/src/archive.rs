@@ -24,14 +24,12 @@ mod writes;
 
 use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::Scope;
-use standfast_domain::ids::TaskId;
-use standfast_domain::state::record::{CLEANUP_FORMAT, Key};
+use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::state::record::{Key, Record};
 
-pub use self::format::FORMAT;
 pub(crate) use self::format::MARKER;
 pub(crate) use self::store::ArchivingStore;
 pub use self::transfer::{ArchiveOutcome, FinishedTask, QUEUE, TaskLocation, Tier};
-use crate::runtime::versioned;
 use crate::{Engine, EngineError};
 
 /// A task with more steps is too large to compress, so it is not even read.
@@ -61,15 +59,14 @@ impl Engine {
         Ok(self.core.archives.archive(found, tier).await?)
     }
 
-    /// Compression is on by default, so it must not take a task away from an earlier release that
-    /// is still running. It applies only to functions in a format that those cannot read anyway.
+    /// Returns true for a small function that is not compressed yet.
     async fn is_compressible(&self, found: &FinishedTask) -> Result<bool, EngineError> {
         if found.compressed.is_some() || found.header.steps > COMPRESSED_STEPS_MAX {
             return Ok(false);
         }
-        let scope = Scope::Task(found.task.clone());
-        let [main] = self.load_stored(scope, ["step/main".to_owned()]).await?;
-        Ok(main.and_then(|it| versioned::format(&it.bytes)) >= Some(CLEANUP_FORMAT))
+        let key = Key::Definition(StepId::new("main").expect("a valid step ID"));
+        let main = self.read(&found.task, &[key]).await?.into_values().flatten().next();
+        Ok(matches!(main, Some(Record::Definition(main)) if main.plan.function))
     }
 
     /// Returns whether a task is an archived one whose deletion has begun, or `None` if it exists.

@@ -12,14 +12,15 @@ use serde_json::Value;
 use serde_json::ser::{Formatter, Serializer};
 use standfast_domain::commit::{CommitId, Scope};
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::state::record::{AttemptLog, FIRST_FORMAT, Key, Payload, Record};
+use standfast_domain::state::record::{AttemptLog, Key, Payload, Record};
 use standfast_domain::state::view::Attempt;
 
 use crate::attempt_log::total;
 use crate::queries::records::read_record;
-use crate::{Engine, RequestError};
+use crate::runtime::versioned;
+use crate::{Engine, EngineError, RequestError};
 
-/// A log record. Versions that do not know `in_output` see the text as omitted.
+/// A log record. If it has `in_output`, the log counts that text as omitted.
 #[derive(Default, Serialize, Deserialize)]
 struct StoredLog {
     #[serde(flatten)]
@@ -90,10 +91,10 @@ pub async fn compact_log(
         _ => return Ok(()),
     };
     let log = AttemptLog { head: String::new(), tail: String::new(), omitted: total(&log), ..log };
-    let json = serde_json::to_string(&StoredLog { log, in_output }).expect("plain data");
+    let bytes = versioned::encode(&StoredLog { log, in_output });
     let field = Key::Log(at.step.clone(), at.attempt).field();
     let commit = engine.new_commit(Scope::Task(task.clone())).guard(&*field, Some(version));
-    engine.commit_raw(commit.put(&*field, format!("{FIRST_FORMAT} {json}").into_bytes())).await?;
+    engine.commit_raw(commit.put(&*field, bytes)).await?;
     Ok(())
 }
 
@@ -123,10 +124,8 @@ async fn read_stored(
     let key = Key::Log(step.clone(), attempt);
     let [stored] = engine.load_stored(Scope::Task(task.clone()), [key.field()]).await?;
     let Some(stored) = stored else { return Ok(None) };
-    // Checks the format number that precedes the JSON.
-    Record::decode(&key, &stored.bytes).map_err(RequestError::corrupt)?;
-    let json = stored.bytes.splitn(2, |byte| *byte == b' ').nth(1).unwrap_or_default();
-    Ok(Some((serde_json::from_slice(json).map_err(RequestError::corrupt)?, stored.version)))
+    let log = versioned::decode(&key.field(), &stored.bytes).map_err(EngineError::from)?;
+    Ok(Some((log, stored.version)))
 }
 
 async fn read_output(

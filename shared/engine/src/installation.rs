@@ -1,6 +1,7 @@
 //! Installation-wide state: its ID, storage format, tokens and webhooks.
 
 pub(crate) mod hmac;
+pub mod migration;
 pub mod refusals;
 pub mod schedulers;
 pub mod signatures;
@@ -10,40 +11,61 @@ pub mod webhooks;
 
 use async_recursion::async_recursion as boxed;
 use serde::{Deserialize, Serialize};
-use standfast_domain::commit::{Scope, StoredRecord};
+use standfast_domain::commit::{Commit, CommitId, Scope, StoredRecord};
 use standfast_domain::ids::PARTITIONS;
-use standfast_domain::state::record::{FIRST_FORMAT, FORMAT};
+use standfast_domain::state::format::{self, FORMAT};
 
 use crate::ports::{LoadRequest, Store, StoreError};
-use crate::{Engine, EngineError};
+use crate::{Engine, EngineError, retry_on_conflict};
 
 pub(crate) const FIELD: &str = "installation";
 /// The record's content while an export or import writes the store. No release can start on it.
 const INCOMPLETE_COPY: &[u8] = b"incomplete copy";
 
-/// An installation's identity; written once, at its first start.
+/// An installation's identity and storage format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Installation {
-    /// The storage format that a process must support to join. Individual records may declare a
-    /// higher one.
+    /// The highest format that it may contain. A version that does not know it refuses to start.
     pub format: u32,
     /// The number of partitions that tasks hash to.
     pub partitions: u8,
     /// A random ID, in hex.
     pub id: String,
+    /// The first partition that its [`migration`] has yet to cover.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    migrating_from: Option<u8>,
 }
 
 impl Installation {
     /// Reads the installation's identity, creating it at the first start. Processes that start
     /// concurrently get the same one.
+    ///
+    /// It raises a lower format to [`FORMAT`], so that no earlier version starts once this one may
+    /// have written. The process must then call [`migration::finish`].
     #[boxed]
     pub async fn open(engine: &Engine) -> Result<Self, EngineError> {
-        let fresh = || {
-            let id = hex::encode(engine.random());
-            let fresh = Self { format: FIRST_FORMAT, partitions: PARTITIONS, id };
-            serde_json::to_vec(&fresh).expect("plain data")
-        };
-        check(&engine.load_or_create(FIELD, fresh).await?)
+        retry_on_conflict(|| async {
+            let stored = identity(engine.store()).await?;
+            let new = match stored.as_ref().map(|it| check(&it.bytes)).transpose()? {
+                Some(found) if found.format == FORMAT => return Ok(Some(found)),
+                Some(found) => Self { format: FORMAT, migrating_from: Some(0), ..found },
+                None => {
+                    let id = hex::encode(engine.random());
+                    Self { format: FORMAT, partitions: PARTITIONS, id, migrating_from: None }
+                }
+            };
+            let commit = new.commit(engine, stored.map(|it| it.version));
+            Ok(engine.commit_raw(commit).await?.then_some(new))
+        })
+        .await
+    }
+
+    /// Returns the commit that replaces a version of the record. A full store accepts it, because
+    /// a scheduler has to start there to free memory.
+    fn commit(&self, engine: &Engine, version: Option<CommitId>) -> Commit {
+        let commit = engine.new_commit(Scope::Installation).guard(FIELD, version);
+        let commit = commit.put(FIELD, serde_json::to_vec(self).expect("plain data"));
+        Commit { may_exceed_limit: true, ..commit }
     }
 
     /// Reads the installation's identity without creating it.
@@ -51,13 +73,13 @@ impl Installation {
         identity(store).await?.map(|record| check(&record.bytes)).transpose()
     }
 
-    /// Fails if the store holds an interrupted export or import, which a repeat would overwrite.
-    /// An outage is left for the caller's next request to report.
+    /// Fails if the store holds a newer format, or an interrupted export or import. An outage is
+    /// left for the caller's next request to report.
     #[boxed]
-    pub async fn require_complete(engine: &Engine) -> Result<(), EngineError> {
+    pub async fn require_usable(engine: &Engine) -> Result<(), EngineError> {
         match identity(engine.store()).await {
-            Ok(Some(record)) if record.bytes == INCOMPLETE_COPY => check(&record.bytes).map(drop),
-            Ok(_) | Err(_) => Ok(()),
+            Ok(Some(record)) => check(&record.bytes).map(drop),
+            Ok(None) | Err(_) => Ok(()),
         }
     }
 }
@@ -74,11 +96,12 @@ fn check(bytes: &[u8]) -> Result<Installation, EngineError> {
     }
     let found: Installation = serde_json::from_slice(bytes)
         .map_err(|error| StoreError::Corrupt(format!("record `{FIELD}`: {error}")))?;
-    if found.format > FORMAT || found.partitions != PARTITIONS {
+    format::require_known(found.format)
+        .map_err(|newer| StoreError::Corrupt(format!("the installation {newer}")))?;
+    if found.partitions != PARTITIONS {
         let reason = format!(
-            "the installation uses format {} with {} partitions, but this version requires \
-             format {FORMAT} with {PARTITIONS} partitions",
-            found.format, found.partitions
+            "the installation has {} partitions, but this version requires {PARTITIONS}",
+            found.partitions
         );
         return Err(StoreError::Corrupt(reason).into());
     }

@@ -17,7 +17,6 @@ use async_recursion::async_recursion as boxed;
 use serde::{Deserialize, Serialize};
 use standfast_domain::commit::Scope;
 use standfast_domain::recovery::StorePause;
-use standfast_domain::state::record::RECOVERY_FORMAT;
 use standfast_domain::time::Time;
 use tokio::sync::Notify;
 
@@ -217,7 +216,7 @@ impl Engine {
             let mut commit = self.new_commit(Scope::Installation).guard(FIELD, version);
             commit.may_exceed_limit = true;
             // Not retried, because the next server may be another one.
-            let commit = commit.put(FIELD, versioned::encode(RECOVERY_FORMAT, &new));
+            let commit = commit.put(FIELD, versioned::encode(&new));
             let is_stored = self.store().commit(&[commit]).await?.1[0].applied;
             self.core.recovery.request_check();
             Ok(is_stored.then_some(()))

@@ -41,7 +41,7 @@ pub enum RequestError {
     /// The request does not apply in the current state.
     #[error("{0}")]
     NotApplicable(String),
-    /// The request can be served once a migration has finished or the broker is back.
+    /// The request can be served once the broker is back, or a worker has announced itself.
     #[error("{0}")]
     NotReady(String),
     /// A size limit was exceeded.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use standfast_domain::commit::{Commit, Scope, StoredRecord};
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::state::record::{AGENTS_FORMAT, Key, Record, TaskState};
+use standfast_domain::state::record::{Key, Record, TaskState};
 use standfast_domain::state::view::Attempt;
 
 use crate::ports::{LoadRequest, READ_RETRY_TIMEOUT};
@@ -123,20 +123,17 @@ pub async fn append_chunks(
         let (step, attempt, follows_gap) = (at.step.clone(), at.attempt, offset > known);
         let chunks = chunks[known.saturating_sub(offset) as usize..].to_vec();
         let batch = Batch { step, attempt, is_retry, follows_gap, chunks };
-        let batch = versioned::encode(AGENTS_FORMAT, &batch);
+        let batch = versioned::encode(&batch);
         let mut extent = decode::<Extent>(stored.as_ref())?.unwrap_or_default();
         extent.bytes += size(&batch);
         let commit = engine
             .new_commit(scope)
             .guard(&*claim, Some(held))
             .guard(EXTENT, stored.map(|it| it.version))
-            .put(
-                &*cursor_field,
-                versioned::encode(AGENTS_FORMAT, &StepCursor { attempt, chunks: end }),
-            )
+            .put(&*cursor_field, versioned::encode(&StepCursor { attempt, chunks: end }))
             .put(batch_field(extent.next), batch);
         let commit = drop_oldest(engine, task, &mut extent, commit).await?;
-        let extent = versioned::encode(AGENTS_FORMAT, &Extent { next: extent.next + 1, ..extent });
+        let extent = versioned::encode(&Extent { next: extent.next + 1, ..extent });
         let is_stored = engine.commit_raw(commit.put(EXTENT, extent)).await?;
         engine.core().notify_changed(task);
         engine.core().live_notices.notify(task);

@@ -192,8 +192,7 @@ pub trait Store: Send + Sync {
     /// Reads pages of indexes in one round trip.
     async fn read_ranges(&self, ranges: &[IndexRange]) -> Result<Vec<Vec<String>>, StoreError>;
 
-    /// Like [`Self::read_ranges`], for periodic jobs. It is cheaper while nothing changes, and may
-    /// for a while miss the entries that processes of an earlier release have added.
+    /// Like [`Self::read_ranges`], for periodic jobs. It is cheaper while nothing changes.
     async fn poll_ranges(&self, ranges: &[IndexRange]) -> Result<Vec<Vec<String>>, StoreError> {
         self.read_ranges(ranges).await
     }

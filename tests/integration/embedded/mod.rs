@@ -9,6 +9,7 @@ mod commit_limits;
 mod effects;
 mod failures;
 mod flow;
+mod migration;
 mod parent_close;
 mod retention;
 mod store_faults;

@@ -106,9 +106,9 @@ async fn a_burst_under_one_key_from_several_processes_makes_one_task() {
 
 /// Writes so many commits and then, like a process that died, no more. With `silent` the last one
 /// is written, and its answer lost.
-struct DyingProcess {
-    left: AtomicI64,
-    silent: bool,
+pub(super) struct DyingProcess {
+    pub left: AtomicI64,
+    pub silent: bool,
 }
 
 fn dead() -> StoreError {

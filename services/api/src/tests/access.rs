@@ -260,7 +260,6 @@ async fn no_reading_changes_anything() {
     let claim = world.claim().await;
     world.complete(&claim, json!({"status": "succeeded", "output": 1})).await;
     world.claim().await;
-    standfast_engine::commands::function_index::complete(world.api.engine()).await.unwrap();
     let before = world.store.written();
     for (path, item) in crate::document()["paths"].as_object().unwrap() {
         if item.get("get").is_none() {

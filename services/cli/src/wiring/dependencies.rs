@@ -11,8 +11,8 @@ use standfast_engine::blobs::{BlobError, BlobStore};
 use standfast_engine::commands::submission::RETENTION_DEFAULT;
 use standfast_engine::dispatch::claims::{CLAIM_DURATION, ClaimService};
 use standfast_engine::dispatch::registry::WorkerRegistry;
-use standfast_engine::installation::Installation;
 use standfast_engine::installation::tokens::TokenService;
+use standfast_engine::installation::{Installation, migration};
 use standfast_engine::ports::{Broker, Store};
 use standfast_engine::runtime::time::{SystemClock, SystemRandom};
 use standfast_worker::BuiltinHandlers;
@@ -78,6 +78,7 @@ impl ServiceDependencies {
         };
         let blobs = blobs.map_err(blobs_error)?;
         engine.start_recovery_log(&blobs).await;
+        migration::finish(&engine).await.map_err(stores::failure)?;
         let handlers = handlers::built_in(&installation.id, allow_private_addresses)?;
         let registry = Arc::new(WorkerRegistry::new(engine.clone()));
         let tokens = Arc::new(TokenService::new(engine.clone()));

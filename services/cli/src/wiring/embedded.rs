@@ -89,11 +89,6 @@ impl EmbeddedInstallation {
         &self.endpoint
     }
 
-    /// Returns the engine.
-    pub fn engine(&self) -> &Engine {
-        &self.engine
-    }
-
     /// Requeues running attempts and shuts down. The directory is unlocked when the process exits.
     pub async fn close(self) {
         if let Some(engine) = &self.idle_engine {

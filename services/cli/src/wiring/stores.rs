@@ -186,8 +186,8 @@ pub fn make_folder(data: &std::path::Path) -> std::io::Result<()> {
 /// Starts an engine for admin commands, which need no external broker.
 pub async fn engine(args: &StoreArgs) -> Result<Engine, CliError> {
     let engine = start(open(args).await?);
-    let complete = Installation::require_complete(&engine).await;
-    complete.map_err(|error| CliError::new(format!("failed to {error}")))?;
+    let usable = Installation::require_usable(&engine).await;
+    usable.map_err(|error| CliError::new(format!("failed to {error}")))?;
     Ok(engine)
 }
 

@@ -151,7 +151,7 @@ pub struct Commit {
     /// Fields whose records are returned in the result, whether or not the commit is applied.
     pub returns: Vec<String>,
     /// True if a store that has reached its memory limit should still accept it, because it helps
-    /// to end or delete a task.
+    /// to end or delete a task, or to start a process that does.
     pub may_exceed_limit: bool,
 }
 

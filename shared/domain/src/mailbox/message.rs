@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::ids::{Principal, StepId, TaskId};
-use crate::plan::{Plan, StepPlan};
+use crate::plan::Plan;
 use crate::rules::Submission;
 use crate::rules::permissions::Groups;
 use crate::state::ceiling::Ceiling;
-use crate::state::record::{MAILBOX_FORMAT, TENANT_FORMAT, is_zero_u64};
+use crate::state::record::is_zero_u64;
 use crate::time::{Span, Time};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -143,13 +143,6 @@ impl Message {
             state_from: 0,
             stream_from: 0,
         }
-    }
-
-    /// Returns the lowest format version that can represent it.
-    pub fn format(&self) -> u32 {
-        let mut steps = self.start.iter().flat_map(|start| &start.plan.steps);
-        let is_new = self.sent_by.is_delegated() || steps.any(StepPlan::needs_tenant_format);
-        if is_new { TENANT_FORMAT } else { MAILBOX_FORMAT }
     }
 
     /// Returns true if the task that it starts has marked sensitive values.

@@ -166,13 +166,6 @@ impl TaskFlow {
         self.key_scope.as_ref().map_or(submitter, |scope| &scope.owner).account()
     }
 
-    pub(crate) fn needs_mailbox_format(&self) -> bool {
-        self.key.is_some()
-            || self.key_scope.is_some()
-            || self.publish_result
-            || self.conversation.is_some()
-    }
-
     /// Returns the default rank of its steps. Tenants take turns, even without a fairness key.
     pub fn rank(&self, tenant: Option<&Tenant>) -> Rank {
         let scoped = tenant.map(|it| it.scoped_key(self.fairness.as_deref().unwrap_or_default()));

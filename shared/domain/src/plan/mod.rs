@@ -224,7 +224,7 @@ pub struct StepPlan {
     /// The approval request that must be approved before the step runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approval: Option<Box<ApprovalRequestPlan>>,
-    /// Has no effect. Formats before 25 stored it, and the digests of their records cover it.
+    /// Has no effect, and no plan can set it. The digest of a stored definition covers it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub waives_approval: bool,
     /// The default arguments of its handler. Only kept if the step requires approval.
@@ -352,7 +352,7 @@ pub struct EffectPlan {
     /// Only allowed with class `checkable`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<CheckPlan>,
-    /// Whether `target` and `says` must be evaluated. In older stored plans they are literal.
+    /// Whether `target` and `says` must be evaluated. Otherwise they are literal.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub templated: bool,
 }

@@ -2,7 +2,7 @@
 //!
 //! A completed task's result is the plan's `output`, else the value last set by a handler, else
 //! the output of the plan's last step. The first two are stored as numbered records. The default
-//! is derived on read, so it costs nothing to store and applies to tasks of every format.
+//! is derived on read, so it costs nothing to store.
 
 mod children;
 mod delivery;

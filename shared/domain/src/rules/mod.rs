@@ -51,6 +51,7 @@ use crate::state::outcome::Outcome;
 use crate::state::record::{
     ClaimRequestId, Header, Key, NotAppliedReason, Payload, ResultQueue, StopMode,
 };
+use crate::state::upgrade;
 use crate::state::view::{Attempt, View};
 use crate::time::Span;
 
@@ -479,7 +480,7 @@ pub fn decide(
         _ => None,
     };
     effects::repeats::finish_holds(view, &mut decision, sent)?;
-    fork::legacy::mark_copied_effects(view, &mut decision)?;
+    upgrade::mark_copied_effects(view, &mut decision.changes)?;
     steps::binding::add_rounds(view, &mut decision)?;
     functions::cancel::after_return(view, &mut decision, given)?;
     effects::failed_calls::list(view, &mut decision)?;

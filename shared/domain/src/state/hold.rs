@@ -302,11 +302,6 @@ impl HoldReason {
         self.class() == HoldClass::Blocked || matches!(self, Self::Approval | Self::Input)
     }
 
-    /// Returns true for the holds about data sources.
-    pub(crate) fn is_about_data(self) -> bool {
-        matches!(self, Self::LeaseData | Self::StaleData)
-    }
-
     /// Returns the answers that end it.
     pub fn answers(self) -> &'static [Answer] {
         self.facts().answers
@@ -381,7 +376,7 @@ pub struct Hold {
     /// mismatched call has no result yet.
     #[serde(default, rename = "loses_steps", skip_serializing_if = "std::ops::Not::not")]
     pub refuses_keep: bool,
-    /// The call that no connected build can replay. Absent before format 15.
+    /// The call that no connected build can replay. `None` if the hold does not name it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub call: Option<StepId>,
     /// The data source that the lease does not allow.

@@ -38,8 +38,7 @@ pub const INBOX: &str = "inbox";
 pub const OUTBOX: &str = "outbox";
 /// The index of pending webhook deliveries, by the time of the next attempt.
 pub const DELIVERIES: &str = "deliveries";
-/// The index of all holds that need an answer. Holds from before format 8 are missing from it, and
-/// from the indexes by addressee.
+/// The index of all holds that need an answer.
 pub const ANSWERABLE_HOLDS: &str = "asked";
 /// The index of holds without an addressee, which a task's owner and operators answer.
 pub const OPERATOR_HOLDS: &str = "asked-operators";

@@ -3,6 +3,7 @@
 pub mod ceiling;
 pub mod event;
 pub mod evolve;
+pub mod format;
 pub mod hold;
 pub mod index;
 pub mod invariants;
@@ -11,4 +12,5 @@ pub mod notification;
 pub mod outcome;
 pub mod record;
 pub mod superseded;
+pub mod upgrade;
 pub mod view;

@@ -85,7 +85,7 @@ pub struct ArtifactSummary {
     pub bytes: u64,
     /// SHA-256 of its content.
     pub sha256: String,
-    /// True if it is an archive of a directory. Events before format 6 omit it.
+    /// True if it is known to be an archive of a directory. Its [`Artifact`] is authoritative.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub directory: bool,
 }

@@ -278,13 +278,13 @@ impl SupersededEffect {
             }
     }
 
-    /// Like [`Self::is`], but false for a copy that an earlier version stored without `is_copied`.
+    /// Like [`Self::is`], but also compares the key, in case a copy lacks `is_copied`.
     /// Events cannot use this, because stored ones must replay unchanged.
     pub(crate) fn is_exactly(&self, effect: &EffectRef<'_>) -> bool {
         self.is(effect) && self.key == effect.key
     }
 
-    /// Returns true for an entry that an earlier version may have removed by mistake. Its receipt
+    /// Returns true for an entry that was recovered from the task's inherited effects. Its receipt
     /// may be in use, so a repeat is always held. No other entry has `is_copied` and a sender.
     pub(crate) fn is_recovered(&self) -> bool {
         self.is_copied && self.sender.is_some()

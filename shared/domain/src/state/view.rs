@@ -8,7 +8,6 @@ mod effect_labels;
 mod follow_up;
 mod functions;
 mod inherited;
-mod lost_effects;
 mod published;
 mod retry_keys;
 mod slots;

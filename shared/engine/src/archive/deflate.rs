@@ -6,7 +6,7 @@ use flate2::bufread::{ZlibDecoder, ZlibEncoder};
 use flate2::{Compress, Compression, Decompress};
 use sha2::{Digest, Sha256};
 
-/// Part of storage format 19. Any change makes stored tasks unreadable.
+/// Part of the storage format. Any change makes stored tasks unreadable.
 const DICTIONARY: &[u8] = include_bytes!("dictionary.txt");
 const CHECKSUM_BYTES: usize = 8;
 

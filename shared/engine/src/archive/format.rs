@@ -3,6 +3,8 @@
 //! Both are gzip streams of frames. A frame is a decimal length, a newline, that many bytes and
 //! another newline, so `zcat` shows an archive. The stub of a compressed task holds the frames of
 //! the archive itself.
+//!
+//! The numbers in the markers and the title are fixed tags. Each record inside has its format.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -14,13 +16,11 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use standfast_domain::commit::{CommitId, StoredRecord};
 use standfast_domain::ids::TaskId;
-use standfast_domain::state::record::{self, Key};
+use standfast_domain::state::record::Key;
 
 use super::deflate;
 use crate::ports::{ScopeContents, StoreError};
 
-/// The storage format that introduced archives.
-pub const FORMAT: u32 = 12;
 /// The record that marks a task as frozen or archived.
 pub(crate) const MARKER: &str = "archive";
 /// The marker of a task that is being copied to a blob.
@@ -29,7 +29,7 @@ pub(super) const FROZEN: &[u8] = b"12 frozen";
 const STUB_PREFIX: &[u8] = b"12 stub ";
 /// The same for a stub that holds its archive.
 pub(super) const COMPRESSED_PREFIX: &[u8] = b"19 compressed ";
-/// The `header` of a stub. Its format makes older versions reject the task.
+/// The `header` of a stub. It is not JSON, so it cannot be mistaken for a real header.
 pub(super) const STUB_HEADER: &[u8] = b"12 archived";
 /// Bytes compressed or decompressed between two yields: a few milliseconds of work.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -95,12 +95,8 @@ impl Stub {
             }
             Some(Self { version: marker.version, archive: Archive::Blob(blob), kept })
         };
-        decoded.await.ok_or_else(|| {
-            StoreError::Corrupt(format!(
-                "record `{MARKER}` of task {task} is damaged, or newer than format {}",
-                record::FORMAT
-            ))
-        })
+        let damaged = || format!("record `{MARKER}` of task {task} is damaged");
+        decoded.await.ok_or_else(|| StoreError::Corrupt(damaged()))
     }
 }
 
@@ -162,7 +158,7 @@ pub(super) fn size(contents: &ScopeContents) -> usize {
 }
 
 fn title(task: &TaskId) -> String {
-    format!("standfast archive {FORMAT} {task}")
+    format!("standfast archive 12 {task}")
 }
 
 fn push_frame(frames: &mut Vec<u8>, parts: &[&[u8]]) {

@@ -12,7 +12,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use standfast_domain::ids::TaskId;
-use standfast_domain::state::record::FORMAT;
+use standfast_domain::state::format::FORMAT;
 use standfast_domain::time::Time;
 
 use super::markers::{INSTALLATION_MARKER, LOCATION_MARKER};
@@ -187,9 +187,9 @@ impl Backup {
             if name.ends_with(&hex::encode(Sha256::digest(&json))) {
                 let known =
                     serde_json::from_slice(&json).ok().filter(|it: &Manifest| it.format <= FORMAT);
-                return known
-                    .map(Some)
-                    .ok_or_else(|| self.unusable("a newer version has written it"));
+                return known.map(Some).ok_or_else(|| {
+                    self.unusable("a newer version has written it; upgrade Standfast")
+                });
             }
         }
         Ok(None)

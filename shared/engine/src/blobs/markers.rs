@@ -65,7 +65,7 @@ impl BlobStore {
     async fn check_location(&self, engine: &Engine, installation: &str) -> Result<(), BlobError> {
         // The store is read first: a concurrent first start writes the markers before it.
         let [record] = engine.load_stored(Scope::Installation, [FIELD.to_owned()]).await?;
-        let is_upgrade = record.is_none() && has_tasks(engine).await?;
+        let is_in_use = record.is_none() && has_tasks(engine).await?;
         let owner = self.read_marker(INSTALLATION_MARKER).await?;
         if let Some(owner) = &owner {
             require_owner(owner, installation)?;
@@ -73,8 +73,8 @@ impl BlobStore {
         let own = self.read_marker(LOCATION_MARKER).await?;
         match record.map(|record| location_id(&record.bytes)) {
             Some(recorded) if own.as_ref() != Some(&recorded) => Err(self.not_shared(&recorded)),
-            // An earlier version created the installation, and marked the right location.
-            None if is_upgrade && owner.is_none() && own.is_none() => {
+            // An installation with tasks has marked its location, even if it has not recorded it.
+            None if is_in_use && owner.is_none() && own.is_none() => {
                 Err(self.not_shared(installation))
             }
             Some(_) | None => Ok(()),

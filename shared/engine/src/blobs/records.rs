@@ -14,7 +14,8 @@ use standfast_domain::commit::{
 };
 use standfast_domain::ids::TaskId;
 use standfast_domain::json::{OUTPUT_INLINE_BYTES_MAX, PLAN_BYTES_MAX};
-use standfast_domain::state::record::{FIRST_FORMAT, Key, Record};
+use standfast_domain::state::format::FORMAT;
+use standfast_domain::state::record::{Key, Record};
 use standfast_domain::time::Time;
 
 use super::{BlobError, BlobStore};
@@ -124,7 +125,7 @@ impl Store for BlobBackedStore {
                 let Some(name) = field.strip_prefix(Key::BLOB_PREFIX) else { continue };
                 *record = Box::pin(self.read(name)).await?.map(|json| StoredRecord {
                     version: CommitId(0),
-                    bytes: [format!("{FIRST_FORMAT} ").as_bytes(), &json].concat(),
+                    bytes: [format!("{FORMAT} ").as_bytes(), &json].concat(),
                 });
             }
         }

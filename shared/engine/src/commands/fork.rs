@@ -12,13 +12,12 @@ use standfast_domain::commit::Scope;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::plan::Plan;
-use standfast_domain::rules::fork::{
-    Inheritance, PlanOfTask, UndoneWork, legacy, plan_of, require_root,
-};
+use standfast_domain::rules::fork::{Inheritance, PlanOfTask, UndoneWork, plan_of, require_root};
 use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::state::event::{ArtifactSummary, Change, decode_event};
 use standfast_domain::state::outcome::Artifact;
 use standfast_domain::state::record::{FORKS_KEPT_MAX, Fork, ForkOrigin, Key, Record};
+use standfast_domain::state::upgrade;
 use standfast_domain::state::view::View;
 
 use crate::ports::{BATCH_MAX, StoreError};
@@ -153,14 +152,14 @@ async fn compare_with_source(
 ) -> Result<Option<String>, EngineError> {
     let mut then = LogFold::new(engine, &origin.task);
     then.advance(Some(origin.checkpoint)).await?;
-    let sent = then.ask(legacy::confirmed_effects).await?;
+    let sent = then.ask(upgrade::confirmed_effects).await?;
     let Some(sent) = sent.filter(|_| !then.is_stuck) else {
         let source = &origin.task;
         let why = format!("the records of its source are damaged; see `standfast verify {source}`");
         return Ok(Some(why));
     };
-    let missing = engine.query(task, |view| legacy::unrecorded_effects(view, &sent)).await?;
-    engine.query(&origin.task, |view| legacy::describe_unrecorded(view, &missing)).await
+    let missing = engine.query(task, |view| upgrade::unrecorded_effects(view, &sent)).await?;
+    engine.query(&origin.task, |view| upgrade::describe_unrecorded(view, &missing)).await
 }
 
 /// Returns every fork of a task. Its record has the `latest` ones, and only its log has the rest.

@@ -6,7 +6,6 @@ pub mod bulk;
 pub mod children;
 mod corrections;
 pub mod fork;
-pub mod function_index;
 pub mod limits;
 mod lineage;
 pub mod overrides;

@@ -10,7 +10,7 @@ use standfast_domain::plan::tenant_budget::{BudgetPeriod, BudgetTerms};
 use standfast_domain::rules::{Command, TimerKind, TreeCommand};
 use standfast_domain::state::index::{TIMERS, TimerEntry};
 use standfast_domain::state::lease::LeaseState;
-use standfast_domain::state::record::{Key, Record, TENANT_FORMAT};
+use standfast_domain::state::record::{Key, Record};
 use standfast_domain::time::Time;
 
 use crate::runtime::versioned;
@@ -106,7 +106,7 @@ impl Engine {
                 return Ok(Some(new));
             }
             let mut commit = self.new_commit(scope.clone()).guard(PERIOD, period_version);
-            let period = new.period.as_ref().map(|it| versioned::encode(TENANT_FORMAT, it));
+            let period = new.period.as_ref().map(versioned::encode);
             commit.writes.push((PERIOD.to_owned(), period));
             if new.lease != old.lease {
                 let lease = Some(Box::new(new.lease.clone())).filter(|it| *it != Box::default());

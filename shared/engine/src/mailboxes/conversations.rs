@@ -12,7 +12,7 @@ use standfast_domain::rules::Command;
 use standfast_domain::rules::fork::Inheritance;
 use standfast_domain::rules::lineage::{after_turn, may_repeat_starts};
 use standfast_domain::state::lease::LeaseState;
-use standfast_domain::state::record::{Key, Lineage, MAILBOX_FORMAT, Record};
+use standfast_domain::state::record::{Key, Lineage, Record};
 use standfast_domain::state::view::View;
 use standfast_expressions::json_bytes;
 
@@ -199,8 +199,7 @@ impl Draft<'_> {
             patch = whole.filter(|_| is_whole).map_or(patch, |value| json!({ "value": value }));
         }
         let number = log.push(json_bytes(&patch) as u64, is_whole);
-        self.writes
-            .insert(Key::State(number).field(), Some(versioned::encode(MAILBOX_FORMAT, &patch)));
+        self.writes.insert(Key::State(number).field(), Some(versioned::encode(&patch)));
         self.conversation().state = log;
         Ok(())
     }

@@ -11,7 +11,7 @@ use standfast_domain::mailbox::conversation::Conversation;
 use standfast_domain::mailbox::signals::SignalQueue;
 use standfast_domain::mailbox::{Address, Contents, Mailbox, Message, MessageStatus};
 use standfast_domain::state::index::TIMERS;
-use standfast_domain::state::record::{Key, MAILBOX_FORMAT};
+use standfast_domain::state::record::Key;
 use standfast_domain::time::Time;
 
 use crate::ports::{LoadRequest, READ_RETRY_TIMEOUT, StoreError, Timeline};
@@ -156,7 +156,7 @@ impl<'e> Draft<'e> {
     }
 
     pub fn insert(&mut self, number: u64, message: Message) {
-        self.writes.insert(id_field(&message.id), Some(versioned::encode(MAILBOX_FORMAT, &number)));
+        self.writes.insert(id_field(&message.id), Some(versioned::encode(&number)));
         self.messages.insert(number, [None, Some(message)]);
     }
 
@@ -229,15 +229,13 @@ impl<'e> Draft<'e> {
         commit.may_exceed_limit = true;
         let has_states = mailbox.conversation().is_some_and(|it| it.state.first < it.state.next);
         let (mut commit, mut new) = match mailbox.first < mailbox.next || has_states {
-            true => {
-                (commit.put(MAILBOX, versioned::encode(MAILBOX_FORMAT, mailbox)), mailbox.entries())
-            }
+            true => (commit.put(MAILBOX, versioned::encode(mailbox)), mailbox.entries()),
             false => (commit.remove(MAILBOX).remove(Key::Lease.field()), Vec::new()),
         };
         for (number, [stored, current]) in self.messages.iter_mut().filter(|(_, [a, b])| a != b) {
             old.extend(stored.iter().flat_map(|it| mailbox.message_entries(*number, it)));
             new.extend(current.iter().flat_map(|it| mailbox.message_entries(*number, it)));
-            let bytes = current.as_ref().map(|it| versioned::encode(it.format(), it));
+            let bytes = current.as_ref().map(versioned::encode);
             commit.writes.push((message_field(*number), bytes));
             stored.clone_from(current);
         }

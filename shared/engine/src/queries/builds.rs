@@ -12,7 +12,6 @@ use standfast_domain::state::index::{
 };
 use standfast_domain::state::record::{FunctionState, Key, Record};
 
-use crate::commands::function_index;
 use crate::dispatch::registry::WorkerRegistry;
 use crate::ports::{BATCH_MAX, IndexRange};
 use crate::queries::access::may_see;
@@ -96,7 +95,6 @@ pub async fn summarize_builds(
     engine: &Engine,
     registry: &WorkerRegistry,
 ) -> Result<Vec<BuildSummary>, EngineError> {
-    let is_indexed = function_index::is_complete(engine).await?;
     let (mut workers, connected) = (registry.workers().await?, registry.load_builds().await?);
     workers.retain(|it| is_application(&it.handlers));
     let mut counts = count_functions(engine, Partition::all().collect()).await?;
@@ -112,7 +110,7 @@ pub async fn summarize_builds(
             (None, _) if count.functions == 0 => continue,
             (None, _) => BuildStatus::Offline,
             (Some(_), false) => BuildStatus::Current,
-            (Some(_), true) if count.functions > 0 || !is_indexed => BuildStatus::Needed,
+            (Some(_), true) if count.functions > 0 => BuildStatus::Needed,
             (Some(_), true) => BuildStatus::SafeToStop,
         };
         let record = registry.read_build(&build).await?.0;
@@ -151,10 +149,6 @@ pub async fn open_functions(
     build: Option<&Build>,
     from: Option<String>,
 ) -> Result<OpenFunctions, RequestError> {
-    if !function_index::is_complete(engine).await? {
-        let detail = "the open functions are not indexed yet; a scheduler does that when it starts";
-        return Err(RequestError::NotReady(detail.to_owned()));
-    }
     let (start, end) = build.map(build_range).unzip();
     let (skipped, mut after) = match &from {
         Some(from) => {

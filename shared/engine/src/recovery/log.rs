@@ -8,7 +8,7 @@ use futures::future::join_all;
 use standfast_domain::commit::{IndexChange, Scope};
 use standfast_domain::ids::{Partition, Principal};
 use standfast_domain::recovery::{LogEntry, Restriction};
-use standfast_domain::state::record::{Payload, RECOVERY_FORMAT};
+use standfast_domain::state::record::Payload;
 use standfast_domain::state::view::View;
 use standfast_domain::time::{Span, Time};
 
@@ -161,14 +161,14 @@ impl Segment {
             }
             let mut commit =
                 engine.new_commit(home.scope()).guard(&field, counter.map(|it| it.version));
-            commit = commit.put(&field, versioned::encode(RECOVERY_FORMAT, &self.counter));
+            commit = commit.put(&field, versioned::encode(&self.counter));
             if value.is_none() {
                 // This commit may be the first after a loss, so the earlier time is kept too.
                 let times = position.map(|it| versioned::decode::<[Time; 2]>(POSITION, &it.bytes));
                 let times =
                     [times.transpose()?.map_or(self.id.started_at, |it| it[1]), self.id.started_at];
                 commit = commit.guard(POSITION, position.map(|it| it.version));
-                commit = commit.put(POSITION, versioned::encode(RECOVERY_FORMAT, &times));
+                commit = commit.put(POSITION, versioned::encode(&times));
             }
             commit.may_exceed_limit = true;
             commits.push(commit);

@@ -6,18 +6,14 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use ::redis::{RedisWrite, Value};
 use standfast_domain::commit::IndexScope;
 use standfast_domain::ids::Partition;
 use standfast_ports::{IndexRange, Store, StoreError};
-use tokio::time::Instant;
 
 use super::{RedisStore, key_command};
 
-/// How long first members are trusted. Earlier releases do not replace the version.
-const TTL: Duration = Duration::from_secs(30);
 /// Fewer ranges are cheaper to read.
 const RANGES_MIN: usize = 3;
 
@@ -28,7 +24,7 @@ type FirstMembers = Arc<BTreeMap<IndexScope, String>>;
 pub(super) struct PollCache {
     /// The store's generation and `index-version` at the last poll.
     version: Option<(u64, Value)>,
-    indexes: HashMap<String, (Instant, FirstMembers)>,
+    indexes: HashMap<String, FirstMembers>,
 }
 
 impl RedisStore {
@@ -68,14 +64,14 @@ impl RedisStore {
                 *cache = PollCache { version, indexes: HashMap::new() };
                 return Ok(None);
             }
-            if let Some((_, first)) = cache.indexes.get(index).filter(|it| it.0.elapsed() < TTL) {
+            if let Some(first) = cache.indexes.get(index) {
                 return Ok(Some(first.clone()));
             }
         }
         let first = self.read_first_members(index).await?;
         let mut cache = self.poll_cache();
         if cache.version == version {
-            cache.indexes.insert(index.to_owned(), (Instant::now(), first.clone()));
+            cache.indexes.insert(index.to_owned(), first.clone());
         }
         Ok(Some(first))
     }

@@ -1,16 +1,12 @@
 //! An old build runs out of tasks, and its definitions give way to the newer one's.
 
 use serde_json::{Value, json};
-use standfast_domain::commit::{IndexChange, Scope};
 use standfast_domain::rules::permissions::Role;
-use standfast_domain::state::index::FUNCTIONS;
-use standfast_engine::commands::function_index;
 
 use super::{Scenario, Worker, call, paying, with};
 use crate::tests::request;
 
 async fn read(task: &Scenario, path: &str) -> Value {
-    function_index::complete(task.world.api.engine()).await.unwrap();
     task.send("own", "GET", path, Value::Null).await.json()
 }
 
@@ -83,18 +79,8 @@ async fn a_built_in_worker_does_not_keep_the_unversioned_build_online() {
 }
 
 #[tokio::test]
-async fn a_function_from_before_the_index_is_listed_for_those_who_may_see_it() {
+async fn a_function_is_listed_for_those_who_may_see_it() {
     let task = paying("old").await;
-    let (engine, member) = (task.world.api.engine(), format!("unversioned {}|main", task.id()));
-    let removal = [IndexChange::remove((FUNCTIONS, member.as_str()))];
-    engine
-        .commit_raw(engine.new_commit(Scope::Task(task.id())).change_indexes(removal))
-        .await
-        .unwrap();
-    Worker(&task, "v2").announce().await;
-    assert_eq!(task.send("own", "GET", "/v1/functions", Value::Null).await.status, 503);
-    let early = task.send("own", "GET", "/v1/builds", Value::Null).await.json();
-    assert_eq!(early["builds"][1]["status"], "needed", "{early}");
     assert_eq!(read(&task, "/v1/functions").await["functions"][0]["task"], task.id().as_str());
     let token = format!("Bearer {}", task.world.token(Role::Publisher, "user:other").await);
     let listing = request("GET", "/v1/functions", &[("authorization", &token)], String::new());

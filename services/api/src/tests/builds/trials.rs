@@ -1,7 +1,6 @@
 //! A trial replay predicts what a worker would find, and changes nothing.
 
 use serde_json::{Value, json};
-use standfast_engine::commands::function_index;
 
 use super::{Scenario, Worker, call, paying, payment, suspended, timer, with};
 
@@ -44,7 +43,6 @@ async fn the_verdict_is_that_of_a_real_attempt() {
         for request in requests {
             new.send(&main, "sync", request).await;
         }
-        function_index::complete(task.world.api.engine()).await.unwrap();
         let open = task.send("own", "GET", "/v1/functions", Value::Null).await.json();
         assert_eq!(open["functions"][0]["mismatch"], found["mismatch"]);
     }

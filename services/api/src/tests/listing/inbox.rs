@@ -1,11 +1,7 @@
 //! The inbox reads only the tasks that concern its caller.
 
 use serde_json::{Value, json};
-use standfast_domain::commit::{IndexChange, Scope};
-use standfast_domain::ids::TaskId;
-use standfast_domain::state::index::{ANSWERABLE_HOLDS, OPERATOR_HOLDS};
 use standfast_engine::installation::tokens::Role;
-use standfast_engine::ports::{IndexRange, Store};
 
 use crate::tests::{TestApi, request};
 
@@ -51,18 +47,6 @@ async fn holds_for_other_owners_are_not_read() {
         let (items, records) = inbox(&world, Role::Publisher, who).await;
         assert!(items == expected && records < 50, "{who}: {items} items, {records} records");
     }
-}
-
-#[tokio::test]
-async fn a_hold_from_before_the_addressee_indexes_is_found() {
-    let world = TestApi::open().await;
-    let task = TaskId::parse(&world.submit(&asking("user:ben", &[json!({})])).await).unwrap();
-    let range = IndexRange::first_page(task.partition(), ANSWERABLE_HOLDS);
-    let member = world.store.read_ranges(&[range]).await.unwrap().remove(0).remove(0);
-    let removed =
-        [ANSWERABLE_HOLDS, OPERATOR_HOLDS].map(|it| IndexChange::remove((it, member.as_str())));
-    world.api.engine().change_indexes(Scope::Task(task), removed.into()).await.unwrap();
-    assert_eq!(inbox(&world, Role::Publisher, "user:ben").await.0, 1);
 }
 
 #[tokio::test]

@@ -67,7 +67,6 @@ pub async fn execute(args: CheckArgs) -> Result<Exit, CliError> {
     // The code has to replay the real values.
     let server = ServerArgs { reveal: true, ..args.server.clone() };
     let connection = connect(&server, IfMissing::Refuse).await?;
-    connection.index_functions().await?;
     let report = check(&connection.client, &args).await;
     connection.close().await;
     let report = report?;

@@ -41,7 +41,6 @@ pub struct WorkersArgs {
 /// Lists the workers by host and PID.
 pub async fn execute(args: WorkersArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
-    connection.index_functions().await?;
     let listed = match (&args.forget, &args.build) {
         (Some(app), _) => forget(&connection.client, app).await,
         (None, Some(build)) => list_tasks(&connection.client, build, args.json).await,

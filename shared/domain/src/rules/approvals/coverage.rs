@@ -32,7 +32,7 @@ pub(crate) fn renewal(
         with_added_guards(view, view.needs_of(definition)?)?.into_iter().collect();
     let upstream = all_guards(view, definition, state)?;
     view.require_steps(needs.iter().copied().chain(reads.steps()))?;
-    // Definitions from before format 8 list no guards, but their direct needs are known.
+    // A direct need guards the step, whether or not its definition lists that guard.
     let direct = needs.iter().filter_map(|need| view.definition(need).ok());
     let direct = direct.flat_map(|need| imposed_by(&need.plan));
     let (mut reason, mut guards) = (None, Vec::new());

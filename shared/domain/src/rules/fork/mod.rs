@@ -8,7 +8,6 @@ mod effects;
 pub mod eligibility;
 pub(crate) mod inherit;
 mod journals;
-pub mod legacy;
 pub mod predecessors;
 mod undone;
 pub(crate) mod unrestored;

@@ -1,6 +1,6 @@
-//! Continues tasks from formats before 25 that are waiting for the approval of a closure.
+//! Replaces a stored closure that is waiting for approval, which it can never get.
 //!
-//! Their code has to become a named step with the same name, whose call then takes the closure's
+//! Its code has to become a named step with the same name, whose call then takes the closure's
 //! place and asks again.
 
 use crate::error::DecideError;

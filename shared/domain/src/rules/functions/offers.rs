@@ -75,7 +75,7 @@ pub(crate) fn decide(
     let woken = journal_changed(JournalChange::Woken { step: step.clone() });
     let is_ready = matches!(state.status, StepStatus::Ready { .. });
     if is_mismatched(&state) {
-        // A hold from before builds were recorded lists none, and was caused by an unversioned one.
+        // A hold that lists no build was caused by an unversioned one.
         let may_replay = candidate.is_some_and(|it| !it.is_default() || function.is_restricted());
         let ready = may_replay.then(|| {
             transitions::ready(view, definition, &state, given.now, ReadyReason::Restarted)

@@ -246,7 +246,7 @@ fn keep_journal(
     given: &DecisionContext,
 ) -> Result<Vec<Change>, DecideError> {
     let call = view.function(step)?.mismatch.clone();
-    // Holds that earlier releases have stored lack `refuses_keep`.
+    // The state of the call decides, even if the hold offers `keep`.
     if let Some(call) = &call
         && (hold.refuses_keep || view.may_still_send(step, call)?)
     {

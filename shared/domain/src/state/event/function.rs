@@ -48,7 +48,7 @@ pub enum JournalChange {
         step: StepId,
         /// The call.
         call: StepId,
-        /// Absent before format 15.
+        /// The build that failed, and why. `None` if that was not recorded.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         incompatibility: Option<Box<Incompatibility>>,
     },

@@ -112,11 +112,6 @@ pub struct StandingApproval {
 }
 
 impl ApprovalRequestState {
-    /// Returns true if it has a field that [`GUARDS_FORMAT`](super::GUARDS_FORMAT) introduced.
-    pub(crate) fn needs_guards_format(&self) -> bool {
-        self.asked_at.is_some() || self.renewal.is_some() || !self.artifacts.is_empty()
-    }
-
     /// True once the quorum is reached.
     pub fn is_approved(&self) -> bool {
         self.votes.len() >= self.quorum as usize

@@ -94,11 +94,6 @@ impl ParentLink {
     pub fn stops_parent(&self, ancestor: &TaskId) -> bool {
         self.ancestors[self.stops_from as usize..].contains(ancestor)
     }
-
-    /// True if it needs the format that supports tasks outliving their parent.
-    pub(super) fn may_outlive(&self) -> bool {
-        self.stops_from > 0 || self.outlives_parent || self.detached
-    }
 }
 
 /// The progress of a step's child tasks.
@@ -195,12 +190,6 @@ impl ChildrenState {
     pub fn open(&self) -> u32 {
         let over = self.completed + self.failed + self.cancelled + self.detached;
         self.total.saturating_sub(over)
-    }
-
-    /// True if it needs the format that supports tasks outliving their parent.
-    pub(super) fn may_outlive(&self) -> bool {
-        let ending = matches!(self.join, JoinStatus::Finishing | JoinStatus::Detaching);
-        self.detached > 0 || ending
     }
 
     /// Returns true if the remaining children must be created as cancelled. They are no longer

@@ -36,8 +36,8 @@ pub enum EffectStatus {
         /// The round whose output is the receipt; `None` if the receipt has its own record.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         output_round: Option<u32>,
-        /// The number of its [`Confirmation`], if its step has an `undo`. Records that were
-        /// written before this field have none either way.
+        /// The number of its [`Confirmation`], if its step has an `undo`. If it is absent, only the
+        /// confirmation refers to the effect.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         confirmation: Option<u32>,
     },

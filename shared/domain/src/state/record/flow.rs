@@ -2,10 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Header, Phase, Record, StepState, is_zero};
+use super::{Header, Phase, StepState, is_zero};
 use crate::flow::{Contender, Exclusion, LimitId, Liveness, Rank, Slot, TaskPermit};
 use crate::ids::StepId;
-use crate::plan::StepPlan;
 use crate::time::Time;
 
 /// A step's position among those that wait for a worker or a limit.
@@ -74,31 +73,4 @@ impl Exclusion {
             (_, false) => Liveness::Ending,
         }
     }
-}
-
-impl Record {
-    /// Returns true if it contains a field that [`super::FLOW_FORMAT`] introduced.
-    pub(super) fn needs_flow_format(&self) -> bool {
-        match self {
-            Self::Header(it) => it.start_at.or(it.start_by).is_some() || !it.rank.is_default(),
-            Self::Meta(meta) => !meta.flow.is_empty(),
-            Self::Definition(step) => has_flow_control(&step.plan),
-            Self::Step(state) => state.flow.is_some(),
-            Self::Claim(claim) => claim.permit.is_some(),
-            Self::Inherited(step) => {
-                let mut added = step.result.iter().flat_map(|result| &result.added);
-                added.any(|added| has_flow_control(&added.definition.plan))
-            }
-            _ => false,
-        }
-    }
-}
-
-fn has_flow_control(step: &StepPlan) -> bool {
-    let child = step.uses.children().map(|children| &children.plan);
-    !step.limits.is_empty()
-        || step.priority.is_some()
-        || child.is_some_and(|plan| {
-            !plan.flow.is_empty() || plan.steps.iter().chain(&plan.finally).any(has_flow_control)
-        })
 }

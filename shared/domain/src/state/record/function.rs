@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Definition, LastFailure, Record, is_zero};
+use super::is_zero;
 use crate::ids::{Build, HandlerName, Principal, StepId};
-use crate::plan::StepPlan;
 
 /// The number of entries in one journal record. The unfinished chunk is rewritten with every call.
 pub const JOURNAL_CHUNK: u32 = 32;
@@ -213,7 +212,7 @@ pub struct Call {
     /// Whether cancelling it also ends its running attempt.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_interruptible: bool,
-    /// Only set in formats before 25.
+    /// What a closure had captured when it was stored. No new call sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub binds: Option<Box<super::Binds>>,
     /// Set if an inline call runs from stored data.
@@ -262,102 +261,4 @@ pub struct Rejection {
     pub by: Principal,
     /// The approver's note.
     pub note: Option<String>,
-}
-
-impl Record {
-    /// Returns true if it contains a field that [`super::BUILDS_FORMAT`] introduced.
-    pub(super) fn needs_builds_format(&self) -> bool {
-        let names_build = |step: &Definition| {
-            step.call.as_ref().is_some_and(|it| it.pins || !it.build.is_default())
-        };
-        let tracks_builds = |it: &FunctionState| {
-            !it.build.is_default()
-                || !it.incompatible.is_empty()
-                || it.repeated.is_some()
-                || it.offered_to.is_some()
-                || it.is_pinned
-        };
-        match self {
-            Self::Header(header) => header.mismatched > 0,
-            Self::Definition(step) => {
-                names_build(step)
-                    || step.undo_of.as_ref().is_some_and(|it| it.inherited_key.is_some())
-            }
-            Self::Effects(effects) => effects.values().any(|it| it.is_orphaned),
-            Self::Confirmation(confirmation) => confirmation.inherited_key.is_some(),
-            Self::Step(state) => {
-                state.has_changed
-                    || state.last.as_ref().is_some_and(|it| !it.build.is_default())
-                    || state.function.as_deref().is_some_and(tracks_builds)
-            }
-            Self::Inherited(step) => {
-                step.call.as_deref().is_some_and(names_build)
-                    || step.effects.values().any(|it| it.is_orphaned)
-            }
-            _ => false,
-        }
-    }
-
-    /// Returns true if it contains a field that [`super::FUNCTIONS_FORMAT`] introduced.
-    pub(super) fn needs_functions_format(&self) -> bool {
-        match self {
-            Self::Definition(step) => step.call.is_some() || runs_function(&step.plan),
-            Self::Step(state) => {
-                state.function.is_some() || state.position.is_some() || state.is_kept
-            }
-            Self::Inherited(step) => {
-                let mut added = step.result.iter().flat_map(|result| &result.added);
-                step.call.is_some()
-                    || step.journal.is_some()
-                    || added.any(|added| runs_function(&added.definition.plan))
-            }
-            _ => false,
-        }
-    }
-
-    /// Returns true if it contains a field that [`super::CLEANUP_FORMAT`] introduced.
-    pub(super) fn needs_cleanup_format(&self) -> bool {
-        match self {
-            Self::Header(header) => header.cleanups > 0 || !header.needs_cleanup.is_empty(),
-            Self::Definition(step) => {
-                has_versioned_call(step) || step.plan.id.is_cleanup() || has_encoding(&step.plan)
-            }
-            Self::Step(state) => {
-                let is_versioned =
-                    |it: &FunctionState| !it.runtime.is_default() || it.cleanup.is_some();
-                state.function.as_deref().is_some_and(is_versioned)
-                    || state.signal_at.is_some()
-                    || state.failure.as_deref().is_some_and(has_error_data)
-            }
-            Self::Inherited(step) => {
-                let failure = step.result.as_ref().and_then(|result| result.failure.as_ref());
-                step.call.as_deref().is_some_and(has_versioned_call)
-                    || failure.is_some_and(has_error_data)
-            }
-            _ => false,
-        }
-    }
-}
-
-fn has_versioned_call(step: &Definition) -> bool {
-    step.call.as_ref().is_some_and(|call| {
-        !call.runtime.is_default()
-            || call.cleanup.is_some()
-            || call.hint.is_some()
-            || call.is_cleanup
-            || call.is_interruptible
-    })
-}
-
-fn has_encoding(step: &StepPlan) -> bool {
-    step.encoding.is_some()
-        || step.uses.children().is_some_and(|it| it.plan.steps.iter().any(has_encoding))
-}
-
-fn has_error_data(failure: &LastFailure) -> bool {
-    failure.error.as_ref().is_some_and(|error| error.data.is_some())
-}
-
-fn runs_function(step: &StepPlan) -> bool {
-    step.function || step.uses.children().is_some_and(|it| it.plan.steps.iter().any(runs_function))
 }

@@ -148,8 +148,8 @@ impl Effect {
 }
 
 impl InheritedResult {
-    /// Returns true if the step had started a child task by then. Records that predate
-    /// `child_starts` can only compare times.
+    /// Returns true if the step had started a child task by then. Without
+    /// `child_starts`, it compares times.
     pub fn had_started(&self, child: &super::ChildPosition, created_at: Time) -> bool {
         let Some([restarted @ .., (end, _)]) = self.child_starts.as_deref() else {
             return self.status.settled_at().is_some_and(|at| created_at <= at);

@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::{CallKind, Definition, Record};
-use crate::plan::{ApprovalRequestPlan, EffectPlan, StepPlan, UndoPlan};
+use super::{CallKind, Definition};
+use crate::plan::{ApprovalRequestPlan, EffectPlan, UndoPlan};
 
 /// Declares that an inline call, such as an agent's tool, runs from stored data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,7 +20,7 @@ pub struct Covered {
     pub parameters: Option<Value>,
 }
 
-/// What formats before 25 stored about an inline call. Their requests and digests contain it.
+/// The captured values and the code of a closure. Its request and its digests contain them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Binds {
@@ -87,8 +87,8 @@ impl Definition {
         self.call.as_ref().is_some_and(|it| it.kind == CallKind::Inline && it.covers.is_none())
     }
 
-    /// Returns true for a closure or method that a format before 25 stored with an approval. It can
-    /// no longer run, so a named step with the same name may take its place.
+    /// Returns true for a closure or method that requires approval. It cannot run,
+    /// so a named step with the same name may take its place.
     pub(crate) fn needs_rewrite(&self) -> bool {
         let has_binds = self.call.as_ref().is_some_and(|call| call.binds.is_some());
         self.is_closure()
@@ -137,13 +137,6 @@ impl Definition {
             evidence.push("This action also uses application data that is not shown here.".into());
         }
     }
-
-    fn needs_policy_format(&self) -> bool {
-        let is_bound = |it: &super::Call| it.binds.is_some() || it.next_action.is_some();
-        self.original_policy.is_some()
-            || self.call.as_ref().is_some_and(is_bound)
-            || has_policy_fields(&self.plan)
-    }
 }
 
 /// Returns true if a default applies to a value. Its path has dots, and `*` for any key.
@@ -156,25 +149,5 @@ fn omits(value: &Value, path: &str) -> bool {
             fields.get(name).is_none_or(|it| !it.is_null() && omits(it, rest))
         }
         _ => true,
-    }
-}
-
-fn has_policy_fields(step: &StepPlan) -> bool {
-    let mut below = step.uses.children().into_iter().flat_map(|it| &it.plan.steps);
-    step.waives_approval
-        || !step.defaults.is_empty()
-        || !step.overrides.is_empty()
-        || below.any(has_policy_fields)
-}
-
-impl Record {
-    /// Returns true if an older program would ignore a changed policy, or what an approval covers.
-    pub(super) fn needs_policy_format(&self) -> bool {
-        match self {
-            Self::Header(header) => header.policy_changes > 0 || header.next_action.is_some(),
-            Self::Definition(step) => step.needs_policy_format(),
-            Self::Inherited(step) => step.call.as_ref().is_some_and(|it| it.needs_policy_format()),
-            _ => false,
-        }
     }
 }

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{Call, EffectClass, Effects, Key, Record, StepState, StepStatus};
+use super::{Call, EffectClass, Key, StepState};
 use crate::canonical::digest_hex;
 use crate::ids::{StepId, TaskId};
-use crate::state::hold::{Hold, HoldReason};
+use crate::state::hold::Hold;
 use crate::state::superseded::{RetryHold, SupersededEffect, shard_of_text};
 use crate::time::{Span, Time};
 
@@ -111,10 +111,6 @@ impl RetryKey {
         KeyHolder::new(&self.task, &self.step, &self.key)
     }
 
-    pub(crate) fn needs_shared_keys_format(&self) -> bool {
-        self.child_call.is_some() || self.summary.is_some() || self.hold.is_some()
-    }
-
     /// Returns the records that list it.
     pub(crate) fn records(&self) -> impl Iterator<Item = Key> {
         self.args.iter().chain([&self.request]).map(RequestId::record)
@@ -187,20 +183,12 @@ impl RequestId {
 }
 
 impl SupersededEffect {
-    pub(crate) fn needs_retry_keys_format(&self) -> bool {
-        self.is_retry || self.args_sha256.is_some()
-    }
-
     pub(crate) fn request_id(&self) -> RequestId {
         RequestId::new(&self.handler, &self.name, &self.request_sha256)
     }
 }
 
 impl Hold {
-    pub(crate) fn needs_retry_keys_format(&self) -> bool {
-        self.repeats.as_deref().is_some_and(SupersededEffect::needs_retry_keys_format)
-    }
-
     /// Returns true if the held call has the arguments of a failed one whose outcome was unknown.
     /// `keep` then gets the result from the provider, under the earlier key.
     pub fn may_be_retry(&self) -> bool {
@@ -233,56 +221,8 @@ impl Hold {
         ))
     }
 
-    pub(crate) fn needs_shared_keys_format(&self) -> bool {
-        self.has_retry_hold() || self.reason == HoldReason::CancelledCall
-    }
-
     /// Returns true if only an operator can tell a retry from a new request.
     pub(crate) fn has_retry_hold(&self) -> bool {
         self.repeats.as_ref().is_some_and(|it| it.retry_hold.is_some())
-    }
-}
-
-impl Record {
-    /// Returns true if it contains something that [`super::SHARED_KEYS_FORMAT`] introduced.
-    pub(super) fn needs_shared_keys_format(&self) -> bool {
-        match self {
-            Self::RetryKeys(keys) => keys.iter().any(RetryKey::needs_shared_keys_format),
-            Self::Header(header) => !header.lineage().key_sources.is_empty(),
-            Self::Definition(step) => {
-                step.is_guessed_replacement
-                    || step.call.as_ref().is_some_and(|it| it.cancellations > 0)
-            }
-            Self::Superseded(list) => {
-                list.effects.iter().any(|it| it.retry_hold.is_some())
-                    || list.children.iter().any(|it| it.is_guessed)
-            }
-            Self::Step(state) => {
-                let is_held = matches!(&state.status, StepStatus::Held { hold }
-                    if hold.needs_shared_keys_format());
-                is_held
-                    || state.cancellation.is_some()
-                    || state.function.as_ref().is_some_and(|it| it.cancellations > 0)
-            }
-            _ => false,
-        }
-    }
-
-    /// Returns true if it contains something that [`super::RETRY_KEYS_FORMAT`] introduced.
-    pub(super) fn needs_retry_keys_format(&self) -> bool {
-        let has_retry = |effects: &Effects| effects.values().any(|it| it.is_retry || it.is_moved());
-        match self {
-            Self::RetryKeys(_) => true,
-            Self::Header(header) => header.retry_keys > 0,
-            Self::Effects(effects) => has_retry(effects),
-            Self::Inherited(step) => has_retry(&step.effects),
-            Self::Superseded(list) => {
-                list.effects.iter().any(SupersededEffect::needs_retry_keys_format)
-            }
-            Self::Step(state) => {
-                matches!(&state.status, StepStatus::Held { hold } if hold.needs_retry_keys_format())
-            }
-            _ => false,
-        }
     }
 }

@@ -2,9 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Header, Phase, Record, StepStatus, is_zero};
+use super::{Header, Phase, is_zero};
 use crate::ids::{StepId, TaskId};
-use crate::state::hold::Hold;
 use crate::time::Time;
 
 /// Identifies a message.
@@ -87,41 +86,5 @@ impl Header {
     pub fn rewinding_turn(&self) -> Option<&Turn> {
         let is_cleaning_up = matches!(self.phase, Phase::Finally { .. });
         self.turn().filter(|_| self.lineage().is_collecting && !is_cleaning_up)
-    }
-}
-
-impl super::Lineage {
-    pub(crate) fn needs_mailbox_format(&self) -> bool {
-        self.turn.is_some() || self.conversation_budget.is_some()
-    }
-}
-
-impl Hold {
-    pub(crate) fn needs_mailbox_format(&self) -> bool {
-        self.task_key.is_some() || self.limit.as_ref().is_some_and(|it| it.of_conversation)
-    }
-}
-
-impl Record {
-    /// Returns true if it contains a field that [`super::MAILBOX_FORMAT`] introduced.
-    pub(super) fn needs_mailbox_format(&self) -> bool {
-        match self {
-            Self::Header(header) => header.lineage().needs_mailbox_format(),
-            Self::Meta(meta) => meta.flow.needs_mailbox_format(),
-            Self::Definition(step) => {
-                step.call.as_ref().is_some_and(|call| call.turn.is_some())
-                    || step
-                        .plan
-                        .uses
-                        .children()
-                        .is_some_and(|it| it.plan.flow.needs_mailbox_format())
-            }
-            Self::Step(state) => {
-                state.message.is_some()
-                    || matches!(&state.status, StepStatus::Held { hold }
-                        if hold.needs_mailbox_format())
-            }
-            _ => false,
-        }
     }
 }

@@ -14,7 +14,6 @@ use standfast_domain::rules::Submission;
 use standfast_domain::rules::permissions::{Identity, Permission};
 use standfast_domain::schedule::{Calendar, Creator, RunOutcome, Schedule};
 use standfast_domain::state::index::{SEPARATOR, time_key};
-use standfast_domain::state::record::{FLOOR_FORMAT, FLOW_FORMAT, MAILBOX_FORMAT};
 use standfast_domain::time::{Span, Time};
 
 use super::templates::{SCHEDULE, evaluate_input, run_body};
@@ -353,14 +352,7 @@ impl Automation<'_> {
         let commit =
             commit.change_indexes(removed).change_indexes(new.into_iter().map(IndexChange::add));
         let commit = match after {
-            Some(schedule) => {
-                let format = match schedule {
-                    Schedule { declaration: Some(_), .. } => FLOOR_FORMAT,
-                    Schedule { key_owner: None, owner: None, .. } => FLOW_FORMAT,
-                    _ => MAILBOX_FORMAT,
-                };
-                commit.put(field(name), versioned::encode(format, schedule))
-            }
+            Some(schedule) => commit.put(field(name), versioned::encode(schedule)),
             None => commit.remove(field(name)),
         };
         self.engine.commit_raw(commit).await

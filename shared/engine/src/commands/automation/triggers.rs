@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
 use serde::{Deserialize, Serialize};
@@ -12,7 +11,6 @@ use standfast_domain::ids::Principal;
 use standfast_domain::plan::trigger::{EventSource, SignatureScheme, TriggerSpec, read_trigger};
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::schedule::{Creator, Target};
-use standfast_domain::state::record::{FLOW_FORMAT, MAILBOX_FORMAT};
 
 use super::signatures::standard_key;
 use super::templates::EVENT;
@@ -26,8 +24,6 @@ use crate::{EngineError, RequestError, retry_on_conflict};
 const FIELD: &str = "triggers";
 /// An empty record that is written with it, so that an event can check a cached copy cheaply.
 const VERSION_FIELD: &str = "triggers-version";
-/// How long that check suffices. Older versions of Standfast do not write the record.
-const CACHE_AGE_MAX: Duration = Duration::from_secs(5);
 /// The maximum number of triggers per installation. Most have a quorum queue and a channel.
 const TRIGGERS_MAX: usize = 200;
 /// The keys of a task, which can only be evaluated once a message supplies its input.
@@ -52,7 +48,6 @@ pub type Triggers = BTreeMap<String, Trigger>;
 pub(crate) struct TriggerCache {
     triggers: Arc<Triggers>,
     version: Option<CommitId>,
-    read_at: Duration,
 }
 
 impl Trigger {
@@ -77,13 +72,6 @@ impl Trigger {
             EventSource::Queue { queue } => Some(MessageSource::External(queue.clone())),
             EventSource::Webhook { .. } => None,
         }
-    }
-
-    fn format(&self) -> u32 {
-        let TriggerSpec { unwrap, id, signal, .. } = &self.spec;
-        let is_plain =
-            unwrap.is_none() && id.is_none() && signal.is_none() && self.key_owner.is_none();
-        if is_plain && self.binding().is_some() { FLOW_FORMAT } else { MAILBOX_FORMAT }
     }
 
     /// Creates the trigger that a definition stands for, given the existing ones.
@@ -146,18 +134,15 @@ impl Automation<'_> {
     pub async fn triggers(&self) -> Result<Arc<Triggers>, EngineError> {
         let [stored] =
             self.engine.load_stored(Scope::Installation, [VERSION_FIELD.to_owned()]).await?;
-        let (version, read_at) = (stored.map(|it| it.version), self.engine.clock().monotonic());
+        let version = stored.map(|it| it.version);
         let cached = self.engine.trigger_cache().clone();
-        if let Some(cached) =
-            cached.filter(|it| it.version == version && read_at < it.read_at + CACHE_AGE_MAX)
-        {
+        if let Some(cached) = cached.filter(|it| it.version == version) {
             return Ok(cached.triggers);
         }
         let triggers: Arc<Triggers> = Arc::new(
             self.engine.load_shared(Scope::Installation, FIELD).await?.0.unwrap_or_default(),
         );
-        *self.engine.trigger_cache() =
-            Some(TriggerCache { triggers: triggers.clone(), version, read_at });
+        *self.engine.trigger_cache() = Some(TriggerCache { triggers: triggers.clone(), version });
         Ok(triggers)
     }
 
@@ -268,10 +253,9 @@ impl Automation<'_> {
             let mut all: Triggers = stored.unwrap_or_default();
             let existed = all.remove(name).is_some();
             all.extend(trigger.map(|trigger| (name.to_owned(), trigger.clone())));
-            let format = all.values().map(Trigger::format).max().unwrap_or(FLOW_FORMAT);
             let commit = self.engine.new_commit(Scope::Installation).guard(FIELD, version);
-            let commit = commit.put(FIELD, versioned::encode(format, &all));
-            let commit = commit.put(VERSION_FIELD, versioned::encode(FLOW_FORMAT, &()));
+            let commit = commit.put(FIELD, versioned::encode(&all));
+            let commit = commit.put(VERSION_FIELD, versioned::encode(&()));
             Ok(self.engine.commit_raw(commit).await?.then_some(existed))
         })
         .await

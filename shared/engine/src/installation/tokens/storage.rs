@@ -26,7 +26,7 @@ pub struct AccessToken {
     /// A public ID that does not reveal the secret.
     pub id: String,
     pub principal: Principal,
-    /// Older records store a single role as `role`.
+    /// A record may store a single one as `role`.
     #[serde(deserialize_with = "one_or_more", alias = "role")]
     pub roles: BTreeSet<Role>,
     /// The groups that the token acts as.
@@ -69,7 +69,7 @@ impl AccessToken {
     }
 }
 
-/// Deserialises a set of roles, or the single role of an older record.
+/// Deserialises a set of roles, or a single role.
 fn one_or_more<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeSet<Role>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
@@ -88,8 +88,7 @@ fn one_or_more<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeSet<Role>, D::
 pub(super) struct TokenCount {
     pub made: u64,
     pub alive: u64,
-    /// False if an earlier release created the first token. That revoked the scoped tokens of the
-    /// local user, and they must stay revoked.
+    /// False if creating the first token has revoked the scoped tokens of the local user.
     #[serde(default)]
     pub keeps_local_grants: bool,
 }

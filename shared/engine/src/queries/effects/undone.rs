@@ -41,8 +41,8 @@ pub(crate) async fn undo_times(
     Ok(runs.iter().map(|run| run.as_ref().and_then(succeeded_at)).collect())
 }
 
-/// Finds the confirmation numbers of earlier generations, and of side effects that older versions
-/// stored without one.
+/// Finds the confirmation numbers of the side effects that do not store one, such as earlier
+/// generations.
 async fn earlier_numbers(
     engine: &Engine,
     base: &TaskRecords,

@@ -49,7 +49,7 @@ pub(crate) async fn by_addressee(
         Groups::Named(groups) => own.extend(groups.iter().map(approver_index)),
         Groups::All => own.push(GROUP_HOLDS.to_owned()),
     }
-    let answerable = HoldReason::ALL.iter().filter(|reason| reason.facts().ended_by.is_none());
+    let answerable = reasons.iter().filter(|reason| reason.facts().ended_by.is_none());
     let held: Vec<String> = answerable.copied().map(held_index).collect();
     let wanted: Vec<String> = reasons.iter().copied().map(held_index).collect();
     let counted =
@@ -59,13 +59,12 @@ pub(crate) async fn by_addressee(
     for (partition, counts) in Partition::all().zip(counts.chunks(counted.len())) {
         let [asked, for_operators, parents, by_reason @ ..] = counts else { continue };
         let source = |index: &String| HoldSource::new(partition, index);
-        let wanted_counts = held.iter().zip(by_reason).filter(|(it, _)| wanted.contains(it));
-        let wanted_count: u64 = wanted_counts.map(|(_, count)| count).sum();
+        let wanted_count: u64 = by_reason.iter().sum();
         if wanted_count == 0 {
             continue;
         }
-        // Either some holds are older than the indexes by addressee, or the reasons are selective.
-        if *asked != by_reason.iter().sum::<u64>() || wanted_count <= asked / 2 {
+        // The reasons are selective, so their indexes are the shorter ones.
+        if wanted_count <= asked / 2 {
             sources.extend(wanted.iter().map(source));
             continue;
         }

@@ -1,7 +1,8 @@
 //! The expected content of a record according to the event log.
 
 use standfast_domain::state::lease::LeaseState;
-use standfast_domain::state::record::{EffectStatus, Effects, Header, Key, Record};
+use standfast_domain::state::record::{Header, Key, Record};
+use standfast_domain::state::upgrade;
 
 use super::log_fold::LogFold;
 
@@ -39,34 +40,14 @@ pub(super) fn expected_record(
     key: &Key,
     found: Option<&Record>,
 ) -> Option<Record> {
-    Some(match log.view.get(key).ok().flatten()?.clone() {
-        Record::Header(header) => Record::Header(with_envelope(header, log, found)),
-        Record::Effects(effects) => Record::Effects(as_numbered(effects, found)),
+    let replayed = match log.view.get(key).ok().flatten()?.clone() {
+        Record::Header(header) => {
+            Record::Header(Header { next_event: log.next, hash: log.hash.clone(), ..header })
+        }
         Record::Lease(lease) => Record::Lease(as_claimed(lease, found)),
         other => other,
-    })
-}
-
-fn with_envelope(header: Header, log: &LogFold<'_>, found: Option<&Record>) -> Header {
-    let (next_event, hash) = (log.next, log.hash.clone());
-    let header = Header { next_event, hash, ..header };
-    let Some(Record::Header(found)) = found else { return header };
-    // Events that predate these counters do not update them.
-    Header { attempts_lost: found.attempts_lost, people_ms: found.people_ms, ..header }
-}
-
-/// Removes the confirmation numbers that the stored record lacks because it predates them.
-fn as_numbered(mut effects: Effects, found: Option<&Record>) -> Effects {
-    let Some(Record::Effects(found)) = found else { return effects };
-    for (name, effect) in &mut effects {
-        if let Some(EffectStatus::Confirmed { confirmation: None, .. }) =
-            found.get(name).map(|found| &found.status)
-            && let EffectStatus::Confirmed { confirmation, .. } = &mut effect.status
-        {
-            *confirmation = None;
-        }
-    }
-    effects
+    };
+    Some(upgrade::as_stored(replayed, found))
 }
 
 /// Copies the fields that derive from claims and descendants, which are not in the log.

@@ -72,8 +72,7 @@ impl From<DecodeError> for RecordDamage {
                 Self { reason: format!("cannot be decoded: {reason}"), is_replaceable: true }
             }
             DecodeError::Newer { found, .. } => {
-                let reason = format!("has format {found}, which this version does not support");
-                Self { reason, is_replaceable: false }
+                Self { reason: found.to_string(), is_replaceable: false }
             }
         }
     }

@@ -113,7 +113,7 @@ impl<'e> TaskCheck<'e> {
         Ok(())
     }
 
-    /// Compares the artifact lists with the success events. Older events do not say which artifacts
+    /// Compares the artifact lists with the success events. An event may not say which artifacts
     /// are directory archives, so the lists cannot be repaired.
     async fn check_artifacts(&mut self) -> Result<(), EngineError> {
         let logged: Vec<StepId> = self.log.artifacts.keys().cloned().collect();

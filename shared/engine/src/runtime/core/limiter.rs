@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use standfast_domain::commit::{Commit, CommitId, Scope, StoredRecord};
 use standfast_domain::flow::{Limit, LimitId, LimitRequest, Rank, Terms, Ticket, Waiter};
-use standfast_domain::state::record::FLOW_FORMAT;
 use standfast_domain::time::{Span, Time};
 use tokio::sync::{mpsc, oneshot};
 
@@ -276,5 +275,5 @@ pub(crate) fn load_request(id: &LimitId) -> LoadRequest {
 }
 
 fn encode(limit: &Limit) -> Vec<u8> {
-    versioned::encode(FLOW_FORMAT, limit)
+    versioned::encode(limit)
 }

@@ -12,7 +12,7 @@ use standfast_domain::ids::{Partition, Queue, TaskId};
 use standfast_domain::plan::Uses;
 use standfast_domain::rules::Submission;
 use standfast_domain::state::index::throttled_index;
-use standfast_domain::state::record::{FLOW_FORMAT, Key};
+use standfast_domain::state::record::Key;
 
 use super::Engine;
 use crate::ports::MEMORY_PERCENT_MAX;
@@ -113,7 +113,7 @@ impl Engine {
             let mut settings: QueueSettings = stored.unwrap_or_default();
             change(&mut settings);
             let commit = self.new_commit(Scope::Installation).guard(FIELD, version);
-            let mut commit = commit.put(FIELD, versioned::encode(FLOW_FORMAT, &settings));
+            let mut commit = commit.put(FIELD, versioned::encode(&settings));
             commit.may_exceed_limit = true;
             Ok::<_, EngineError>(self.commit_raw(commit).await?.then_some(settings))
         });

@@ -10,7 +10,7 @@ use standfast_domain::ids::{PARTITIONS, Principal, TaskId, TaskKind};
 use standfast_domain::plan::flow::TaskFlow;
 use standfast_domain::rules::flow::FlowCommand;
 use standfast_domain::rules::{Command, Submission};
-use standfast_domain::state::record::{FLOW_FORMAT, Header, Key, Meta, Record, StopMode};
+use standfast_domain::state::record::{Header, Key, Meta, Record, StopMode};
 
 use super::Engine;
 use crate::ports::crash;
@@ -197,7 +197,7 @@ impl Engine {
             let is_stored = match &admission {
                 Admission::Owns(state) if status.state.as_ref() != Some(state) => {
                     let commit = self.new_commit(key.scope()).guard(&*key.field, status.version);
-                    let bytes = versioned::encode(FLOW_FORMAT, state);
+                    let bytes = versioned::encode(state);
                     self.commit_raw(commit.put(&*key.field, bytes)).await?
                 }
                 Admission::Owns(_) | Admission::Lost(_) => true,

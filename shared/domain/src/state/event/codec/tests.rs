@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::ids::Principal;
+use crate::state::event::Change;
+use crate::state::format::{FORMAT, NewerFormat};
 use crate::time::Time;
 
 fn log() -> Vec<Vec<u8>> {
@@ -35,7 +37,7 @@ fn the_sequence_number_is_derived_from_the_position_in_the_log() {
     let stored = decode_event(3, &log[3]).unwrap();
     assert_eq!((stored.event.sequence, stored.commit), (3, CommitId(1)));
     let text = String::from_utf8(log[3].clone()).unwrap();
-    let head = format!("0000000000000001{}1 ", stored.hash);
+    let head = format!("0000000000000001{}{FORMAT} ", stored.hash);
     let json = r#"{"at":7,"actor":"service:standfast","type":"roots_opened","chunk":1}"#;
     assert_eq!(text, head + json);
 }
@@ -65,20 +67,22 @@ fn swapped_removed_or_duplicated_events_break_the_hash_chain() {
     }
 }
 
-#[test]
-fn an_event_with_a_newer_format_is_rejected() {
-    let text = String::from_utf8(log().remove(0)).unwrap();
-    let found = FORMAT + 1;
-    let later = text.replacen("1 {", &format!("{found} {{"), 1);
-    let error = decode_event(0, later.as_bytes()).unwrap_err();
-    assert_eq!(error, DecodeError::Newer { field: "event 0".to_owned(), found });
+fn with_format(event: &[u8], format: u32) -> Vec<u8> {
+    let text = str::from_utf8(event).unwrap();
+    text.replacen(&format!("{FORMAT} {{"), &format!("{format} {{"), 1).into_bytes()
 }
 
 #[test]
-fn a_timers_resumed_event_has_format_2() {
-    let change = Change::TimersResumed { left: 0 };
-    let event = Event { sequence: 0, at: Time(7), actor: Principal::system(), change };
-    let (bytes, hash) = encode_event(&event, CommitId(0), FIRST_HASH);
-    assert!(String::from_utf8_lossy(&bytes).contains(&format!("{hash}2 {{")));
-    assert_eq!(decode_event(0, &bytes).unwrap().event, event);
+fn a_log_may_mix_formats() {
+    let mixed = Vec::from_iter(log().iter().zip([1, 9, 25, 26]).map(|(it, n)| with_format(it, n)));
+    assert_ne!(mixed, log());
+    assert_eq!(first_fault(&mixed), None);
+    assert_eq!(decode_event(0, &mixed[0]), decode_event(0, &log()[0]));
+}
+
+#[test]
+fn an_event_with_a_newer_format_is_rejected() {
+    let error = decode_event(0, &with_format(&log()[0], FORMAT + 1)).unwrap_err();
+    let found = NewerFormat(FORMAT + 1);
+    assert_eq!(error, DecodeError::Newer { field: "event 0".to_owned(), found });
 }

@@ -1,20 +1,22 @@
-//! Guards for forks that earlier versions have created. Their events must replay unchanged, so
-//! their records cannot be migrated.
+//! Marks the ledger entries that forks and restarted child tasks copied before format 14.
+//!
+//! Stored events must replay unchanged, so an entry is marked by a new event when that matters.
 
-use super::definitions;
 use crate::error::DecideError;
-use crate::ids::{StepId, TaskId};
-use crate::rules::decision::Decision;
+use crate::ids::StepId;
 use crate::state::event::{Change, Collected, LineageChange, RepeatDecided};
 use crate::state::record::{EffectClass, Key, MAIN_EFFECT, Phase, Record, sender_of};
 use crate::state::superseded::{Match, SupersededEffect, shard_of};
 use crate::state::view::View;
 
 /// Sets `is_copied` on the ledger entries that share their step, name and generation with an effect
-/// that the decision changes. Its events would otherwise remove those entries too.
-pub(crate) fn mark_copied_effects(view: &View, decision: &mut Decision) -> Result<(), DecideError> {
+/// that a decision changes. Its events would otherwise remove those entries too.
+pub(crate) fn mark_copied_effects(
+    view: &View,
+    changes: &mut Vec<Change>,
+) -> Result<(), DecideError> {
     let mut collisions = Collisions { view, marked: Vec::new() };
-    for change in &mut decision.changes {
+    for change in &mut *changes {
         if let Change::RepeatDecided(RepeatDecided { earlier, .. }) = change {
             earlier.is_copied |= earlier.ledger.is_none() && is_unmarked_copy(view, earlier)?;
         }
@@ -22,7 +24,7 @@ pub(crate) fn mark_copied_effects(view: &View, decision: &mut Decision) -> Resul
     }
     if !collisions.marked.is_empty() {
         let collected = Collected { effects: collisions.marked, ..Collected::default() };
-        decision.changes.insert(0, LineageChange::EffectsCollected(collected).into());
+        changes.insert(0, LineageChange::EffectsCollected(collected).into());
     }
     Ok(())
 }
@@ -124,54 +126,4 @@ fn is_unmarked_copy(view: &View, entry: &SupersededEffect) -> Result<bool, Decid
     let own = view.effects(&entry.step)?.remove(&entry.name);
     Ok(own.is_none_or(|it| it.key(view.task(), &entry.step, &entry.name) != entry.key)
         && view.match_of(entry)? != Some(Match::Taken))
-}
-
-/// Returns the confirmed effects of a task's steps.
-pub fn confirmed_effects(task: &View) -> Result<Vec<SupersededEffect>, DecideError> {
-    let steps = Vec::from_iter(definitions(task)?.into_iter().map(|it| it.plan.id.clone()));
-    let mut effects = task.work_of(&steps)?.effects;
-    effects.retain(|it| it.receipt.is_some());
-    Ok(effects)
-}
-
-/// Returns those effects of a fork's checkpoint whose results it has kept without a record of the
-/// request. This happened if the source had run their steps again before the fork.
-pub fn unrecorded_effects(
-    fork: &View,
-    at_checkpoint: &[SupersededEffect],
-) -> Result<Vec<SupersededEffect>, DecideError> {
-    fork.require(at_checkpoint.iter().map(|it| Key::Inherited(it.step.clone())))?;
-    let mut missing = Vec::new();
-    for effect in at_checkpoint {
-        if let Some(kept) = fork.inherited(&effect.step)?.filter(|it| it.result.is_some())
-            && kept.effects.values().all(|it| it.sent_sha256() != effect.request_sha256)
-        {
-            missing.push(effect.clone());
-        }
-    }
-    if let Some(Record::Superseded(list)) = fork.get(&Key::InheritedEffects)? {
-        missing.retain(|effect| {
-            list.effects.iter().all(|it| it.request_sha256 != effect.request_sha256)
-        });
-    }
-    Ok(missing)
-}
-
-/// Explains why a fork cannot run again, unless its source has undone the `unrecorded` effects.
-pub fn describe_unrecorded(
-    source: &View,
-    unrecorded: &[SupersededEffect],
-) -> Result<Option<String>, DecideError> {
-    let undone = source.undone_entries(unrecorded)?;
-    let missing = unrecorded.iter().find(|it| !undone.contains(&it.key));
-    Ok(missing.map(|effect| describe_missing(effect, source.task())))
-}
-
-fn describe_missing(effect: &SupersededEffect, source: &TaskId) -> String {
-    format!(
-        "an earlier version of Standfast left it without the side effect of step `{}`, which \
-         could be repeated; fork task {source} again, but note that the new fork will not know \
-         the effects that this one has sent",
-        effect.step
-    )
 }

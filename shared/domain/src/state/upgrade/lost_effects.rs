@@ -6,16 +6,16 @@
 
 use std::collections::BTreeSet;
 
-use super::View;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::state::record::{Effect, Key, Record, sender_of};
 use crate::state::superseded::{SHARDS, Sender, SupersededEffect};
+use crate::state::view::View;
 
 impl View {
     /// Returns the entries that a task's ledger may have lost. They have a `sender`, so a decision
     /// about one is recorded as a match and needs no entry in the ledger.
-    pub(super) fn lost_entries(
+    pub(in crate::state) fn lost_entries(
         &self,
         task: &TaskId,
         is_wanted: impl Fn(&SupersededEffect) -> bool,
