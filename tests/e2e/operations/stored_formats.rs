@@ -4,6 +4,7 @@
 //! written by the first version with that format. Never change a sample; add one for each format.
 
 mod data_directories;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

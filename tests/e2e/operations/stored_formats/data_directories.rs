@@ -230,6 +230,20 @@ async fn a_task_keeps_its_slot_and_its_approval_in_a_data_directory_in_format_25
     }
 }
 
+#[tokio::test]
+async fn an_approved_function_continues_from_a_data_directory_in_format_26() {
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path();
+    let _processes = serve_refunds(directory, "format-26").await;
+    let run = |arguments: &[&str]| output_text(&binary::run(directory, arguments));
+    let page = binary::run_json(directory, &["list"], &[0]);
+    let task = page["tasks"][0]["id"].as_str().unwrap();
+    run(&["approve", task, "--yes"]);
+    let result: Value = serde_json::from_str(&run(&["result", task])).unwrap();
+    assert_eq!(result, json!(["100 paid by the old build", "900 paid by the new build"]));
+    assert!(run(&["verify", task]).contains("the hash chain is intact"));
+}
+
 /// Starts a server on a copy of a sample, and the sample's worker.
 async fn serve_refunds(directory: &Path, format: &str) -> impl Sized {
     copy_folder(&sample(&format!("{format}/embedded")), &directory.join(".standfast"));

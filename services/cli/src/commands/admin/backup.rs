@@ -6,6 +6,7 @@ use std::sync::Arc;
 use clap::Args;
 use standfast_domain::time::Time;
 use standfast_engine::blobs::{Backup, BackupError, BlobStore, Manifest};
+use standfast_engine::installation::Installation;
 use standfast_engine::installation::transfer::{
     Transfer, TransferError, copy_live, installation_of,
 };
@@ -165,6 +166,8 @@ pub async fn restore(
     backup.restore(&manifest, &copy.join(STORE_FILE), &blobs).await.map_err(failure)?;
     let source = Arc::new(stores::folder(copy).await?);
     let engine = stores::start(source.clone());
+    // Marks the copy, because an older version could not read that it is in recovery mode.
+    Installation::open(&engine).await.map_err(stores::failure)?;
     let entered =
         engine.enter_recovery("a backup was restored", manifest.taken_at, now(&*target).await?);
     entered.await.map_err(stores::failure)?;

@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 use standfast_domain::ids::Principal;
+use standfast_domain::state::format::FORMAT;
 use standfast_domain::time::Span;
 use standfast_engine::Engine;
 use standfast_engine::blobs::{BlobError, BlobStore};
@@ -281,7 +282,10 @@ async fn revoke(args: RevokeArgs) -> Result<Exit, CliError> {
 }
 
 async fn log_revocation(engine: &Engine, url: &str) -> Result<(), BlobError> {
-    let blobs = BlobStore::check_shared(engine, url, &Installation::open(engine).await?.id).await?;
+    // This command must not upgrade an installation. Its own servers log the revocation.
+    let found = Installation::find(engine.store()).await?;
+    let Some(installation) = found.filter(|it| it.format == FORMAT) else { return Ok(()) };
+    let blobs = BlobStore::check_shared(engine, url, &installation.id).await?;
     engine.start_recovery_log(&blobs).await;
     let logged = engine.log_revocations().await;
     engine.flush_recovery_log().await;
