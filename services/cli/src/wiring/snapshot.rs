@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use standfast_api::{SNAPSHOT_PATH, SnapshotFn};
+use standfast_engine::installation::Installation;
 use standfast_protocol::problem::Problem;
 use standfast_stores::redb::RedbStore;
 
@@ -41,5 +42,6 @@ pub fn handler(store: Arc<RedbStore>) -> SnapshotFn {
 }
 
 async fn copy(store: &RedbStore, to: PathBuf) -> Result<(), CliError> {
+    Installation::find(store).await.map_err(stores::failure)?; // refuses a newer format
     store.snapshot(&stores::folder(to).await?).await.map_err(|error| stores::failure(error.into()))
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::ids::{Principal, StepId, TaskId};
-use crate::plan::Plan;
+use crate::plan::{Plan, StepPlan};
 use crate::rules::Submission;
 use crate::rules::permissions::Groups;
 use crate::state::ceiling::Ceiling;
