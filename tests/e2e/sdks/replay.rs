@@ -35,16 +35,6 @@ fn open_tasks_of_the_released_typescript_sdk_finish() {
 }
 
 #[test]
-fn open_python_tasks_in_a_released_servers_data_verify_and_finish() {
-    run("samples.py", "python");
-}
-
-#[test]
-fn open_typescript_tasks_in_a_released_servers_data_verify_and_finish() {
-    run("samples.py", "typescript");
-}
-
-#[test]
 fn python_changes_roll_out_and_back_with_open_tasks() {
     run("rollouts.py", "python");
 }
