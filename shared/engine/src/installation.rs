@@ -89,7 +89,12 @@ async fn identity(store: &dyn Store) -> Result<Option<StoredRecord>, StoreError>
     Ok(store.load(&[load]).await?.1.into_iter().flatten().flatten().next())
 }
 
-fn check(bytes: &[u8]) -> Result<Installation, EngineError> {
+/// Returns the ID in an `installation` record, which is the only part that never changes.
+pub(crate) fn id_in(bytes: &[u8]) -> Option<String> {
+    serde_json::from_slice(bytes).ok().map(|it: Installation| it.id)
+}
+
+pub(crate) fn check(bytes: &[u8]) -> Result<Installation, EngineError> {
     if bytes == INCOMPLETE_COPY {
         let reason = "an export, import or restore into this store has not finished; run it again";
         return Err(StoreError::Corrupt(reason.to_owned()).into());

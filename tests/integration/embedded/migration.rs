@@ -10,17 +10,19 @@ use standfast_brokers::in_process::InProcessBroker;
 use standfast_domain::commit::{Scope, StoredRecord};
 use standfast_domain::ids::Partition;
 use standfast_domain::state::format::FORMAT;
+use standfast_engine::blobs::BlobStore;
 use standfast_engine::installation::{Installation, migration};
 use standfast_engine::ports::{BATCH_MAX, IndexRange, ListableStore, Store};
 use standfast_engine::runtime::time::{SystemClock, SystemRandom};
 use standfast_engine::{Engine, EngineError};
 use standfast_stores::redb::RedbStore;
 use standfast_tests::hooked_store::HookedStore;
+use standfast_tests::wait;
 
 use super::submissions::DyingProcess;
 
-/// Samples, with the indexes that lack entries of their open tasks, and how many.
-const SAMPLES: [(u32, &[(&str, usize)]); 3] = [(1, &[]), (4, &[]), (9, &[])];
+/// The format of a sample, an index that it lacks, and its number of holds or functions.
+const SAMPLES: [(u32, &str, usize); 3] = [(1, "asked", 3), (4, "asked", 3), (9, "functions", 2)];
 
 /// Everything in a store.
 #[derive(Debug, Default, PartialEq)]
@@ -77,15 +79,12 @@ async fn migrated(format: u32) -> Contents {
 
 #[tokio::test]
 async fn a_migration_only_marks_the_installation_and_adds_the_missing_entries() {
-    for (format, expected) in SAMPLES {
-        let (mut before, mut after) =
-            (contents(&copy_of_sample(format).1).await, migrated(format).await);
-        let mut added = BTreeMap::<String, usize>::new();
-        for (index, _) in after.entries.extract_if(.., |entry| !before.entries.contains(entry)) {
-            *added.entry(index).or_default() += 1;
-        }
-        let added = Vec::from_iter(added.iter().map(|(index, count)| (index.as_str(), *count)));
-        assert_eq!(added, expected, "format {format}");
+    for (format, index, count) in SAMPLES {
+        let mut before = contents(&copy_of_sample(format).1).await;
+        let mut after = migrated(format).await;
+        let added = Vec::from_iter(after.entries.extract_if(.., |it| !before.entries.contains(it)));
+        assert!(added.iter().all(|(name, _)| name.starts_with(index)), "{added:?}");
+        assert_eq!(added.iter().filter(|(name, _)| name == index).count(), count, "{added:?}");
         before.installation["format"] = json!(FORMAT);
         assert_eq!(after, before, "format {format}");
     }
@@ -93,7 +92,7 @@ async fn a_migration_only_marks_the_installation_and_adds_the_missing_entries() 
 
 #[tokio::test]
 async fn a_migration_that_dies_at_any_commit_is_finished_by_the_next_start() {
-    for (format, _) in SAMPLES {
+    for (format, ..) in SAMPLES {
         let expected = migrated(format).await;
         for silent in [false, true] {
             for commit in 1.. {
@@ -112,7 +111,7 @@ async fn a_migration_that_dies_at_any_commit_is_finished_by_the_next_start() {
 
 #[tokio::test]
 async fn processes_that_start_together_all_see_a_finished_migration() {
-    for (format, _) in SAMPLES {
+    for (format, ..) in SAMPLES {
         let (expected, (_directory, store)) = (migrated(format).await, copy_of_sample(format));
         let process = async |_| {
             start(store.clone()).await.unwrap();
@@ -132,4 +131,22 @@ async fn a_damaged_task_does_not_stop_the_migration() {
     let after = contents(&store).await;
     assert_eq!(after.installation, migrated(9).await.installation);
     assert_eq!(after.entries.iter().filter(|(index, _)| index == "functions").count(), 1);
+}
+
+#[tokio::test]
+async fn a_running_process_pauses_once_a_newer_version_has_started() {
+    let (directory, store) = copy_of_sample(9);
+    let engine = engine(store.clone());
+    let id = Installation::open(&engine).await.unwrap().id;
+    let url = directory.path().join("blobs").display().to_string();
+    engine.start_recovery_log(&BlobStore::open(&url, &id).await.unwrap()).await;
+    migration::finish(&engine).await.unwrap();
+    assert_eq!(engine.store_status().unverified, None);
+
+    let mut newer = contents(&store).await.installation;
+    newer["format"] = json!(FORMAT + 1);
+    let commit = engine.new_commit(Scope::Installation).put("installation", newer.to_string());
+    engine.commit_raw(commit).await.unwrap();
+    let why = wait::until("the next check", async || engine.store_status().unverified).await;
+    assert!(why.contains("upgrade Standfast") && !engine.store_status().is_data_lost, "{why}");
 }

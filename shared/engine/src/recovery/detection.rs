@@ -19,8 +19,8 @@ const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct Detector {
-    /// The installation's record at the first check.
-    installation: Option<Vec<u8>>,
+    /// The installation's ID at the first check, if it had one.
+    installation: Option<Option<String>>,
     /// The generation and monotonic time at which the store last matched the log.
     compared: Option<(u64, Duration)>,
 }
@@ -74,8 +74,8 @@ impl Detector {
         let [identity, recovery] = engine.load_stored(Scope::Installation, fields).await?;
         let recovery: Option<Recovery> =
             recovery.map(|it| versioned::decode(FIELD, &it.bytes)).transpose()?;
-        let identity = identity.map(|it| it.bytes).unwrap_or_default();
-        let is_data_lost = *self.installation.get_or_insert(identity.clone()) != identity;
+        let id = identity.as_ref().and_then(|it| installation::id_in(&it.bytes));
+        let is_data_lost = *self.installation.get_or_insert(id.clone()) != id;
         let found = found.insert(Findings {
             generation,
             stage: recovery.as_ref().map(|it| it.stage),
@@ -86,6 +86,8 @@ impl Detector {
             self.compared = None;
             return Ok(());
         }
+        // If a newer version has started, this process sends no more effects.
+        identity.map(|it| installation::check(&it.bytes)).transpose()?;
         let now = engine.clock().monotonic();
         self.compared.take_if(|(checked, at)| {
             state.needs_full_check.swap(false, Ordering::Relaxed)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import json
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import Any, TypeVar, cast
 
 from typing_extensions import Self
@@ -14,15 +14,12 @@ from .._codec import Channel, dumps, encode, pack
 from .._delegation import NO_DELEGATION, Delegation
 from .._transport.endpoint import Target
 from .._transport.session import RESPONSE_SECONDS, Call, path
-from ..errors import ApiError, StandfastError
+from ..errors import StandfastError
 from ..types import Json
 from .connections import Connections
 from .delegating import binds_at_call, resolve
-from .plans import (
-    task_id,
-)
+from .plans import task_id
 from .results import timed_out
-from .submissions import batch_item
 
 T = TypeVar("T")
 
@@ -41,7 +38,7 @@ def _get(*segments: str, **params: Any) -> Call:
 def _field(value: Any, name: str) -> Any:
     if name == "payload":
         return pack(value, Any, name, Channel.EXTERNAL)
-    if name in ("input", "output", "receipt"):
+    if name in ("input", "inputs", "output", "receipt"):
         # This refuses secrets. Its result would escape the markers of an edited, stored value.
         pack(value, Any, name)
     return encode(value, name)
@@ -50,6 +47,19 @@ def _field(value: Any, name: str) -> Any:
 def _post(*segments: str, **fields: Any) -> Call:
     body = {name.rstrip("_"): _field(value, name) for name, value in _given(**fields).items()}
     return Call("POST", path(*segments), dumps(body))
+
+
+def _delete(*segments: str) -> Call:
+    return Call("DELETE", path(*segments))
+
+
+def _accumulate(total: Json, page: Json) -> None:
+    """Adds a page's counts and lists to the total. Strings keep their first value."""
+    for name, value in page.items():
+        if name not in total:
+            total[name] = value
+        elif not isinstance(value, str):
+            total[name] += value
 
 
 @binds_at_call
@@ -88,19 +98,18 @@ class Requests:
                 return
             params["cursor"] = page["next_cursor"]
 
+    async def _total(self, *segments: str, **fields: Any) -> Json:
+        """Sends a request for each page of a bulk operation, and adds up the responses."""
+        total: Json = {}
+        while True:
+            page = await self._send(Json, _post(*segments, **fields))
+            fields["cursor"] = page.pop("next_cursor", None)
+            _accumulate(total, page)
+            if not fields["cursor"]:
+                return total
+
     async def _submit(self, item: bytes) -> types.Submission:
         return await (await self._connections.get()).submissions(self._delegation).submit(item)
-
-    async def _start(
-        self, plan: Json, key: str | None, released_input: Callable[[], Json | None]
-    ) -> types.Submission:
-        """Submits a function. A key may have been used by an SDK that sent another input form."""
-        try:
-            return await self._submit(batch_item(plan, key))
-        except ApiError as error:
-            if error.type != "key_reused" or (released := released_input()) is None:
-                raise
-        return await self._submit(batch_item({**plan, "input": released}, key))
 
     async def _submit_all(self, items: list[bytes]) -> list[types.Submission | StandfastError]:
         return await (await self._connections.get()).submissions(self._delegation).submit_all(items)
