@@ -178,7 +178,7 @@ fn manual_line(step: &str, at: &str) -> String {
     )
 }
 
-/// Shows the two requests of a hold. One that an earlier version created has neither.
+/// Shows the two requests of a hold, if it has them.
 fn requests(view: &HoldView) -> Option<String> {
     let effect = view.effect.as_ref()?;
     let (earlier, new) = (effect.earlier_request.clone(), effect.request.clone()?);
