@@ -1,3 +1,4 @@
+import { availableParallelism } from "node:os";
 import { defaultExclude, defineConfig } from "vitest/config";
 import { AI_SDK_7 } from "./tests/ai/versions.js";
 
@@ -6,6 +7,8 @@ const long = process.env.STANDFAST_TEST_LONG === "1" ? [] : ["**/*.long.test.ts"
 export default defineConfig({
   test: {
     exclude: [...defaultExclude, ...long],
+    // The tests mostly wait for a server. The default would leave a core unused.
+    maxWorkers: availableParallelism(),
     testTimeout: 180_000,
     hookTimeout: 60_000,
     silent: "passed-only",

@@ -82,18 +82,3 @@ npm_install() { # FOLDER
         echo "$checksum" >"$stamp"
     fi
 }
-
-# Downloads the dependencies of later stages. If this fails, the stage retries and reports the error.
-prefetch() {
-    use_python
-    npm_install shared/sdks/typescript
-    npm_install services/console
-    npm_install examples/web-chat
-    npm_install tests/e2e/events
-    require_chromium
-    require_shellcheck
-    require_programs prometheus promtool
-    compose version
-    cargo fetch --locked # cargo-deny also reads the crates of other platforms
-    use_prebuilt cargo-deny
-}

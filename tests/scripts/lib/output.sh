@@ -1,11 +1,9 @@
 # shellcheck shell=bash
-# Prints stage timings, errors and the summary. Sourced by tests/run.
+# Runs stages, and prints their timings, errors and the summary. Sourced by tests/run.
 
-STAGES_DONE=0
 STAGE=""
 STAGE_START=0
 TESTS_PASSED=0
-LEFT_FOR_LONG=""
 
 usage_error() {
     echo "tests/run: $1; try --help" >&2
@@ -18,14 +16,46 @@ fail() {
     exit 1
 }
 
-run_stage() {
-    STAGE="$1"
-    STAGE_START=$SECONDS
-    printf '\n== %s\n' "$STAGE"
-    "stage_$STAGE"
-    STAGES_DONE=$((STAGES_DONE + 1))
-    printf -- '-- %s: %d s\n' "$STAGE" $((SECONDS - STAGE_START))
+# Lanes are separate processes, so they report through files.
+start_report() {
+    REPORT="$TARGET/report"
+    rm -rf "$REPORT"
+    mkdir -p "$REPORT"
+}
+
+run_stages() { # STAGES
+    for STAGE in $1; do
+        STAGE_START=$SECONDS
+        TESTS_PASSED=0
+        printf '\n== %s\n' "$STAGE"
+        "stage_$STAGE"
+        printf -- '-- %s: %d s\n' "$STAGE" $((SECONDS - STAGE_START))
+        printf '%s\t%d\t%d\n' "$STAGE" $((SECONDS - STAGE_START)) "$TESTS_PASSED" >>"$REPORT/stages.tsv"
+    done
     STAGE=""
+}
+
+# Runs two lanes side by side, and always waits for both, so that no installation is interrupted.
+run_phase() { # "STAGES [| STAGES]"
+    if [[ "$1" != *"|"* ]]; then
+        run_stages "$1"
+        return
+    fi
+    local statuses log="$REPORT/lane.log"
+    # The commands of a pipeline run at the same time and, unlike background jobs, receive Ctrl-C.
+    set +e
+    lane "${1#*|}" >"$log" 2>&1 | lane "${1%|*}" </dev/null
+    statuses=("${PIPESTATUS[@]}")
+    set -e
+    # A failure must be at the end of the output, which may be all that a CI system keeps.
+    if [ "${statuses[1]}" -eq 0 ] || [ "${statuses[0]}" -ne 0 ]; then cat "$log"; fi
+    [ "${statuses[*]}" = "0 0" ] || exit 1
+}
+
+lane() { # STAGES
+    set -e
+    trap on_exit EXIT
+    run_stages "$1"
 }
 
 # Reports the failed stage, however deeply nested the failing command was.
@@ -50,8 +80,11 @@ sum() {
 }
 
 summary() {
+    local passed
+    passed=$(cut -f 3 "$REPORT/stages.tsv" | sum)
     echo
-    if [ "$TESTS_PASSED" -gt 0 ]; then echo "tests: $TESTS_PASSED passed, 0 failed"; fi
-    if [ -n "$LEFT_FOR_LONG" ]; then echo "left for --long: $LEFT_FOR_LONG"; fi
-    echo "ok: $STAGES_DONE stages in $SECONDS s"
+    awk -F '\t' '{ printf "%s%s %d s", (NR > 1 ? ", " : "stages: "), $1, $2 } END { print "" }' "$REPORT/stages.tsv"
+    if [ "$passed" -gt 0 ]; then echo "tests: $passed passed, 0 failed"; fi
+    if [ -e "$REPORT/left" ]; then echo "left for --long: $(cat "$REPORT/left")"; fi
+    echo "ok: $(($(wc -l <"$REPORT/stages.tsv"))) stages in $SECONDS s"
 }

@@ -35,12 +35,6 @@ suite_tests() { # SUITE [FILTER]…
     rust_tests --workspace --test "$1" -- "${@:2}"
 }
 
-# A few rule tests run much faster than the domain can be optimised or linted.
-rule_tests() { # CARGO_OPTION…
-    RUSTC_WORKSPACE_WRAPPER="" rust_tests "$@" --config profile.dev.package.standfast-domain.opt-level=0 \
-        -- "${FILTERS[@]}"
-}
-
 python_tests() { # PYTEST_ARGUMENT…
     local log="$TARGET/python-tests.log"
     use_python
@@ -51,31 +45,29 @@ python_tests() { # PYTEST_ARGUMENT…
 }
 
 node_tests() { # FOLDER [FILE]…
-    local log="$TARGET/node-tests.log"
     build_typescript_sdk
-    npm_install "$1"
     use_python
-    if [ "$1" = "$CONSOLE" ]; then npm_install "$WEB_CHAT"; fi
-    if [ "$1" = "$CONSOLE" ]; then require_chromium; else use_rabbitmq; fi
+    [ "$1" = "$CONSOLE" ] || use_rabbitmq
     build_binary
-    npm --prefix "$1" test -- "${@:2}" 2>&1 | tee "$log"
-    count_node_tests "$log"
+    vitest "$@"
 }
 
 # shellcheck disable=SC2046,SC2086  # selections are lists of words
 stage_named() {
-    local selection package kind name files expression
+    local selection package kind name files expression options=()
     selection=$(select_tests named "${FILTERS[@]}")
     while read -r -u 3 package kind name; do
-        case "$package/$kind/$name" in
-            standfast-domain/test/model) suite_tests "$name" "${FILTERS[@]}" ;;
-            standfast-domain/test/*) rule_tests --workspace --test "$name" ;;
-            standfast-domain/lib/*) rule_tests -p "$package" --lib ;;
-            */test/*) suite_tests "$name" "${FILTERS[@]}" ;;
-            */lib/*) rust_tests -p "$package" --lib -- "${FILTERS[@]}" ;;
-            */bin/*) rust_tests --workspace --bin "$name" -- "${FILTERS[@]}" ;;
+        case "$kind" in
+            test)
+                prepare_suite "$name"
+                options+=(--test "$name")
+                ;;
+            bin) options+=(--bin "$name") ;;
+            lib) options+=(--lib) ;;
         esac
-    done 3< <(selected rust "$selection")
+    done 3< <(selected rust "$selection" | awk '$2 != "lib" || !seen++')
+    # Selecting a package instead would change the features of dependencies, and rebuild them.
+    if [ ${#options[@]} -gt 0 ]; then rust_tests --workspace "${options[@]}" -- "${FILTERS[@]}"; fi
     files=$(selected python "$selection")
     if [ -n "$files" ]; then
         expression=$(printf '%s or ' "${FILTERS[@]}")

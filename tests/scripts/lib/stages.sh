@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# One function per stage, called by run_stage. Sourced by tests/run.
+# One function per stage, called by run_stages. Sourced by tests/run.
 
 PYTHON_SDK=shared/sdks/python
 TYPESCRIPT_SDK=shared/sdks/typescript
@@ -44,12 +44,16 @@ stage_format() {
 export RUSTC_WORKSPACE_WRAPPER="$PWD/tests/scripts/lib/rustc-wrapper"
 export CLIPPY_ARGS="-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__"
 
+# CI builds once, so it needs no incremental artifacts or debug info, and one codegen unit avoids
+# copies of inlined functions. Its target directory keeps these settings, so later runs reuse it.
+use_build_settings() {
+    if [ "${CI:-}" = true ]; then touch "$TARGET/built-for-ci"; fi
+    [ -e "$TARGET/built-for-ci" ] || return 0
+    export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_CODEGEN_UNITS=1
+}
+
 stage_build() {
-    local status=0
-    if [ -n "$FULL_RUN" ]; then prefetch >"$TARGET/prefetch.log" 2>&1 & fi
-    cargo build --workspace --lib --bins --tests --examples --locked || status=$?
-    wait # also after a failed build, so that no installation is interrupted
-    [ "$status" -eq 0 ] || exit "$status"
+    cargo build --workspace --lib --bins --tests --examples --locked
     [ -x "$STANDFAST_TEST_BINARY" ] || fail "the build did not produce $STANDFAST_TEST_BINARY"
 }
 
@@ -99,29 +103,35 @@ count_long_tests() {
     fi
     python=$(git grep --untracked -hcE '^ *def test' -- '*/long_*.py' | sum)
     typescript=$(git grep --untracked -hcE '^ *(test|it)[.(]' -- '*.long.test.ts' | sum)
-    LEFT_FOR_LONG="$rust Rust, $python Python and $typescript TypeScript tests"
-    LEFT_FOR_LONG="$LEFT_FOR_LONG, larger workloads, and the stages $LONG_STAGES"
+    echo "$rust Rust, $python Python and $typescript TypeScript tests, larger workloads," \
+        "and the stages $LONG_STAGES" >"$REPORT/left"
+}
+
+stage_types() {
+    [ -d "$TYPESCRIPT_SDK/dist" ] || build_typescript_sdk
+    check_node_package "$TYPESCRIPT_SDK"
+    check_node_package "$CONSOLE"
+    require_chromium # The stage `node` needs it, and this one runs beside the build.
 }
 
 stage_node() {
     [ -d "$TYPESCRIPT_SDK/dist" ] || build_typescript_sdk
     [ -n "$FULL_RUN" ] || build_binary
-    require_chromium
     use_python
-    check_node_package "$TYPESCRIPT_SDK"
-    check_node_package "$CONSOLE"
-    # The SDK's tests mostly wait for the server, so they run beside the console's.
-    local console_tests sdk_status=0 console_status=0
-    npm --prefix "$CONSOLE" test >"$TARGET/console-tests.log" 2>&1 &
-    console_tests=$!
-    npm --prefix "$TYPESCRIPT_SDK" test 2>&1 | tee "$TARGET/typescript-tests.log" || sdk_status=$?
-    wait "$console_tests" || console_status=$?
-    # A failure must be at the end of the output, which may be all that a CI system keeps.
-    if [ "$sdk_status" -eq 0 ] || [ "$console_status" -ne 0 ]; then cat "$TARGET/console-tests.log"; fi
-    [ "$sdk_status" -eq 0 ] || fail "the TypeScript SDK's tests failed; see $TARGET/typescript-tests.log"
-    [ "$console_status" -eq 0 ] || fail "the console's tests failed; see $TARGET/console-tests.log"
-    count_node_tests "$TARGET/typescript-tests.log"
-    count_node_tests "$TARGET/console-tests.log"
+    vitest "$TYPESCRIPT_SDK"
+    vitest "$CONSOLE"
+}
+
+vitest() { # FOLDER [FILE]…
+    local name=${1##*/}
+    npm_install "$1"
+    if [ "$1" = "$CONSOLE" ]; then
+        npm_install "$WEB_CHAT"
+        require_chromium
+    fi
+    npm --prefix "$1" test -- --reporter=default --reporter=junit --outputFile="$REPORT/$name.xml" \
+        "${@:2}" 2>&1 | tee "$REPORT/$name.log"
+    TESTS_PASSED=$((TESTS_PASSED + $(without_colors "$REPORT/$name.log" | sed -nE 's/^ *Tests +([0-9]+) passed.*/\1/p' | sum)))
 }
 
 check_node_package() { # FOLDER
@@ -134,10 +144,6 @@ check_node_package() { # FOLDER
     npm --prefix "$CONSOLE" run build -- --outDir "$TARGET/console" --emptyOutDir
     diff -r "$CONSOLE/dist" "$TARGET/console" ||
         fail "$CONSOLE/dist is out of date; run 'npm run build' in $CONSOLE"
-}
-
-count_node_tests() { # LOG
-    TESTS_PASSED=$((TESTS_PASSED + $(without_colors "$1" | sed -nE 's/^ *Tests +([0-9]+) passed.*/\1/p' | sum)))
 }
 
 stage_doctests() {
