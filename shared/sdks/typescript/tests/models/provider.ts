@@ -63,6 +63,8 @@ export class Provider {
   readonly requests: ChatRequest[] = [];
   /** The conversations that a request can continue, by the ID of their last reply. */
   private readonly stored = new Map<string, Message[]>();
+  /** A client of an earlier server on the same port may still be polling it. */
+  private readonly base = "/provider";
   private readonly server = createServer((incoming, response) => {
     response.sendDate = false;
     void this.respond(incoming, response);
@@ -73,7 +75,7 @@ export class Provider {
   async start(): Promise<this> {
     this.server.keepAliveTimeout = 0; // closing an idle connection can race with its next request
     await once(this.server.listen(0, "127.0.0.1"), "listening");
-    this.url = `http://127.0.0.1:${(this.server.address() as AddressInfo).port}`;
+    this.url = `http://127.0.0.1:${(this.server.address() as AddressInfo).port}${this.base}`;
     return this;
   }
 
@@ -82,10 +84,12 @@ export class Provider {
   }
 
   private async respond(incoming: IncomingMessage, response: ServerResponse): Promise<void> {
+    const { pathname } = new URL(incoming.url ?? "", this.url);
+    if (!pathname.startsWith(this.base)) return void response.writeHead(404).end();
     const body = await readText(incoming).catch(() => undefined);
     if (body === undefined) return;
     const request = body.startsWith("{") ? JSON.parse(body) : {};
-    const path = new URL(incoming.url ?? "", this.url).pathname;
+    const path = pathname.slice(this.base.length);
     const format = FORMATS[path.split("/").at(-1) ?? ""];
     const previous = request.previous_response_id ?? request.thread?.previous_message_id;
     const earlier = this.stored.get(previous) ?? [];
