@@ -1,11 +1,14 @@
+import { fileURLToPath } from "node:url";
 import { defaultExclude, defineConfig } from "vitest/config";
 import { AI_SDK_7 } from "./tests/ai/versions.js";
 
+const BUILT = fileURLToPath(new URL("../../../target/debug/standfast", import.meta.url));
 const long = process.env.STANDFAST_TEST_LONG === "1" ? [] : ["**/*.long.test.ts"];
 
 export default defineConfig({
   test: {
     exclude: [...defaultExclude, ...long],
+    env: { STANDFAST_BINARY: process.env.STANDFAST_TEST_BINARY ?? BUILT },
     testTimeout: 180_000,
     hookTimeout: 60_000,
     silent: "passed-only",

@@ -1,6 +1,6 @@
-// Tests tasks and handlers in memory, or on a throwaway server.
+// Tests tasks and handlers in skipped time, or on a throwaway server.
 
-export { NotSimulated, ReplayMismatch, TaskStuck } from "./testing/errors.js";
+export { ReplayMismatch, TaskStuck } from "./testing/errors.js";
 export { runHandler } from "./testing/handlers.js";
 export { type Replayed, replay } from "./testing/replay.js";
 export {

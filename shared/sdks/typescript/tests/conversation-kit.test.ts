@@ -1,11 +1,10 @@
-// Conversations without a server: definitions, patches and the test kit.
+// Conversations in tests: definitions, patches and the test kit.
 
 import { readFileSync } from "node:fs";
 import { expect, expectTypeOf, test } from "vitest";
 import { reassignedParameter } from "../src/conversations/assignments.js";
 import { patch } from "../src/conversations/patches.js";
 import { App, conversationKey, newMessages, Permanent, sleep } from "../src/index.js";
-import { applyPatch } from "../src/testing/turns.js";
 import {
   after,
   crashAtEveryBoundary,
@@ -39,14 +38,17 @@ const chat = app.conversation(
 
 test.each(VECTORS)("the patch for $name", ({ base, value, patch: expected }) => {
   expect(patch(base, value)).toEqual(expected);
-  expect(JSON.stringify(applyPatch(base, patch(base, value)))).toBe(JSON.stringify(value));
 });
 
-test("a patch stays within the limit on copies", () => {
+test("a patch stays within the limit on copies", async () => {
   const state = (items: unknown[]) => ({ LONG, ...Array.from({ length: 40 }, () => items) });
   const changes = patch(state([LONG]), state([LONG, 1]));
   expect(changes.copies).toHaveLength(32);
-  expect(applyPatch(state([LONG]), changes)).toEqual(state([LONG, 1]));
+  const initial = () => state([LONG]);
+  const grow = new App().conversation("grow", (it) => void Object.assign(it, state([LONG, 1])), {
+    state: initial,
+  });
+  expect((await runTurn(grow, "go", { state: initial() })).state).toEqual(state([LONG, 1]));
 });
 
 test.each([

@@ -1,4 +1,4 @@
-// Durable functions without a server: types, misuse and the test kit.
+// Durable functions in tests: types, misuse and the test kit.
 
 import { execFile } from "node:child_process";
 import { scrypt } from "node:crypto";
@@ -28,14 +28,7 @@ import {
   uuid,
   waitForSignal,
 } from "../src/index.js";
-import {
-  after,
-  crashAtEveryBoundary,
-  NotSimulated,
-  replay,
-  runHandler,
-  runTask,
-} from "../src/testing.js";
+import { after, crashAtEveryBoundary, replay, runHandler, runTask } from "../src/testing.js";
 import { supportAgent } from "./support-agent.js";
 
 const ticket = { ticket: "broken" };
@@ -352,16 +345,59 @@ test("an uncertain effect is checked instead of repeated", async () => {
   expect([output, send.mock.calls.length]).toEqual([7, 1]);
 });
 
-test("what is not simulated is refused", async () => {
-  const leased = (lease: object) => new App().task("job", () => call("work"), { lease });
-  for (const job of [
-    taskOf(() => call("work").then(() => runStep("adds", (it) => it.setResult(1)))),
-    three({ concurrency: { max: 1, key: `\${{ args.n + 1 }}` } }),
-    leased({ limit: { usd: 1 } }),
-    leased({ limits: { seconds: 1 } }),
-  ]) {
-    await expect(runTask<object, unknown>(job, {}, SLOW)).rejects.toThrow(NotSimulated);
-  }
+test("steps can add steps and set the result", async () => {
+  const app = new App();
+  app.step("mail", ({ to }: { to: string }) => to);
+  const plan = app.step("plan", (_: object, attempt) => {
+    attempt.addStep({ id: "notify", uses: "mail", args: { to: "ana" } });
+    attempt.setResult("set");
+  });
+  const { calls } = await runTask(app.task("job", () => plan({})));
+  expect(calls.at(-1)).toEqual({ step: "notify", name: "mail", input: { to: "ana" } });
+});
+
+test("the engine evaluates expressions and checks options and answers", async () => {
+  const keyed = three({ concurrency: { max: 1, key: `\${{ args.n % 2 + 1 }}` } });
+  expect((await runTask(keyed, {}, SLOW)).elapsedMs).toBe(120_000);
+  const misspelled = new App().task("job", () => 1, { lease: { limit: { usd: 1 } } as object });
+  await expect(runTask(misspelled)).rejects.toThrow("limit");
+  const asking = taskOf(() => requestInput("How many?", { schema: { type: "integer" } }));
+  await expect(runTask(asking, {}, { inputs: ["few"] })).rejects.toThrow("input-1 was refused");
+});
+
+test("a drain lets a running step finish, and a halt does not", async () => {
+  const job = taskOf(() => call("work", {}, { effect: "idempotent" }).then(() => call("work")));
+  const cancelled = async (mode: "drain" | "halt") => {
+    const run = await runTask(job, {}, { ...SLOW, cancel: { after: "1s", mode } });
+    return [run.status, run.calls.length, run.effects.length, run.elapsedMs];
+  };
+  expect(await cancelled("drain")).toEqual(["cancelled", 1, 1, 60_000]);
+  expect(await cancelled("halt")).toEqual(["cancelled", 1, 0, 1000]);
+});
+
+test("a step that really runs times out in real time", async () => {
+  const app = new App();
+  const work = app.step("work", async (_: object, attempt) => {
+    if (attempt.number === 1) await once(attempt.signal, "abort");
+    attempt.signal.throwIfAborted();
+  });
+  const job = app.task("job", () => work({}, { timeout: "2s", retry: { backoff: "1h" } }));
+  expect((await runTask(job)).elapsedMs).toBe(3_602_000);
+});
+
+test("a child task has the same random values after a crash", async () => {
+  const app = new App();
+  const child = app.task("child", async (_, { id }) => [id, await uuid(), await now()]);
+  await crashAtEveryBoundary(app.task("job", async () => [await child(), await child()]));
+});
+
+test("concurrent runs have their own time and scripts", async () => {
+  const job = taskOf(() => waitForSignal("go"));
+  const hours = [3, 1, 2];
+  const runs = hours.map((it) => runTask(job, {}, { signals: { go: [after(`${it}h`, it)] } }));
+  expect(await Promise.all(runs)).toMatchObject(
+    hours.map((it) => ({ output: it, elapsedMs: it * 3_600_000 })),
+  );
 });
 
 test("a decision against a step that never asks fails the test", async () => {

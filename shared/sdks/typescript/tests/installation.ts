@@ -8,12 +8,10 @@ import { type AddressInfo, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
-import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { connect } from "amqplib";
+import { BINARY } from "./rig.js";
 
-const BUILT = fileURLToPath(new URL("../../../../target/debug/standfast", import.meta.url));
-const BINARY = process.env.STANDFAST_TEST_BINARY ?? BUILT;
 export const AMQP = process.env.STANDFAST_TEST_AMQP ?? "amqp://guest:guest@127.0.0.1:5672/%2f";
 
 export class Installation {

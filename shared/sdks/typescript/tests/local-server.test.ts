@@ -16,6 +16,7 @@ test("it finds the installed package, ignores the configured server and leaves n
   symlinkSync(BINARY, `${installed}/standfast`);
   chdir(project);
   vi.stubEnv("STANDFAST_DATA", "own");
+  vi.stubEnv("STANDFAST_BINARY", undefined);
   onTestFinished(() => {
     chdir(before);
     vi.unstubAllEnvs();
@@ -41,5 +42,5 @@ test("it finds the installed package, ignores the configured server and leaves n
 test("a server that cannot start is explained", async () => {
   await expect(localServer({ binary: "./missing" })).rejects.toThrow("STANDFAST_BINARY");
   const env = { STANDFAST_RETAIN: "soon" };
-  await expect(localServer({ binary: BINARY, env })).rejects.toThrow("soon");
+  await expect(localServer({ env })).rejects.toThrow("soon");
 });

@@ -3,13 +3,12 @@
 import { once } from "node:events";
 import { createServer, request } from "node:http";
 import { type AddressInfo, connect, type Server as Listener, type Socket } from "node:net";
-import { fileURLToPath } from "node:url";
 import { afterAll, beforeAll, onTestFinished, vi } from "vitest";
 import { type Client, type Handler, Worker, type WorkerOptions } from "../src/index.js";
 import { type LocalServer, localServer } from "../src/testing.js";
 
-const BUILT = fileURLToPath(new URL("../../../../target/debug/standfast", import.meta.url));
-export const BINARY = process.env.STANDFAST_TEST_BINARY ?? BUILT;
+/** Set in `vitest.config.ts`. */
+export const BINARY = process.env.STANDFAST_BINARY as string;
 
 export const ONCE = { retry: { max_attempts: 1 } };
 
@@ -19,7 +18,7 @@ export class Rig {
 
   constructor() {
     beforeAll(async () => {
-      this.server = await localServer({ binary: BINARY, env: { ...process.env } });
+      this.server = await localServer({ env: { ...process.env } });
       this.client = this.server.client;
       process.env.STANDFAST_TOKEN = this.server.token; // For the clients that get only a URL.
     });

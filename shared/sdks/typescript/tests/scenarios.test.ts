@@ -1,4 +1,4 @@
-// Runs the scenarios that all SDKs share, on a real server and in the test kit.
+// Runs the scenarios that all SDKs share, in the test kit unless they need an operator.
 
 import { beforeAll, describe, expect, test } from "vitest";
 import type { Schemas, TaskHandle } from "../src/index.js";
@@ -7,6 +7,8 @@ import { Rig, until } from "./rig.js";
 import { FILE, HANGING, Interpreter, type Json } from "./scenarios.js";
 
 const SCENARIOS = FILE.scenarios.map((it, number): Json => ({ ...it, task: `scenario${number}` }));
+const needsOperator = ({ server_only, events = [] }: Json) =>
+  server_only || events.some((it: Json) => it.answer);
 /** A crash test reruns the task twice for each call. */
 const CRASHED_CALLS_MAX = 20;
 
@@ -44,19 +46,21 @@ function script(events: Json[]): Json {
 }
 
 describe("in the kit", () => {
-  for (const scenario of SCENARIOS.filter((it) => !it.server_only)) {
+  for (const scenario of SCENARIOS.filter((it) => !needsOperator(it))) {
     const { name, options = {}, events = [], expect: expected } = scenario;
     test(name, async () => {
       const code = new Interpreter();
       const [task, input] = [code.define(scenario.task, options), { program: scenario.do }];
       const running = runTask(task, input, script(events));
-      if (expected.hold || events.some((it: Json) => it.answer)) {
+      if (expected.hold) {
         await expect(running).rejects.toThrow(TaskStuck);
-        await expect(running).rejects.toThrow("the task is blocked");
+        await expect(running).rejects.toThrow(`(${expected.hold})`);
         return check(expected, code.ran);
       }
       const { journal, cost, ...run } = await running;
       check(expected, code.ran, { ...run, entries: journal.entries, cost: cost.usd ?? 0 });
+      const { status, output } = run;
+      if (status === "completed") expect(await replay(task, journal)).toEqual({ status, output });
       if (journal.entries.length > CRASHED_CALLS_MAX) return;
       await crashAtEveryBoundary(task, input, script(events));
     });
@@ -151,7 +155,7 @@ describe("on a server", () => {
     }
   }
 
-  for (const scenario of SCENARIOS) {
+  for (const scenario of SCENARIOS.filter(needsOperator)) {
     const { name, options, cached, events = [], expect: expected } = scenario;
     const task = code.define(scenario.task, { ...options, ...(cached && { queue: "cached" }) });
     test(name, async () => {

@@ -1,5 +1,6 @@
 // One attempt of a function: replays its journal, sends its calls and decides when to suspend.
 
+import { performance } from "node:perf_hooks";
 import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 import { decodeSnapshot } from "../codec.js";
 import type { Handler } from "../handler.js";
@@ -46,7 +47,7 @@ const REPLAY_MS_MAX = 120_000;
 /** After this long, a promise that nothing here will settle is taken for a wait for a permit. */
 const STALL_MS = 1000;
 
-/** The server and worker as a function sees them. `standfast/testing` provides them in memory. */
+/** The server and worker as a function sees them. `replay` provides them from a journal. */
 export interface FunctionHost {
   readonly claim: Pick<
     Schemas["Claim"],

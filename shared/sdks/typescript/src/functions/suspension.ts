@@ -1,5 +1,6 @@
 // Takes the driver's place in a suspended function, so that the cache retains no finished attempt.
 
+import { performance } from "node:perf_hooks";
 import { runOutsideTask } from "./context.js";
 import type { TaskDefinition } from "./definitions.js";
 import type { Runner } from "./execution.js";

@@ -13,6 +13,7 @@
 // A library may set a timer in one run and not in another, so no such record has to be matched.
 
 import { AsyncResource, executionAsyncId } from "node:async_hooks";
+import { setImmediate } from "node:timers";
 import { afterMicrotasks } from "./activity.js";
 import { framesBelow } from "./frames.js";
 import { digest, fingerprint } from "./identity.js";

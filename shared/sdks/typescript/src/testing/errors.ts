@@ -5,18 +5,6 @@ export class TaskStuck extends Error {
   override name = "TaskStuck";
 }
 
-/** The outcome depends on something that only a real server does. */
-export class NotSimulated extends Error {
-  override name = "NotSimulated";
-
-  constructor(subject: string) {
-    super(
-      `the test kit does not simulate ${subject}; ` +
-        "run this test on a real server with localServer() from standfast/testing",
-    );
-  }
-}
-
 export function blocked(reason: string, cause?: unknown): TaskStuck {
   return new TaskStuck(`the task is blocked: ${reason}`, cause === undefined ? {} : { cause });
 }

@@ -1,6 +1,8 @@
 // Runs a handler in a unit test.
 
-import { resolve } from "node:path";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join, resolve } from "node:path";
 import { copy, type Decoded } from "../codec.js";
 import type { Handler, HandlerDefinition } from "../handler.js";
 import { checkOptions } from "../options.js";
@@ -9,8 +11,8 @@ import { packInput } from "../values/pack.js";
 import { unpack } from "../values/unpack.js";
 import { Attempt } from "../worker/attempt.js";
 import { withHandlerContext } from "../worker/handler-context.js";
-import { MemoryBackend, type TestOptions, type TestRun } from "../worker/memory-backend.js";
-import { LocalWorkspace } from "./workspace.js";
+import type { TestOptions, TestRun } from "../worker/memory-backend.js";
+import { LeasedBackend } from "./leased-backend.js";
 
 const TEST_OPTIONS = [
   "attempt",
@@ -26,7 +28,10 @@ const TEST_OPTIONS = [
   "workspace",
 ];
 
-/** Runs one attempt of a handler. Rejects with the handler's own error, or an `EncodingError`. */
+/**
+ * Runs one attempt of a handler. Rejects with the handler's own error, or an `EncodingError`. The
+ * options `limits` and `data` need the `standfast` command, like `runTask`.
+ */
 export async function runHandler<Input, Output>(
   handler: HandlerDefinition<Input, Output> | (Handler<Input, Output> & { run?: never }),
   input?: Input,
@@ -34,11 +39,13 @@ export async function runHandler<Input, Output>(
 ): Promise<TestRun<Decoded<Awaited<Output>>>> {
   checkOptions(options, TEST_OPTIONS);
   const run = withHandlerContext(handler.run ?? handler);
-  const temporary = new LocalWorkspace();
-  const backend = new MemoryBackend({
+  let temporary: string | undefined;
+  const backend = new LeasedBackend({
     ...options,
     get workspace() {
-      return resolve(options.workspace ?? temporary.path);
+      if (options.workspace !== undefined) return resolve(options.workspace);
+      temporary ??= mkdtempSync(join(tmpdir(), "standfast-"));
+      return temporary;
     },
   });
   let output: unknown;
@@ -47,7 +54,8 @@ export async function runHandler<Input, Output>(
     const sent = STEP_FIELDS in handler ? packInput(given, "input") : given;
     output = await run(copy(sent, "input"), new Attempt(backend));
   } finally {
-    temporary.close();
+    backend.close();
+    if (temporary) rmSync(temporary, { recursive: true, force: true });
   }
   const { result, steps, checkpoint, costs, effectCalls } = backend.additions;
   // Without a server's latency, an effect can finish in time although nothing awaits it.

@@ -1,4 +1,4 @@
-// The inputs and the record of a task that runs without a server.
+// The inputs and the record of a test run.
 
 import { inspect } from "node:util";
 import type { Key } from "../client/messages.js";
@@ -29,6 +29,10 @@ export function after<const T = null>(delay: Duration, value: T = null as T): Af
 
 export function undelayed<T>(item: T | After<T>): T {
   return item instanceof After ? item.value : item;
+}
+
+export function delayOf(item: unknown): number {
+  return item instanceof After ? item.ms : 0;
 }
 
 type Timed<T> = T | After<T>;
@@ -73,9 +77,9 @@ export interface Scenario extends Omit<ActingOptions, "groups"> {
   callbacks?: unknown[];
   /**
    * How long after its start the task is cancelled. The run then resolves with the status
-   * `cancelled`. With the mode `undo`, the task's effects are undone first.
+   * `cancelled`. The modes are those of `TaskHandle.cancel`; the default is `halt`.
    */
-  cancel?: Duration | { after: Duration; mode?: "halt" | "undo" };
+  cancel?: Duration | { after: Duration; mode?: "halt" | "drain" | "undo" };
   /** The time at which the task starts. */
   now?: Date;
   /** If false, the run resolves with the task's `error` instead of rejecting. */
@@ -117,6 +121,12 @@ export interface TaskRun<Output> {
   /** The journal of the task itself, or of its last continuation. */
   journal: Journal;
 }
+
+/** The part of a run that is recorded while its steps run. */
+export type Recording = Omit<
+  TaskRun<never>,
+  "status" | "output" | "cleanupErrors" | "published" | "labels" | "cost" | "elapsedMs" | "journal"
+>;
 
 /** The world around a turn of a conversation. `cancel` stops the turn. */
 export interface TurnScenario<State = unknown, Message = unknown> extends Scenario {

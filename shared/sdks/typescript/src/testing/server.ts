@@ -1,18 +1,18 @@
-// A throwaway server for tests that need the real thing.
+// A throwaway server for tests of clients and workers, in real time.
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { mkdtempSync, readFileSync } from "node:fs";
 import { rm } from "node:fs/promises";
-import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
-import { join, resolve } from "node:path";
+import { join } from "node:path";
 import { performance } from "node:perf_hooks";
 import { setTimeout as delay } from "node:timers/promises";
 import type { App } from "../app.js";
 import { Client } from "../client/client.js";
-import { ConfigurationError, Unreachable } from "../errors.js";
+import { Unreachable } from "../errors.js";
 import { checkOptions } from "../options.js";
 import type { WorkerOptions } from "../worker/worker.js";
+import { findBinary, notFound, serverEnvironment } from "./binary.js";
 
 /** How long the server or a worker may take to start, on a busy CI machine. */
 const START_MS = 60_000;
@@ -69,10 +69,9 @@ export class LocalServer {
   /** Starts the server, or restarts it with its data after `kill`. */
   async start(): Promise<void> {
     const binary = findBinary(this.options.binary);
-    const inherited = Object.entries(process.env).filter(([it]) => !it.startsWith("STANDFAST_"));
     const child = spawn(binary, ["dev", "--listen", "127.0.0.1:0", "--data", this.data], {
       cwd: this.folder,
-      env: { ...Object.fromEntries(inherited), ...this.options.env },
+      env: { ...serverEnvironment(), ...this.options.env },
       stdio: ["ignore", "pipe", "pipe"],
     });
     let log = "";
@@ -152,24 +151,6 @@ export class LocalServer {
     const ids = (await this.client.workers()).map(({ worker }) => worker);
     return ids.filter((id) => id.startsWith("ts-"));
   }
-}
-
-function findBinary(given = process.env.STANDFAST_BINARY): string {
-  if (given) return given.includes("/") ? resolve(given) : given;
-  try {
-    const installed = `standfast-server-${process.platform}-${process.arch}/standfast`;
-    return createRequire(resolve("package.json")).resolve(installed);
-  } catch {
-    return "standfast";
-  }
-}
-
-function notFound(binary: string, cause: unknown): Error {
-  return new ConfigurationError(
-    `the server \`${binary}\` could not be started; install the server's package, ` +
-      "or set STANDFAST_BINARY to the path of the `standfast` command",
-    { cause },
-  );
 }
 
 async function waitFor(what: string, isReady: () => boolean | Promise<boolean>): Promise<void> {

@@ -1,23 +1,20 @@
 // Runs a durable function in a unit test.
 
 import { deepStrictEqual } from "node:assert";
-import { copy } from "../codec.js";
 import type { Conversation } from "../conversations/conversation.js";
-import { TaskCancelled, TaskFailed } from "../errors.js";
 import {
   type Arguments,
+  functionPlan,
   type Result,
   type TaskDefinition,
-  taskFields,
-  taskInput,
 } from "../functions/definitions.js";
 import { fingerprint } from "../functions/identity.js";
 import { checkOptions } from "../options.js";
+import { activeDelegation, delegationOf, headersOf, nest } from "../tenancy.js";
 import type { Schemas } from "../types.js";
-import { durationMs } from "../values/duration.js";
-import { unpack } from "../values/unpack.js";
-import { blocked, NotSimulated, TaskStuck } from "./errors.js";
-import type { TaskPlan } from "./options.js";
+import { hideFakeTimers } from "./fake-timers.js";
+import type { Namespace } from "./namespace.js";
+import { Run } from "./run.js";
 import {
   checkApprovals,
   type Scenario,
@@ -25,11 +22,10 @@ import {
   type TurnRun,
   type TurnScenario,
 } from "./scenario.js";
-import { Simulation } from "./simulation.js";
-import { SimulatedTurn } from "./turns.js";
+import { Script } from "./script.js";
+import { TestTurn } from "./turns.js";
 import { World } from "./world.js";
 
-const CANCEL = "the test cancelled it";
 const SCENARIO = [
   "fakes",
   "approvals",
@@ -53,9 +49,8 @@ export function definitionOf(subject: Subject): TaskDefinition {
 }
 
 /**
- * Runs a task in memory, skipping time whenever it waits. Options apply as on a server. Rejects with
- * the task's own error, with `TaskStuck` if the task would wait forever or for an operator, and with
- * `NotSimulated` if the outcome depends on something that needs `localServer`.
+ * Runs a task on the real engine, in memory, and skips time whenever it waits. Rejects with the
+ * task's own error, or with `TaskStuck` if the task would wait forever or for an operator.
  *
  * ```ts
  * const { output, calls } = await runTask(support, { ticket }, {
@@ -65,14 +60,15 @@ export function definitionOf(subject: Subject): TaskDefinition {
  * });
  * ```
  *
- * See `Scenario` for all options. Each task's workspace is a temporary directory.
+ * See `Scenario` for all options. It needs the `standfast` command, which it finds as `localServer`
+ * does. The timers of a task's own code follow the skipped time, even if the test has fake timers.
  */
 export async function runTask<Input, Output>(
   task: TaskDefinition<Input, Output>,
   ...rest: Arguments<NoInfer<Input>, Scenario>
 ): Promise<TaskRun<Result<Output>>> {
   const [input, scenario = {}] = rest;
-  return run(task, input, new World(scenario, Number(scenario.now ?? Date.now())));
+  return run(task, input, new World(scenario));
 }
 
 /**
@@ -85,7 +81,7 @@ export async function runTurn<State, Message, Output>(
   message: NoInfer<Message>,
   scenario: TurnScenario<NoInfer<State>, NoInfer<Message>> = {},
 ): Promise<TurnRun<State, Message, Output>> {
-  const world = new World(scenario, Number(scenario.now ?? Date.now()));
+  const world = new World(scenario);
   return (await run(conversation, message, world)) as TurnRun<State, Message, Output>;
 }
 
@@ -110,22 +106,21 @@ export async function crashAtEveryBoundary(
   given: Scenario | (() => Scenario) = {},
 ): Promise<TaskRun<unknown> & { crashes: number }> {
   const scenario = typeof given === "function" ? given : () => given;
-  const first = scenario();
-  const now = Number(first.now ?? Date.now());
-  const world = new World(first, now);
+  const world = new World(scenario());
   const expected = await run(task, input, world);
-  for (let boundary = 1; boundary <= world.boundaries; boundary++) {
+  const { startedAt, values, calls } = world;
+  for (let boundary = 1; boundary <= calls.boundaries; boundary++) {
     try {
-      const actual = await run(task, input, new World(scenario(), now, world.values, boundary));
+      const actual = await run(task, input, new World(scenario(), startedAt, values, boundary));
       deepStrictEqual(comparable(actual), comparable(expected));
     } catch (cause) {
-      const place = `boundary ${boundary} of ${world.boundaries}`;
+      const place = `boundary ${boundary} of ${calls.boundaries}`;
       throw new Error(`${task.name} behaved differently after a crash at ${place}: ${cause}`, {
         cause,
       });
     }
   }
-  return { ...expected, crashes: world.boundaries };
+  return { ...expected, crashes: calls.boundaries };
 }
 
 /** Ignores the order of calls, which may differ between parallel branches. */
@@ -142,90 +137,53 @@ function comparable(result: TaskRun<unknown> & { state?: unknown }): object {
 
 async function run<Output>(
   subject: Subject,
-  given: unknown,
+  input: unknown,
   world: World,
 ): Promise<TaskRun<Output>> {
-  const { scenario, record, clock } = world;
-  const definition = definitionOf(subject);
-  const { conversation } = definition;
+  const { scenario } = world;
+  const { registry, conversation } = definitionOf(subject);
   checkOptions(scenario, conversation ? [...SCENARIO, "state", "key", "messages"] : SCENARIO);
-  world.turn = conversation && new SimulatedTurn({ ...definition, conversation }, scenario);
   checkApprovals(scenario);
-  const running = runChain(subject, conversation ? { message: given } : given, world).then(
-    (last) => {
-      const { status = "blocked", output, function: code } = last;
-      const failure = failureOf(last);
-      const [unclean] = scenario.cancel === undefined ? [] : record.cleanupErrors;
-      if (scenario.check !== false) {
-        if (failure) throw failure.error;
-        if (unclean) throw new Error(`the cleanup failed: ${unclean}`);
-      }
-      const elapsedMs = clock.now - world.startedAt;
-      const { journal } = code;
-      return {
-        ...record,
-        ...failure,
-        ...world.turn?.outcome(status, record.effects.length + record.started.length > 0),
-        status,
-        output: unpack<Output>(output, "output"),
-        elapsedMs,
-        published: last.published.values,
-        labels: last.published.labels,
-        journal,
-      };
-    },
-  );
-  const result = await running.catch((cause) => {
-    if (!(cause instanceof NotSimulated)) world.checkNames(definition.registry, { cause });
-    throw cause;
-  });
-  world.checkNames(definition.registry);
-  if (!world.crashAt) world.checkUnused();
-  return result;
-}
-
-/** Runs a task and its continuations, and returns the last of them. */
-async function runChain(subject: Subject, given: unknown, world: World): Promise<Simulation> {
-  const { clock, tasks } = world;
-  const definition = definitionOf(subject);
-  const { name, options } = definition;
-  const fields = "send" in subject ? subject.fields : taskFields(options);
-  let number = 1;
-  const continueAfter = (ended: Simulation) => {
-    const next = ended.successor(`test${++number}`);
-    last = next ?? last;
-    next?.begin();
-  };
-  const plan = copy<TaskPlan>({ function: name, ...fields }, "options");
-  const input = copy(taskInput(name, given), "input");
-  let last = new Simulation(world, "test1", definition, plan, input, continueAfter);
-  const { cancel } = world.scenario;
-  const { after, mode = "halt" } = typeof cancel === "object" ? cancel : { after: cancel };
-  if (mode !== "halt" && mode !== "undo") throw new NotSimulated(`cancelling in the mode ${mode}`);
-  clock.after(durationMs(after), () => last.stop("cancelled", CANCEL, mode === "undo"));
+  const script = new Script(world);
+  const running = new Run(world, registry, script);
+  const isChecked = world.crashAt === Infinity;
+  let result: TaskRun<unknown>;
   try {
-    last.begin();
-    if (!(await clock.runUntil(() => tasks.size === 0 || last.status === "blocked"))) {
-      throw new TaskStuck(
-        `the task would wait forever for ${[...tasks].flatMap((it) => it.waits).join(", ")}; ` +
-          "add a response to the scenario's `approvals`, `signals`, `callbacks` or `inputs`",
-      );
-    }
-  } finally {
-    clock.close();
-    for (const task of tasks) task.close();
+    result = await execute(subject, input, world, running);
+    const [unclean] = scenario.cancel === undefined ? [] : result.cleanupErrors;
+    if (scenario.check !== false && "error" in result) throw result.error;
+    if (scenario.check !== false && unclean) throw new Error(`the cleanup failed: ${unclean}`);
+  } catch (cause) {
+    if (isChecked && running.hasStopped) script.checkNames(registry, { cause });
+    throw cause;
   }
-  if (cancel !== undefined && last.reason !== CANCEL) world.missed.push("`cancel`");
-  return last;
+  if (isChecked) {
+    script.checkNames(registry);
+    script.checkUnused(scenario.cancel === undefined || running.isCancelled ? [] : ["`cancel`"]);
+  }
+  return result as TaskRun<Output>;
 }
 
-function failureOf(last: Simulation): { error: unknown } | undefined {
-  const { id: task, status = "blocked", reason: message } = last;
-  if (status === "completed" || message === CANCEL) return undefined;
-  if (status !== "blocked") {
-    const result = { task, state: status, status, error: { message } } as Schemas["TaskResult"];
-    return { error: new (status === "failed" ? TaskFailed : TaskCancelled)(result) };
+async function execute(subject: Subject, input: unknown, world: World, running: Run) {
+  const { scenario, namespace, timeline } = world;
+  const headers = headersOf(nest(activeDelegation({}), delegationOf(scenario)));
+  const sender = namespace.withHeaders(headers) as Namespace;
+  const turn = "send" in subject ? new TestTurn(subject, scenario, sender) : undefined;
+  const submit = async () => {
+    const plan = functionPlan(definitionOf(subject), input, {});
+    return (await sender.post<Schemas["Submitted"]>(["tasks"], { plan })).id;
+  };
+  const showFakeTimers = hideFakeTimers();
+  try {
+    await namespace.open(world.startedAt);
+    await turn?.prepare(namespace);
+    await running.worker.announce();
+    const result = await running.finish(await (turn?.start(input, timeline) ?? submit()));
+    return { ...result, ...(await turn?.outcome()) };
+  } finally {
+    showFakeTimers();
+    timeline.close();
+    namespace.close();
+    await running.worker.close();
   }
-  if (last.function.exception) return last.function.exception;
-  throw blocked(message);
 }

@@ -1,92 +1,110 @@
-// The conversation around a simulated turn: its stored state and its waiting messages.
+// The conversation around a turn: its state before and after, and its steering messages.
 
 import { keyOf } from "../client/messages.js";
-import { copy, decode } from "../codec.js";
+import { decode } from "../codec.js";
+import type { Conversation } from "../conversations/conversation.js";
 import type { ConversationDefinition } from "../conversations/definition.js";
 import { encodeState, initialState } from "../conversations/state.js";
-import type { Copy, Patch, TurnKind, TurnOpening } from "../functions/protocol.js";
+import { RUNTIME } from "../functions/protocol.js";
+import type { Call } from "../transport/http.js";
+import type { Schemas } from "../types.js";
 import { packInput } from "../values/pack.js";
-import { replaceAt } from "../values/schema.js";
 import { unpack } from "../values/unpack.js";
-import { After, type TurnScenario, undelayed } from "./scenario.js";
+import type { Namespace, State } from "./namespace.js";
+import { delayOf, type TurnScenario, undelayed } from "./scenario.js";
+import type { Timeline } from "./timeline.js";
 
-export class SimulatedTurn {
-  readonly opening: TurnOpening;
+export class TestTurn {
+  private readonly definition: ConversationDefinition;
+  private readonly key: string;
   private readonly messages: unknown[];
-  private taken = 0;
-  private saved: unknown;
+  /** By index, the numbers of the `messages` that were sent. */
+  private readonly numbers = new Map<number, number>();
 
   constructor(
-    private readonly definition: ConversationDefinition,
-    { key = "test", state, messages = [] }: TurnScenario,
+    private readonly conversation: Conversation,
+    private readonly scenario: TurnScenario,
+    /** Acts for the scenario's tenant and user. */
+    private readonly sender: Namespace,
   ) {
-    const steers = definition.conversation.fields.conversation.busy === "steer";
+    const { key = "test", messages = [] } = scenario;
+    this.definition = conversation.definition as ConversationDefinition;
     if (!Array.isArray(messages)) throw new TypeError("messages: expected an array");
-    if (messages.length > 0 && !steers) {
+    if (messages.length > 0 && this.definition.conversation.fields.conversation.busy !== "steer") {
       throw new TypeError(
         '`messages` needs a conversation with busy: "steer"; run a turn for each message, and ' +
           "use `cancel` to interrupt one",
       );
     }
-    const stored = state === undefined ? undefined : decode(encodeState(definition.name, state));
-    this.opening = { key: keyOf("key", key), turn: 1, steers, state: stored };
+    this.key = keyOf("key", key);
     this.messages = messages;
   }
 
-  /** Returns the output of a call. It can take the messages that have arrived by `elapsedMs`. */
-  answer(kind: TurnKind, args: unknown, elapsedMs: number): unknown {
-    if (kind === "state") return this.opening;
-    if (kind === "save") {
-      this.saved = applyPatch(this.opening.state, args as Patch);
-      return args;
+  /**
+   * Stores the scenario's `state`, which only a turn can do. Call it before the conversation is
+   * announced, so that none of its options applies to that turn.
+   */
+  async prepare(namespace: Namespace): Promise<void> {
+    const { name } = this.definition;
+    if (this.scenario.state === undefined) return;
+    const value = decode(encodeState(name, this.scenario.state));
+    await this.send(null, { wait_for_handlers: true, conversation: {} });
+    const { ready } = await namespace.get<State>("/test/state");
+    const { queue, ...step } = ready[0] as State["ready"][number];
+    const request = { worker: "test", handlers: [name], queue, step };
+    const { attempt, epoch } = await namespace.post<Schemas["Claim"]>(["claims"], request);
+    const post = (route: string, fields: object) =>
+      namespace.post(["claims", step.task, step.step, route], {
+        ...{ worker: "test", attempt, epoch },
+        ...fields,
+      });
+    for (const [seen, [kind, args]] of Object.entries({ state: null, save: { value } }).entries()) {
+      const call = { step: { id: `turn.${kind}-1`, args }, kind, seen, fingerprint: kind };
+      await post("sync", { from: seen, runtime: RUNTIME, calls: [call] });
     }
-    const arrived = [];
-    for (const item of this.messages.slice(this.taken)) {
-      if ((item instanceof After ? item.ms : 0) > elapsedMs) break;
-      const number = this.opening.turn + ++this.taken;
-      arrived.push({ number, message: packInput(undelayed(item), "messages") });
+    await post("complete", { outcome: { status: "succeeded" } });
+  }
+
+  /** Starts the turn, and returns its task. */
+  async start(message: unknown, timeline: Timeline): Promise<string> {
+    const from = await this.send(message);
+    const { messages } = await this.get<Schemas["MessagePage"]>("messages", { from, count: 1 });
+    for (const [index, item] of this.messages.entries()) {
+      timeline.at(timeline.now + delayOf(item), async () => {
+        this.numbers.set(index, await this.send(undelayed(item)));
+      });
     }
-    return arrived;
+    return messages[0]?.task as string;
   }
 
   /** Returns what the next turn would find. */
-  outcome(status: string, hasEffects: boolean): { state: unknown; waiting: unknown[] } {
+  async outcome(): Promise<{ state: unknown; waiting: unknown[] }> {
     const { name, conversation } = this.definition;
-    const isKept = status === "failed" ? hasEffects : status !== "blocked";
-    const stored = (isKept && this.saved) || this.opening.state;
-    return {
-      state: stored ? unpack(stored, "state") : initialState(name, conversation.initial),
-      waiting: this.messages.slice(this.taken).map(undelayed),
-    };
+    const { initial, state } = await this.get<Schemas["ConversationState"]>("state");
+    const waiting = [];
+    for (const [index, item] of this.messages.entries()) {
+      const from = this.numbers.get(index);
+      const page = from && (await this.get<Schemas["MessagePage"]>("messages", { from, count: 1 }));
+      if (!page || page.messages[0]?.status !== "steered") waiting.push(undelayed(item));
+    }
+    const saved = initial ? initialState(name, conversation.initial) : unpack(state, "state");
+    return { state: saved, waiting };
   }
-}
 
-/** Restores the parts that a patch omits, as the server does. */
-export function applyPatch(base: unknown, { value, copies = [] }: Patch): unknown {
-  let whole = value;
-  for (const part of copies) {
-    const source = keysOf(part.from ?? part.to).reduce((it, key) => Object(it)[key], base);
-    whole = replaceAt(whole, keysOf(part.to), (own) => merge(source, own, part));
+  /** Returns the message's number. */
+  private async send(given: unknown, options = this.conversation.fields): Promise<number> {
+    const { name } = this.definition;
+    const { number } = await this.sender.once<Schemas["MessageResponse"]>({
+      method: "POST",
+      path: ["conversations", name, "messages"],
+      query: { key: this.key },
+      body: { message: packInput(given, `${name}.message`), options },
+    });
+    return number as number;
   }
-  return copy(whole, "state");
-}
 
-function merge(
-  source: unknown,
-  own: unknown,
-  { at = 0, start = 0, count = 0, without }: Copy,
-): unknown {
-  if (typeof source === "string") return Buffer.from(source).toString("utf8", 0, count) + own;
-  if (Array.isArray(source) && Array.isArray(own)) {
-    return own.slice(0, at).concat(source.slice(start, start + count), own.slice(at));
+  private get<T>(route: string, query: Call["query"] = {}): Promise<T> {
+    const path = ["conversations", this.definition.name, route];
+    return this.sender.get(path, { key: this.key, ...query });
   }
-  const kept = Object.entries(source as object).filter(([key]) => !without?.includes(key));
-  return { ...Object.fromEntries(kept), ...(own as object) };
-}
-
-function keysOf(pointer: string): string[] {
-  return pointer
-    .split("/")
-    .slice(1)
-    .map((key) => key.replaceAll("~1", "/").replaceAll("~0", "~"));
 }

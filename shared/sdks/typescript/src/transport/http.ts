@@ -112,7 +112,7 @@ export class Http {
     this.health.hasWarned = true;
   }
 
-  private async exchange({ origin }: Endpoint, request: Request): Promise<Response> {
+  protected async exchange({ origin }: Endpoint, request: Request): Promise<Response> {
     try {
       const response = await exchange(origin, request);
       if (response.status === 417) return await exchange(origin, { ...request, skipExpect: true });

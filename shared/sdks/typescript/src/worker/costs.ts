@@ -13,7 +13,7 @@ export interface Headroom {
 const MILLION = 1_000_000;
 const NAME = /^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$/;
 /** Meters that the API maintains itself. It rejects reports of them. */
-const COUNTED = ["seconds", "attempts", "failures", "repeats", "idle_steps"];
+export const COUNTED = ["seconds", "attempts", "failures", "repeats", "idle_steps"];
 /** The largest amount that the API accepts, in millionths. */
 const MAX = 1_000_000_000 * MILLION;
 

@@ -78,7 +78,7 @@ export class EffectExchange {
       case "check_effect":
         return this.attempt.handle({ type: "effect_checked", effect, result: await this.check() });
       case "send_effect": {
-        const isInTime = performance.now() < action.before_ms;
+        const isInTime = this.attempt.clock.now() < action.before_ms;
         const result = isInTime ? await this.send() : "too_late";
         return this.attempt.handle({ type: "effect_sent", effect, result });
       }

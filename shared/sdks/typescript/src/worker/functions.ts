@@ -1,5 +1,6 @@
 // Runs the attempts of durable functions on a worker.
 
+import { clearInterval, setInterval } from "node:timers";
 import { AttemptEnded, Permanent } from "../errors.js";
 import { type CacheLimits, ExecutionCache } from "../functions/cache.js";
 import { executions } from "../functions/context.js";
@@ -95,6 +96,7 @@ function wake(pool: Pool, { task, step }: { task: string; step: string }, holder
 class WorkerHost implements FunctionHost {
   readonly claim: Schemas["Claim"];
   readonly signal: FunctionHost["signal"];
+  readonly clock: () => number;
   private requestedAt = 0;
 
   constructor(
@@ -104,6 +106,7 @@ class WorkerHost implements FunctionHost {
   ) {
     this.claim = attempt.claim;
     this.signal = attempt.call.cancellation;
+    this.clock = pool.now;
   }
 
   get isDraining(): boolean {

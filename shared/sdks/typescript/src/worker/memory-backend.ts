@@ -3,7 +3,7 @@
 import { createHash } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
 import { copy, type Snapshot } from "../codec.js";
-import { LimitReached, Permanent } from "../errors.js";
+import { Permanent } from "../errors.js";
 import type { Step } from "../plan.js";
 import type { Schemas } from "../types.js";
 import { Additions, type AttemptBackend, type Effect } from "./attempt.js";
@@ -71,7 +71,7 @@ export class MemoryBackend implements AttemptBackend {
   private readonly receipts: Map<string, unknown>;
 
   constructor(
-    private readonly options: TestOptions,
+    protected readonly options: TestOptions,
     { task, step } = { task: "test", step: "main" },
   ) {
     const { attempt = 1, round = 1, failure, lastProgress = null, inputArtifacts = {} } = options;
@@ -108,11 +108,6 @@ export class MemoryBackend implements AttemptBackend {
   }
 
   async source(name: string, version: string): Promise<void> {
-    const matches = (pattern: string) =>
-      pattern.endsWith("*") ? name.startsWith(pattern.slice(0, -1)) : name === pattern;
-    if (!(this.options.data ?? ["*"]).some(matches)) {
-      throw new LimitReached(`the lease does not allow the data source ${name}`);
-    }
     this.recorded.sources[name] = version;
   }
 
@@ -126,16 +121,11 @@ export class MemoryBackend implements AttemptBackend {
   }
 
   async reserve(cost: Cost): Promise<void> {
-    for (const [meter, amount] of Object.entries(this.additions.costs.total(cost))) {
-      const limit = this.options.limits?.[meter] ?? Infinity;
-      if (amount > limit)
-        throw new LimitReached(`${amount} ${meter} exceeds the limit of ${limit}`);
-    }
+    this.additions.costs.total(cost); // Throws if it is invalid.
   }
 
   async headroom(_total: Cost): Promise<Headroom> {
-    const { limits = {} } = this.options;
-    return { reserved: limits, unspent: limits };
+    return { reserved: {}, unspent: {} };
   }
 
   async effect(effect: Effect<unknown>): Promise<unknown> {
@@ -157,7 +147,7 @@ export class MemoryBackend implements AttemptBackend {
   }
 }
 
-function bytesOf(data: string | Uint8Array): Uint8Array {
+export function bytesOf(data: string | Uint8Array): Uint8Array {
   return typeof data === "string" ? new TextEncoder().encode(data) : data;
 }
 

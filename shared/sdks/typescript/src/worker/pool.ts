@@ -10,6 +10,7 @@ import type { Http } from "../transport/http.js";
 import type { Schemas } from "../types.js";
 import { Workspaces } from "../workspace/workspaces.js";
 import { AutoSlots } from "./auto-slots.js";
+import { SYSTEM_CLOCK } from "./clock.js";
 import type { AttemptId, Connection } from "./connection.js";
 import { Functions } from "./functions.js";
 import { Masker } from "./masker.js";
@@ -29,6 +30,8 @@ export class Pool implements AttemptHost {
   readonly functions: Functions;
   readonly workspaces: Workspaces;
   readonly concurrencyMax: number;
+  /** The time by which the native timers of functions are measured. */
+  now = SYSTEM_CLOCK.now;
   /** The attempts that are running or not yet reported. */
   readonly attempts = new TransientSet<RunningAttempt>();
   /** The same attempts by key. A store failover can lose a claim and then issue it again. */
@@ -97,7 +100,7 @@ export class Pool implements AttemptHost {
       : this.handlers.get(claim.handler);
     const masker = new Masker();
     masker.addInput(claim.input, claim.sensitive, this.stepDefaults.get(claim.handler)?.sensitive);
-    const attempt: RunningAttempt = new RunningAttempt(this, claim, handler, requestedAt, masker);
+    const attempt: RunningAttempt = this.createAttempt(claim, handler, requestedAt, masker);
     this.occupants.add(attempt);
     withoutSpan(() => this.launch(attempt, this.state === "working" && handler !== undefined));
     this.auto?.observe();
@@ -114,7 +117,7 @@ export class Pool implements AttemptHost {
     if (this.running.has(attemptKey(claim))) return Promise.resolve(undefined);
     return new Promise((resolve) => {
       this.launch(
-        new RunningAttempt(this, claim, handler, requestedAt, masker, resolve),
+        this.createAttempt(claim, handler, requestedAt, masker, resolve),
         handler !== undefined,
       );
     });
@@ -124,6 +127,17 @@ export class Pool implements AttemptHost {
     this.spares++;
     this.auto?.observe();
     return run().finally(() => this.spares--);
+  }
+
+  /** `onEnded` is set for a call that its function has claimed. */
+  protected createAttempt(
+    claim: Schemas["Claim"],
+    handler: Handler | undefined,
+    requestedAt: number,
+    masker: Masker,
+    onEnded?: (completion: Completion | undefined) => void,
+  ): RunningAttempt {
+    return new RunningAttempt(this, claim, handler, requestedAt, masker, onEnded);
   }
 
   private launch(attempt: RunningAttempt, canRun: boolean): void {

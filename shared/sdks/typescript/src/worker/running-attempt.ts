@@ -17,7 +17,7 @@ import type {
 import { inTrace } from "../tracing.js";
 import { ARTIFACT_MS, download } from "../transport/artifacts.js";
 import { type Http, LONG_POLL_MS, RESPONSE_MS } from "../transport/http.js";
-import { pause, TIMER_MS_MAX } from "../transport/retry.js";
+import { pause } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
 import type { Workspaces } from "../workspace/workspaces.js";
 import { isFenced, reportAnswer } from "./answers.js";
@@ -25,6 +25,7 @@ import { Additions, Attempt, type AttemptBackend, type Effect } from "./attempt.
 import { AttemptLog } from "./attempt-log.js";
 import { AttemptWorkspace } from "./attempt-workspace.js";
 import { ChunkWriter } from "./chunk-writer.js";
+import { type Clock, SYSTEM_CLOCK } from "./clock.js";
 import { type Cost, fromMicros, type Headroom, unlessEmpty } from "./costs.js";
 import { DeclaredEffect, HANDLER_EFFECT } from "./declared-effect.js";
 import { EffectExchange } from "./effect-exchange.js";
@@ -94,7 +95,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   private sending = 0;
   private completed: Completion | undefined;
   private wakeAt = Infinity;
-  private wakeTimer: NodeJS.Timeout | undefined;
+  private cancelWake: (() => void) | undefined;
   private pollTimer: NodeJS.Timeout | undefined;
   private ended: AbortController | undefined;
 
@@ -106,6 +107,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     masker: Masker,
     /** Receives the response to a successful completion, if any, when the attempt ends. */
     private readonly onEnded?: (completion: Completion | undefined) => void,
+    readonly clock: Clock = SYSTEM_CLOCK,
   ) {
     this.label = `standfast: ${claim.task}/${claim.step}`;
     this.call = new HandlerCall(this.label, claim, masker);
@@ -118,7 +120,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
       attempt_deadline_ms: claim.attempt_deadline_ms,
       heartbeat_timeout_ms: claim.heartbeat_timeout_ms,
     };
-    this.machine = new AttemptMachine(terms, { retry_jitter_permille }, performance.now());
+    this.machine = new AttemptMachine(terms, { retry_jitter_permille }, clock.now());
   }
 
   get signal(): AbortSignal {
@@ -130,23 +132,22 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   }
 
   get holdsClaim(): boolean {
-    return this.machine.holdsClaim(performance.now());
+    return this.machine.holdsClaim(this.clock.now());
   }
 
   /** Passes an event to the state machine and starts the resulting actions. */
   handle(input: Input): void {
     this.isCancelled ||= input.type === "cancel_notice";
-    for (const action of this.machine.handle(performance.now(), input)) this.perform(action);
+    for (const action of this.machine.handle(this.clock.now(), input)) this.perform(action);
     const at = this.machine.nextWake();
     // Waking early is harmless, and cheaper than replacing the timer after every event.
     if (at === undefined || at >= this.wakeAt) return;
-    clearTimeout(this.wakeTimer);
+    this.cancelWake?.();
     this.wakeAt = at;
-    const delay = Math.min(Math.max(0, Math.ceil(at - performance.now())), TIMER_MS_MAX);
-    this.wakeTimer = setTimeout(() => {
+    this.cancelWake = this.clock.at(at, () => {
       this.wakeAt = Infinity;
       this.handle({ type: "time_passed" });
-    }, delay);
+    });
   }
 
   /** Lets the handler start, after restoring its workspace if it has one. */
@@ -188,17 +189,18 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   private endHandler(outcome: Outcome, awaitsEffects: boolean): void {
     this.outcome = outcome;
     if (outcome.status === "failed" && outcome.class !== "cancelled" && !this.isCancelled) {
-      const text = this.call.masker.error(
-        outcome.error?.stack ?? outcome.message,
-        outcome.error?.type,
-      );
-      console.warn(`${this.label}: attempt ${this.claim.attempt} failed: ${text}`);
+      this.warnOfFailure(outcome);
     }
     const end = () => this.handle({ type: "handler_ended", result: outcome });
     // An unrelated error must not lose the receipt of an effect that is in flight.
     if (awaitsEffects)
       void Promise.allSettled([...this.effects.values()].map(({ result }) => result)).then(end);
     else end();
+  }
+
+  protected warnOfFailure({ error, message }: Failure): void {
+    const text = this.call.masker.error(error?.stack ?? message, error?.type);
+    console.warn(`${this.label}: attempt ${this.claim.attempt} failed: ${text}`);
   }
 
   /** Notes that the server has already ended the attempt, as it does when a function suspends. */
@@ -461,7 +463,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   }
 
   private end(): void {
-    clearTimeout(this.wakeTimer);
+    this.cancelWake?.();
     clearTimeout(this.pollTimer);
     this.ended?.abort(new AttemptEnded("the attempt has ended"));
     for (const exchange of this.effects.values()) exchange.end("cancelled");

@@ -1,0 +1,247 @@
+// The real worker's pool, with a scenario's fakes and an injected crash.
+
+import { copy, type Snapshot } from "../codec.js";
+import { stepHandler } from "../functions/bodies.js";
+import { type Registry, stepDefaults, taskDefaults } from "../functions/definitions.js";
+import type { CallMessage, Completion, SyncRequest, SyncResponse } from "../functions/protocol.js";
+import { WRITER_MARK } from "../functions/recorded.js";
+import type { Handler } from "../handler.js";
+import type { Schemas } from "../types.js";
+import { unpack } from "../values/unpack.js";
+import { isFenced } from "../worker/answers.js";
+import { withHandlerContext } from "../worker/handler-context.js";
+import type { Masker } from "../worker/masker.js";
+import { Pool } from "../worker/pool.js";
+import type { AttemptRequest, RunningAttempt } from "../worker/running-attempt.js";
+import { RecordedAttempt } from "./attempt.js";
+import { calleeOf, keyOf } from "./calls.js";
+import { notDefined } from "./errors.js";
+import type { State } from "./namespace.js";
+import { delayOf, undelayed } from "./scenario.js";
+import type { Script } from "./script.js";
+import type { World } from "./world.js";
+
+/** The default of a worker. It bounds the calls beyond those that a function can always run. */
+const CONCURRENCY = 8;
+/** The waits that the engine handles without a worker. */
+const WAITS = ["timer", "task", "approval", "input", "signal"];
+const ENDED: SyncResponse = { status: "ended", run: 0, length: 0 };
+
+type Ready = State["ready"][number];
+
+export class TestWorker extends Pool {
+  /** By `keyOf`, what the last attempt of a step or function has thrown. */
+  readonly errors = new Map<string, unknown>();
+  /** By `keyOf`, the recorded call that a function has last reported as missing. */
+  readonly missing = new Map<string, string>();
+  private crash: { key: string; isPending: boolean } | undefined;
+
+  constructor(
+    private readonly world: World,
+    private readonly registry: Registry,
+    private readonly script: Script,
+  ) {
+    const { namespace, timeline, scenario } = world;
+    super(
+      namespace.watchedBy((request) => timeline.during(request)),
+      CONCURRENCY,
+    );
+    this.now = () => timeline.now;
+    for (const name of Object.keys(scenario.fakes ?? {})) this.addUndefined(name);
+    for (const [name, task] of registry.tasks) this.functions.definitions.set(name, task);
+    for (const [name, step] of registry.steps) {
+      this.handlers.set(name, withHandlerContext(step.run));
+      this.stepDefaults.set(name, stepDefaults(step));
+    }
+  }
+
+  async announce(): Promise<void> {
+    const { tasks, queue = "default" } = this.registry;
+    await this.world.namespace.post(["workers"], {
+      worker: this.id,
+      queues: [queue],
+      handlers: this.names.map((name) => ({ name })),
+      functions: new Map([...tasks].map(([name, task]) => [name, taskDefaults(task)])),
+      steps: this.stepDefaults,
+    });
+  }
+
+  /** Starts one step, or all if other code is slow. Returns false if none could start. */
+  async claim(ready: Ready[]): Promise<boolean> {
+    const { namespace, timeline } = this.world;
+    const { isBusy } = timeline;
+    // A function that has crashed keeps its turn, so that the crash decides no race.
+    const rank = (it: Ready) => Number(!(this.crash?.isPending && this.crash.key === keyOf(it)));
+    let hasStarted = false;
+    for (const { queue, ...step } of ready.toSorted((one, other) => rank(one) - rank(other))) {
+      const request = { worker: this.id, handlers: this.names, queue, step };
+      const claim = await namespace.post<Schemas["Claim"] | undefined>(["claims"], request);
+      if (!claim) continue;
+      if (this.crash) this.crash.isPending = false;
+      this.start(claim, 0);
+      hasStarted = true;
+      if (!isBusy) break;
+    }
+    return hasStarted;
+  }
+
+  /** Notifies the attempts that the engine wants to stop. */
+  async deliverCancellations(): Promise<void> {
+    for (const attempt of [...this.attempts] as RecordedAttempt[]) {
+      if (attempt.isNotified) continue;
+      const path = ["claims", attempt.claim.task, attempt.claim.step, "control"];
+      const { stop } = await this.world.namespace
+        .get<Schemas["ControlAnswer"]>(path, attempt.holder)
+        .catch((error) => (isFenced(error) ? { stop: true } : Promise.reject(error)));
+      attempt.isNotified = stop;
+      if (stop) attempt.handle({ type: "cancel_notice" });
+    }
+  }
+
+  async close(): Promise<void> {
+    this.drain();
+    this.force();
+    await this.workspaces.close();
+  }
+
+  override request(attempt: RunningAttempt, { type, body }: AttemptRequest) {
+    if (this.state !== "working") return Promise.resolve(ENDED);
+    if (type === "sync") return this.world.timeline.during(this.sync(attempt, body as SyncRequest));
+    const { outcome } = body as { outcome?: { status: string; output: Snapshot } };
+    if (outcome?.status === "succeeded") (attempt as RecordedAttempt).recordSuccess(outcome.output);
+    return undefined;
+  }
+
+  override onEnded(attempt: RunningAttempt): void {
+    super.onEnded(attempt);
+    this.world.timeline.setBusy(attempt, false);
+  }
+
+  protected override createAttempt(
+    claim: Schemas["Claim"],
+    given: Handler | undefined,
+    _requestedAt: number,
+    masker: Masker,
+    onEnded?: (completion: Completion | undefined) => void,
+  ): RunningAttempt {
+    const { timeline, recording, calls, job, scenario } = this.world;
+    const { task, step, handler: name } = claim;
+    const call = calls.get(task, step);
+    const isFunction = !onEnded && this.functions.definitions.has(name);
+    const isExempt = call?.isCheckpoint || (isFunction && job.roles.get(task) === "root");
+    const fake = isExempt ? undefined : scenario.fakes?.[name];
+    const body = fake ? this.handlerOfFake(name, undelayed(fake), call?.kind) : given;
+    const ms = delayOf(fake);
+    const handler: Handler = async (input, context) => {
+      if (fake || !(isFunction || call?.isCheckpoint)) {
+        recording.calls.push({ step, name, input: unpack(copy(input, "input"), "input") });
+      }
+      this.errors.delete(keyOf(claim));
+      try {
+        if (ms > 0) await this.skip(attempt, ms);
+        return await body?.(copy(input, "input"), context);
+      } catch (error) {
+        if (!attempt.call.cancellation.aborted) this.errors.set(keyOf(claim), error);
+        throw error;
+      }
+    };
+    const clock = ms > 0 ? timeline.skippingClock() : timeline.realClock();
+    const terms = { claim, handler, masker, onEnded, clock };
+    const attempt: RunningAttempt = new RecordedAttempt(this, recording, terms);
+    this.script.noteStarted(claim);
+    timeline.setBusy(attempt, true);
+    return attempt;
+  }
+
+  /** A fake runs with the schemas and middleware of the step that it replaces. */
+  private handlerOfFake(name: string, fake: Handler, kind: CallMessage["kind"]): Handler {
+    const defined = kind === "inline" ? undefined : this.registry.steps.get(name);
+    return defined?.handlerFor(fake) ?? stepHandler({ name }, fake, this.registry);
+  }
+
+  /** Waits in skipped time, unless the attempt is cancelled. */
+  private skip(attempt: RunningAttempt, ms: number): Promise<void> {
+    const { timeline } = this.world;
+    const { signal } = attempt;
+    timeline.setBusy(attempt, false);
+    return new Promise((resolve, reject) => {
+      const resume = () => {
+        cancel();
+        signal.removeEventListener("abort", resume);
+        timeline.setBusy(attempt, true);
+        if (signal.aborted) reject(signal.reason);
+        else resolve();
+      };
+      const cancel = timeline.at(timeline.now + ms, resume);
+      signal.addEventListener("abort", resume);
+    });
+  }
+
+  /** Adds a handler that fails the test unless a fake replaces it. */
+  private addUndefined(name: string): void {
+    this.handlers.set(name, () => this.world.timeline.fail(notDefined(name)));
+  }
+
+  /** Announces the handlers and child tasks of other apps, so that their steps reach this worker. */
+  private async announceCallees(calls: CallMessage[]): Promise<void> {
+    const { names } = this;
+    const callees = calls.filter(({ kind = "step" }) => kind === "step").map(calleeOf);
+    const unknown = callees.filter((name) => !WAITS.includes(name) && !names.includes(name));
+    for (const name of unknown) this.addUndefined(name);
+    if (unknown.length > 0) await this.announce();
+  }
+
+  private async sync(attempt: RunningAttempt, given: SyncRequest): Promise<SyncResponse> {
+    const { calls, timeline, crashAt } = this.world;
+    const { task } = attempt.claim;
+    const request = { ...given, calls: given.calls?.map((call) => this.adapt(task, call)) ?? [] };
+    const added = calls.newIn(task, request);
+    await this.announceCallees(added);
+    const crashesAfter = (boundaries: number) => !this.crash && boundaries >= crashAt;
+    const starting = crashesAfter(calls.boundaries + added.length) ? [] : (request.start ?? []);
+    const isDelayed = (id: string) => {
+      const name = calls.get(task, id)?.name ?? added.find(({ step }) => step.id === id)?.step.uses;
+      return delayOf(this.world.scenario.fakes?.[name ?? ""]) > 0;
+    };
+    const start = starting.filter((id) => !isDelayed(id));
+    const response = await attempt.post<SyncResponse>(["sync"], { ...request, start });
+    const { boundaries } = calls;
+    calls.note(attempt.claim, request, response);
+    if (calls.boundaries > boundaries) timeline.noteProgress();
+    if (request.missing) this.missing.set(keyOf(attempt.claim), request.missing);
+    try {
+      const isRunning = response.status === "running";
+      if (isRunning) await this.startDelayed(attempt, request, starting.filter(isDelayed));
+      await this.script.react(task, added, response);
+      if (request.cancel || request.close) await this.deliverCancellations();
+      // The calls that were claimed must run, so the crash then comes with the next request.
+      if (!isRunning || response.claims?.length || !crashesAfter(calls.boundaries)) return response;
+      this.crash = { key: keyOf(attempt.claim), isPending: true };
+      await attempt.post(["hand-back"], { reason: "the test has crashed it" });
+    } catch (error) {
+      if (!isFenced(error)) timeline.fail(error);
+    }
+    return ENDED;
+  }
+
+  private adapt(task: string, sent: CallMessage): CallMessage {
+    const { calls, timeline, scenario } = this.world;
+    const call = calls.repeatable(task, sent, timeline.now);
+    // A fake replaces a tool together with its changes.
+    const isFaked = scenario.fakes?.[call.step.uses ?? ""] !== undefined;
+    return isFaked && call.hint ? { ...call, hint: call.hint.replace(WRITER_MARK, "") } : call;
+  }
+
+  /** Claims delayed fakes behind their function's back, so that it can suspend while they run. */
+  private async startDelayed(attempt: RunningAttempt, request: SyncRequest, start: string[]) {
+    if (start.length === 0) return;
+    const { claims = [] } = await attempt.post<SyncResponse>(["sync"], {
+      ...request,
+      calls: [],
+      start,
+    });
+    for (const claim of claims) {
+      void this.startCall(claim, this.handlers.get(claim.handler), 0, attempt.call.masker);
+    }
+  }
+}
