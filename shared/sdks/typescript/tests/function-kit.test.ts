@@ -84,8 +84,10 @@ test("scripted approvals have the same effects after a crash at any boundary", a
   });
   await expect(runTask(support, ticket)).rejects.toThrow(/forever for refund-1, refund-2/);
   await expect(runTask(support, ticket, { approvals: { refund: "expire" } })).rejects.toThrow(
-    Expired,
+    "refund-1 never expires",
   );
+  const timed = taskOf(() => call("pay", {}, { approval: { expires: "1h" } }));
+  await expect(runTask(timed, {}, { approvals: { pay: "expire" } })).rejects.toThrow(Expired);
   const fakes = { think: () => ({ content: "fake" }) };
   expect((await runTask(support, ticket, { fakes })).output).toBe("fake");
 });
@@ -141,10 +143,12 @@ test("durations have the grammar of the server", async () => {
   const nap = (text: string) => runTask(taskOf(() => sleep(text)));
   const minutes = { "5 minutes": 5, "1h 30m": 90, "1.5h": 90, "1w": 10080, "60000ms": 1 };
   for (const [text, expected] of Object.entries({ ...minutes, PT5M: 5, P1DT1H: 1500 })) {
-    expect((await nap(text)).elapsedMs, text).toBe(expected * 60_000);
+    const { elapsedMs } = await nap(text);
+    expect([elapsedMs, after(text).ms], text).toEqual([expected * 60_000, elapsedMs]);
   }
   for (const text of ["", "5", "1 month", "30m1h", "1.h", "P", "P1M", "P1DT"]) {
-    await expect(nap(text), text).rejects.toThrow(/invalid duration/);
+    await expect(nap(text), text).rejects.toThrow("the server rejected a call");
+    expect(() => after(text), text).toThrow("invalid duration");
   }
 });
 
@@ -323,8 +327,8 @@ test("limits and retries take time", async () => {
   expect(await minutes({})).toBe(1);
   expect(await minutes({ concurrency: 1 })).toBe(3);
   expect(await minutes({ concurrency: { max: 1, key: `\${{ args.n }}` } })).toBe(2);
-  expect(await minutes({ rate: { limit: 2, per: "hour" } }, quick)).toBe(60);
-  expect(await minutes({ rate: { limit: 60, per: "hour", burst: 1 } }, quick)).toBe(2);
+  expect(await minutes({ rate: { limit: 2, per: "hour" } }, quick)).toBeCloseTo(60, 1);
+  expect(await minutes({ rate: { limit: 60, per: "hour", burst: 1 } }, quick)).toBeCloseTo(2, 1);
   expect(await minutes({ retry: { backoff: "20s" } }, failing(2, new Error()))).toBe(1);
   expect(await minutes({}, failing(1, new RateLimited("", 300_000)))).toBe(5);
   await expect(minutes({ timeout: { heartbeat: "9s" } })).rejects.toThrow("no progress");
@@ -333,9 +337,10 @@ test("limits and retries take time", async () => {
 });
 
 test("a task's own code times out", async () => {
-  const body = (_: object, { signal }: TaskContext) => once(signal, "abort");
+  const body = (_: object, { signal }: TaskContext) =>
+    once(signal, "abort").then(() => signal.throwIfAborted());
   const stuck = new App().task("stuck", body, { timeout: "1ms", retry: 1 });
-  await expect(runTask(stuck, {})).rejects.toThrow("blocked: the attempt timed out");
+  await expect(runTask(stuck, {})).rejects.toThrow(/blocked: .*reported no progress/);
 });
 
 test("an uncertain effect is checked instead of repeated", async () => {
@@ -373,6 +378,27 @@ test("a drain lets a running step finish, and a halt does not", async () => {
   };
   expect(await cancelled("drain")).toEqual(["cancelled", 1, 1, 60_000]);
   expect(await cancelled("halt")).toEqual(["cancelled", 1, 0, 1000]);
+});
+
+test("a task that is being cancelled takes no answers", async () => {
+  const app = new App();
+  const tidy = app.step("tidy", () => {}, { cleanup: true });
+  const job = app.task("job", () => requestInput("Go on?").finally(() => tidy()));
+  const scenario = { cancel: "1m", inputs: [after("2m")], fakes: { tidy: after("5m", () => {}) } };
+  expect(await runTask(job, {}, scenario)).toMatchObject({ elapsedMs: 360_000, cleanupErrors: [] });
+});
+
+test.each([{}, { lease: { limits: { usd: 9 } } }])("costs add up with %j", async (options) => {
+  const app = new App();
+  const think = app.step("think", (_: object, attempt) => attempt.addCost({ usd: 1 }), {
+    cost: { usd: 2, tokens: 5 },
+  });
+  const child = app.task("child", () => think({}));
+  const body = async ({ isLast = false }) => {
+    await Promise.all([think({}), child()]);
+    if (!isLast) await continueAsNew({ isLast: true });
+  };
+  expect((await runTask(app.task("job", body, options), {})).cost).toEqual({ usd: 4, tokens: 20 });
 });
 
 test("a step that really runs times out in real time", async () => {

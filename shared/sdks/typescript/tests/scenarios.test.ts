@@ -36,7 +36,7 @@ function script(events: Json[]): Json {
   for (const { approve, modify, reject, respond, signal, cancel, value, ...rest } of events) {
     if (rest.when || rest.after) minutes++;
     if (approve) add(all.approvals, approve, "approve");
-    if (modify) add(all.approvals, modify, { modify: { value } });
+    if (modify) add(all.approvals, modify, { modify: { value, padded: false, padding: "" } });
     if (reject) add(all.approvals, reject, { reject: value });
     if (respond) add(all, "inputs", value);
     if (signal) add(all.signals, signal, after(`${minutes}m`, value));

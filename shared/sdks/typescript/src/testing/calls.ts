@@ -4,6 +4,7 @@ import { copy } from "../codec.js";
 import { fingerprint } from "../functions/identity.js";
 import type { CallMessage, SyncRequest, SyncResponse } from "../functions/protocol.js";
 import { unpack } from "../values/unpack.js";
+import type { Cost } from "../worker/costs.js";
 import type { Recording } from "./scenario.js";
 
 const NOW = fingerprint("value:now", null);
@@ -20,6 +21,7 @@ export interface KnownCall extends StepId {
   order: number;
   name: string;
   kind: CallMessage["kind"];
+  estimate: Cost | undefined;
   isCheckpoint: boolean;
   isDetached: boolean;
 }
@@ -81,9 +83,10 @@ export class Calls {
     const { recording, known } = this;
     const { id, join, checkpoint, args } = step;
     const name = calleeOf(message);
+    const { estimate } = (step.cost ?? {}) as { estimate?: Cost };
     const isDetached = join === "none" && kind !== "continue";
     const call = { task, step: id, name, kind, isDetached, isCheckpoint: Boolean(checkpoint) };
-    known.set(keyOf(call), { ...call, order: known.size });
+    known.set(keyOf(call), { ...call, estimate, order: known.size });
     this.boundaries++;
     if (isDetached) {
       const { input } = copy<{ input: unknown }>(args, "input");

@@ -23,6 +23,7 @@ export class Run {
   isCancelled = false;
   /** Whether the task got as far as it can, so that it has made all its calls. */
   hasStopped = false;
+  private readonly children = new Set<string>();
 
   constructor(
     private readonly world: World,
@@ -48,11 +49,12 @@ export class Run {
 
   /** Does the most urgent thing. Time passes only if there is nothing else to do. */
   private async advance(root: string): Promise<Ending | undefined> {
-    const { namespace, timeline } = this.world;
+    const { timeline } = this.world;
     await timeline.rest();
     if (await timeline.fire()) return undefined;
     const { changes } = timeline;
     const state = await this.script.answer();
+    await this.separateChildren(state.ready);
     if (await this.worker.claim(state.ready)) return undefined;
     await this.worker.deliverCancellations();
     const result = await this.result(root);
@@ -66,10 +68,22 @@ export class Run {
     if (hasEnded) return this.ending(result);
     if (hold) return this.blockedBy(hold);
     if (this.hasStopped) throw stuck(state);
-    if (now_ms <= timeline.now || !(await timeline.mayReach(now_ms))) return undefined;
-    timeline.now = now_ms;
-    await namespace.post("/test/clock", { now_ms });
+    if (now_ms > timeline.now && (await timeline.mayReach(now_ms))) await this.setClock(now_ms);
     return undefined;
+  }
+
+  private async setClock(now_ms: number): Promise<void> {
+    this.world.timeline.now = now_ms;
+    await this.world.namespace.post("/test/clock", { now_ms });
+  }
+
+  /** The engine undoes a child task and its parent's effects in the order of their times. */
+  private async separateChildren(ready: State["ready"]): Promise<void> {
+    const { scenario, job, timeline } = this.world;
+    if (typeof scenario.cancel !== "object" || scenario.cancel.mode !== "undo") return;
+    const { size } = this.children;
+    for (const { task } of ready) if (job.roles.get(task) === "child") this.children.add(task);
+    if (this.children.size > size) await this.setClock(timeline.now + 1);
   }
 
   /** Returns the result of the latest generation. */
@@ -114,25 +128,24 @@ export class Run {
   private async read({ task, ...ending }: Ending): Promise<TaskRun<unknown>> {
     const { namespace, recording, calls, timeline, startedAt } = this.world;
     const { client } = namespace;
-    const [{ labels = {} }, { values }, { spent_micros }, journal, ...cleanups] = await Promise.all(
-      [
-        client.get(task),
-        namespace.get<Schemas["PublishedValues"]>(["tasks", task, "published"]),
-        client.lease(task),
-        client.journal(task),
-        ...calls.cleanups.values().map((it) => client.step(it.task, it.step)),
-      ],
-    );
-    this.script.backdate(task, journal.entries);
-    const spent = Object.entries(spent_micros).filter(([it, sum]) => sum && !COUNTED.includes(it));
+    const [view, { values }, lease, journal, ...cleanups] = await Promise.all([
+      client.get(task),
+      namespace.get<Schemas["PublishedValues"]>(["tasks", task, "published"]),
+      client.lease(task),
+      client.journal(task),
+      ...calls.cleanups.values().map((it) => client.step(it.task, it.step)),
+    ]);
+    this.script.noteEntries(task, journal.entries);
+    const micros = lease.leased ? lease.spent_micros : { usd: view.cost_usd_micros };
+    const meters = Object.entries({ ...this.worker.costs.total(), ...fromMicros(micros) });
     const unfinished = cleanups.filter(({ state }) => state !== "succeeded");
     return {
       ...recording,
       ...ending,
       cleanupErrors: unfinished.map(({ failure, state }) => failure?.message ?? `it is ${state}`),
       published: values,
-      labels,
-      cost: fromMicros(Object.fromEntries(spent)),
+      labels: view.labels ?? {},
+      cost: Object.fromEntries(meters.filter(([name, sum]) => sum > 0 && !COUNTED.includes(name))),
       elapsedMs: timeline.now - startedAt,
       journal,
     };

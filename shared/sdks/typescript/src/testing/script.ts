@@ -2,7 +2,7 @@
 
 import { ApiError } from "../errors.js";
 import type { Registry } from "../functions/definitions.js";
-import type { CallMessage, JournalEntry, SyncResponse } from "../functions/protocol.js";
+import type { JournalEntry } from "../functions/protocol.js";
 import type { Schemas } from "../types.js";
 import { keyOf, type StepId } from "./calls.js";
 import { TaskStuck } from "./errors.js";
@@ -25,12 +25,13 @@ export class Script {
   private readonly used = new Map<string, number>();
   /** By `keyOf`, the answers that were taken for open requests. */
   private readonly taken = new Map<string, Answer | undefined>();
-  /** By `keyOf`, the posts for callbacks whose URLs are not known yet. */
-  private readonly posts = new Map<string, unknown>();
+  /** The `keyOf` each call that has created a callback. */
+  private readonly callbacks = new Set<string>();
   /** The IDs and names of the steps that have started, and whether one did without approval. */
   private readonly started = new Map<string, boolean>();
   /** By `keyOf`, when the signals of waits were sent. */
   private readonly signalTimes = new Map<string, number>();
+  private answers = 0;
   private answering: Promise<unknown> = Promise.resolve();
 
   constructor(private readonly world: World) {
@@ -43,32 +44,34 @@ export class Script {
     for (const key of [step, handler]) this.started.set(key, this.started.get(key) || !approved);
   }
 
-  /** A scripted signal reaches the engine only with its wait, which supplies the key and sender. */
-  backdate(task: string, entries: JournalEntry[]): void {
+  /** Schedules the posts to new callbacks, and gives signals the times at which they were sent. */
+  noteEntries(task: string, entries: JournalEntry[]): void {
     for (const entry of entries) {
-      const sentAt = this.signalTimes.get(keyOf({ task, step: entry.step }));
+      const key = keyOf({ task, step: entry.step });
+      // A scripted signal reaches the engine only once its wait supplies the key and the sender.
+      const sentAt = this.signalTimes.get(key);
       if (sentAt !== undefined) entry.signal_at_ms = sentAt;
+      if (this.world.calls.known.get(key)?.kind !== "callback" || this.callbacks.has(key)) continue;
+      this.callbacks.add(key);
+      for (const item of this.take("callbacks", "callbacks")) {
+        this.world.timeline.at(this.dueAt(item), () => this.post(entry.output, undelayed(item)));
+      }
     }
   }
 
-  /** Answers new waits before their function continues, so that a crash there changes no race. */
-  async react(task: string, added: CallMessage[], { entries = [] }: SyncResponse): Promise<void> {
-    this.backdate(task, entries);
-    for (const { step } of added.filter(({ kind }) => kind === "callback")) {
-      const key = keyOf({ task, step: step.id });
-      for (const post of this.take("callbacks", "callbacks")) this.posts.set(key, post);
-    }
-    for (const { step, output } of this.posts.size > 0 ? entries : []) {
-      await this.postCallback(keyOf({ task, step }), output);
-    }
-    const { approvals, signals, inputs } = this.world.scenario;
-    if (added.length > 0 && (approvals || signals || inputs)) await this.answer();
+  /** Gives the answers that are due while a function runs. Returns false if there are none. */
+  async react(): Promise<boolean> {
+    const { scenario, timeline } = this.world;
+    const { answers } = this;
+    const hasPosted = scenario.callbacks !== undefined && (await timeline.fire());
+    if (scenario.approvals || scenario.signals || scenario.inputs) await this.answer();
+    return hasPosted || this.answers > answers;
   }
 
   /** Gives the answers that are due. Returns the state of the run's tasks after that. */
   answer(): Promise<State> {
     const state = this.answering.then(async () => {
-      for (;;) {
+      for (; ; this.answers++) {
         const state = await this.state();
         if (!(await this.answerFirst(state.holds))) return state;
       }
@@ -186,17 +189,11 @@ export class Script {
     return { at: this.dueAt(item), fields: fieldsOf(decision) };
   }
 
-  private async postCallback(key: string, output: unknown): Promise<void> {
-    const { namespace, timeline } = this.world;
-    const item = this.posts.get(key);
-    if (!this.posts.delete(key)) return;
-    const post = () =>
-      namespace.post((output as { path: string }).path, undelayed(item) ?? null).catch((error) => {
-        // Its wait has ended.
-        if (!(error instanceof ApiError && error.status === 410)) throw error;
-      });
-    if (delayOf(item) > 0) timeline.at(this.dueAt(item), post);
-    else await post();
+  private async post(callback: unknown, body: unknown = null): Promise<void> {
+    await this.world.namespace.post((callback as { path: string }).path, body).catch((error) => {
+      // Its wait has ended.
+      if (!(error instanceof ApiError && error.status === 410)) throw error;
+    });
   }
 
   private dueAt(item: unknown): number {

@@ -67,14 +67,13 @@ export class TestTurn {
 
   /** Starts the turn, and returns its task. */
   async start(message: unknown, timeline: Timeline): Promise<string> {
-    const from = await this.send(message);
-    const { messages } = await this.get<Schemas["MessagePage"]>("messages", { from, count: 1 });
+    const { task } = await this.message(await this.send(message));
     for (const [index, item] of this.messages.entries()) {
       timeline.at(timeline.now + delayOf(item), async () => {
         this.numbers.set(index, await this.send(undelayed(item)));
       });
     }
-    return messages[0]?.task as string;
+    return task as string;
   }
 
   /** Returns what the next turn would find. */
@@ -83,9 +82,9 @@ export class TestTurn {
     const { initial, state } = await this.get<Schemas["ConversationState"]>("state");
     const waiting = [];
     for (const [index, item] of this.messages.entries()) {
-      const from = this.numbers.get(index);
-      const page = from && (await this.get<Schemas["MessagePage"]>("messages", { from, count: 1 }));
-      if (!page || page.messages[0]?.status !== "steered") waiting.push(undelayed(item));
+      const number = this.numbers.get(index);
+      if (!number || (await this.message(number)).status !== "steered")
+        waiting.push(undelayed(item));
     }
     const saved = initial ? initialState(name, conversation.initial) : unpack(state, "state");
     return { state: saved, waiting };
@@ -101,6 +100,11 @@ export class TestTurn {
       body: { message: packInput(given, `${name}.message`), options },
     });
     return number as number;
+  }
+
+  private async message(from: number): Promise<Schemas["MessageView"]> {
+    const { messages } = await this.get<Schemas["MessagePage"]>("messages", { from, count: 1 });
+    return messages[0] as Schemas["MessageView"];
   }
 
   private get<T>(route: string, query: Call["query"] = {}): Promise<T> {

@@ -9,6 +9,7 @@ import type { Handler } from "../handler.js";
 import type { Schemas } from "../types.js";
 import { unpack } from "../values/unpack.js";
 import { isFenced } from "../worker/answers.js";
+import { type Cost, Costs } from "../worker/costs.js";
 import { withHandlerContext } from "../worker/handler-context.js";
 import type { Masker } from "../worker/masker.js";
 import { Pool } from "../worker/pool.js";
@@ -27,6 +28,11 @@ const CONCURRENCY = 8;
 const WAITS = ["timer", "task", "approval", "input", "signal"];
 const ENDED: SyncResponse = { status: "ended", run: 0, length: 0 };
 
+interface Report {
+  outcome: { status: string; output: Snapshot };
+  cost: Cost | undefined;
+}
+
 type Ready = State["ready"][number];
 
 export class TestWorker extends Pool {
@@ -34,6 +40,8 @@ export class TestWorker extends Pool {
   readonly errors = new Map<string, unknown>();
   /** By `keyOf`, the recorded call that a function has last reported as missing. */
   readonly missing = new Map<string, string>();
+  /** The engine counts meters other than `usd` only under a lease. */
+  readonly costs = new Costs();
   private crash: { key: string; isPending: boolean } | undefined;
 
   constructor(
@@ -107,8 +115,7 @@ export class TestWorker extends Pool {
   override request(attempt: RunningAttempt, { type, body }: AttemptRequest) {
     if (this.state !== "working") return Promise.resolve(ENDED);
     if (type === "sync") return this.world.timeline.during(this.sync(attempt, body as SyncRequest));
-    const { outcome } = body as { outcome?: { status: string; output: Snapshot } };
-    if (outcome?.status === "succeeded") (attempt as RecordedAttempt).recordSuccess(outcome.output);
+    if (type === "complete") this.record(attempt as RecordedAttempt, body as Report);
     return undefined;
   }
 
@@ -153,6 +160,13 @@ export class TestWorker extends Pool {
     return attempt;
   }
 
+  private record(attempt: RecordedAttempt, { outcome, cost }: Report): void {
+    const { task, step } = attempt.claim;
+    const hasSucceeded = outcome.status === "succeeded";
+    this.costs.add({ ...(hasSucceeded && this.world.calls.get(task, step)?.estimate), ...cost });
+    if (hasSucceeded) attempt.recordSuccess(outcome.output);
+  }
+
   /** A fake runs with the schemas and middleware of the step that it replaces. */
   private handlerOfFake(name: string, fake: Handler, kind: CallMessage["kind"]): Handler {
     const defined = kind === "inline" ? undefined : this.registry.steps.get(name);
@@ -192,7 +206,7 @@ export class TestWorker extends Pool {
   }
 
   private async sync(attempt: RunningAttempt, given: SyncRequest): Promise<SyncResponse> {
-    const { calls, timeline, crashAt } = this.world;
+    const { calls, timeline, crashAt, scenario } = this.world;
     const { task } = attempt.claim;
     const request = { ...given, calls: given.calls?.map((call) => this.adapt(task, call)) ?? [] };
     const added = calls.newIn(task, request);
@@ -201,21 +215,25 @@ export class TestWorker extends Pool {
     const starting = crashesAfter(calls.boundaries + added.length) ? [] : (request.start ?? []);
     const isDelayed = (id: string) => {
       const name = calls.get(task, id)?.name ?? added.find(({ step }) => step.id === id)?.step.uses;
-      return delayOf(this.world.scenario.fakes?.[name ?? ""]) > 0;
+      return delayOf(scenario.fakes?.[name ?? ""]) > 0;
     };
     const start = starting.filter((id) => !isDelayed(id));
-    const response = await attempt.post<SyncResponse>(["sync"], { ...request, start });
-    const { boundaries } = calls;
-    calls.note(attempt.claim, request, response);
-    if (calls.boundaries > boundaries) timeline.noteProgress();
-    if (request.missing) this.missing.set(keyOf(attempt.claim), request.missing);
+    const first = await this.send(attempt, { ...request, start });
+    if (first.status !== "running") return first;
     try {
-      const isRunning = response.status === "running";
-      if (isRunning) await this.startDelayed(attempt, request, starting.filter(isDelayed));
-      await this.script.react(task, added, response);
+      // Answering now means that a crash here decides no race.
+      const isAnswered = added.length > 0 && (await this.script.react());
       if (request.cancel || request.close) await this.deliverCancellations();
+      // The function is not told of its delayed fakes, so that it can suspend while they run.
+      const again = { ...request, calls: [], start: starting.filter(isDelayed) };
+      const second = isAnswered || again.start.length > 0 ? await this.send(attempt, again) : null;
+      for (const claim of second?.claims ?? []) {
+        void this.startCall(claim, this.handlers.get(claim.handler), 0, attempt.call.masker);
+      }
+      const response = { ...(second ?? first), claims: first.claims ?? [] };
       // The calls that were claimed must run, so the crash then comes with the next request.
-      if (!isRunning || response.claims?.length || !crashesAfter(calls.boundaries)) return response;
+      const mayCrash = response.status === "running" && response.claims.length === 0;
+      if (!mayCrash || !crashesAfter(calls.boundaries)) return response;
       this.crash = { key: keyOf(attempt.claim), isPending: true };
       await attempt.post(["hand-back"], { reason: "the test has crashed it" });
     } catch (error) {
@@ -224,24 +242,23 @@ export class TestWorker extends Pool {
     return ENDED;
   }
 
+  private async send(attempt: RunningAttempt, request: SyncRequest): Promise<SyncResponse> {
+    const { calls, timeline } = this.world;
+    const { claim } = attempt;
+    const response = await attempt.post<SyncResponse>(["sync"], request);
+    const { boundaries } = calls;
+    calls.note(claim, request, response);
+    this.script.noteEntries(claim.task, response.entries ?? []);
+    if (calls.boundaries > boundaries) timeline.noteProgress();
+    if (request.missing) this.missing.set(keyOf(claim), request.missing);
+    return response;
+  }
+
   private adapt(task: string, sent: CallMessage): CallMessage {
     const { calls, timeline, scenario } = this.world;
     const call = calls.repeatable(task, sent, timeline.now);
     // A fake replaces a tool together with its changes.
     const isFaked = scenario.fakes?.[call.step.uses ?? ""] !== undefined;
     return isFaked && call.hint ? { ...call, hint: call.hint.replace(WRITER_MARK, "") } : call;
-  }
-
-  /** Claims delayed fakes behind their function's back, so that it can suspend while they run. */
-  private async startDelayed(attempt: RunningAttempt, request: SyncRequest, start: string[]) {
-    if (start.length === 0) return;
-    const { claims = [] } = await attempt.post<SyncResponse>(["sync"], {
-      ...request,
-      calls: [],
-      start,
-    });
-    for (const claim of claims) {
-      void this.startCall(claim, this.handlers.get(claim.handler), 0, attempt.call.masker);
-    }
   }
 }
