@@ -28,7 +28,7 @@ beforeAll(async () => {
   await build({
     stdin: { contents, resolveDir: import.meta.dirname },
     outfile: join(folder, "sdk.mjs"),
-    ...{ bundle: true, platform: "node", format: "esm", packages: "external" },
+    ...{ bundle: true, platform: "node", format: "esm", external: ["ws"] },
   });
 });
 afterEach(() => void vi.useRealTimers().unstubAllEnvs().unstubAllGlobals());
