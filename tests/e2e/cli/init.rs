@@ -51,6 +51,7 @@ fn the_typescript_project_compiles_and_passes_its_tests() {
     let mut tsc = Command::new(sdk.join("node_modules/.bin/tsc"));
     expect_exit(tsc.current_dir(project), 0);
     let mut node = Command::new("node");
+    node.env("STANDFAST_BINARY", binary::binary_path());
     let text = expect_exit(node.current_dir(project).args(["--test", "app.test.mts"]), 0);
     assert!(text.contains("pass 2"), "{text}");
 }

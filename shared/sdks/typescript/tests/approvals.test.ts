@@ -45,7 +45,7 @@ describe("code that reads more than stored data cannot be approved", () => {
     const leased = new App().task("job", job.contract?.body as () => unknown, {
       lease: { approve: ["irreversible"] },
     });
-    await expect(runTask(leased)).rejects.toThrow("only a named step or a tool");
+    await expect(runTask(leased)).rejects.toThrow("it is a closure");
     rig.serve(app);
     const task = job.start(undefined, { lease: { approve: ["irreversible"] } });
     await expect(task.result()).rejects.toThrow("it is a closure");
@@ -181,7 +181,7 @@ test("an approved step that fails is not sent again", async () => {
   const pay = app.step("unanswered", paid, { approval: true, retry: { backoff: "1ms" } });
   const job = app.task("once", () => pay());
   const simulated = runTask(job, undefined, { approvals: { unanswered: "approve" } });
-  await expect(simulated).rejects.toThrow("uncertain effect");
+  await expect(simulated).rejects.toThrow("(uncertain_effect)");
   rig.serve(app);
   const task = await job.start();
   await rig.answer(task.id, "unanswered-1", "approve");

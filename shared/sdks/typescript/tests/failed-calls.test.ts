@@ -63,7 +63,7 @@ test("a step that fails after paying holds an identical call", async () => {
   const job = app.task("paying", async () => {
     for (const cents of [5, 6, 5]) await pay(cents).catch(() => {});
   });
-  await expect(runTask(job, undefined)).rejects.toThrow("pay-3 would repeat the effect pay");
+  await expect(runTask(job, undefined)).rejects.toThrow(/pay-3: .*\(effect_changed\)/);
   rig.serve(app);
   await rig.online(job.name);
   await expect((await job.start()).result()).rejects.toMatchObject({ reason: "effect_changed" });
@@ -150,7 +150,7 @@ test("a tool that is tried again with another context is held", async () => {
     const settings = { ...agent, experimental_context: { calls: 0 }, stopWhen: stepCountIs(3) };
     return generateText({ ...settings, prompt: "Hi" }).then(({ text }) => text);
   });
-  await expect(runTask(job, undefined)).rejects.toThrow("refund-2 may repeat a failed call");
+  await expect(runTask(job, undefined)).rejects.toThrow(/refund-2: .*\(effect_changed\)/);
   rig.serve(app);
   await rig.online(job.name);
   await expect((await job.start()).result()).rejects.toMatchObject({ reason: "effect_changed" });

@@ -59,7 +59,9 @@ test.each(Object.keys(LOSING))(
   "a repeat is held before and after the first ends: %s",
   async (it) => {
     for (const delay of ["1s", "1m"]) {
-      await expect(countPayments(LOSING[it] as Program, delay)).rejects.toThrow("pay-2 may repeat");
+      await expect(countPayments(LOSING[it] as Program, delay)).rejects.toThrow(
+        /pay-2: .*\(effect_changed\)/,
+      );
     }
   },
 );

@@ -2,7 +2,7 @@
 
 import { expect, test } from "vitest";
 import { App, checkpoint, waitForSignal } from "../src/index.js";
-import { crashAtEveryBoundary, NotSimulated, runTask } from "../src/testing.js";
+import { crashAtEveryBoundary, runTask } from "../src/testing.js";
 import { FunctionRig } from "./function-rig.js";
 import { until } from "./rig.js";
 
@@ -198,11 +198,9 @@ test("the test kit applies checkpoints and conditions", async () => {
   await expect(runTask(report, { pages: 3 })).rejects.toThrow("draft.md` does not exist");
 });
 
-test("the test kit evaluates a condition or refuses it", async () => {
+test("the test kit evaluates any condition", async () => {
   const run = (condition: string) =>
     runTask(defineReport(new App(), condition), { text: "text", pages: 3 });
-  await run("!has(steps.main.output.error) && (input.nope == 1 || size(input.text) == 4)");
-  await run(`steps['main'].status == "succeeded"`);
-  await expect(run("input.nope != 1")).rejects.toThrow("is false");
-  await expect(run("input.text.startsWith('t')")).rejects.toThrow(NotSimulated);
+  await run("input.text.startsWith('t')");
+  await expect(run("input.text.startsWith('x')")).rejects.toThrow("is false");
 });

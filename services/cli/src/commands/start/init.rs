@@ -84,7 +84,7 @@ const TYPESCRIPT: Project = Project {
     ],
     next_steps: "  npm install --save-dev typescript @types/node
   npx --no standfast dev -- node worker.mts    # runs the server, the worker and one task
-  node --test app.test.mts                     # tests the task without a server",
+  node --test app.test.mts                     # tests the task in skipped time",
 };
 
 /// Writes the project and prints the next steps.

@@ -19,20 +19,28 @@ interface Terms {
   onEnded: ((completion: Completion | undefined) => void) | undefined;
   /** It starts at 0. */
   clock: Clock;
+  hasInput: boolean;
 }
 
 export class RecordedAttempt extends RunningAttempt {
   /** Whether it was told that the engine wants it to stop. */
   isNotified = false;
+  private readonly hasInput: boolean;
   private hasStarted = false;
   private readonly files: Record<string, Uint8Array> = {};
 
   constructor(
     host: AttemptHost,
     private readonly recording: Recording,
-    { claim, handler, masker, onEnded, clock }: Terms,
+    { claim, handler, masker, onEnded, clock, hasInput }: Terms,
   ) {
     super(host, claim, handler, 0, masker, onEnded, clock);
+    this.hasInput = hasInput;
+  }
+
+  /** A copy of the input, as the handler's body receives it. */
+  get input(): unknown {
+    return this.hasInput ? unpack(copy(this.claim.input, "input"), "input") : null;
   }
 
   override startHandler(effectKey: string | undefined): void {
@@ -89,7 +97,7 @@ export class RecordedAttempt extends RunningAttempt {
     if (!claim.effect || !this.hasStarted || hasOwnEffects) return;
     recording.effects.push({
       name: claim.handler,
-      request: unpack(copy(claim.input, "input"), "input"),
+      request: this.input,
       receipt: unpack(copy(output, "output"), "output"),
     });
   }

@@ -22,6 +22,8 @@ export interface KnownCall extends StepId {
   name: string;
   kind: CallMessage["kind"];
   estimate: Cost | undefined;
+  /** A closure has none, but its claim may have an empty one. */
+  hasInput: boolean;
   isCheckpoint: boolean;
   isDetached: boolean;
 }
@@ -86,7 +88,7 @@ export class Calls {
     const { estimate } = (step.cost ?? {}) as { estimate?: Cost };
     const isDetached = join === "none" && kind !== "continue";
     const call = { task, step: id, name, kind, isDetached, isCheckpoint: Boolean(checkpoint) };
-    known.set(keyOf(call), { ...call, estimate, order: known.size });
+    known.set(keyOf(call), { ...call, estimate, hasInput: args != null, order: known.size });
     this.boundaries++;
     if (isDetached) {
       const { input } = copy<{ input: unknown }>(args, "input");

@@ -1,5 +1,6 @@
 // Drives one task on the test server until it ends or is stuck, and reads its outcome.
 
+import { isDeepStrictEqual } from "node:util";
 import { outputOf } from "../client/waiting.js";
 import type { Registry } from "../functions/definitions.js";
 import type { Schemas } from "../types.js";
@@ -56,6 +57,9 @@ export class Run {
     const state = await this.script.answer();
     await this.separateChildren(state.ready);
     if (await this.worker.claim(state.ready)) return undefined;
+    // A claim that was refused may have held the task, stopped it or set a timer.
+    const isOutdated = async () => !isDeepStrictEqual(state, await this.script.answer());
+    if (state.ready.length > 0 && (await isOutdated())) return undefined;
     await this.worker.deliverCancellations();
     const result = await this.result(root);
     if (timeline.changes !== changes) return undefined;
@@ -121,8 +125,9 @@ export class Run {
       throw new ReplayMismatch(call, missing.get(key) === call ? "missing" : "changed");
     }
     const isOwnCode = step === "main" && reason === "failures" && job.roles.get(task) === "root";
-    if (!isOwnCode || !errors.has(key)) throw blocked(`${message} (${reason})`, errors.get(key));
-    return { task, status: "blocked", output: null, error: errors.get(key) };
+    const error = errors.get(key);
+    if (isOwnCode && errors.has(key)) return { task, status: "blocked", output: null, error };
+    throw blocked(`${step ? `${step}: ` : ""}${message} (${reason})`, error);
   }
 
   private async read({ task, ...ending }: Ending): Promise<TaskRun<unknown>> {

@@ -111,8 +111,9 @@ export async function crashAtEveryBoundary(
   const { startedAt, values, calls } = world;
   for (let boundary = 1; boundary <= calls.boundaries; boundary++) {
     try {
-      const actual = await run(task, input, new World(scenario(), startedAt, values, boundary));
-      deepStrictEqual(comparable(actual), comparable(expected));
+      const crashing = new World(scenario(), startedAt, values, boundary);
+      deepStrictEqual(comparable(await run(task, input, crashing)), comparable(expected));
+      boundary = crashing.crashedAt ?? boundary;
     } catch (cause) {
       const place = `boundary ${boundary} of ${calls.boundaries}`;
       throw new Error(`${task.name} behaved differently after a crash at ${place}: ${cause}`, {

@@ -7,7 +7,6 @@ import type { CallMessage, Completion, SyncRequest, SyncResponse } from "../func
 import { WRITER_MARK } from "../functions/recorded.js";
 import type { Handler } from "../handler.js";
 import type { Schemas } from "../types.js";
-import { unpack } from "../values/unpack.js";
 import { isFenced } from "../worker/answers.js";
 import { type Cost, Costs } from "../worker/costs.js";
 import { withHandlerContext } from "../worker/handler-context.js";
@@ -42,7 +41,8 @@ export class TestWorker extends Pool {
   readonly missing = new Map<string, string>();
   /** The engine counts meters other than `usd` only under a lease. */
   readonly costs = new Costs();
-  private crash: { key: string; isPending: boolean } | undefined;
+  /** The `keyOf` the function that has crashed, until it runs again. */
+  private crashed: string | undefined;
 
   constructor(
     private readonly world: World,
@@ -79,13 +79,13 @@ export class TestWorker extends Pool {
     const { namespace, timeline } = this.world;
     const { isBusy } = timeline;
     // A function that has crashed keeps its turn, so that the crash decides no race.
-    const rank = (it: Ready) => Number(!(this.crash?.isPending && this.crash.key === keyOf(it)));
+    const rank = (it: Ready) => Number(keyOf(it) !== this.crashed);
     let hasStarted = false;
     for (const { queue, ...step } of ready.toSorted((one, other) => rank(one) - rank(other))) {
       const request = { worker: this.id, handlers: this.names, queue, step };
       const claim = await namespace.post<Schemas["Claim"] | undefined>(["claims"], request);
       if (!claim) continue;
-      if (this.crash) this.crash.isPending = false;
+      this.crashed = undefined;
       this.start(claim, 0);
       hasStarted = true;
       if (!isBusy) break;
@@ -141,7 +141,7 @@ export class TestWorker extends Pool {
     const ms = delayOf(fake);
     const handler: Handler = async (input, context) => {
       if (fake || !(isFunction || call?.isCheckpoint)) {
-        recording.calls.push({ step, name, input: unpack(copy(input, "input"), "input") });
+        recording.calls.push({ step, name, input: attempt.input });
       }
       this.errors.delete(keyOf(claim));
       try {
@@ -153,8 +153,8 @@ export class TestWorker extends Pool {
       }
     };
     const clock = ms > 0 ? timeline.skippingClock() : timeline.realClock();
-    const terms = { claim, handler, masker, onEnded, clock };
-    const attempt: RunningAttempt = new RecordedAttempt(this, recording, terms);
+    const terms = { claim, handler, masker, onEnded, clock, hasInput: call?.hasInput ?? true };
+    const attempt: RecordedAttempt = new RecordedAttempt(this, recording, terms);
     this.script.noteStarted(claim);
     timeline.setBusy(attempt, true);
     return attempt;
@@ -211,7 +211,7 @@ export class TestWorker extends Pool {
     const request = { ...given, calls: given.calls?.map((call) => this.adapt(task, call)) ?? [] };
     const added = calls.newIn(task, request);
     await this.announceCallees(added);
-    const crashesAfter = (boundaries: number) => !this.crash && boundaries >= crashAt;
+    const crashesAfter = (boundaries: number) => !this.world.crashedAt && boundaries >= crashAt;
     const starting = crashesAfter(calls.boundaries + added.length) ? [] : (request.start ?? []);
     const isDelayed = (id: string) => {
       const name = calls.get(task, id)?.name ?? added.find(({ step }) => step.id === id)?.step.uses;
@@ -234,7 +234,8 @@ export class TestWorker extends Pool {
       // The calls that were claimed must run, so the crash then comes with the next request.
       const mayCrash = response.status === "running" && response.claims.length === 0;
       if (!mayCrash || !crashesAfter(calls.boundaries)) return response;
-      this.crash = { key: keyOf(attempt.claim), isPending: true };
+      this.crashed = keyOf(attempt.claim);
+      this.world.crashedAt = calls.boundaries;
       await attempt.post(["hand-back"], { reason: "the test has crashed it" });
     } catch (error) {
       if (!isFenced(error)) timeline.fail(error);

@@ -21,6 +21,8 @@ export class World {
   readonly timeline: Timeline;
   readonly calls: Calls;
   readonly job: Job;
+  /** The last boundary before the crash. Those that one request passes have the same state. */
+  crashedAt: number | undefined;
 
   constructor(
     readonly scenario: Scenario,

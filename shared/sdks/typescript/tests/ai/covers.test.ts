@@ -138,7 +138,11 @@ test.each([
   [undefined, 1],
   [2, 2],
 ])("with `retry` %s, a tool that times out runs %d times", async (retry, runs) => {
-  const hang = vi.fn(() => once(currentAttempt().signal, "abort"));
+  const hang = vi.fn(async () => {
+    const { signal } = currentAttempt();
+    await once(signal, "abort");
+    signal.throwIfAborted();
+  });
   const run = await agentWith(hang, {
     tools: { charge: { timeout: "1s", ...(retry && { retry }) } },
   });

@@ -67,7 +67,7 @@ test("the short form of `cost` is the estimate of a model and of a tool", async 
   ] as const) {
     const body = () => ask(durable({ model, tools }, options));
     const task = rig.app().task("costly", body, budget(1));
-    await expect(runTask(task)).rejects.toThrow(`\`${step}\` cannot start: its lease allows 1 usd`);
+    await expect(runTask(task)).rejects.toThrow(new RegExp(`${step}. cannot start: .* allows 1;`));
   }
 });
 

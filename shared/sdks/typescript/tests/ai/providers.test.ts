@@ -89,7 +89,7 @@ test("a hosted tool needs a fee, which is reserved and charged", async () => {
     return runTask(rig.app().task("agent", body, { lease: { limits: { usd: 5 } } }));
   };
   await expect(draw({})).rejects.toThrow("`fees` to { imageGeneration }");
-  await expect(draw({ imageGeneration: 6 })).rejects.toThrow("allows 5 usd");
+  await expect(draw({ imageGeneration: 6 })).rejects.toThrow("its lease allows 5;");
   expect(requests).toEqual([]);
   expect((await draw({ imageGeneration: 0.2 })).cost.usd).toBeCloseTo(0.200225, 6);
 });

@@ -1,4 +1,4 @@
-// Tests the agent without a server: `node --test app.test.mts`.
+// Tests the agent in skipped time: `node --test app.test.mts`.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
