@@ -12,6 +12,7 @@ export interface CallSite {
   getEnclosingLineNumber(): number | null;
   getEnclosingColumnNumber(): number | null;
   isEval(): boolean;
+  isAsync(): boolean;
 }
 
 const unformatted = (_: Error, frames: CallSite[]) => frames;

@@ -435,7 +435,8 @@ function chainerOf(node: PromiseNode): CallSite | undefined {
   const [top, ...callers] = framesBelow(onInit, CHAINING_FRAMES_MAX);
   if (top?.getFileName() || !CHAINING.has(top?.getFunctionName())) return undefined;
   node.isChained = true;
-  return callers.find((it) => it.getFileName() && it.getFileName() !== FILE);
+  // If a promise adopts another, only the functions that await it follow, which create nothing.
+  return callers.find((it) => !it.isAsync() && it.getFileName() && it.getFileName() !== FILE);
 }
 
 function classify(
