@@ -76,10 +76,6 @@ export class Namespace extends Http {
     signal?.throwIfAborted();
     if (!this.pipe) throw new ApiError(409, { type: "/fenced", detail: "the run is over" });
     const reply = await this.pipe.send(this.name, { ...request, body });
-    if (process.env.TEMP_TRACE)
-      process.stderr.write(
-        `${request.method} ${request.path} ${String(body ?? "").slice(0, 400)}\n   -> ${reply.status} ${String(reply.body).slice(0, 600)}\n`,
-      ); // TEMP
     if (saveTo && reply.status === 200) await writeFile(saveTo, reply.body);
     return { ...reply, location: undefined };
   }
