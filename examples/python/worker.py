@@ -119,6 +119,7 @@ class Api:
         if body is not None:
             data, media_type = json.dumps(body, allow_nan=False).encode(), "application/json"
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": media_type}
+        headers["Standfast-Protocol"] = "1"
         headers |= {"Idempotency-Key": key} if key else {}
         request = urllib.request.Request(self.url + path, data, headers, method=method)
         try:

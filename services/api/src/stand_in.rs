@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Path, Query, Request, State};
 use axum::http::{StatusCode, header};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::middleware::{Next, from_fn, from_fn_with_state, map_response};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put};
 use axum::{Json, Router};
@@ -22,6 +22,8 @@ use standfast_protocol::paths;
 use standfast_protocol::problem::{Problem, ProblemKind};
 use standfast_protocol::workers::{Announcement, ClaimPoll};
 use tokio::net::TcpListener;
+
+use crate::middleware::version::{add_version, check_version};
 
 /// How long a poll waits if there is nothing to replay. Short, so that the worker can stop.
 const POLL_WAIT: Duration = Duration::from_millis(50);
@@ -58,7 +60,9 @@ pub async fn serve(listener: TcpListener, trials: Arc<dyn Replays>, token: Strin
         .route(paths::CONTROL, get(wait_for_cancellation))
         .route(paths::SCHEDULE, put(Json(json!({}))))
         .fallback(async || refuse("`standfast check` runs the worker, and sends nothing"))
+        .layer(from_fn(check_version))
         .layer(from_fn_with_state(format!("Bearer {token}"), authenticate))
+        .layer(map_response(add_version))
         .layer(DefaultBodyLimit::max(COMPLETE_BYTES_MAX))
         .with_state(trials);
     // It retries failed connections, and never returns.

@@ -79,7 +79,11 @@ export class Server {
   }
 
   fetch(path: string, init: RequestInit & { headers?: Record<string, string> } = {}) {
-    const headers = { Authorization: `Bearer ${this.token}`, ...init.headers };
+    const headers = {
+      Authorization: `Bearer ${this.token}`,
+      "Standfast-Protocol": "1",
+      ...init.headers,
+    };
     return fetch(this.url + path, { ...init, headers });
   }
 

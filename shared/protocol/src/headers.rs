@@ -10,6 +10,9 @@ pub const LAST_EVENT_ID: &str = "last-event-id";
 /// The caller's W3C trace context, which is stored with the task.
 pub const TRACEPARENT: &str = "traceparent";
 
+/// The sender's [`crate::version::PROTOCOL_VERSION`]. Every response has it, and workers must send
+/// it.
+pub const PROTOCOL: &str = "standfast-protocol";
 /// The principal to act as. Accepted only in embedded mode.
 pub const ACT_AS: &str = "standfast-as";
 /// The tenant to act in. Like the next two, it also applies to AMQP messages.

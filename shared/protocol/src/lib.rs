@@ -81,6 +81,7 @@ pub mod leases;
 pub mod limits;
 pub mod paths;
 pub mod problem;
+pub mod version;
 
 /// Lets serde omit fields that are false.
 pub(crate) fn is_false(value: &bool) -> bool {

@@ -150,6 +150,8 @@ kinds! {
     InvalidRequest, INVALID_REQUEST, "invalid_request", 422, "invalid request";
     /// 400: the cursor is malformed, or belongs to another list or task.
     BadCursor, BAD_CURSOR, "bad_cursor", 400, "invalid cursor";
+    /// 400: the client and the server speak different versions. `detail` says which to upgrade.
+    ProtocolMismatch, PROTOCOL_MISMATCH, "protocol_mismatch", 400, "protocol version mismatch";
     /// 401: the token is missing, unknown or expired.
     Unauthorized, UNAUTHORIZED, "unauthorized", 401, "authentication required";
     /// 403: the caller lacks the permission named in `detail`.

@@ -117,7 +117,8 @@ async fn a_bad_message_is_listed_sent_again_and_dropped() {
                             "handlers": [{ "name": "shout" }] });
     let worker = own.make_token("worker", "worker:w1");
     let request = standfast_tests::http_client().post(format!("{}/v1/workers", own.url()));
-    let answer = request.bearer_auth(worker).json(&announced).send().await.unwrap();
+    let request = request.bearer_auth(worker).header("standfast-protocol", 1);
+    let answer = request.json(&announced).send().await.unwrap();
     assert!(answer.status().is_success(), "{}", answer.text().await.unwrap());
     own.run(&["dead", "requeue", "bad-1"], 0);
     let client = own.client();

@@ -47,7 +47,7 @@ fn answer(mut socket: TcpStream, mut connection: ServerConnection) -> std::io::R
     let mut stream = rustls::Stream::new(&mut connection, &mut socket);
     let read = stream.read(&mut [0; 4096])?;
     assert!(read > 0, "a request");
-    let head = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 2";
+    let head = "HTTP/1.1 200 OK\r\nstandfast-protocol: 1\r\ncontent-length: 2";
     write!(stream, "{head}\r\nconnection: close\r\n\r\n{{}}")?;
     stream.conn.send_close_notify();
     stream.flush()

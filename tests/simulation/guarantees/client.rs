@@ -19,6 +19,8 @@ use standfast_domain::ids::Principal;
 use standfast_engine::Engine;
 use standfast_engine::commands::submission::RETENTION_DEFAULT;
 use standfast_engine::installation::tokens::{Role, TokenGrant, TokenService};
+use standfast_protocol::headers::PROTOCOL;
+use standfast_protocol::version::PROTOCOL_VERSION;
 use tokio_util::sync::CancellationToken;
 
 use super::Installation;
@@ -169,6 +171,7 @@ impl Client {
             .method(method)
             .uri(path)
             .header("host", "localhost")
+            .header(PROTOCOL, PROTOCOL_VERSION)
             .header("content-type", "application/json")
             .header("authorization", format!("Bearer {token}"));
         if !tenant.is_empty() {

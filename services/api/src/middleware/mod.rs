@@ -11,3 +11,4 @@ mod masked_chunks;
 pub(crate) mod masking;
 pub(crate) mod problems;
 pub(crate) mod scoped;
+pub(crate) mod version;

@@ -53,7 +53,7 @@ impl ApiError {
         Self::of(Problem::new(kind, detail))
     }
 
-    fn of(problem: Problem) -> Self {
+    pub fn of(problem: Problem) -> Self {
         Self(Box::new(ApiErrorInner { problem, right: None, task: None }))
     }
 

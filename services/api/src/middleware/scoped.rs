@@ -10,7 +10,7 @@ use standfast_domain::rules::permissions::Identity;
 use standfast_domain::rules::permissions::scoped::{Capability, ScopedGrant};
 use standfast_engine::installation::tokens::{SCOPED_PREFIX, TokenStatus};
 use standfast_engine::scoped::ScopedCaller;
-use standfast_protocol::headers::LAST_EVENT_ID;
+use standfast_protocol::headers::{LAST_EVENT_ID, PROTOCOL};
 use standfast_protocol::problem::ProblemKind;
 use tower_http::cors::{AllowOrigin, CorsLayer};
 
@@ -78,10 +78,11 @@ pub(crate) async fn identity(api: &Api, grant: &ScopedGrant) -> Result<Identity,
 
 pub(crate) fn cors(api: &Api) -> CorsLayer {
     let origins = api.settings().web.allowed_origins.iter().filter_map(|it| it.parse().ok());
+    let [last_event_id, protocol] = [LAST_EVENT_ID, PROTOCOL].map(HeaderName::from_static);
     CorsLayer::new()
         .allow_origin(AllowOrigin::list(origins))
         .allow_methods([Method::GET, Method::POST])
-        .allow_headers([AUTHORIZATION, CONTENT_TYPE, HeaderName::from_static(LAST_EVENT_ID)])
-        .expose_headers([RETRY_AFTER])
+        .allow_headers([AUTHORIZATION, CONTENT_TYPE, last_event_id, protocol.clone()])
+        .expose_headers([RETRY_AFTER, protocol])
         .max_age(PREFLIGHT_TTL)
 }

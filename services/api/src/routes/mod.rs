@@ -35,6 +35,7 @@ use crate::middleware::latency::measure;
 use crate::middleware::masking::mask;
 use crate::middleware::problems::ApiError;
 use crate::middleware::scoped::cors;
+use crate::middleware::version::{add_version, check_version};
 use crate::routes::admin::{
     console, health, limits, queues, recovery, repairs, reports, session, webhooks,
 };
@@ -233,14 +234,18 @@ pub(crate) fn router(api: &Api) -> Router {
         .merge(installation_routes().route_layer(middleware::from_fn(refuse_delegation)))
         .route_layer(confirmed())
         .method_not_allowed_fallback(not_allowed)
+        .fallback(not_found)
+        .layer(middleware::from_fn(check_version))
         .merge(
             scoped_routes()
                 .route_layer(confirmed())
                 .method_not_allowed_fallback(not_allowed)
+                // Inside the CORS layer, so that a browser can read the refusal.
+                .layer(middleware::from_fn(check_version))
                 .layer(cors(api)),
         )
-        .fallback(not_found)
         .layer(middleware::from_fn_with_state(api.clone(), guard))
+        .layer(middleware::map_response(add_version))
         .layer(middleware::from_fn_with_state(api.admin().requests.clone(), measure))
         .with_state(api.clone())
         .merge(console::router())

@@ -39,6 +39,7 @@ impl TestWorker {
             format!("ws://{address}/v1/workers/connect").into_client_request().unwrap();
         let bearer = format!("Bearer {}", token.unwrap_or(super::OWNER_TOKEN));
         request.headers_mut().insert("authorization", bearer.parse().unwrap());
+        request.headers_mut().insert(super::PROTOCOL, super::PROTOCOL_VERSION.into());
         let stream = TcpStream::connect(address).await.unwrap();
         let (socket, _) = tokio_tungstenite::client_async(request, stream).await.unwrap();
         let mut worker =

@@ -60,6 +60,7 @@ mod task_results;
 mod tenants;
 mod trees;
 mod undone_effects;
+mod versions;
 mod waits;
 mod ways_out;
 mod work;
@@ -82,6 +83,8 @@ use standfast_engine::dispatch::registry::WorkerRegistry;
 use standfast_engine::installation::tokens::{Role, TokenService};
 use standfast_engine::ports::Clock;
 use standfast_engine::runtime::time::{SystemClock, SystemRandom};
+use standfast_protocol::headers::PROTOCOL;
+use standfast_protocol::version::PROTOCOL_VERSION;
 use standfast_stores::redb::RedbStore;
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
@@ -320,7 +323,8 @@ pub(crate) fn request(
     headers: &[(&str, &str)],
     body: impl Into<Body>,
 ) -> Request<Body> {
-    let mut request = Request::builder().method(method).uri(path);
+    let mut request =
+        Request::builder().method(method).uri(path).header(PROTOCOL, PROTOCOL_VERSION);
     if !headers.iter().any(|(name, _)| *name == "host") {
         request = request.header("host", "127.0.0.1:8080");
     }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use reqwest::header::CONTENT_TYPE;
 use reqwest::{Method, Response};
 use standfast_protocol::limits::{BATCH_TASKS_MAX, WAIT_MS_MAX};
 use standfast_protocol::paths;
@@ -123,13 +122,7 @@ impl ResultStream {
         let mut request = ResultsRequest::default();
         (request.tasks, request.wait_ms) = (self.waits.keys().cloned().collect(), WAIT_MS_MAX);
         let call = http.call(Method::POST, paths::RESULTS).json(&request)?;
-        let response = http.send(call.timeout(Some(waiting(Some(WAIT_MS_MAX))))).await?;
-        let media_type = response.headers().get(CONTENT_TYPE);
-        if !media_type.is_some_and(|it| it.as_bytes().starts_with(b"application/x-ndjson")) {
-            return Err(http.not_json(response.url()));
-        }
-        http.note_api_response();
-        Ok(response)
+        http.send(call.timeout(Some(waiting(Some(WAIT_MS_MAX))))).await
     }
 
     async fn read(

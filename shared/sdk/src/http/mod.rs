@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
-use reqwest::{Method, Response, StatusCode, Url};
+use reqwest::{Method, Response, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use standfast_protocol::headers::JSON;
+use standfast_protocol::headers::{JSON, PROTOCOL};
+use standfast_protocol::version::PROTOCOL_VERSION;
 
 pub(crate) use self::endpoint::trim_token;
 use self::endpoint::{bearer, new_pool, parse_url};
@@ -107,7 +108,6 @@ pub(crate) struct HttpClient {
     token: Option<HeaderValue>,
     client: reqwest::Client,
     retry_timeout: Duration,
-    /// The principal to act as.
     /// Added to every request.
     headers: Box<reqwest::header::HeaderMap>,
     /// Whether the API has ever responded to this client or a clone.
@@ -210,7 +210,7 @@ impl HttpClient {
     #[boxed]
     async fn send_once(&self, call: &ApiRequest) -> Result<Response, Error> {
         let mut request = self.client.request(call.method.clone(), call.url.clone());
-        request = request.headers(call.headers.clone());
+        request = request.headers(call.headers.clone()).header(PROTOCOL, PROTOCOL_VERSION);
         if let Some(token) = &self.token {
             request = request.header(AUTHORIZATION, token.clone());
         }
@@ -223,10 +223,7 @@ impl HttpClient {
         }
         let response = request.send().await;
         let response = response.map_err(|source| self.connection_error(&call.url, source))?;
-        if response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            return Ok(response);
-        }
-        Err(self.read_problem(response).await)
+        self.check_response(response).await
     }
 }
 

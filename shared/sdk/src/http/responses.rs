@@ -8,7 +8,9 @@ use std::sync::atomic::Ordering;
 use reqwest::header::{LOCATION, RETRY_AFTER};
 use reqwest::{Response, StatusCode, Url};
 use serde::de::DeserializeOwned;
+use standfast_protocol::headers::PROTOCOL;
 use standfast_protocol::problem::{Problem, ProblemKind, TYPE_PREFIX};
+use standfast_protocol::version::{PROTOCOL_VERSION, UNVERSIONED};
 
 use super::HttpClient;
 use crate::error::{Error, root_cause};
@@ -21,8 +23,27 @@ impl HttpClient {
         self.reached_api.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn note_api_response(&self) {
-        self.reached_api.store(true, Ordering::Relaxed);
+    /// Returns a successful response of the API, and converts any other to an error.
+    pub(super) async fn check_response(&self, response: Response) -> Result<Response, Error> {
+        let is_versioned = response.headers().contains_key(PROTOCOL);
+        self.reached_api.fetch_or(is_versioned, Ordering::Relaxed);
+        let status = response.status();
+        if !status.is_success() && status != StatusCode::SWITCHING_PROTOCOLS {
+            return Err(self.read_problem(response).await);
+        }
+        if is_versioned { Ok(response) } else { Err(self.unversioned(response.url())) }
+    }
+
+    /// Returns the error for a success that an older server sent, or a proxy's maintenance page.
+    fn unversioned(&self, url: &Url) -> Error {
+        let detail = format!(
+            "the server is older than this SDK (protocol {UNVERSIONED}, not {PROTOCOL_VERSION}); \
+             upgrade the server first, or check that {url} is a Standfast API"
+        );
+        match self.has_reached_api() {
+            true => Error::unavailable(detail),
+            false => Error::Problem(Box::new(Problem::new(ProblemKind::ProtocolMismatch, detail))),
+        }
     }
 
     /// Returns whether an error could mean either a wrong URL or a proxy without a backend.
@@ -38,22 +59,10 @@ impl HttpClient {
     ) -> Result<T, Error> {
         let url = response.url().clone();
         let bytes = response.bytes().await.map_err(|source| unreachable_error(&url, source))?;
-        match serde_json::from_slice(&bytes) {
-            Ok(value) => {
-                self.note_api_response();
-                Ok(value)
-            }
-            Err(error) if error.is_data() => Err(unexpected(&url, error.to_string())),
-            Err(_) => Err(self.not_json(&url)),
-        }
-    }
-
-    /// Returns the error for a successful response that is not JSON, such as a maintenance page.
-    pub(crate) fn not_json(&self, url: &Url) -> Error {
-        match self.has_reached_api() {
-            true => Error::unavailable(format!("{url} responded with a page that is not JSON")),
-            false => unexpected(url, "it is not JSON; is this the URL of a Standfast API?"),
-        }
+        serde_json::from_slice(&bytes).map_err(|error| match error.is_data() {
+            true => unexpected(&url, error.to_string()),
+            false => Error::unavailable(format!("the response of {url} is not valid JSON")),
+        })
     }
 
     /// Returns the error for a request that got no response.
@@ -69,16 +78,13 @@ impl HttpClient {
     }
 
     /// Converts an unsuccessful response to an error.
-    pub(super) async fn read_problem(&self, response: Response) -> Error {
+    async fn read_problem(&self, response: Response) -> Error {
         let (url, status) = (response.url().clone(), response.status());
         let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
         let seconds = header(RETRY_AFTER).and_then(|text| text.parse::<u64>().ok());
         let location = header(LOCATION).and_then(|location| url.join(location).ok());
         let mut problem = match response.json::<Problem>().await {
-            Ok(problem) if problem.kind.starts_with(TYPE_PREFIX) => {
-                self.note_api_response();
-                problem
-            }
+            Ok(problem) if problem.kind.starts_with(TYPE_PREFIX) => problem,
             Ok(_) | Err(_) => self.foreign_problem(&url, status, location),
         };
         problem.retry_after_ms =

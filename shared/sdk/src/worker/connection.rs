@@ -60,7 +60,8 @@ pub(super) async fn receive(worker: &Arc<RunningWorker>) -> Result<(), Error> {
 }
 
 fn is_denied(error: &Error) -> bool {
-    matches!(error.problem(), Some(ProblemKind::Unauthorized | ProblemKind::Forbidden))
+    use ProblemKind::{Forbidden, ProtocolMismatch, Unauthorized};
+    matches!(error.problem(), Some(Unauthorized | Forbidden | ProtocolMismatch))
 }
 
 struct Connection {

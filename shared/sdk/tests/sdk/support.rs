@@ -10,6 +10,8 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, Response};
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
+use standfast_protocol::headers::PROTOCOL;
+use standfast_protocol::version::PROTOCOL_VERSION;
 use tokio::sync::{oneshot, watch};
 
 /// Longest wait of a test for something that must happen.
@@ -113,6 +115,7 @@ impl ScriptedApi {
                 });
                 let answer = script(call).await;
                 let response = Response::builder().status(answer.status);
+                let response = response.header(PROTOCOL, PROTOCOL_VERSION);
                 let response = response.header("content-type", answer.media_type);
                 response.body(Body::from(answer.body)).unwrap()
             }

@@ -18,6 +18,8 @@ from aiohttp import web
 from journals import FIXTURES, PATIENCE_SECONDS, Case, finish, worker
 from server import Api, server
 
+KEPT_HEADERS = ("Content-Type", "Standfast-Protocol")
+
 
 class Proxy:
     """Refuses WebSockets, so that the worker falls back to HTTP."""
@@ -46,7 +48,8 @@ class Proxy:
                 completion.get("error", {}).pop("stack", None)  # It has local paths.
                 fields = completion.keys() - {"worker", "attempt", "epoch"}
                 self.completions[task][step] = {it: completion[it] for it in sorted(fields)}
-        return web.Response(status=reply.status, body=content, content_type=reply.content_type)
+        kept = {it: reply.headers[it] for it in KEPT_HEADERS if it in reply.headers}
+        return web.Response(status=reply.status, body=content, headers=kept)
 
 
 async def record(api: Api, proxy: Proxy, name: str) -> Case:

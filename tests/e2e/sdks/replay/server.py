@@ -19,7 +19,7 @@ BUILT = Path(__file__).resolve().parents[4] / "target/debug/standfast"
 class Api:
     def __init__(self, session: aiohttp.ClientSession, url: str, token: str) -> None:
         self._session, self._url = session, url
-        self._headers = {"Authorization": f"Bearer {token}"}
+        self._headers = {"Authorization": f"Bearer {token}", "Standfast-Protocol": "1"}
         #: The variables with which a worker connects.
         self.environment = {"STANDFAST_URL": url, "STANDFAST_TOKEN": token, "no_proxy": "127.0.0.1"}
 

@@ -112,10 +112,11 @@ async fn concurrent_calls_share_requests() -> Result<(), ResultError> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_url_fails_without_retries() {
+async fn a_wrong_url_or_an_older_server_fails_without_retries() {
     let dev = Dev::start().await;
     let redirect = "301 Moved\r\nlocation: https://localhost/login?code=secret";
-    for (status, cause) in [(redirect, "to https://localhost/login;"), ("200 OK", "not JSON")] {
+    let older = "(protocol 0, not 1); upgrade the server first, or check that";
+    for (status, cause) in [(redirect, "to https://localhost/login;"), ("200 OK", older)] {
         let proxy = Proxy::start(&dev.url, Mode::Page(status)).await;
         let client = Client::new(&proxy.url, "").unwrap();
         let worker = crate::dev_server::worker(&proxy.url, "").run_until(std::future::pending());
