@@ -128,7 +128,7 @@ impl ServiceInstallation {
 
     /// Creates a token and returns its secret.
     pub fn make_token(&self, role: &str, name: &str) -> String {
-        let arguments = ["token", "create", "--role", role, "--name", name];
+        let arguments = ["token", "create", "--role", role, "--principal", name];
         let output = self.command(&arguments).output().unwrap();
         assert!(output.status.success(), "{}", output_text(&output));
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
@@ -216,7 +216,7 @@ impl ServiceInstallation {
             let view = self.wait_for_end(task).await;
             assert_eq!(view.state, TaskState::Completed, "{task}: {:?}", view.failure);
             let report = client.verify(task).await.unwrap();
-            assert!(report.ok, "{task}: {:?}", report.fault);
+            assert!(report.ok, "{task}: {:?}", report.faults);
         }
     }
 

@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::bulk::{BulkFilter, RefusedTask};
-pub use crate::deprecated::bulk_stops::*;
 use crate::steps::StepState;
 use crate::tasks::StopMode;
 

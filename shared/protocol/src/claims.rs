@@ -16,34 +16,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
-use crate::amqp::StepMessage;
-pub use crate::deprecated::claims::*;
 use crate::effects::{DeclaredEffect, EffectResult};
-use crate::is_false;
 use crate::problem::Fault;
 use crate::steps::StepState;
-
-/// Announces a worker. An announcement expires unless it is repeated.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = Announce)]
-pub struct AnnounceRequest {
-    /// The worker's ID. A worker chooses a new one each time its process starts.
-    pub worker: String,
-    /// The queues that the worker consumes.
-    pub queues: Vec<String>,
-    /// The worker's handlers.
-    pub handlers: Vec<AnnouncedHandler>,
-    /// The maximum number of concurrent attempts. Without it, the worker never counts as full.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub concurrency: Option<u32>,
-    /// The number of running attempts. Defaults to 0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub running: Option<u32>,
-    /// Withdraws the announcement, because the worker is shutting down.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub leaving: bool,
-}
 
 /// A handler registered on a worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -61,28 +36,8 @@ pub struct AnnounceResponse {
     pub principal: String,
     /// How long until the worker should announce itself again, in milliseconds.
     pub again_ms: u64,
-    /// Whether the API accepts WebSocket connections from workers.
-    #[serde(default)]
+    /// Whether the server accepts WebSocket connections. That of `standfast check` does not.
     pub websocket: bool,
-}
-
-/// A request to claim an attempt.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct ClaimRequest {
-    /// The worker's ID.
-    pub worker: String,
-    /// The queue to take a step from.
-    pub queue: String,
-    /// The worker's handlers. Only steps that use one of them are claimed.
-    pub handlers: Vec<String>,
-    /// How long to wait for a step, in milliseconds, up to 30,000. Ignored with `step`.
-    #[serde(default)]
-    pub wait_ms: u64,
-    /// The body of an AMQP step message, to claim only that step. If the response is 204, the
-    /// message can be acknowledged.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub step: Option<StepMessage>,
 }
 
 /// An attempt claimed by a worker.
@@ -186,23 +141,6 @@ pub struct AttemptQuery {
     pub epoch: u32,
 }
 
-/// Renews a claim.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = Heartbeat)]
-pub struct HeartbeatRequest {
-    /// The worker's ID.
-    pub worker: String,
-    /// The attempt number.
-    pub attempt: u32,
-    /// The task's epoch.
-    pub epoch: u32,
-    /// New progress from the handler, which resets `timeout.heartbeat`; omit it if there is none.
-    /// It is truncated to 4 KiB, shown with the step and passed to the next attempt.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub details: Option<String>,
-}
-
 /// Renews a claim, and reports the attempt's progress and cost.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -284,40 +222,6 @@ pub struct ControlQuery {
 pub struct ControlResponse {
     /// Whether the attempt may have been cancelled. If true, send a heartbeat to confirm.
     pub stop: bool,
-}
-
-/// Ends an attempt with its outcome.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = Complete)]
-pub struct CompleteRequest {
-    /// The worker's ID.
-    pub worker: String,
-    /// The attempt number.
-    pub attempt: u32,
-    /// The task's epoch.
-    pub epoch: u32,
-    /// Whether the attempt succeeded or failed.
-    pub outcome: Outcome,
-}
-
-/// A [`CompleteRequest`] that also reports the attempt's cost.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = Complete)]
-pub struct CompleteBody {
-    /// The worker's ID.
-    pub worker: String,
-    /// The attempt number.
-    pub attempt: u32,
-    /// The task's epoch.
-    pub epoch: u32,
-    /// Whether the attempt succeeded or failed.
-    pub outcome: Outcome,
-    /// The attempt's cost by meter, such as `usd` (in dollars) or `tokens`.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schema(value_type = BTreeMap<String, f64>)]
-    pub cost: BTreeMap<String, Value>,
 }
 
 /// The outcome of an attempt, as reported by its worker.

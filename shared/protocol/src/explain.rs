@@ -8,7 +8,6 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 use crate::artifacts::ArtifactView;
-pub use crate::deprecated::explain::*;
 use crate::forks::{ForkOriginView, ForkView};
 use crate::holds::HoldView;
 use crate::is_false;

@@ -1,7 +1,5 @@
 //! HTTP header names and media types.
 
-pub use crate::deprecated::headers::*;
-
 /// The idempotency key of a submission: 1 to [`crate::limits::KEY_BYTES_MAX`] visible ASCII
 /// characters. The same key and body always identify the same task.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";

@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-pub use crate::deprecated::holds::*;
 use crate::fault::Fault;
 use crate::states::{StepState, TaskState};
 

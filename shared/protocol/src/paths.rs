@@ -2,8 +2,6 @@
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-pub use crate::deprecated::paths::*;
-
 /// Submit with POST, list with GET.
 pub const TASKS: &str = "/v1/tasks";
 /// Submits several tasks.

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
-pub use crate::deprecated::rewinds::*;
 use crate::tasks::TaskState;
 
 /// Query parameters for a rewind preview.

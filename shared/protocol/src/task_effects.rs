@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
-pub use crate::deprecated::task_effects::*;
 use crate::holds::AnswerView;
 
 /// The state of the side effect.

@@ -8,7 +8,6 @@ use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
 use crate::children::ParentView;
-pub use crate::deprecated::tasks::*;
 use crate::error_details::ErrorDetails;
 use crate::fault::Fault;
 use crate::forks::ForkOriginView;

@@ -10,9 +10,6 @@ pub struct VerifyReport {
     pub ok: bool,
     /// The number of events verified.
     pub events: u64,
-    /// The first inconsistency found.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fault: Option<VerifyFault>,
     /// All inconsistencies, with those in events first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<VerifyFault>,

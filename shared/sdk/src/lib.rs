@@ -5,7 +5,6 @@
 #![doc = include_str!("../README.md")]
 
 mod client;
-mod deprecated;
 mod environment;
 mod error;
 mod events;

@@ -40,7 +40,6 @@ use standfast_protocol::results::ErrorDetails;
 
 pub use self::functions::{Decision, TaskRun, TestError, TestTask, TestedCall};
 pub use self::replay::replay;
-pub use crate::deprecated::testing::*;
 use crate::handler::{HandlerError, erase};
 use crate::worker::{Context, ContextBackend, flatten_result, to_outcome};
 

@@ -85,8 +85,7 @@ fn imports(modules: &Modules, nested: &[&str], layered: Option<&str>) -> Imports
             }
             let paths = resolve(&mut &file.code[at..], module.clone());
             let targets = paths.iter().filter_map(|path| owner(path, modules, nested, layered));
-            // Aliases in `deprecated` are re-exported at their old paths: an intended cycle.
-            for to in targets.filter(|to| *to != from && to != "deprecated") {
+            for to in targets.filter(|to| *to != from) {
                 let location = format!("{}:{line}: {from} imports {to}", file.path);
                 found.entry((from.clone(), to)).or_insert(location);
             }

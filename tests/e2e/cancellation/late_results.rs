@@ -51,7 +51,7 @@ async fn nothing_followed(fleet: &ProcessCluster, task: &str) -> StepView {
         assert_eq!(of_kind(fleet, task, kind).await.len(), 1, "{kind}: s0, and the end");
     }
     let report = client.verify(task).await.unwrap();
-    assert!(report.ok, "{:?}", report.fault);
+    assert!(report.ok, "{:?}", report.faults);
     step
 }
 

@@ -116,7 +116,7 @@ async fn stop_at_the_end(cluster: &ProcessCluster, run: u64, runs: u64) -> bool 
     let expected = if stopped { TaskState::Cancelled } else { TaskState::Completed };
     assert_eq!(state, expected, "{root}");
     let report = own.client().verify(&root).await.unwrap();
-    assert!(report.ok, "{root}: {:?}", report.fault);
+    assert!(report.ok, "{root}: {:?}", report.faults);
     let joined = own.start_counts().get(&format!("{root}/after")).copied().unwrap_or(0);
     assert!(if stopped { joined <= 1 } else { joined == 1 }, "{root}: {joined} starts");
     stopped

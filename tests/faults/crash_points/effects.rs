@@ -200,7 +200,7 @@ async fn ended(own: &ServiceInstallation, task: &str, sent: impl Fn() -> bool) -
     .await;
     assert_eq!(view.state, TaskState::Completed, "{task}: {:?}", view.failure);
     let report = client.verify(task).await.unwrap();
-    assert!(report.ok, "{task}: {:?}", report.fault);
+    assert!(report.ok, "{task}: {:?}", report.faults);
     asked
 }
 

@@ -30,7 +30,8 @@ async fn open_tasks_survive_a_move_to_redis_and_to_a_cluster() {
     installation.redis.command(&["FLUSHALL"]).await;
     assert!(installation.run(&["doctor"], 0).contains("not yet created"));
     assert!(installation.run(&["import", "local", "--blobs", "/dev/null/x"], 1).contains("blob"));
-    let token = installation.run(&["token", "create", "--role", "admin", "--name", "user:a"], 1);
+    let token =
+        installation.run(&["token", "create", "--role", "admin", "--principal", "user:a"], 1);
     assert!(token.contains("has not finished"), "{token}");
     assert!(installation.run(&["import", "local"], 0).contains("Imported 1 task"));
     installation.token = installation.make_token("admin", "user:operator");

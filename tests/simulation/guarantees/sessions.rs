@@ -130,7 +130,7 @@ async fn verify(client: &Client, task: usize) {
     let Some(report) = client.read(task, "verify", &Value::Null).await else { return };
     let mut journal = client.journal();
     if report["ok"] != true && journal.tasks[task].erased.is_none() {
-        let violation = format!("verify: {}: {}", journal.tasks[task].id, report["fault"]);
+        let violation = format!("verify: {}: {}", journal.tasks[task].id, report["faults"]);
         journal.violations.push(violation);
     }
 }

@@ -25,11 +25,6 @@ pub(crate) fn set(token: Option<&str>, host: &str, encrypted: bool) -> String {
     format!("{name}={secret}; HttpOnly; SameSite=Strict{secure}{end}")
 }
 
-/// Removes the host-wide cookie that earlier versions set.
-pub(crate) fn remove_host_wide(host: &str) -> String {
-    format!("{}=; Path=/; HttpOnly; SameSite=Strict; Max-Age=0", name(host))
-}
-
 fn name(host: &str) -> String {
     match host.rsplit_once(':') {
         Some((_, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => {

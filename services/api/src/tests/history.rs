@@ -225,7 +225,7 @@ async fn a_changed_input_definition_or_plan_is_found_and_named() {
         tamper(&world, &task, field, from, to).await;
         let report = world.get(&path).await.json();
         assert_eq!(report["ok"], false, "{field}: {report}");
-        let message = report["fault"]["message"].as_str().unwrap();
+        let message = report["faults"][0]["message"].as_str().unwrap();
         assert!(message.contains(said), "{field}: {message}");
     }
 }

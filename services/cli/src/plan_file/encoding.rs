@@ -1,22 +1,13 @@
-//! Decodes a file as UTF-8, or as UTF-16, which PowerShell writes.
-
-use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
+//! Decodes a file as UTF-8, or as its byte order mark says: PowerShell writes UTF-16.
 
 /// Returns the text without its byte order mark, or a description of the encoding error.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
-    // Without a byte order mark, YAML detects UTF-16 from the first character, which is ASCII.
-    let (encoding, start) = Encoding::for_bom(bytes).unwrap_or(match bytes {
-        [1..=0x7f, 0, ..] => (UTF_16LE, 0),
-        [0, 1..=0x7f, ..] => (UTF_16BE, 0),
-        _ => (UTF_8, 0),
-    });
-    let (text, is_invalid) = encoding.decode_without_bom_handling(&bytes[start..]);
-    if is_invalid {
-        let valid = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default();
-        let line = valid.matches('\n').count() + 1;
-        return Err(format!("is not valid {} at line {line}; save it as UTF-8", encoding.name()));
-    }
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    let (text, encoding, has_errors) = encoding_rs::UTF_8.decode(bytes);
+    // Neither YAML nor JSON allows NUL, which is what UTF-16 without a mark decodes to.
+    let is_invalid = |it: char| it == '\0' || has_errors && it == char::REPLACEMENT_CHARACTER;
+    let Some((valid, _)) = text.split_once(is_invalid) else { return Ok(text.into_owned()) };
+    let line = valid.matches('\n').count() + 1;
+    Err(format!("is not valid {} text at line {line}; save it as UTF-8", encoding.name()))
 }
 
 #[cfg(test)]
@@ -30,23 +21,18 @@ mod tests {
         {
             assert_eq!(decode(bytes).unwrap(), "ü");
         }
-        for bytes in [&b"\xfc"[..], b"\xff\xfe\xfc", b"\xfe\xff\xd8\0"] {
-            assert!(decode(bytes).is_err(), "{bytes:?}");
-        }
     }
 
     #[test]
-    fn utf16_is_detected_without_a_byte_order_mark() {
-        for bytes in [b"a\0\xfc\0", b"\0a\0\xfc"] {
-            assert_eq!(decode(bytes).unwrap(), "aü");
+    fn an_error_names_the_encoding_and_the_line() {
+        for (bytes, expected) in [
+            (&b"a\n\xfc"[..], "UTF-8 text at line 2"),
+            (b"a\0b\0", "UTF-8 text at line 1"),
+            (b"\0a\0b", "UTF-8 text at line 1"),
+            (b"\xff\xfe\xfc", "UTF-16LE text at line 1"),
+            (b"\xfe\xff\xd8\0", "UTF-16BE text at line 1"),
+        ] {
+            assert_eq!(decode(bytes), Err(format!("is not valid {expected}; save it as UTF-8")));
         }
-    }
-
-    #[test]
-    fn an_error_names_the_line() {
-        assert_eq!(
-            decode(b"a\n\xfc").unwrap_err(),
-            "is not valid UTF-8 at line 2; save it as UTF-8"
-        );
     }
 }

@@ -16,12 +16,12 @@ use standfast_sdk::{Client, Error};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
+use super::all_steps;
 use super::event_changes::{AttemptFailure, EventChanges, FailureTracker};
 use super::follow_result::FollowResult;
 use super::human_wait::needs_person;
 use super::prompt::{Prompts, answer_questions};
 use super::screen::ProgressDisplay;
-use super::{all_steps, task_result};
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output::{OutputStyle, now};
@@ -323,7 +323,7 @@ impl<'a> TaskFollower<'a> {
         }
         let steps = self.steps.values().map(|(_, step)| step);
         let work = steps.filter_map(work_of).fold(Span(0), |sum, span| Span(sum.0 + span.0));
-        let result = task_result(self.watch.client, self.watch.task).await?;
+        let result = self.watch.client.result(self.watch.task).await?;
         Ok(FollowResult {
             task: self.task.clone(),
             result,

@@ -26,7 +26,7 @@ pub struct FollowResult {
     /// The task's latest state.
     pub task: TaskView,
     /// Its result or error.
-    pub result: Option<TaskResult>,
+    pub result: TaskResult,
     /// The exit code.
     pub exit: Exit,
     /// The total duration of each step's last attempt.
@@ -80,7 +80,7 @@ impl FollowResult {
             let (message, class) = (text::plain(&failure.message), text::plain(&failure.class));
             lines.push(format!("  {}{message} ({class})", step.unwrap_or_default()));
         }
-        lines.extend(self.result.iter().flat_map(|result| results::lines(result, place)));
+        lines.extend(results::lines(&self.result, place));
         if self.exit == Exit::NeedsPerson {
             lines.extend(self.task.holds.iter().flat_map(|hold| holds::lines(hold, place, look)));
             lines.extend(resume.map(|resume| format!("  then continue with: {resume}")));
@@ -105,6 +105,8 @@ pub fn leftover_lines(files: &[impl AsRef<Path>], effects: &[ConfirmedEffect]) -
 
 #[cfg(test)]
 mod tests {
+    use standfast_protocol::results::ResultStatus;
+
     use super::*;
     use crate::output::samples::terminal;
     use crate::show::samples;
@@ -113,7 +115,8 @@ mod tests {
         let mut task = samples::task("t07-4k9v2mq8r5x1c", state);
         task.created_at = "2026-11-29T14:00:00.000Z".into();
         task.ended_at = state.is_ended().then(|| "2026-11-29T14:00:40.000Z".into());
-        FollowResult { task, result: None, exit, work_time: Span(800), wait_time: Span(0) }
+        let result = TaskResult::new(&task.id, state, ResultStatus::Pending);
+        FollowResult { task, result, exit, work_time: Span(800), wait_time: Span(0) }
     }
 
     #[test]

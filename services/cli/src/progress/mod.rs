@@ -9,8 +9,6 @@ mod prompt;
 mod screen;
 
 use standfast_protocol::limits::PAGE_LIMIT_MAX;
-use standfast_protocol::problem::ProblemKind;
-use standfast_protocol::results::TaskResult;
 use standfast_protocol::steps::{StepQuery, StepView};
 use standfast_sdk::Client;
 
@@ -24,14 +22,6 @@ pub use follow_result::head;
 pub use follow_result::leftover_lines;
 pub use prompt::Prompts;
 pub use screen::ProgressDisplay;
-
-/// Reads a task's result. Returns `None` if the API is too old to have results.
-pub async fn task_result(client: &Client, task: &str) -> Result<Option<TaskResult>, CliError> {
-    match client.result(task).await {
-        Err(error) if error.problem() == Some(ProblemKind::NotFound) => Ok(None),
-        result => Ok(Some(result?)),
-    }
-}
 
 /// Reads every step of a task, page by page, in the order of the plan.
 pub async fn all_steps(client: &Client, task: &str) -> Result<Vec<StepView>, CliError> {

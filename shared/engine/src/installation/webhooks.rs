@@ -33,8 +33,7 @@ pub const OVERLAP_MAX: Span = Span::from_secs(30 * 24 * 60 * 60);
 pub const OLD_KEYS_MAX: usize = 4;
 /// The record that holds all webhooks.
 pub(crate) const FIELD: &str = "webhooks";
-/// The record that holds their old keys. It is separate because releases without rotation rewrite
-/// [`FIELD`] and would drop them.
+/// The record that holds their old keys.
 pub(crate) const OLD_KEYS_FIELD: &str = "webhook-keys";
 
 /// An HTTP endpoint that receives events.

@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use standfast_protocol::functions::JournalEntry;
 
 use super::call::{decode_output, encode_input, read_output};
@@ -16,8 +16,6 @@ use crate::{Client, HandlerError, Start, lock};
 
 /// The only field in the output of a task that continues in another one.
 const CONTINUED_AS: &str = "$continued_as";
-/// The options that the server copies to a continuation, including those set at the start.
-const INHERITED_OPTIONS: [&str; 3] = ["queue", "labels", "lease"];
 
 /// A durable function. Its input is `()`, or a struct or map that serializes to a JSON object.
 #[derive(Debug)]
@@ -76,16 +74,17 @@ impl<I, O> Clone for Task<I, O> {
     }
 }
 
-/// Ends this task and continues in a new one with an empty journal. Handles follow it.
+/// Ends this task and continues in a new one with an empty journal. That keeps the lease with its
+/// spending, the people, the deadline and the unread signals. Handles follow it.
 ///
 /// It returns only on failure, so write `return continue_as_new(input).await`. It is not available
 /// in a child task or in a step of a larger plan.
 pub async fn continue_as_new<O>(input: impl Serialize) -> Result<O, HandlerError> {
     let scope = Scope::current("continue_as_new")?;
-    let mut definition = Definition::clone(&scope.definition);
-    definition.fields.retain(|name, _| !INHERITED_OPTIONS.contains(&name.as_str()));
-    let id =
-        Call::new(task_call(&definition, input, "none", Target::Continuation), read_id).await?;
+    // The server supplies the options, including those that were set at the start.
+    let definition = Definition { fields: Map::new(), ..Definition::clone(&scope.definition) };
+    let target = Target::Continuation { unread: lock(&scope.journal).unread_waits() };
+    let id = Call::new(task_call(&definition, input, "none", target), read_successor).await?;
     lock(&scope.journal).ending = Some(Ok(json!({ CONTINUED_AS: id })));
     std::future::pending().await
 }
@@ -150,6 +149,11 @@ fn failed_child(message: &str) -> Option<String> {
 
 fn read_id(entry: JournalEntry) -> Result<String, CallError> {
     Ok(read_child(entry)?.task)
+}
+
+/// A stored journal may have recorded the successor as a detached task.
+fn read_successor(entry: JournalEntry) -> Result<String, CallError> {
+    if entry.output.is_object() { read_id(entry) } else { read_output(entry) }
 }
 
 fn read_result<O: DeserializeOwned>(entry: JournalEntry) -> Result<O, CallError> {

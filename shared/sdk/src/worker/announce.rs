@@ -1,7 +1,6 @@
 //! Announces the worker's queues, handlers and load over HTTP.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use reqwest::Method;
@@ -21,9 +20,10 @@ const LOAD_ANNOUNCE_DELAY: Duration = Duration::from_secs(1);
 /// The timeout for withdrawing the announcement.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Announces the worker, with retries. Returns the interval until the next announcement, or `None`
-/// if the worker is shutting down.
-pub(crate) async fn announce_first(worker: &RunningWorker) -> Result<Option<Duration>, Error> {
+/// Announces the worker, with retries. Returns `None` if the worker is shutting down.
+pub(crate) async fn announce_first(
+    worker: &RunningWorker,
+) -> Result<Option<AnnounceResponse>, Error> {
     let http = worker.heartbeats.http();
     let announcing = async {
         let (mut backoff, mut wrong_url) = (Backoff::new(), None);
@@ -46,13 +46,13 @@ pub(crate) async fn announce_first(worker: &RunningWorker) -> Result<Option<Dura
 /// Keeps the worker announced while a future runs.
 pub(crate) async fn during<T>(
     worker: &RunningWorker,
-    again: Duration,
+    announced: &AnnounceResponse,
     work: impl Future<Output = T>,
 ) -> T {
     let mut work = std::pin::pin!(work);
     tokio::select! {
         output = &mut work => output,
-        () = announce_repeatedly(worker, again) => work.await,
+        () = announce_repeatedly(worker, interval(announced)) => work.await,
     }
 }
 
@@ -67,7 +67,7 @@ async fn announce_repeatedly(worker: &RunningWorker, mut again: Duration) {
         }
         told_full = worker.is_full();
         match announce_once(worker, false).await {
-            Ok(next) => again = next,
+            Ok(announced) => again = interval(&announced),
             Err(error) if error.is_passing() => {
                 tracing::warn!(%error, "the API is unavailable");
                 again = ANNOUNCE_INTERVAL_MIN;
@@ -97,7 +97,7 @@ pub(super) fn announcement(worker: &RunningWorker) -> Announcement {
     let handlers = worker.handler_names().into_iter();
     let mut body = Announcement::default();
     body.worker = worker.id.clone();
-    body.build.clone_from(&worker.build());
+    body.build.clone_from(&worker.build);
     body.queues = worker.queues.clone();
     body.handlers = handlers.map(|name| AnnouncedHandler { name }).collect();
     let functions = worker.functions.definitions.values();
@@ -119,20 +119,12 @@ fn host_name() -> Option<String> {
     std::env::var("COMPUTERNAME").ok()
 }
 
-async fn announce_once(worker: &RunningWorker, leaving: bool) -> Result<Duration, Error> {
+async fn announce_once(worker: &RunningWorker, leaving: bool) -> Result<AnnounceResponse, Error> {
     let (http, mut body) = (worker.heartbeats.http(), announcement(worker));
     body.leaving = leaving;
-    let call = http.call(Method::POST, paths::WORKERS);
-    let response: AnnounceResponse = match http.fetch(call.clone().json(&body)?).await {
-        // An older API rejects these fields.
-        Err(Error::Problem(problem)) if problem.status == 422 => {
-            (body.host, body.pid, body.build) = (None, None, None);
-            let response = http.fetch(call.json(&body)?).await?;
-            *worker.build() = None;
-            response
-        }
-        response => response?,
-    };
-    worker.has_older_api.store(!response.websocket, Ordering::Relaxed);
-    Ok(Duration::from_millis(response.again_ms).max(ANNOUNCE_INTERVAL_MIN))
+    http.fetch(http.call(Method::POST, paths::WORKERS).json(&body)?).await
+}
+
+fn interval(announced: &AnnounceResponse) -> Duration {
+    Duration::from_millis(announced.again_ms).max(ANNOUNCE_INTERVAL_MIN)
 }

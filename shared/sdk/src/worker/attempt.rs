@@ -134,7 +134,7 @@ async fn run(
                         return AttemptEnd { is_reported: true, stored: None };
                     }
                     attempt.handle(Input::HandlerEnded { result: classify(&result) });
-                    if let (Err(error), false) = (&result, worker.has_older_api()) {
+                    if let Err(error) = &result {
                         reporter.error = error_details(error.clone()).await;
                     }
                     reporter.outcome = Some(to_outcome(context, result));

@@ -44,8 +44,7 @@ pub(super) fn wait_for_cancel(
                     backoff.reset();
                     POLL_INTERVAL_MIN.saturating_sub(began.elapsed())
                 }
-                // Either the claim is lost or the API predates this route. A heartbeat
-                // distinguishes the two.
+                // The heartbeat is refused too, which ends the attempt.
                 Err(error) if is_fenced(&error) => return cancel_notice.notify_one(),
                 Err(error) if error.is_passing() => backoff.next_pause(retry_after(&error)),
                 Err(error) => {

@@ -30,7 +30,11 @@ const FORCED_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn receive(worker: &Arc<RunningWorker>) -> Result<(), Error> {
     let (mut backoff, mut poll_period) = (Backoff::new(), POLL_PERIOD_MIN);
     // The announcement shows that HTTP works, so that an outage is not blamed on a proxy.
-    while let Some(again) = announce::announce_first(worker).await? {
+    while let Some(announced) = announce::announce_first(worker).await? {
+        if !announced.websocket {
+            announce::during(worker, &announced, poll::receive(worker, POLL_PERIOD_MAX)).await;
+            continue;
+        }
         let opening = timeout(OPEN_TIMEOUT, Connection::open(worker));
         let Some(opened) = worker.shutdown.drain.run_until_cancelled(opening).await else { break };
         match opened.unwrap_or_else(|_| Err(broken("timed out"))) {
@@ -51,7 +55,7 @@ pub(super) async fn receive(worker: &Arc<RunningWorker>) -> Result<(), Error> {
                 if poll_period == POLL_PERIOD_MIN {
                     tracing::warn!(%error, "WebSocket is unavailable; using slower HTTP polling");
                 }
-                announce::during(worker, again, poll::receive(worker, poll_period)).await;
+                announce::during(worker, &announced, poll::receive(worker, poll_period)).await;
                 poll_period = (poll_period * 2).min(POLL_PERIOD_MAX);
             }
         }
@@ -73,9 +77,6 @@ struct Connection {
 
 impl Connection {
     async fn open(worker: &RunningWorker) -> Result<Self, Error> {
-        if worker.has_older_api() {
-            return Err(broken("this version of the API does not support it"));
-        }
         let (mut reader, mut writer) = socket::open(worker.heartbeats.http()).await?;
         let (mut hello, opened_at) = (Hello::default(), Instant::now());
         hello.body = announce::announcement(worker);

@@ -38,8 +38,8 @@ const CANCEL_INTERVAL_MIN: Duration = Duration::from_secs(5);
 
 /// Consumes all queues until the worker shuts down.
 pub(crate) async fn receive(worker: &Arc<RunningWorker>, uri: &AMQPUri) -> Result<(), Error> {
-    let Some(again) = announce::announce_first(worker).await? else { return Ok(()) };
-    announce::during(worker, again, consume_with_reconnects(worker, uri)).await
+    let Some(announced) = announce::announce_first(worker).await? else { return Ok(()) };
+    announce::during(worker, &announced, consume_with_reconnects(worker, uri)).await
 }
 
 async fn consume_with_reconnects(worker: &Arc<RunningWorker>, uri: &AMQPUri) -> Result<(), Error> {

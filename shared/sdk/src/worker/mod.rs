@@ -29,7 +29,7 @@ mod socket;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -100,10 +100,8 @@ pub(crate) struct RunningWorker {
     /// The runtime of handlers, and its connections.
     runtime: Handle,
     transport: Transport,
-    has_older_api: AtomicBool,
     id: String,
-    /// `None` if the API predates builds.
-    build: Mutex<Option<String>>,
+    build: Option<String>,
     queues: Vec<String>,
     concurrency: usize,
     handlers: BTreeMap<String, ErasedHandler>,
@@ -248,14 +246,13 @@ impl Worker {
             self.queues.extend(self.default_queues);
         }
         let (broker, grace) = (self.broker?, self.grace);
-        let build = Mutex::new(build::resolve(self.build)?);
+        let build = build::resolve(self.build)?;
         let transport = Transport { http: self.http, link: Link::new(self.concurrency) };
         let worker = Arc::new(RunningWorker {
             heartbeats: HeartbeatThread::start(&transport, shutdown.force.clone())?,
             cancel_notices: Arc::default(),
             runtime: Handle::current(),
             transport,
-            has_older_api: AtomicBool::new(false),
             id: self.id,
             build,
             queues: self.queues,
@@ -283,10 +280,6 @@ impl Worker {
 }
 
 impl RunningWorker {
-    fn build(&self) -> std::sync::MutexGuard<'_, Option<String>> {
-        self.build.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-
     async fn receive(self: Arc<Self>, broker: Option<AMQPUri>) {
         let ended = match broker {
             Some(uri) => deliveries::receive(&self, &uri).await,
@@ -301,11 +294,6 @@ impl RunningWorker {
         attempt: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
         self.attempts.spawn_on(attempt, &self.runtime)
-    }
-
-    /// Returns whether the API predates worker connections. It rejects the fields added with them.
-    fn has_older_api(&self) -> bool {
-        self.has_older_api.load(Ordering::Relaxed)
     }
 
     /// Shuts the worker down after a permanent error.

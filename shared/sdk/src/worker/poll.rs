@@ -18,21 +18,12 @@ use crate::http::retry_after;
 
 /// How long a poll waits: short of the grace period, since a worker that ends waits for it.
 const WAIT_MS: u64 = 10_000;
-/// How long a poll waits while it keeps another queue from the only slot.
-const WAIT_SHARED_MS: u64 = 1_000;
 /// The minimum idle poll interval, in case the API or a proxy responds early.
 const POLL_MIN: Duration = Duration::from_millis(100);
 
 /// Polls for at least `period`, or until shutdown.
 pub(crate) async fn receive(worker: &Arc<RunningWorker>, period: Duration) {
-    // An older API takes one queue per poll.
-    let groups = worker.queues.chunks(if worker.has_older_api() { 1 } else { usize::MAX });
-    let wait_ms = if groups.len() > worker.concurrency { WAIT_SHARED_MS } else { WAIT_MS };
-    let until = Instant::now() + period;
-    futures::future::join_all(groups.map(|queues| poll(worker, queues, wait_ms, until))).await;
-}
-
-async fn poll(worker: &Arc<RunningWorker>, queues: &[String], wait_ms: u64, until: Instant) {
+    let (queues, until) = (&worker.queues, Instant::now() + period);
     let mut backoff = Backoff::new();
     // A failed poll may have claimed a step. Retrying it with the same key returns that claim.
     let (mut key, mut must_retry) = (new_key(), false);
@@ -42,7 +33,7 @@ async fn poll(worker: &Arc<RunningWorker>, queues: &[String], wait_ms: u64, unti
         let began = Instant::now();
         // A graceful shutdown waits for this request, because it may already have claimed a step.
         let answer = tokio::select! {
-            answer = claim(worker, queues, &key, wait_ms, None) => answer,
+            answer = claim(worker, queues, &key, WAIT_MS, None) => answer,
             () = worker.shutdown.force.cancelled() => return,
         };
         must_retry = answer.is_err();
@@ -95,7 +86,7 @@ pub(crate) async fn claim(
     let (http, mut body) = (worker.heartbeats.http(), ClaimPoll::default());
     (body.worker, body.handlers) = (worker.id.clone(), worker.handler_names());
     (body.wait_ms, body.step) = (wait_ms, step);
-    body.build.clone_from(&worker.build());
+    body.build.clone_from(&worker.build);
     match queues {
         [queue] => body.queue = Some(queue.clone()),
         _ => body.queues = queues.to_vec(),

@@ -10,7 +10,6 @@ mod worker;
 
 mod amqp;
 mod attempts;
-mod former_names;
 mod functions;
 mod testing;
 

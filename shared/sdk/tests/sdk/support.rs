@@ -156,7 +156,7 @@ impl ScriptedApi {
 
 /// The answer to an announcement.
 pub fn announced() -> ScriptedResponse {
-    ok(json!({"principal": "worker:test", "again_ms": 60_000}))
+    ok(json!({"principal": "worker:test", "again_ms": 60_000, "websocket": false}))
 }
 
 /// A claim of step `s` of task `t` for handler `h`.

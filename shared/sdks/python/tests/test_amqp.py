@@ -79,7 +79,7 @@ class Services:
 
     def make_token(self, role: str, name: str) -> str | None:
         """Returns a token, or `None` while the store is unavailable."""
-        command = [PROGRAM, "token", "create", "--role", role, "--name", name]
+        command = [PROGRAM, "token", "create", "--role", role, "--principal", name]
         made = subprocess.run(command, env=self.environment, capture_output=True, text=True)
         return made.stdout.strip() or None
 

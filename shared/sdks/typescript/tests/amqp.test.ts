@@ -133,7 +133,7 @@ test("what is refused is thrown with its faults", async () => {
 });
 
 test("a token says who publishes", async () => {
-  const token = await installation.token("--role", "publisher", "--name", "shop");
+  const token = await installation.token("--role", "publisher", "--principal", "shop");
   const { id } = await publisher({ token }).submit(waits);
   await expect(publisher().stop(id)).rejects.toMatchObject({ type: "not_found" });
   await expect(publisher({ token }).stop(id)).resolves.toMatchObject({ id });

@@ -1,7 +1,7 @@
 """Rolls changed code out, back and out again, while tasks wait, new ones arrive and workers die.
 
 By default, all changes go into one release. With STANDFAST_TEST_LONG, each has its own run of 200
-tasks, once from this checkout's SDK and once from the released one.
+tasks.
 """
 
 from __future__ import annotations
@@ -23,7 +23,6 @@ from commands import HERE, SDKS, python_worker, typescript_worker
 from server import BUILT, Api, server
 
 CHANGES = ["patched", "field", "prompt", "inserted", "renamed"]
-RELEASED = "dca36c81"
 PATIENCE_SECONDS = 180
 #: Attempts count from a function's last result, and each of the 11 kills can cost a waiting one.
 RETRY = {"max_attempts": 12, "factor": 1}
@@ -214,35 +213,23 @@ class Rollout:
             assert report["ok"], report
 
 
-def worker(language: str, sdks: Path, folder: Path) -> list[str]:
+def worker(language: str, folder: Path) -> list[str]:
     if language == "python":
-        return python_worker("python_rollout", sdks)
+        return python_worker("python_rollout", SDKS)
     folder.mkdir()
-    typescript_worker(HERE / "typescript_rollout.ts", sdks, folder)
+    typescript_worker(HERE / "typescript_rollout.ts", SDKS, folder)
     return ["node", str(folder / "worker.mjs")]
-
-
-def released_sdks(folder: Path) -> Path:
-    archive = subprocess.check_output(["git", "archive", RELEASED, "."], cwd=SDKS)
-    folder.mkdir()
-    subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
-    return folder
 
 
 async def roll_out(language: str, changes: list[str], count: int, first: str) -> None:
     with tempfile.TemporaryDirectory() as path:
         folder, started = Path(path), time.monotonic()
-        sdks = released_sdks(folder / "released") if first == RELEASED else SDKS
         async with server(folder, "--claim-length", "3s") as api:
-            name = "unversioned" if first == RELEASED else first
-            old = Build(name, worker(language, sdks, folder / "old"), [], folder, api)
-            new = Build("v2", worker(language, SDKS, folder / "new"), changes, folder, api)
+            old = Build(first, worker(language, folder / "old"), [], folder, api)
+            new = Build("v2", worker(language, folder / "new"), changes, folder, api)
             rollout = Rollout(api, changes, folder)
-            # The released Python SDK records a model with its defaults, so a new one changes it.
-            has_defaults = (language, first) == ("python", RELEASED)
-            breaking = ["inserted", "renamed", *(["field"] if has_defaults else [])]
             try:
-                await rollout.run(old, new, count, breaking)
+                await rollout.run(old, new, count, ["inserted", "renamed"])
                 await rollout.verify()
             finally:
                 old.kill()
@@ -256,9 +243,8 @@ async def main(language: str, *only: str) -> None:
         # One of the two default runs shares its old build with the built-in worker.
         first = "unversioned" if language == "python" else "v1"
         return await roll_out(language, CHANGES, 40, first)
-    for first in ("v1", RELEASED):
-        for change in only or CHANGES:
-            await roll_out(language, [change], 200, first)
+    for change in only or CHANGES:
+        await roll_out(language, [change], 200, "v1")
 
 
 if __name__ == "__main__":

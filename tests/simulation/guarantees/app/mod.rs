@@ -52,7 +52,7 @@ pub struct App {
     pub releases: Vec<Release>,
     /// How many of the releases have been announced.
     pub announced: usize,
-    /// Whether its workers name their builds. Older SDKs do not.
+    /// Whether its workers name their builds. A worker without an SDK need not.
     pub has_builds: bool,
     /// Whether the first replay mismatch causes a rollback, and when it did.
     pub rolls_back: bool,

@@ -47,8 +47,7 @@ fn refusal(error: RepairError) -> ApiError {
 
 fn report(found: TaskVerification) -> VerifyReport {
     let faults: Vec<VerifyFault> = found.faults.into_iter().map(fault).collect();
-    let (ok, first) = (faults.is_empty(), faults.first().cloned());
-    VerifyReport { ok, events: found.events, fault: first, faults }
+    VerifyReport { ok: faults.is_empty(), events: found.events, faults }
 }
 
 fn fault(found: TaskFault) -> VerifyFault {

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::http::HeaderValue;
 use axum::http::header::{ORIGIN, SET_COOKIE};
 use axum::http::request::Parts as Head;
-use axum::response::{AppendHeaders, IntoResponse, Response};
+use axum::response::{IntoResponse, Response};
 use standfast_protocol::paths;
 use standfast_protocol::sessions::SessionView;
 
@@ -46,9 +46,7 @@ pub(crate) async fn sign_out(
 fn with_cookie(caller: &Caller, head: &Head, token: Option<&str>) -> Result<Response, ApiError> {
     let origin = head.headers.get(ORIGIN).map_or(&b""[..], HeaderValue::as_bytes);
     let cookie = cookies::set(token, host(head)?, origin.starts_with(b"https:"));
-    let outdated = token.is_none().then_some(cookies::remove_host_wide(host(head)?));
-    let headers = [cookie].into_iter().chain(outdated).map(|cookie| (SET_COOKIE, cookie));
-    Ok((AppendHeaders(headers), Json(view(caller))).into_response())
+    Ok(([(SET_COOKIE, cookie)], Json(view(caller))).into_response())
 }
 
 fn view(caller: &Caller) -> SessionView {

@@ -46,7 +46,7 @@ pub(crate) async fn report(
 ) -> Result<OutcomeReport, ApiError> {
     let Completion { outcome, cost, error, result, .. } = completion;
     let cost = amounts(&cost, "/cost")?;
-    // Older workers report only `cost_usd_micros`, which is also 0 if nothing was reported.
+    // `cost_usd_micros` is also 0 if nothing was reported.
     let cost = |usd_micros| match usd_micros > cost.get(USD) {
         true => cost.with_usd(usd_micros),
         false => cost.clone(),

@@ -33,7 +33,7 @@ pub struct PurgeArgs {
     /// Task ID. Omit to use filters
     task: Option<String>,
     /// Show what would be deleted, without changing anything
-    #[arg(long, alias = "count", conflicts_with = "yes")]
+    #[arg(long, conflicts_with = "yes")]
     preview: bool,
     /// Skip confirmation
     #[arg(long, short)]

@@ -52,7 +52,7 @@ struct CreateArgs {
     #[arg(long = "role", value_enum, required = true, value_name = "ROLE")]
     roles: Vec<RoleArg>,
     /// Identity that the token authenticates as, such as user:ana or service:billing
-    #[arg(long, alias = "name", value_name = "PRINCIPAL", value_parser = principal)]
+    #[arg(long, value_name = "PRINCIPAL", value_parser = principal)]
     principal: Principal,
     /// Group membership, such as maintainers; may be repeated
     #[arg(long = "group", value_name = "GROUP", value_parser = group)]

@@ -73,17 +73,12 @@ fn repair_lines(done: &RepairReport) -> Vec<String> {
 
 fn lines(report: &VerifyReport) -> Vec<String> {
     let events = count(report.events, "event");
-    // Older servers only report the first inconsistency.
-    let faults = if report.faults.is_empty() { report.fault.as_slice() } else { &report.faults };
     if report.ok {
         return vec![format!("✓ {events}: the hash chain is intact and the records match")];
     }
-    if faults.is_empty() {
-        return vec![format!("✗ {events}: history and records differ")];
-    }
     let line =
         |fault: &VerifyFault| format!("✗ {}{}", fault_location(fault), text::plain(&fault.message));
-    faults.iter().map(line).collect()
+    report.faults.iter().map(line).collect()
 }
 
 fn fault_location(fault: &VerifyFault) -> String {
@@ -104,19 +99,17 @@ mod tests {
     #[test]
     fn each_fault_names_its_event_and_record() {
         let first = fault(Some(12), Some("out/log/1"), "the output of step `log` is missing");
-        let faults = vec![first.clone(), fault(None, Some("gate"), "it is missing")];
-        let report = VerifyReport { ok: false, events: 12, fault: Some(first), faults };
+        let faults = vec![first, fault(None, Some("gate"), "it is missing")];
+        let report = VerifyReport { ok: false, events: 12, faults };
         let first = "✗ event 12: record out/log/1: the output of step `log` is missing";
         assert_eq!(lines(&report), [first, "✗ record gate: it is missing"]);
-        let older = VerifyReport { faults: Vec::new(), ..report };
-        assert_eq!(lines(&older), [first]);
-        let report = VerifyReport { ok: true, events: 1, fault: None, faults: Vec::new() };
+        let report = VerifyReport { ok: true, events: 1, faults: Vec::new() };
         assert!(lines(&report)[0].starts_with("✓ 1 event: "));
     }
 
     #[test]
     fn a_repair_says_what_it_restored_and_where_the_copy_is() {
-        let verified = VerifyReport { ok: true, events: 3, fault: None, faults: Vec::new() };
+        let verified = VerifyReport { ok: true, events: 3, faults: Vec::new() };
         let (restored, copies) = (vec!["gate".to_owned()], vec!["t1/ab".to_owned()]);
         let lines = repair_lines(&RepairReport { restored, copies, verified });
         assert_eq!(lines[..2], ["✓ restored: gate", "  backup saved as blob t1/ab"]);

@@ -65,7 +65,7 @@ pub struct AnswerArgs {
     #[arg(long, value_name = "NAME")]
     effect: Option<String>,
     /// With filters: show what would be answered, without changing anything
-    #[arg(long, alias = "count", conflicts_with_all = ["held", "yes"])]
+    #[arg(long, conflicts_with_all = ["held", "yes"])]
     preview: bool,
     /// Only holds of this step, or replay mismatches of this call
     #[arg(long, help_heading = "Filters", conflicts_with = "held")]

@@ -56,9 +56,6 @@ pub struct ApproveArgs {
 Example:
   standfast reject t07-4k9v2mq8r5x1c --note \"wrong account\"")]
 pub struct RejectArgs {
-    /// Accepted as for `approve`; a rejection needs no confirmation
-    #[arg(long, short, hide = true)]
-    yes: bool,
     #[command(flatten)]
     decision: DecisionArgs,
 }

@@ -48,8 +48,8 @@ pub async fn latest_target(client: &Client, target: &str) -> String {
 }
 
 /// Returns the task to follow after one that has ended with this output, if it has continued.
-pub async fn next_to_follow(client: &Client, task: &str, output: Option<&Value>) -> Option<String> {
-    let next = successor(output?)?;
+pub async fn next_to_follow(client: &Client, task: &str, output: &Value) -> Option<String> {
+    let next = successor(output)?;
     // An idempotency key may name a long chain, whose earlier generations have expired.
     let latest = latest_generation(client, task).await;
     Some(if latest == task { next.to_owned() } else { latest })

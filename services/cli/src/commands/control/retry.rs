@@ -46,7 +46,7 @@ pub struct RetryArgs {
     #[arg(value_name = "TASK[/STEP]")]
     target: Option<String>,
     /// With filters: show what would be retried, without changing anything
-    #[arg(long, alias = "count", conflicts_with_all = ["target", "yes"])]
+    #[arg(long, conflicts_with_all = ["target", "yes"])]
     preview: bool,
     /// Only holds and failures of this step or call
     #[arg(long, help_heading = "Filters", conflicts_with = "target")]

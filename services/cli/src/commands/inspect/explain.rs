@@ -7,7 +7,6 @@ use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
-use crate::progress::task_result;
 use crate::show::{explain, results};
 
 /// The arguments of `standfast explain`.
@@ -32,7 +31,7 @@ pub async fn execute(args: ExplainArgs) -> Result<Exit, CliError> {
     let answers = connection.client.explain(&task).await?;
     let result = match args.json {
         true => None,
-        false => task_result(&connection.client, &task).await?,
+        false => Some(connection.client.result(&task).await?),
     };
     connection.close().await;
     match args.json {

@@ -9,7 +9,6 @@ use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
-use crate::progress::task_result;
 use crate::show::quantities::when_both;
 use crate::show::{results, steps, tasks};
 use crate::text;
@@ -44,7 +43,7 @@ pub async fn execute(args: StatusArgs) -> Result<Exit, CliError> {
     if let Some(latest) = latest.filter(|latest| *latest != task.id) {
         task = connection.client.get(&latest).await?;
     }
-    let result = task_result(&connection.client, &task.id).await?;
+    let result = connection.client.result(&task.id).await?;
     let is_idle = connection.embedded.is_some();
     connection.close().await;
     if args.json {
@@ -54,19 +53,14 @@ pub async fn execute(args: StatusArgs) -> Result<Exit, CliError> {
         return Ok(Exit::Completed);
     }
     let server = args.server.arguments();
-    output::lines(lines(&task, result.as_ref(), &server, &OutputStyle::for_stdout()))?;
+    output::lines(lines(&task, &result, &server, &OutputStyle::for_stdout()))?;
     if is_idle && !task.state.is_ended() && task.state != TaskState::Blocked {
         output::note(&args.server.idle_note(Some(&task.id)));
     }
     Ok(Exit::Completed)
 }
 
-fn lines(
-    task: &TaskView,
-    result: Option<&TaskResult>,
-    server: &str,
-    style: &OutputStyle,
-) -> Vec<String> {
+fn lines(task: &TaskView, result: &TaskResult, server: &str, style: &OutputStyle) -> Vec<String> {
     let mut rows = vec![
         ("state", tasks::state_and_reason(task)),
         ("steps", progress(&task.steps)),
@@ -74,8 +68,7 @@ fn lines(
     ];
     rows.extend(task.ended_at.as_ref().map(|at| ("finished", when_both(at, style))));
     rows.extend(tasks::cost(task).map(|cost| ("cost", cost)));
-    let error = result.and_then(|result| result.error.as_ref());
-    rows.extend(error.map(|error| ("error", error.message.clone())));
+    rows.extend(result.error.as_ref().map(|error| ("error", error.message.clone())));
     rows.extend(task.holds.iter().take(HOLDS_SHOWN_MAX).map(|hold| {
         let step = hold.step.as_ref().map(|step| format!("step `{step}` · ")).unwrap_or_default();
         ("waiting", format!("{step}{}", steps::hold_text(hold, style)))
@@ -88,7 +81,7 @@ fn lines(
     }
     let mut lines = vec![text::plain(&format!("{} · {}", task.id, tasks::title(task, " · ")))];
     lines.extend(rows.iter().map(|(name, value)| format!("  {name:<10}{}", text::plain(value))));
-    if let Some(result) = result.filter(|result| result.error.is_none()) {
+    if result.error.is_none() {
         lines.extend(results::lines(result, server));
     }
     lines
@@ -105,6 +98,8 @@ fn progress(steps: &StepCounts) -> String {
 
 #[cfg(test)]
 mod tests {
+    use standfast_protocol::results::ResultStatus;
+
     use super::*;
     use crate::output::samples::terminal;
     use crate::show::samples;
@@ -119,6 +114,7 @@ mod tests {
     fn a_blocked_task_shows_its_hold() {
         let mut task = samples::task("t07-4k9v2mq8r5x1c", TaskState::Blocked);
         task.holds = vec![samples::hold("pay", "failures")];
-        insta::assert_snapshot!(lines(&task, None, " --data d", &terminal(100)).join("\n"));
+        let result = TaskResult::new(&task.id, task.state, ResultStatus::Pending);
+        insta::assert_snapshot!(lines(&task, &result, " --data d", &terminal(100)).join("\n"));
     }
 }

@@ -60,10 +60,7 @@ async fn forget(client: &Client, app: &str) -> Result<(), CliError> {
 
 async fn list_workers(client: &Client, json: bool) -> Result<(), CliError> {
     let mut workers = client.workers().await?.workers;
-    let builds = match client.builds().await {
-        Err(Error::Problem(problem)) if problem.status == 404 => Vec::new(), // an older server
-        list => list?.builds,
-    };
+    let builds = client.builds().await?.builds;
     workers.sort_by_key(|worker| (worker.host.clone(), worker.pid));
     if json {
         return output::json(&json!({ "workers": workers, "builds": builds }));

@@ -27,8 +27,7 @@ You can run several schedulers; they divide the work automatically.")]
 pub struct SchedulerArgs {
     #[command(flatten)]
     retain: RetainArgs,
-    /// Move tasks from Redis to the blob store this long after they finish. Upgrade all processes
-    /// first: versions without this option cannot read archived tasks
+    /// Move tasks from Redis to the blob store this long after they finish
     #[arg(long, env = "STANDFAST_ARCHIVE_AFTER", value_name = "DURATION", hide_env_values = true)]
     #[arg(value_parser = archive_delay)]
     archive_after: Option<Span>,

@@ -241,8 +241,7 @@ impl RunCommand<'_> {
                 style: self.style,
             };
             let ended = follow(&watch, screen).await?;
-            let output = ended.result.as_ref().map(|result| &result.output);
-            match next_to_follow(client, &task, output).await {
+            match next_to_follow(client, &task, &ended.result.output).await {
                 Some(next) => task = next,
                 None => break ended,
             }

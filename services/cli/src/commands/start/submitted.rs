@@ -47,8 +47,7 @@ pub async fn follow(
     let mut task = task.to_owned();
     loop {
         let ended = follow_generation(client, &task, is_new, options).await?;
-        let output = ended.result.as_ref().map(|result| &result.output);
-        match next_to_follow(client, &task, output).await {
+        match next_to_follow(client, &task, &ended.result.output).await {
             Some(next) => task = next,
             None => return Ok(ended),
         }

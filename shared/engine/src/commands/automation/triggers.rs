@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
 use serde::{Deserialize, Serialize};
@@ -26,8 +25,6 @@ use crate::{EngineError, RequestError, retry_on_conflict};
 const FIELD: &str = "triggers";
 /// An empty record that is written with it, so that an event can check a cached copy cheaply.
 const VERSION_FIELD: &str = "triggers-version";
-/// How long that check suffices. Older versions of Standfast do not write the record.
-const CACHE_AGE_MAX: Duration = Duration::from_secs(5);
 /// The maximum number of triggers per installation. Most have a quorum queue and a channel.
 const TRIGGERS_MAX: usize = 200;
 /// The keys of a task, which can only be evaluated once a message supplies its input.
@@ -52,7 +49,6 @@ pub type Triggers = BTreeMap<String, Trigger>;
 pub(crate) struct TriggerCache {
     triggers: Arc<Triggers>,
     version: Option<CommitId>,
-    read_at: Duration,
 }
 
 impl Trigger {
@@ -146,18 +142,15 @@ impl Automation<'_> {
     pub async fn triggers(&self) -> Result<Arc<Triggers>, EngineError> {
         let [stored] =
             self.engine.load_stored(Scope::Installation, [VERSION_FIELD.to_owned()]).await?;
-        let (version, read_at) = (stored.map(|it| it.version), self.engine.clock().monotonic());
+        let version = stored.map(|it| it.version);
         let cached = self.engine.trigger_cache().clone();
-        if let Some(cached) =
-            cached.filter(|it| it.version == version && read_at < it.read_at + CACHE_AGE_MAX)
-        {
+        if let Some(cached) = cached.filter(|it| it.version == version) {
             return Ok(cached.triggers);
         }
         let triggers: Arc<Triggers> = Arc::new(
             self.engine.load_shared(Scope::Installation, FIELD).await?.0.unwrap_or_default(),
         );
-        *self.engine.trigger_cache() =
-            Some(TriggerCache { triggers: triggers.clone(), version, read_at });
+        *self.engine.trigger_cache() = Some(TriggerCache { triggers: triggers.clone(), version });
         Ok(triggers)
     }
 

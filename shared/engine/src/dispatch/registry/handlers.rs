@@ -21,7 +21,7 @@ use crate::commands::submission::{Announced, AnnouncedHandlers};
 use crate::ports::{BATCH_MAX, LoadRequest};
 use crate::{Engine, EngineError, RequestError, retry_on_conflict};
 
-/// Holds a handler's queues in its record. Older servers ignore fields with this prefix.
+/// Holds a handler's queues in its record.
 const QUEUES_FIELD: &str = "x-queues";
 
 /// The options of a handler, in the form in which they are announced and stored.
@@ -198,23 +198,11 @@ pub(super) fn worker_field(worker: &str) -> String {
     format!("worker-definitions/{worker}")
 }
 
-/// Encodes a handler's record. Its other fields are what an older server would have stored.
 fn encode(all: &[Served]) -> Vec<u8> {
-    let mut record = match all.first().and_then(|first| first.options.clone()) {
-        Some(Options::Function(options)) => options,
-        Some(Options::Step(options)) => options.into_iter().chain([not_a_function()]).collect(),
-        None => Map::from_iter([not_a_function()]),
-    };
-    record.retain(|name, _| name != "parameters" && name != "defaults");
-    record.insert(QUEUES_FIELD.to_owned(), serde_json::to_value(all).expect("plain data"));
-    serde_json::to_vec(&record).expect("plain data")
+    serde_json::json!({ QUEUES_FIELD: all }).to_string().into_bytes()
 }
 
-fn not_a_function() -> (String, Value) {
-    ("function".to_owned(), false.into())
-}
-
-/// Decodes a handler's record. One from an older server belongs to the queue that it names.
+/// Decodes a handler's record. One stored without queues belongs to the queue that it names.
 fn decode(bytes: &[u8]) -> Option<Vec<Served>> {
     let mut record: Map<String, Value> = serde_json::from_slice(bytes).ok()?;
     if let Some(all) = record.remove(QUEUES_FIELD) {

@@ -337,8 +337,10 @@ impl Driver<'_> {
     /// Returns the action to take instead of sending a call.
     fn check(&self, spec: &CallSpec) -> Option<Action> {
         let message = match (&spec.target, self.is_root) {
-            (Target::Continuation, None) => return Some(Action::Sync(SyncRequest::default())),
-            (Target::Continuation, Some(false)) => {
+            (Target::Continuation { .. }, None) => {
+                return Some(Action::Sync(SyncRequest::default()));
+            }
+            (Target::Continuation { .. }, Some(false)) => {
                 "`continue_as_new` is not available in a child task or a larger plan".to_owned()
             }
             (Target::Step, _) if spec.step["queue"].is_null() && self.body(spec).is_none() => {

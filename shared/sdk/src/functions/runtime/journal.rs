@@ -132,6 +132,13 @@ impl Journal {
         Poll::Pending
     }
 
+    /// Returns the IDs of the waits whose signals the code has not taken, oldest first.
+    pub fn unread_waits(&self) -> Vec<String> {
+        let unread = self.unread_signals.values().chain(self.signal_results.values());
+        let by_position: BTreeMap<_, _> = unread.map(|it| (it.position, &it.entry.step)).collect();
+        by_position.into_values().cloned().collect()
+    }
+
     fn set_signal(&mut self, id: String, signal: UnreadSignal) {
         self.results.insert(id.clone(), signal.entry.clone());
         self.signal_results.insert(id, signal);

@@ -18,8 +18,10 @@ pub(crate) enum Target {
     Value,
     /// A step that the server runs.
     BuiltIn,
-    /// A detached task that only a root function may start.
-    Continuation,
+    /// The successor of a root function, which receives the signals of these waits.
+    Continuation {
+        unread: Vec<String>,
+    },
 }
 
 pub(crate) struct CallSpec {
@@ -56,10 +58,13 @@ impl CallSpec {
         (call.step, call.seen) = (self.step.clone(), seen);
         call.step["id"] = id.into();
         call.fingerprint.clone_from(&self.fingerprint);
-        match self.target {
+        match &self.target {
             Target::Inline(_) => call.kind = CallKind::Inline,
             Target::Value => call.kind = CallKind::Value,
-            Target::BuiltIn | Target::Continuation => {}
+            Target::BuiltIn => {}
+            Target::Continuation { unread } => {
+                (call.kind, call.unread) = (CallKind::Continue, unread.clone());
+            }
             Target::Step | Target::Handler => {
                 let best = bases
                     .iter()

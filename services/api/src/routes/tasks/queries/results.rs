@@ -177,8 +177,8 @@ impl Wait {
         Some(results)
     }
 
-    /// Returns the task whose result replaces this one. Older SDKs name their successor only in
-    /// their output.
+    /// Returns the task whose result replaces this one. Chains that earlier releases stored name
+    /// a successor only in their output.
     async fn later_generation(
         &self,
         task: &TaskId,
