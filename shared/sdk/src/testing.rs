@@ -1,5 +1,5 @@
-//! Utilities for testing without a server: [`TestTask`] and [`replay()`] for durable functions, and
-//! [`run_handler`] for handlers.
+//! Utilities for tests. [`TestTask`] runs durable functions on the real engine, which needs the
+//! `standfast` command. [`replay()`] and [`run_handler`] need no server.
 //!
 //! ```
 //! use standfast_sdk::{Context, HandlerError, testing};
@@ -18,9 +18,10 @@
 //! ```
 
 mod functions;
-mod memory_journal;
-mod memory_task;
+mod observer;
 pub(crate) mod replay;
+mod run;
+mod server;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -266,20 +267,6 @@ impl MockApi {
             EffectResult::Landed(receipt) => effect.receipt = Some(receipt),
             EffectResult::NotLanded(how) => effect.not_landed = Some(how),
         }
-    }
-
-    /// Returns the requests that an attempt sent, and keeps their receipts for the next attempt.
-    fn take_sent_effects(&self) -> BTreeMap<String, Value> {
-        let (mut state, mut sent) = (self.lock(), BTreeMap::new());
-        for (name, effect) in std::mem::take(&mut state.effects) {
-            if !state.answers.contains_key(&name) {
-                sent.insert(name.clone(), effect.request);
-            }
-            if let Some(receipt) = effect.receipt {
-                state.answers.insert(name, IntentResponse::Kept { receipt });
-            }
-        }
-        sent
     }
 
     pub(crate) fn save_artifact(&self, name: &str, bytes: Bytes) {

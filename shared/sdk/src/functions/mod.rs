@@ -31,7 +31,7 @@ pub use operations::{
     checkpoint, now, patched, random, request_input, scope, sleep, sleep_until, task_id, timeout,
     uuid, wait_for_signal,
 };
-pub(crate) use operations::{format_time, parse_time};
+pub(crate) use operations::format_time;
 pub use options::{InputOptions, SignalOptions, StepOptions, TaskOptions};
 pub use step::{Step, Undo, call, run_step};
 pub use task::{Task, continue_as_new};

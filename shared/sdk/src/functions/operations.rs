@@ -127,7 +127,7 @@ pub(crate) fn format_time(time: SystemTime) -> Result<String, CallError> {
         .ok_or_else(|| CallError::Invalid("expected a time before the year 10000".to_owned()))
 }
 
-pub(crate) fn parse_time(text: &str) -> Result<SystemTime, CallError> {
+fn parse_time(text: &str) -> Result<SystemTime, CallError> {
     OffsetDateTime::parse(text, &Rfc3339)
         .map(SystemTime::from)
         .map_err(|_| CallError::Invalid(format!("expected an RFC 3339 time, found {text:?}")))

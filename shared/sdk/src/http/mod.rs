@@ -100,6 +100,10 @@ impl ApiRequest {
     }
 }
 
+/// Answers requests in place of the network. The test kit passes them to its server.
+pub(crate) type Responder =
+    Arc<dyn Fn(reqwest::Request) -> Result<Response, Error> + Send + Sync>;
+
 /// An API's base URL, token and connection pool.
 #[derive(Clone)]
 pub(crate) struct HttpClient {
@@ -107,6 +111,7 @@ pub(crate) struct HttpClient {
     /// `None` for an empty token, which a local API may accept.
     token: Option<HeaderValue>,
     client: reqwest::Client,
+    responder: Option<Responder>,
     retry_timeout: Duration,
     /// Added to every request.
     headers: Box<reqwest::header::HeaderMap>,
@@ -132,10 +137,15 @@ impl HttpClient {
             token: bearer(token)?,
             client: new_pool(&base_url)?,
             base_url,
+            responder: None,
             retry_timeout: RETRY_TIMEOUT,
             headers: Default::default(),
             reached_api: Arc::default(),
         })
+    }
+
+    pub(crate) fn with_responder(responder: Responder) -> Result<Self, Error> {
+        Ok(Self { responder: Some(responder), ..Self::new("http://localhost", "")? })
     }
 
     /// Clones the client with a new pool. A connection is driven by the runtime that opened it, so
@@ -221,8 +231,11 @@ impl HttpClient {
         if let Some(timeout) = call.timeout {
             request = request.timeout(timeout);
         }
-        let response = request.send().await;
-        let response = response.map_err(|source| self.connection_error(&call.url, source))?;
+        let failed = |source| self.connection_error(&call.url, source);
+        let response = match &self.responder {
+            Some(respond) => respond(request.build().map_err(failed)?)?,
+            None => request.send().await.map_err(failed)?,
+        };
         self.check_response(response).await
     }
 }

@@ -1,24 +1,25 @@
-//! Runs durable functions without a server.
+//! The script of a test of a durable function, and its outcome.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Mutex;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::memory_task::{MemoryTask, World};
+use super::observer::Observations;
+use super::run::{Variation, run};
 use crate::functions::runtime::identity::fingerprint;
-use crate::functions::{App, Definition, Task, continuation, task_input};
+use crate::functions::{App, Definition, Task, task_input};
 use crate::handler::{HandlerError, erase};
-use crate::{Context, lock};
+use crate::{Context, Error};
 
-/// Runs a task on the real function runtime, with a journal in memory.
+/// Runs a task on the real engine, in memory, so retries, budgets, limits and side effects behave
+/// as in production. It needs the [`standfast` command](TestTask::binary).
 ///
-/// Time skips ahead whenever the task has nothing else to do, and steps are retried immediately.
-/// Child tasks and continuations run too, but detached tasks are only recorded. Budgets, undo and
-/// retries of the function itself need a server.
+/// Time skips ahead whenever the task has nothing else to do. Child tasks and continuations run
+/// too, but detached tasks are only recorded.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct TestTask {
@@ -28,6 +29,7 @@ pub struct TestTask {
     pub(super) signals: BTreeMap<String, VecDeque<Value>>,
     pub(super) inputs: VecDeque<Value>,
     pub(super) started_at: SystemTime,
+    pub(super) binary: PathBuf,
 }
 
 /// A scripted response to an approval request.
@@ -40,7 +42,7 @@ pub enum Decision {
     Modify(Value),
     /// Rejects the step with this note.
     Reject(String),
-    /// Lets the request expire.
+    /// Gives no answer, so that the request expires if it has a timeout.
     Expire,
 }
 
@@ -77,7 +79,7 @@ pub enum TestError {
     /// The task's code returned an error or panicked.
     #[error("the task failed: {0}")]
     Failed(HandlerError),
-    /// This call exhausted its retries, or its handler is unknown.
+    /// This call needs an operator, for example because it has exhausted its retries.
     #[error("the task is blocked at {0}: {1}")]
     Blocked(String, String),
     /// These calls wait for something that the test did not script.
@@ -92,13 +94,30 @@ pub enum TestError {
     /// A crash changed the task's result or calls.
     #[error("{0}")]
     Diverged(String),
+    /// The test server is missing, or has refused the task or a scripted answer.
+    #[error("{0}")]
+    Server(String),
+}
+
+impl From<Error> for TestError {
+    fn from(error: Error) -> Self {
+        Self::Server(format!("failed to {error}"))
+    }
 }
 
 impl TestTask {
     /// Creates a test that uses an app's steps and tasks.
     pub fn new(app: App) -> Self {
         let (fakes, decisions, signals, inputs) = Default::default();
-        Self { app, fakes, decisions, signals, inputs, started_at: SystemTime::now() }
+        let binary = std::env::var_os("STANDFAST_BINARY").filter(|path| !path.is_empty());
+        let binary = binary.unwrap_or_else(|| "standfast".into()).into();
+        Self { app, fakes, decisions, signals, inputs, started_at: SystemTime::now(), binary }
+    }
+
+    /// Sets the path of the `standfast` command. The default is `STANDFAST_BINARY`, or else the one
+    /// on the `PATH`.
+    pub fn binary(self, path: impl Into<PathBuf>) -> Self {
+        Self { binary: path.into(), ..self }
     }
 
     /// Replaces the step, closure or handler with this name.
@@ -137,7 +156,7 @@ impl TestTask {
         task: &Task<I, O>,
         input: I,
     ) -> TaskRun<O> {
-        run_in(&World::new(self), &task.definition, &input).await.decoded()
+        self.run_once(&task.definition, &input, Variation::default()).await.0.decoded()
     }
 
     /// Like [`TestTask::run`], and then runs the task again for each step boundary, crashing it
@@ -148,51 +167,57 @@ impl TestTask {
         task: &Task<I, O>,
         input: I,
     ) -> TaskRun<O> {
-        let baseline = World::new(self);
-        let expected = run_in(&baseline, &task.definition, &input).await;
-        if matches!(expected.result, Err(TestError::UnknownStep(_))) {
+        let task = &task.definition;
+        let (expected, baseline) = self.run_once(task, &input, Variation::default()).await;
+        if matches!(expected.result, Err(TestError::UnknownStep(_) | TestError::Server(_))) {
             return expected.decoded();
         }
-        let boundaries = lock(&baseline).boundaries;
-        for boundary in 1..=boundaries {
-            let world = World::new(self);
-            lock(&world).crash_at = Some(boundary);
-            lock(&world).values = lock(&baseline).values.clone();
-            let actual = run_in(&world, &task.definition, &input).await;
+        for boundary in 1..=baseline.boundaries {
+            let variation = Variation { crash_at: Some(boundary), values: baseline.values.clone() };
+            let (actual, _) = self.run_once(task, &input, variation).await;
             if let Some(error) = actual.difference(&expected, boundary) {
-                return TaskRun {
-                    result: Err(error),
-                    calls: actual.calls,
-                    elapsed: actual.elapsed,
-                };
+                return TaskRun { result: Err(error), ..actual }.decoded();
             }
         }
         expected.decoded()
     }
-}
 
-/// Runs a task and its continuations.
-async fn run_in(world: &Mutex<World>, task: &Definition, input: impl Serialize) -> TaskRun<Value> {
-    let (mut id, mut elapsed) = ("test".to_owned(), Duration::ZERO);
-    let mut input = match task_input(&task.name, input) {
-        Ok(input) => input,
-        Err(error) => {
-            let result = Err(TestError::Failed(error.into()));
-            return TaskRun { result, calls: Vec::new(), elapsed };
-        }
-    };
-    loop {
-        let result;
-        (result, elapsed) = MemoryTask::new(world, id, elapsed, true).run(task, input).await;
-        let mut world = lock(world);
-        let next = result.as_ref().ok().and_then(continuation);
-        match next.and_then(|next| world.detached.remove_entry(next)) {
-            Some(next) => (id, input) = next,
-            None => {
-                let result = world.unknown_name().map(TestError::UnknownStep).map_or(result, Err);
-                return TaskRun { result, calls: std::mem::take(&mut world.calls), elapsed };
+    async fn run_once(
+        &self,
+        task: &Definition,
+        input: impl Serialize,
+        variation: Variation,
+    ) -> (TaskRun<Value>, Observations) {
+        let input = match task_input(&task.name, input) {
+            Ok(input) => input,
+            Err(error) => {
+                let result = Err(TestError::Failed(error.into()));
+                let run = TaskRun { result, calls: Vec::new(), elapsed: Duration::ZERO };
+                return (run, Observations::default());
             }
+        };
+        let (mut run, seen) = run(self, task, &input, variation).await;
+        if !matches!(run.result, Err(TestError::Server(_)))
+            && let Some(name) = self.unknown_name(&task.name, &seen.names)
+        {
+            run.result = Err(TestError::UnknownStep(name.clone()));
         }
+        (run, seen)
+    }
+
+    pub(super) fn defines(&self, name: &str) -> bool {
+        [&self.app.steps, &self.app.tasks, &self.fakes].iter().any(|it| it.contains_key(name))
+    }
+
+    /// Returns the name of a fake or decision that matches nothing that was defined or called.
+    fn unknown_name(&self, task: &str, called: &BTreeSet<String>) -> Option<&String> {
+        let is_step = |name: &str| called.contains(name) || self.app.steps.contains_key(name);
+        let is_task = |name: &str| name == task || self.app.tasks.contains_key(name);
+        let is_call_id = |id: &str| {
+            id.rsplit_once('-').is_some_and(|(name, n)| n.parse::<u32>().is_ok() && is_step(name))
+        };
+        let decided = self.decisions.keys().filter(|name| !is_call_id(name) && !is_task(name));
+        self.fakes.keys().chain(decided).find(|name| !is_step(name))
     }
 }
 
@@ -203,7 +228,7 @@ impl TaskRun<Value> {
 
     fn difference(&self, expected: &Self, boundary: usize) -> Option<TestError> {
         let change = match &self.result {
-            Err(error @ TestError::Mismatch(_)) => return Some(error.clone()),
+            Err(error @ (TestError::Mismatch(_) | TestError::Server(_))) => return Some(error.clone()),
             result if *result != expected.result => {
                 format!("result from {:?} to {result:?}", expected.result)
             }

@@ -129,7 +129,8 @@ async fn run(
         match step {
             AttemptStep::StartHandler => {
                 if let Some(handler) = handler {
-                    let result = run_or_abandon(context, handler, &mut slot).await;
+                    let handler = worker.wrapped(context, handler);
+                    let result = run_or_abandon(context, &handler, &mut slot).await;
                     if context.is_report_skipped() {
                         return AttemptEnd { is_reported: true, stored: None };
                     }

@@ -21,6 +21,7 @@ mod handler_intent;
 mod heartbeat;
 mod link;
 mod log_buffer;
+mod manual;
 mod poll;
 mod report;
 mod requests;
@@ -61,6 +62,7 @@ pub use context::Context;
 pub(crate) use context::ContextBackend;
 pub use effect::Effect;
 pub use effect::SendError;
+pub(crate) use manual::{ManualWorker, StepWrapper};
 
 /// The queue used by steps that do not set one.
 const DEFAULT_QUEUE: &str = "default";
@@ -83,6 +85,7 @@ pub struct Worker {
     functions: Functions,
     /// The queues to consume if `queues` is empty.
     default_queues: BTreeSet<String>,
+    wrap_step: Option<StepWrapper>,
 }
 
 impl std::fmt::Debug for Worker {
@@ -106,6 +109,7 @@ pub(crate) struct RunningWorker {
     concurrency: usize,
     handlers: BTreeMap<String, ErasedHandler>,
     functions: Functions,
+    wrap_step: Option<StepWrapper>,
     heartbeats: HeartbeatThread,
     cancel_notices: Arc<CancelNoticeReceiver>,
     /// The number of running attempts.
@@ -120,8 +124,12 @@ pub(crate) struct RunningWorker {
 impl Worker {
     /// Creates a worker for the API at `url`. It connects when it is run.
     pub fn connect(url: &str, token: impl AsRef<str>) -> Result<Self, Error> {
-        Ok(Self {
-            http: HttpClient::new(url, token.as_ref())?,
+        HttpClient::new(url, token.as_ref()).map(Self::new)
+    }
+
+    fn new(http: HttpClient) -> Self {
+        Self {
+            http,
             id: format!("w-{}", uuid::Uuid::now_v7().simple()),
             build: None,
             queues: Vec::new(),
@@ -131,7 +139,8 @@ impl Worker {
             handlers: BTreeMap::new(),
             functions: Functions::default(),
             default_queues: BTreeSet::new(),
-        })
+            wrap_step: None,
+        }
     }
 
     /// Names the version of the code. The default is `STANDFAST_BUILD`, or else a digest of the
@@ -233,6 +242,22 @@ impl Worker {
 
     #[boxed]
     async fn run_with_shutdown(mut self, shutdown: Shutdown) -> Result<(), Error> {
+        let (broker, grace) = (std::mem::replace(&mut self.broker, Ok(None))?, self.grace);
+        let worker = self.start(shutdown)?;
+        let mut receivers = JoinSet::new();
+        receivers.spawn_on(Arc::clone(&worker).receive(broker), worker.heartbeats.runtime());
+        // Receivers stop at shutdown, but their connections must outlive the attempts.
+        worker.shutdown.drain.cancelled().await;
+        receivers
+            .spawn_on(announce::announce_leaving(Arc::clone(&worker)), worker.heartbeats.runtime());
+        shutdown::drain(&worker, &mut receivers, grace).await;
+        worker.connections.close();
+        worker.connections.wait().await;
+        worker.fatal.lock().unwrap_or_else(PoisonError::into_inner).take().map_or(Ok(()), Err)
+    }
+
+    /// Validates the worker, and starts everything but its receivers.
+    fn start(mut self, shutdown: Shutdown) -> Result<Arc<RunningWorker>, Error> {
         let tasks = &self.functions.definitions;
         if let Some(name) = tasks.keys().find(|name| self.handlers.contains_key(*name)) {
             return Err(Error::Setup(format!("register `{name}` as both a task and a handler")));
@@ -245,10 +270,9 @@ impl Worker {
         if self.queues.is_empty() {
             self.queues.extend(self.default_queues);
         }
-        let (broker, grace) = (self.broker?, self.grace);
         let build = build::resolve(self.build)?;
         let transport = Transport { http: self.http, link: Link::new(self.concurrency) };
-        let worker = Arc::new(RunningWorker {
+        Ok(Arc::new(RunningWorker {
             heartbeats: HeartbeatThread::start(&transport, shutdown.force.clone())?,
             cancel_notices: Arc::default(),
             runtime: Handle::current(),
@@ -259,23 +283,14 @@ impl Worker {
             concurrency: self.concurrency,
             handlers: self.handlers,
             functions: self.functions,
+            wrap_step: self.wrap_step,
             running: AtomicU32::new(0),
             load_changed: Notify::new(),
             attempts: TaskTracker::new(),
             connections: TaskTracker::new(),
             shutdown,
             fatal: Mutex::new(None),
-        });
-        let mut receivers = JoinSet::new();
-        receivers.spawn_on(Arc::clone(&worker).receive(broker), worker.heartbeats.runtime());
-        // Receivers stop at shutdown, but their connections must outlive the attempts.
-        worker.shutdown.drain.cancelled().await;
-        receivers
-            .spawn_on(announce::announce_leaving(Arc::clone(&worker)), worker.heartbeats.runtime());
-        shutdown::drain(&worker, &mut receivers, grace).await;
-        worker.connections.close();
-        worker.connections.wait().await;
-        worker.fatal.lock().unwrap_or_else(PoisonError::into_inner).take().map_or(Ok(()), Err)
+        }))
     }
 }
 
@@ -294,6 +309,14 @@ impl RunningWorker {
         attempt: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
         self.attempts.spawn_on(attempt, &self.runtime)
+    }
+
+    fn wrapped(&self, context: &Context, body: &ErasedHandler) -> ErasedHandler {
+        let is_step = || !self.functions.definitions.contains_key(&context.claim().handler);
+        match &self.wrap_step {
+            Some(wrap) if is_step() => wrap(Arc::clone(body)),
+            _ => Arc::clone(body),
+        }
     }
 
     /// Shuts the worker down after a permanent error.

@@ -10,7 +10,6 @@ mod worker;
 
 mod amqp;
 mod attempts;
-mod functions;
 mod testing;
 
 mod support;

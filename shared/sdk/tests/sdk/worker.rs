@@ -8,7 +8,7 @@ use crate::support::{
     ok, problem,
 };
 use serde_json::{Value, json};
-use standfast_sdk::{Context, Error, HandlerError, Worker};
+use standfast_sdk::{App, Context, EffectClass, Error, HandlerError, Step, StepOptions, Worker};
 use tokio::sync::{oneshot, watch};
 
 /// Starts an api that answers as usual but where `special` gives something else.
@@ -313,4 +313,15 @@ async fn an_input_artifact_is_checked_against_its_digest() {
 
 fn nothing_but_ok() -> ScriptedResponse {
     ok(Value::Null)
+}
+
+#[tokio::test]
+async fn a_worker_announces_the_options_of_its_steps() {
+    let options = StepOptions::new().approval().effect(EffectClass::Irreversible).max_attempts(2);
+    let step = |name| Step::new(name, |_, n: u32| async move { Ok(n) });
+    let app = App::new().step(step("plain")).step(step("pay").options(options));
+    let api = api(plain, |_| None);
+    let requests = run_until(&api, worker(&api).app(app), "/workers", 1).await;
+    let expected = json!({ "pay": { "approval": {}, "effect": { "class": "irreversible" } } });
+    assert_eq!(requests[0].json()["steps"], expected);
 }

@@ -3,5 +3,6 @@
 mod amqp;
 mod client;
 mod functions;
+mod kit;
 mod proxy;
 mod worker;

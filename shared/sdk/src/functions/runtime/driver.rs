@@ -36,7 +36,7 @@ const MIXED_GRACE: Duration = Duration::from_secs(2);
 /// How long such code may take to make a recorded call.
 const MISSING_GRACE: Duration = Duration::from_secs(10);
 
-/// The server and worker as a function sees them. The test kit provides them in memory.
+/// The server and worker as a function sees them. An offline replay provides a recording.
 pub(crate) trait Host: Sync {
     fn is_draining(&self) -> bool {
         false

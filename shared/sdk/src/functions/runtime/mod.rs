@@ -5,7 +5,7 @@ mod driver;
 mod execution;
 pub(crate) mod identity;
 mod journal;
-pub(crate) mod sharing;
+mod sharing;
 mod signals;
 mod spec;
 #[cfg(test)]

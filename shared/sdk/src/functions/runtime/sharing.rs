@@ -61,22 +61,6 @@ impl Difference {
     }
 }
 
-/// Reverses a [`Difference`], as the server does.
-pub(crate) fn restore(base: &Value, sent: &mut Value, shared: &Shared) {
-    for (pointer, length) in shared {
-        match (base.pointer(pointer), sent.pointer_mut(pointer), *length) {
-            (Some(old), Some(new), None) => new.clone_from(old),
-            (Some(Value::String(old)), Some(Value::String(new)), Some(length)) => {
-                new.insert_str(0, &old[..length]);
-            }
-            (Some(Value::Array(old)), Some(Value::Array(new)), Some(length)) => {
-                new.splice(..0, old[..length].iter().cloned());
-            }
-            _ => {}
-        }
-    }
-}
-
 /// Estimates the size of a value as JSON.
 pub(super) fn json_size(value: &Value) -> usize {
     match value {

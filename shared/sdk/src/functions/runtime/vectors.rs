@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::Exit;
 use super::identity::{CallIds, fingerprint, root_prefix};
-use super::sharing::{Difference, restore};
+use super::sharing::Difference;
 use crate::functions::{StepOptions, Task, call, patched, scope};
 use crate::testing::replay::Recording;
 
@@ -45,10 +45,8 @@ fn fingerprints() {
 #[test]
 fn shared_arguments() {
     for case in cases("shared") {
-        let Difference { mut sent, shared, .. } = Difference::new(&case["base"], &case["args"]);
+        let Difference { sent, shared, .. } = Difference::new(&case["base"], &case["args"]);
         assert_eq!((&sent, &json!(shared)), (&case["sent"], &case["shared"]), "{}", case["name"]);
-        restore(&case["base"], &mut sent, &shared);
-        assert_eq!(sent, case["args"]);
     }
 }
 

@@ -11,8 +11,7 @@ use standfast_sdk::functions::*;
 use standfast_sdk::protocol::claims::FailureClass;
 use standfast_sdk::testing::{Decision, TestError, TestTask};
 use standfast_sdk::{Context, EffectClass, HandlerError};
-
-use crate::worker::{api, plain, run_until, worker};
+use standfast_tests::binary::binary_path;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -20,8 +19,12 @@ fn double() -> Step<u32, u32> {
     Step::new("double", |_, n: u32| async move { Ok(n * 2) })
 }
 
+fn kit_of(app: App) -> TestTask {
+    TestTask::new(app).binary(binary_path())
+}
+
 fn kit() -> TestTask {
-    TestTask::new(App::new().step(double()).task(countdown()))
+    kit_of(App::new().step(double()).task(countdown()))
 }
 
 fn countdown() -> Task<Value, String> {
@@ -196,23 +199,12 @@ async fn misuse_fails_permanently_with_an_explanation() {
 }
 
 #[tokio::test]
-async fn a_worker_announces_the_options_of_its_steps() {
-    let options = StepOptions::new().approval().effect(EffectClass::Irreversible).max_attempts(2);
-    let pay: Step<u32, u32> = Step::new("pay", |_, n: u32| async move { Ok(n) });
-    let app = App::new().step(double()).step(pay.options(options));
-    let api = api(plain, |_| None);
-    let requests = run_until(&api, worker(&api).app(app), "/workers", 1).await;
-    let expected = json!({ "pay": { "approval": {}, "effect": { "class": "irreversible" } } });
-    assert_eq!(requests[0].json()["steps"], expected);
-}
-
-#[tokio::test]
 async fn a_call_by_name_needs_the_steps_approval() {
     let task = Task::new("job", |()| async {
         Ok(call::<u32>("double", 1, StepOptions::new().field("approval", false)).await?)
     });
     let app = App::new().step(double().options(StepOptions::new().approval()));
-    let run = TestTask::new(app).run(&task, ()).await;
+    let run = kit_of(app).run(&task, ()).await;
     assert_eq!(run.result, Err(TestError::Waiting(vec!["double-1".to_owned()])));
 }
 
@@ -222,7 +214,7 @@ async fn a_closure_cannot_require_an_approval() {
         let paid = run_step("pay", |_| ready(Ok(1)), StepOptions::new().approval()).await;
         Ok(paid.map_err(|error| error.to_string()))
     });
-    let run = TestTask::new(App::new()).run(&task, ()).await;
+    let run = kit_of(App::new()).run(&task, ()).await;
     let error = run.result.unwrap().unwrap_err();
     assert!(error.contains("define a `Step`"), "{error}");
 }
@@ -234,4 +226,94 @@ async fn a_misspelled_fake_or_decision_is_rejected() {
         let run = test.run(&countdown(), json!({ "n": 0 })).await;
         assert_eq!(run.result, Err(TestError::UnknownStep("duoble".to_owned())));
     }
+}
+
+#[tokio::test]
+async fn retry_delays_and_budgets_are_the_engines() {
+    let task = Task::new("job", |()| async {
+        let retry = json!({ "max_attempts": 3, "backoff": "1m", "max_backoff": "1h" });
+        let flaky = |context: Context| match context.attempt() {
+            3 => ready(Ok(())),
+            _ => ready(Err(HandlerError::retryable("down"))),
+        };
+        run_step("flaky", flaky, StepOptions::new().field("retry", retry)).await?;
+        Ok(double().options(StepOptions::new().cost("usd", 2)).call(1).await?)
+    });
+    let run = kit().run(&task.options(TaskOptions::new().limit("usd", 1)), ()).await;
+    let is_held = matches!(&run.result, Err(TestError::Blocked(_, why)) if why.contains('$'));
+    assert!(is_held, "{:?}", run.result);
+    assert_eq!((run.calls.len(), run.elapsed), (3, Duration::from_secs(180)));
+}
+
+#[tokio::test]
+async fn children_repeat_their_values_and_detached_tasks_are_only_recorded() {
+    let child = || Task::new("child", |()| async { Ok((uuid().await?, double().call(1).await?)) });
+    let parent = Task::new("parent", move |()| async move {
+        Ok((child().call(()).await?, child().start_detached(()).await?, sleep(DAY).await?))
+    });
+    let run = kit_of(App::new().task(child()).step(double())).run_with_crashes(&parent, ()).await;
+    assert_eq!(run.result.unwrap().0.1, 2);
+    assert_eq!(Vec::from_iter(run.calls.iter().map(|it| &it.name)), ["child", "double", "child"]);
+    let run = kit().run(&parent, ()).await;
+    let is_named = matches!(&run.result, Err(TestError::Blocked(_, why)) if why.contains("`child`"));
+    assert!(is_named, "{:?}", run.result);
+}
+
+#[tokio::test]
+async fn a_continuation_receives_the_signal_of_a_dropped_wait() {
+    let task = Task::new("job", |input: Value| async move {
+        let mut wait = wait_for_signal::<u32>("go", SignalOptions::new());
+        if input["is_next"] == true {
+            return Ok(wait.await?);
+        }
+        assert!(futures::poll!(&mut wait).is_pending());
+        sleep(DAY).await?;
+        drop(wait);
+        continue_as_new(json!({ "is_next": true })).await
+    });
+    assert_eq!(kit().signal("go", 7).run_with_crashes(&task, json!({})).await.result, Ok(7));
+}
+
+#[tokio::test]
+async fn closures_and_the_handlers_of_other_workers_can_be_faked() {
+    let task = Task::new("job", |()| async {
+        let elsewhere = || StepOptions::new().queue("python");
+        let page = json!({ "url": "https://example.test" });
+        Ok([
+            run_step("closure", |_| ready(Ok(0)), StepOptions::new()).await?,
+            call("summarize", "text", elsewhere()).await?,
+            call("http", &page, StepOptions::new()).await?,
+        ])
+    });
+    let test = ["closure", "summarize", "http"]
+        .iter()
+        .fold(kit(), |test, name| test.fake(name, |_, _: Value| ready(Ok(1))));
+    assert_eq!(test.run_with_crashes(&task, ()).await.result, Ok([1, 1, 1]));
+}
+
+#[tokio::test]
+async fn a_replay_that_changes_a_call_is_a_mismatch() {
+    static RUNS: AtomicU32 = AtomicU32::new(0);
+    let task = Task::new("job", |()| async {
+        let run = RUNS.fetch_add(1, Ordering::Relaxed);
+        double().call(run).await?;
+        if run == 0 { Err::<(), _>(HandlerError::retryable("again")) } else { Ok(()) }
+    });
+    assert_eq!(kit().run(&task, ()).await.result, Err(TestError::Mismatch("double-1".to_owned())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_tokio_clock_does_not_disturb_a_run() {
+    let task = Task::new("job", |()| async {
+        sleep(DAY).await?;
+        Ok(double().call(double().call(1).await?).await?)
+    });
+    assert_eq!(kit().run_with_crashes(&task, ()).await.result, Ok(4));
+}
+
+#[tokio::test]
+async fn a_missing_server_is_explained() {
+    let run = kit().binary("/missing/standfast").run_with_crashes(&countdown(), json!({})).await;
+    let error = run.result.unwrap_err().to_string();
+    assert!(error.contains("/missing/standfast") && error.contains("STANDFAST_BINARY"), "{error}");
 }
