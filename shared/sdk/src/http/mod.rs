@@ -101,8 +101,7 @@ impl ApiRequest {
 }
 
 /// Answers requests in place of the network. The test kit passes them to its server.
-pub(crate) type Responder =
-    Arc<dyn Fn(reqwest::Request) -> Result<Response, Error> + Send + Sync>;
+pub(crate) type Responder = Arc<dyn Fn(reqwest::Request) -> Result<Response, Error> + Send + Sync>;
 
 /// An API's base URL, token and connection pool.
 #[derive(Clone)]

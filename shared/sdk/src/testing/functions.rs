@@ -228,7 +228,9 @@ impl TaskRun<Value> {
 
     fn difference(&self, expected: &Self, boundary: usize) -> Option<TestError> {
         let change = match &self.result {
-            Err(error @ (TestError::Mismatch(_) | TestError::Server(_))) => return Some(error.clone()),
+            Err(error @ (TestError::Mismatch(_) | TestError::Server(_))) => {
+                return Some(error.clone());
+            }
             result if *result != expected.result => {
                 format!("result from {:?} to {result:?}", expected.result)
             }

@@ -62,7 +62,8 @@ pub(super) async fn run(
     input: &Value,
     variation: Variation,
 ) -> (TaskRun<Value>, Observations) {
-    let start_ms = test.started_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+    let start_ms =
+        test.started_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
     let (result, mut seen) = match Run::start(test, task, start_ms, variation) {
         Ok(mut run) => {
             let result = run.finish(task, input).await;
@@ -98,7 +99,8 @@ impl Run {
         let mut app = test.app.clone();
         app.tasks.insert(task.name.clone(), task.clone());
         let fakes = test.fakes.iter().filter(|(name, _)| !app.tasks.contains_key(*name));
-        let fakes: BTreeMap<_, _> = fakes.map(|(name, it)| (name.clone(), it.body.clone())).collect();
+        let fakes: BTreeMap<_, _> =
+            fakes.map(|(name, it)| (name.clone(), it.body.clone())).collect();
         let wrapper = fake_and_record(fakes.clone(), Arc::clone(&observer));
         let worker = ManualWorker::start(http, app, fakes, wrapper)?;
         Ok(Self { script: test.clone(), observer, worker })
@@ -185,7 +187,9 @@ impl Run {
                 match decisions.get(step).or(decisions.get(&name)) {
                     Some(Decision::Approve) => Some(json!({ "answer": "approve" })),
                     Some(Decision::Modify(input)) => Some(answer("modify", input.clone())),
-                    Some(Decision::Reject(note)) => Some(json!({ "answer": "reject", "note": note })),
+                    Some(Decision::Reject(note)) => {
+                        Some(json!({ "answer": "reject", "note": note }))
+                    }
                     Some(Decision::Expire) | None => None,
                 }
             }
@@ -213,17 +217,22 @@ impl Run {
 
     /// Explains why a pending task cannot continue.
     fn stall(&self, task: &str, state: State) -> Result<TestError, Error> {
-        if let Some(hold) = state.holds.into_iter().find(|it| !WAITS.contains(&it.reason.as_str())) {
+        if let Some(hold) = state.holds.into_iter().find(|it| !WAITS.contains(&it.reason.as_str()))
+        {
             let step = hold.step.unwrap_or_else(|| FUNCTION_STEP.to_owned());
             return Ok(TestError::Blocked(step, hold.message));
         }
         for ReadyStep { task, step, .. } in state.ready {
             let name = self.handler(&task, &step)?;
             if !self.script.defines(&name) {
-                return Ok(TestError::Blocked(step, format!("add `{name}` to the app, or fake it")));
+                return Ok(TestError::Blocked(
+                    step,
+                    format!("add `{name}` to the app, or fake it"),
+                ));
             }
         }
-        let journal: JournalPage = self.server().get(&fill(paths::JOURNAL, &[task, FUNCTION_STEP]))?;
+        let journal: JournalPage =
+            self.server().get(&fill(paths::JOURNAL, &[task, FUNCTION_STEP]))?;
         Ok(TestError::Waiting(journal.open))
     }
 }

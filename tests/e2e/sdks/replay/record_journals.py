@@ -1,5 +1,6 @@
 """Records journal fixtures with a released SDK, through a proxy that keeps the worker's requests.
 
+STANDFAST_TEST_BINARY must name the server of the same release.
 The expected outcome of each is the one that the same SDK reaches after a restart.
 """
 
@@ -17,8 +18,6 @@ import aiohttp
 from aiohttp import web
 from journals import FIXTURES, PATIENCE_SECONDS, Case, finish, worker
 from server import Api, server
-
-KEPT_HEADERS = ("Content-Type", "Standfast-Protocol")
 
 
 class Proxy:
@@ -48,8 +47,9 @@ class Proxy:
                 completion.get("error", {}).pop("stack", None)  # It has local paths.
                 fields = completion.keys() - {"worker", "attempt", "epoch"}
                 self.completions[task][step] = {it: completion[it] for it in sorted(fields)}
-        kept = {it: reply.headers[it] for it in KEPT_HEADERS if it in reply.headers}
-        return web.Response(status=reply.status, body=content, headers=kept)
+        kept = ("Content-Type", "Standfast-Protocol")
+        passed = {name: reply.headers[name] for name in kept if name in reply.headers}
+        return web.Response(status=reply.status, body=content, headers=passed)
 
 
 async def record(api: Api, proxy: Proxy, name: str) -> Case:

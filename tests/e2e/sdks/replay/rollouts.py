@@ -23,6 +23,7 @@ from commands import HERE, SDKS, python_worker, typescript_worker
 from server import BUILT, Api, server
 
 CHANGES = ["patched", "field", "prompt", "inserted", "renamed"]
+BREAKING = ["inserted", "renamed"]
 PATIENCE_SECONDS = 180
 #: Attempts count from a function's last result, and each of the 11 kills can cost a waiting one.
 RETRY = {"max_attempts": 12, "factor": 1}
@@ -165,11 +166,11 @@ class Rollout:
         await until("the tasks that are blocked beside a compatible build", self.blocked, set())
         await self.advance_all(self.tasks, lambda task: task.point)
 
-    async def run(self, old: Build, new: Build, count: int, breaking: list[str]) -> None:
+    async def run(self, old: Build, new: Build, count: int) -> None:
         await old.start()
         waiting = [await self.arrive() for _ in range(count)]
         await self.advance_all(waiting, lambda task: task.order // len(self.changes) % END)
-        behind = {it.id for it in waiting if it.change in breaking and it.point >= APPROVAL}
+        behind = {it.id for it in waiting if it.change in BREAKING and it.point >= APPROVAL}
         assert await new.check() == behind
 
         async def on_old_build() -> set[str]:
@@ -229,7 +230,7 @@ async def roll_out(language: str, changes: list[str], count: int, first: str) ->
             new = Build("v2", worker(language, folder / "new"), changes, folder, api)
             rollout = Rollout(api, changes, folder)
             try:
-                await rollout.run(old, new, count, ["inserted", "renamed"])
+                await rollout.run(old, new, count)
                 await rollout.verify()
             finally:
                 old.kill()

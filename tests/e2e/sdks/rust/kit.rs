@@ -255,7 +255,8 @@ async fn children_repeat_their_values_and_detached_tasks_are_only_recorded() {
     assert_eq!(run.result.unwrap().0.1, 2);
     assert_eq!(Vec::from_iter(run.calls.iter().map(|it| &it.name)), ["child", "double", "child"]);
     let run = kit().run(&parent, ()).await;
-    let is_named = matches!(&run.result, Err(TestError::Blocked(_, why)) if why.contains("`child`"));
+    let is_named =
+        matches!(&run.result, Err(TestError::Blocked(_, why)) if why.contains("`child`"));
     assert!(is_named, "{:?}", run.result);
 }
 

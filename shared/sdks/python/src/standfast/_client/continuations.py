@@ -41,7 +41,7 @@ class Chain:
         return (await self._operations._masked_status(self._first))["task"]
 
     async def send(self, command: Callable[..., Awaitable[T]], task: str, **fields: Any) -> T:
-        """The server forwards a command to the latest task, unless an earlier SDK started that."""
+        """Follows a stored chain of detached tasks, along which the server does not forward."""
         while True:
             try:
                 response = await command(task=task, **fields)
@@ -107,19 +107,16 @@ class Chain:
 
     async def _children(self, task: str) -> AsyncGenerator[str, None]:
         """Yields the latest generation of each task that the task's steps have started."""
-        async for step in self._operations.steps(task):
-            if not step.get("children"):
-                continue
-            async for child in self._operations._children(task, step["id"]):
-                if found := await _found(self._operations.get(child["id"])):
-                    lineage = found.get("lineage")
-                    yield lineage.get("latest", found["id"]) if lineage else found["id"]
-                elif child["state"] != "cancelled":  # It may never have been created.
-                    log.warning(
-                        "the effects of task %s omit those of %s, which you cannot view",
-                        self._first,
-                        child["id"],
-                    )
+        async for child in self._operations.children(task):
+            if found := await _found(self._operations.get(child["id"])):
+                lineage = found.get("lineage")
+                yield lineage.get("latest", found["id"]) if lineage else found["id"]
+            elif child["state"] != "cancelled":  # It may never have been created.
+                log.warning(
+                    "the effects of task %s omit those of %s, which you cannot view",
+                    self._first,
+                    child["id"],
+                )
 
     async def stream(self, after: int | None) -> AsyncGenerator[StreamEvent, None]:
         """Joins the tasks' streams. Only the last one's `end` event is passed on."""
