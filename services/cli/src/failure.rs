@@ -132,6 +132,7 @@ fn advice(kind: Option<ProblemKind>) -> Option<&'static str> {
         | ProblemKind::InvalidJson
         | ProblemKind::InvalidRequest
         | ProblemKind::BadCursor
+        | ProblemKind::ProtocolMismatch
         | ProblemKind::MethodNotAllowed
         | ProblemKind::Fenced
         | ProblemKind::NotApplicable

@@ -22,9 +22,6 @@ use crate::http::HttpClient;
 use crate::worker::{ManualWorker, StepWrapper};
 use crate::{Context, Error, lock};
 
-/// The reasons of the holds that a test ends by its script, or that end by themselves.
-const WAITS: [&str; 5] = ["approval", "input", "signal", "timer", "task"];
-
 #[derive(Deserialize)]
 struct State {
     next_ms: Option<u64>,
@@ -44,6 +41,7 @@ struct Hold {
     task: String,
     step: Option<String>,
     reason: String,
+    class: String,
     message: String,
     signal: Option<String>,
 }
@@ -217,8 +215,7 @@ impl Run {
 
     /// Explains why a pending task cannot continue.
     fn stall(&self, task: &str, state: State) -> Result<TestError, Error> {
-        if let Some(hold) = state.holds.into_iter().find(|it| !WAITS.contains(&it.reason.as_str()))
-        {
+        if let Some(hold) = state.holds.into_iter().find(|it| it.class == "blocked") {
             let step = hold.step.unwrap_or_else(|| FUNCTION_STEP.to_owned());
             return Ok(TestError::Blocked(step, hold.message));
         }

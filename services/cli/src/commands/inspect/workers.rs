@@ -4,7 +4,7 @@ use clap::Args;
 use serde_json::json;
 use standfast_protocol::builds::BuildView;
 use standfast_protocol::workers::WorkerView;
-use standfast_sdk::{Client, Error};
+use standfast_sdk::Client;
 
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
