@@ -59,10 +59,7 @@ impl HttpClient {
     ) -> Result<T, Error> {
         let url = response.url().clone();
         let bytes = response.bytes().await.map_err(|source| unreachable_error(&url, source))?;
-        serde_json::from_slice(&bytes).map_err(|error| match error.is_data() {
-            true => unexpected(&url, error.to_string()),
-            false => Error::unavailable(format!("the response of {url} is not valid JSON")),
-        })
+        serde_json::from_slice(&bytes).map_err(|error| unexpected(&url, error.to_string()))
     }
 
     /// Returns the error for a request that got no response.

@@ -132,16 +132,19 @@ impl Run {
 
     /// Runs attempts, one at a time, until none can be claimed.
     async fn work(&self) -> Result<State, Error> {
+        let mut is_idle = false;
         loop {
-            self.cancel_detached()?;
+            // A claim that starts nothing may still hold a step, so the state is read after it.
             let state: State = self.server().get("/test/state")?;
             let queues: BTreeSet<_> = state.ready.iter().map(|it| it.queue.clone()).collect();
-            if queues.is_empty() {
+            if is_idle || queues.is_empty() {
                 return Ok(state);
             }
-            if !self.worker.run_next(&Vec::from_iter(queues)).await? {
-                // A claim that starts nothing may still have held a step, or queued it at a limit.
-                return self.server().get("/test/state");
+            let queues = Vec::from_iter(queues);
+            is_idle = true;
+            while self.worker.run_next(&queues).await? {
+                self.cancel_detached()?;
+                is_idle = false;
             }
         }
     }

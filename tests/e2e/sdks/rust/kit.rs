@@ -138,8 +138,8 @@ async fn decisions_and_fakes_are_scripted() {
 #[tokio::test]
 async fn exhausted_retries_block_unless_the_step_returns_them() {
     async fn flaky(context: Context) -> Result<(), HandlerError> {
-        let send = |n: u32, _: String| ready(Ok::<_, standfast_sdk::SendError>(n));
-        context.effect("pay", EffectClass::Irreversible, 1, send).await?;
+        let send = |step: String, _: String| ready(Ok::<_, standfast_sdk::SendError>(step));
+        context.effect("pay", EffectClass::Irreversible, context.step().to_owned(), send).await?;
         Err(HandlerError::retryable("down"))
     }
     let task = Task::new("job", |()| async {
@@ -240,7 +240,8 @@ async fn retry_delays_and_budgets_are_the_engines() {
         Ok(double().options(StepOptions::new().cost("usd", 2)).call(1).await?)
     });
     let run = kit().run(&task.options(TaskOptions::new().limit("usd", 1)), ()).await;
-    let is_held = matches!(&run.result, Err(TestError::Blocked(_, why)) if why.contains('$'));
+    let is_held =
+        matches!(&run.result, Err(TestError::Blocked(_, why)) if why.contains("lease allows 1"));
     assert!(is_held, "{:?}", run.result);
     assert_eq!((run.calls.len(), run.elapsed), (3, Duration::from_secs(180)));
 }
