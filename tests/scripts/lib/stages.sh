@@ -141,7 +141,7 @@ count_node_tests() { # LOG
 }
 
 stage_doctests() {
-    cargo test --workspace --doc --locked
+    STANDFAST_BINARY="$STANDFAST_TEST_BINARY" cargo test --workspace --doc --locked
 }
 
 stage_docs() {

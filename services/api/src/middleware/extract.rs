@@ -374,13 +374,13 @@ mod tests {
 
     #[test]
     fn what_was_expected_is_said_in_terms_of_json() {
-        use standfast_protocol::claims::AnnounceRequest;
+        use standfast_protocol::workers::Announcement;
 
         let announce = |handler: Value, concurrency: Value| {
             let body = serde_json::json!({
                 "worker": "w-1", "queues": ["q"], "handlers": [handler], "concurrency": concurrency,
             });
-            let error = read_request::<AnnounceRequest>(body).map(drop).unwrap_err();
+            let error = read_request::<Announcement>(body).map(drop).unwrap_err();
             error.detail().to_owned()
         };
         assert_eq!(
