@@ -7,7 +7,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let is_invalid = |it: char| it == '\0' || has_errors && it == char::REPLACEMENT_CHARACTER;
     let Some((valid, _)) = text.split_once(is_invalid) else { return Ok(text.into_owned()) };
     let line = valid.matches('\n').count() + 1;
-    Err(format!("is not valid {} text at line {line}; save it as UTF-8", encoding.name()))
+    Err(format!("is not valid {} at line {line}; save it as UTF-8", encoding.name()))
 }
 
 #[cfg(test)]
@@ -26,11 +26,11 @@ mod tests {
     #[test]
     fn an_error_names_the_encoding_and_the_line() {
         for (bytes, expected) in [
-            (&b"a\n\xfc"[..], "UTF-8 text at line 2"),
-            (b"a\0b\0", "UTF-8 text at line 1"),
-            (b"\0a\0b", "UTF-8 text at line 1"),
-            (b"\xff\xfe\xfc", "UTF-16LE text at line 1"),
-            (b"\xfe\xff\xd8\0", "UTF-16BE text at line 1"),
+            (&b"a\n\xfc"[..], "UTF-8 at line 2"),
+            (b"a\0b\0", "UTF-8 at line 1"),
+            (b"\0a\0b", "UTF-8 at line 1"),
+            (b"\xff\xfe\xfc", "UTF-16LE at line 1"),
+            (b"\xfe\xff\xd8\0", "UTF-16BE at line 1"),
         ] {
             assert_eq!(decode(bytes), Err(format!("is not valid {expected}; save it as UTF-8")));
         }
