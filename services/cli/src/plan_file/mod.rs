@@ -277,7 +277,7 @@ mod tests {
         for (text, expected) in [
             ("a: [1", "is not valid YAML: "),
             ("a: 1\na: 2\n", "is not valid YAML: "),
-            ("\u{0}", "not valid YAML"),
+            ("\u{0}", "is not valid UTF-8 at line 1"),
         ] {
             let failure = read_text("plan.yaml", text, &[]).unwrap_err();
             assert!(failure.message.contains(expected), "{text}: {}", failure.message);
