@@ -22,7 +22,7 @@ const SLEEP_ALLOWED: &[(&str, &str)] = &[
         "services/worker/src/handlers/exec/tests.rs",
         "polls for the end of processes that are not children, which nothing can wait for",
     ),
-    ("shared/sdk/tests/sdk/functions.rs", "tests the SDK's durable timers, in virtual time"),
+    ("tests/e2e/sdks/rust/kit.rs", "tests the SDK's durable timers, in virtual time"),
     ("tests/e2e/sdks/rust/functions.rs", "tests the SDK's durable timers, with no delay"),
     ("tests/conformance/broker/support.rs", "polls a broker for a condition, bounded"),
     ("tests/e2e/tasks/child_tasks.rs", "varies the time of a cancellation"),
