@@ -31,7 +31,6 @@ pub mod claims;
 pub mod completions;
 pub mod connection;
 pub mod conversations;
-mod deprecated;
 pub mod effects;
 mod error_details;
 pub mod events;
@@ -67,7 +66,6 @@ pub mod task_counts;
 pub mod task_effects;
 pub mod tasks;
 pub mod tenants;
-pub mod tokens;
 pub mod triggers;
 pub mod updates;
 pub mod verify;
@@ -81,6 +79,7 @@ pub mod leases;
 pub mod limits;
 pub mod paths;
 pub mod problem;
+pub mod version;
 
 /// Lets serde omit fields that are false.
 pub(crate) fn is_false(value: &bool) -> bool {

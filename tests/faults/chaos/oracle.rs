@@ -79,7 +79,7 @@ pub async fn check_tasks(
                 counts.unverified += 1;
                 load.report_fault(format!(
                     "the log of {} failed verification: {:?}",
-                    view.id, report.fault
+                    view.id, report.faults
                 ));
             }
             Err(error) => {

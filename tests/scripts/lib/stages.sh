@@ -147,7 +147,7 @@ check_node_package() { # FOLDER
 }
 
 stage_doctests() {
-    cargo test --workspace --doc --locked
+    STANDFAST_BINARY="$STANDFAST_TEST_BINARY" cargo test --workspace --doc --locked
 }
 
 stage_docs() {

@@ -27,11 +27,11 @@ pub use app::App;
 pub(crate) use app::Definition;
 pub use call::Call;
 pub use error::CallError;
+pub(crate) use operations::format_time;
 pub use operations::{
     checkpoint, now, patched, random, request_input, scope, sleep, sleep_until, task_id, timeout,
     uuid, wait_for_signal,
 };
-pub(crate) use operations::{format_time, parse_time};
 pub use options::{InputOptions, SignalOptions, StepOptions, TaskOptions};
 pub use step::{Step, Undo, call, run_step};
 pub use task::{Task, continue_as_new};

@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
-use reqwest::{Method, Response, StatusCode, Url};
+use reqwest::{Method, Response, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use standfast_protocol::headers::JSON;
+use standfast_protocol::headers::{JSON, PROTOCOL};
+use standfast_protocol::version::PROTOCOL_VERSION;
 
 pub(crate) use self::endpoint::trim_token;
 use self::endpoint::{bearer, new_pool, parse_url};
@@ -99,6 +100,9 @@ impl ApiRequest {
     }
 }
 
+/// Answers requests in place of the network. The test kit passes them to its server.
+pub(crate) type Responder = Arc<dyn Fn(reqwest::Request) -> Result<Response, Error> + Send + Sync>;
+
 /// An API's base URL, token and connection pool.
 #[derive(Clone)]
 pub(crate) struct HttpClient {
@@ -106,8 +110,8 @@ pub(crate) struct HttpClient {
     /// `None` for an empty token, which a local API may accept.
     token: Option<HeaderValue>,
     client: reqwest::Client,
+    responder: Option<Responder>,
     retry_timeout: Duration,
-    /// The principal to act as.
     /// Added to every request.
     headers: Box<reqwest::header::HeaderMap>,
     /// Whether the API has ever responded to this client or a clone.
@@ -132,10 +136,15 @@ impl HttpClient {
             token: bearer(token)?,
             client: new_pool(&base_url)?,
             base_url,
+            responder: None,
             retry_timeout: RETRY_TIMEOUT,
             headers: Default::default(),
             reached_api: Arc::default(),
         })
+    }
+
+    pub(crate) fn with_responder(responder: Responder) -> Result<Self, Error> {
+        Ok(Self { responder: Some(responder), ..Self::new("http://localhost", "")? })
     }
 
     /// Clones the client with a new pool. A connection is driven by the runtime that opened it, so
@@ -210,7 +219,7 @@ impl HttpClient {
     #[boxed]
     async fn send_once(&self, call: &ApiRequest) -> Result<Response, Error> {
         let mut request = self.client.request(call.method.clone(), call.url.clone());
-        request = request.headers(call.headers.clone());
+        request = request.headers(call.headers.clone()).header(PROTOCOL, PROTOCOL_VERSION);
         if let Some(token) = &self.token {
             request = request.header(AUTHORIZATION, token.clone());
         }
@@ -221,12 +230,12 @@ impl HttpClient {
         if let Some(timeout) = call.timeout {
             request = request.timeout(timeout);
         }
-        let response = request.send().await;
-        let response = response.map_err(|source| self.connection_error(&call.url, source))?;
-        if response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            return Ok(response);
-        }
-        Err(self.read_problem(response).await)
+        let failed = |source| self.connection_error(&call.url, source);
+        let response = match &self.responder {
+            Some(respond) => respond(request.build().map_err(failed)?)?,
+            None => request.send().await.map_err(failed)?,
+        };
+        self.check_response(response).await
     }
 }
 

@@ -129,12 +129,13 @@ async fn run(
         match step {
             AttemptStep::StartHandler => {
                 if let Some(handler) = handler {
-                    let result = run_or_abandon(context, handler, &mut slot).await;
+                    let handler = worker.wrapped(context, handler);
+                    let result = run_or_abandon(context, &handler, &mut slot).await;
                     if context.is_report_skipped() {
                         return AttemptEnd { is_reported: true, stored: None };
                     }
                     attempt.handle(Input::HandlerEnded { result: classify(&result) });
-                    if let (Err(error), false) = (&result, worker.has_older_api()) {
+                    if let Err(error) = &result {
                         reporter.error = error_details(error.clone()).await;
                     }
                     reporter.outcome = Some(to_outcome(context, result));

@@ -8,7 +8,7 @@ use crate::support::{
     ok, problem,
 };
 use serde_json::{Value, json};
-use standfast_sdk::{Context, Error, HandlerError, Worker};
+use standfast_sdk::{App, Context, EffectClass, Error, HandlerError, Step, StepOptions, Worker};
 use tokio::sync::{oneshot, watch};
 
 /// Starts an api that answers as usual but where `special` gives something else.
@@ -153,19 +153,6 @@ async fn word_of_a_stop_comes_before_the_heartbeat_that_is_due_in_an_hour() {
     let asked = &api.calls("/control")[0];
     let who = "attempt=3&epoch=2&wait_ms=30000";
     assert!(asked.method == "GET" && asked.query.contains(who), "{}", asked.query);
-}
-
-#[tokio::test]
-async fn an_api_that_gives_no_word_is_heard_by_heartbeats() {
-    let api = api(plain, |call| match call.is("/control") {
-        true => Some(problem(404, "not_found")),
-        false => (call.is("/heartbeat") && call.before == 3)
-            .then(|| ok(json!({"stop": true, "expires_ms": 60_000}))),
-    });
-    let worker = worker(&api).handler("h", until_cancelled);
-    let calls = run_until(&api, worker, "/complete", 1).await;
-    assert_eq!(calls[0].json()["outcome"]["class"], "cancelled");
-    assert_eq!(api.calls("/control").len(), 1, "an older api is asked once");
 }
 
 #[tokio::test]
@@ -326,4 +313,15 @@ async fn an_input_artifact_is_checked_against_its_digest() {
 
 fn nothing_but_ok() -> ScriptedResponse {
     ok(Value::Null)
+}
+
+#[tokio::test]
+async fn a_worker_announces_the_options_of_its_steps() {
+    let options = StepOptions::new().approval().effect(EffectClass::Irreversible).max_attempts(2);
+    let step = |name| Step::new(name, |_, n: u32| async move { Ok(n) });
+    let app = App::new().step(step("plain")).step(step("pay").options(options));
+    let api = api(plain, |_| None);
+    let requests = run_until(&api, worker(&api).app(app), "/workers", 1).await;
+    let expected = json!({ "pay": { "approval": {}, "effect": { "class": "irreversible" } } });
+    assert_eq!(requests[0].json()["steps"], expected);
 }

@@ -4,7 +4,7 @@ use clap::Args;
 use serde_json::json;
 use standfast_protocol::builds::BuildView;
 use standfast_protocol::workers::WorkerView;
-use standfast_sdk::{Client, Error};
+use standfast_sdk::Client;
 
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
@@ -59,10 +59,7 @@ async fn forget(client: &Client, app: &str) -> Result<(), CliError> {
 
 async fn list_workers(client: &Client, json: bool) -> Result<(), CliError> {
     let mut workers = client.workers().await?.workers;
-    let builds = match client.builds().await {
-        Err(Error::Problem(problem)) if problem.status == 404 => Vec::new(), // an older server
-        list => list?.builds,
-    };
+    let builds = client.builds().await?.builds;
     workers.sort_by_key(|worker| (worker.host.clone(), worker.pid));
     if json {
         return output::json(&json!({ "workers": workers, "builds": builds }));
