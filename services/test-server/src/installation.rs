@@ -90,10 +90,9 @@ impl Installation {
         let headers = head.headers.iter().map(|(name, value)| {
             (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into_owned())
         });
-        let mut all = Response::empty().headers;
-        all.extend(headers);
+        let headers = headers.collect();
         let body = body.collect().await.map_err(Failure::internal)?.to_bytes();
-        Ok(Response { status: head.status.as_u16(), headers: all, body })
+        Ok(Response { status: head.status.as_u16(), headers, body })
     }
 }
 

@@ -10,8 +10,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use standfast_engine::{EngineError, RequestError};
-use standfast_protocol::headers::{JSON, PROBLEM_JSON};
+use standfast_protocol::headers::{JSON, PROBLEM_JSON, PROTOCOL};
 use standfast_protocol::problem::{Problem, ProblemKind};
+use standfast_protocol::version::PROTOCOL_VERSION;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -58,7 +59,7 @@ pub(crate) struct Response {
 
 impl Response {
     pub fn empty() -> Self {
-        let headers = BTreeMap::from([("standfast-protocol".to_owned(), "1".to_owned())]);
+        let headers = BTreeMap::from([(PROTOCOL.to_owned(), PROTOCOL_VERSION.to_string())]);
         Self { status: 204, headers, body: Bytes::new() }
     }
 
