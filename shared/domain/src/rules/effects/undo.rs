@@ -125,8 +125,8 @@ pub(crate) enum UndoProgress {
     Impossible,
 }
 
-/// Returns whether an effect can be undone. An effect that another task sent cannot. An undo names a
-/// confirmation number, so an effect without one has never been undone.
+/// Returns whether an effect can be undone. An effect that another task sent cannot. An undo names
+/// a confirmation number, so an effect without one has never been undone.
 pub(crate) fn progress(
     view: &View,
     step: &StepId,
