@@ -1,7 +1,5 @@
 //! HTTP header names and media types.
 
-pub use crate::deprecated::headers::*;
-
 /// The idempotency key of a submission: 1 to [`crate::limits::KEY_BYTES_MAX`] visible ASCII
 /// characters. The same key and body always identify the same task.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -10,6 +8,9 @@ pub const LAST_EVENT_ID: &str = "last-event-id";
 /// The caller's W3C trace context, which is stored with the task.
 pub const TRACEPARENT: &str = "traceparent";
 
+/// The sender's [`crate::version::PROTOCOL_VERSION`]. Every response has it, and workers must send
+/// it.
+pub const PROTOCOL: &str = "standfast-protocol";
 /// The principal to act as. Accepted only in embedded mode.
 pub const ACT_AS: &str = "standfast-as";
 /// The tenant to act in. Like the next two, it also applies to AMQP messages.

@@ -1,3 +1,4 @@
+import { availableParallelism } from "node:os";
 import { fileURLToPath } from "node:url";
 import { defaultExclude, defineConfig } from "vitest/config";
 import { AI_SDK_7 } from "./tests/ai/versions.js";
@@ -8,6 +9,8 @@ const long = process.env.STANDFAST_TEST_LONG === "1" ? [] : ["**/*.long.test.ts"
 export default defineConfig({
   test: {
     exclude: [...defaultExclude, ...long],
+    // The tests mostly wait for a server. The default would leave a core unused.
+    maxWorkers: availableParallelism(),
     env: { STANDFAST_BINARY: process.env.STANDFAST_TEST_BINARY ?? BUILT },
     testTimeout: 180_000,
     hookTimeout: 60_000,

@@ -21,6 +21,7 @@ mod handler_intent;
 mod heartbeat;
 mod link;
 mod log_buffer;
+mod manual;
 mod poll;
 mod report;
 mod requests;
@@ -29,7 +30,7 @@ mod socket;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -61,6 +62,7 @@ pub use context::Context;
 pub(crate) use context::ContextBackend;
 pub use effect::Effect;
 pub use effect::SendError;
+pub(crate) use manual::{ManualWorker, StepWrapper};
 
 /// The queue used by steps that do not set one.
 const DEFAULT_QUEUE: &str = "default";
@@ -83,6 +85,7 @@ pub struct Worker {
     functions: Functions,
     /// The queues to consume if `queues` is empty.
     default_queues: BTreeSet<String>,
+    wrap_step: Option<StepWrapper>,
 }
 
 impl std::fmt::Debug for Worker {
@@ -100,14 +103,13 @@ pub(crate) struct RunningWorker {
     /// The runtime of handlers, and its connections.
     runtime: Handle,
     transport: Transport,
-    has_older_api: AtomicBool,
     id: String,
-    /// `None` if the API predates builds.
-    build: Mutex<Option<String>>,
+    build: Option<String>,
     queues: Vec<String>,
     concurrency: usize,
     handlers: BTreeMap<String, ErasedHandler>,
     functions: Functions,
+    wrap_step: Option<StepWrapper>,
     heartbeats: HeartbeatThread,
     cancel_notices: Arc<CancelNoticeReceiver>,
     /// The number of running attempts.
@@ -122,8 +124,12 @@ pub(crate) struct RunningWorker {
 impl Worker {
     /// Creates a worker for the API at `url`. It connects when it is run.
     pub fn connect(url: &str, token: impl AsRef<str>) -> Result<Self, Error> {
-        Ok(Self {
-            http: HttpClient::new(url, token.as_ref())?,
+        HttpClient::new(url, token.as_ref()).map(Self::new)
+    }
+
+    fn new(http: HttpClient) -> Self {
+        Self {
+            http,
             id: format!("w-{}", uuid::Uuid::now_v7().simple()),
             build: None,
             queues: Vec::new(),
@@ -133,7 +139,8 @@ impl Worker {
             handlers: BTreeMap::new(),
             functions: Functions::default(),
             default_queues: BTreeSet::new(),
-        })
+            wrap_step: None,
+        }
     }
 
     /// Names the version of the code. The default is `STANDFAST_BUILD`, or else a digest of the
@@ -235,6 +242,22 @@ impl Worker {
 
     #[boxed]
     async fn run_with_shutdown(mut self, shutdown: Shutdown) -> Result<(), Error> {
+        let (broker, grace) = (std::mem::replace(&mut self.broker, Ok(None))?, self.grace);
+        let worker = self.start(shutdown)?;
+        let mut receivers = JoinSet::new();
+        receivers.spawn_on(Arc::clone(&worker).receive(broker), worker.heartbeats.runtime());
+        // Receivers stop at shutdown, but their connections must outlive the attempts.
+        worker.shutdown.drain.cancelled().await;
+        receivers
+            .spawn_on(announce::announce_leaving(Arc::clone(&worker)), worker.heartbeats.runtime());
+        shutdown::drain(&worker, &mut receivers, grace).await;
+        worker.connections.close();
+        worker.connections.wait().await;
+        worker.fatal.lock().unwrap_or_else(PoisonError::into_inner).take().map_or(Ok(()), Err)
+    }
+
+    /// Validates the worker, and starts everything but its receivers.
+    fn start(mut self, shutdown: Shutdown) -> Result<Arc<RunningWorker>, Error> {
         let tasks = &self.functions.definitions;
         if let Some(name) = tasks.keys().find(|name| self.handlers.contains_key(*name)) {
             return Err(Error::Setup(format!("register `{name}` as both a task and a handler")));
@@ -247,46 +270,31 @@ impl Worker {
         if self.queues.is_empty() {
             self.queues.extend(self.default_queues);
         }
-        let (broker, grace) = (self.broker?, self.grace);
-        let build = Mutex::new(build::resolve(self.build)?);
+        let build = build::resolve(self.build)?;
         let transport = Transport { http: self.http, link: Link::new(self.concurrency) };
-        let worker = Arc::new(RunningWorker {
+        Ok(Arc::new(RunningWorker {
             heartbeats: HeartbeatThread::start(&transport, shutdown.force.clone())?,
             cancel_notices: Arc::default(),
             runtime: Handle::current(),
             transport,
-            has_older_api: AtomicBool::new(false),
             id: self.id,
             build,
             queues: self.queues,
             concurrency: self.concurrency,
             handlers: self.handlers,
             functions: self.functions,
+            wrap_step: self.wrap_step,
             running: AtomicU32::new(0),
             load_changed: Notify::new(),
             attempts: TaskTracker::new(),
             connections: TaskTracker::new(),
             shutdown,
             fatal: Mutex::new(None),
-        });
-        let mut receivers = JoinSet::new();
-        receivers.spawn_on(Arc::clone(&worker).receive(broker), worker.heartbeats.runtime());
-        // Receivers stop at shutdown, but their connections must outlive the attempts.
-        worker.shutdown.drain.cancelled().await;
-        receivers
-            .spawn_on(announce::announce_leaving(Arc::clone(&worker)), worker.heartbeats.runtime());
-        shutdown::drain(&worker, &mut receivers, grace).await;
-        worker.connections.close();
-        worker.connections.wait().await;
-        worker.fatal.lock().unwrap_or_else(PoisonError::into_inner).take().map_or(Ok(()), Err)
+        }))
     }
 }
 
 impl RunningWorker {
-    fn build(&self) -> std::sync::MutexGuard<'_, Option<String>> {
-        self.build.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-
     async fn receive(self: Arc<Self>, broker: Option<AMQPUri>) {
         let ended = match broker {
             Some(uri) => deliveries::receive(&self, &uri).await,
@@ -303,9 +311,12 @@ impl RunningWorker {
         self.attempts.spawn_on(attempt, &self.runtime)
     }
 
-    /// Returns whether the API predates worker connections. It rejects the fields added with them.
-    fn has_older_api(&self) -> bool {
-        self.has_older_api.load(Ordering::Relaxed)
+    fn wrapped(&self, context: &Context, body: &ErasedHandler) -> ErasedHandler {
+        let is_step = || !self.functions.definitions.contains_key(&context.claim().handler);
+        match &self.wrap_step {
+            Some(wrap) if is_step() => wrap(Arc::clone(body)),
+            _ => Arc::clone(body),
+        }
     }
 
     /// Shuts the worker down after a permanent error.

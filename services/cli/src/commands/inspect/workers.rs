@@ -4,7 +4,7 @@ use clap::Args;
 use serde_json::json;
 use standfast_protocol::builds::BuildView;
 use standfast_protocol::workers::WorkerView;
-use standfast_sdk::{Client, Error};
+use standfast_sdk::Client;
 
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
@@ -41,7 +41,6 @@ pub struct WorkersArgs {
 /// Lists the workers by host and PID.
 pub async fn execute(args: WorkersArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
-    connection.index_functions().await?;
     let listed = match (&args.forget, &args.build) {
         (Some(app), _) => forget(&connection.client, app).await,
         (None, Some(build)) => list_tasks(&connection.client, build, args.json).await,
@@ -60,10 +59,7 @@ async fn forget(client: &Client, app: &str) -> Result<(), CliError> {
 
 async fn list_workers(client: &Client, json: bool) -> Result<(), CliError> {
     let mut workers = client.workers().await?.workers;
-    let builds = match client.builds().await {
-        Err(Error::Problem(problem)) if problem.status == 404 => Vec::new(), // an older server
-        list => list?.builds,
-    };
+    let builds = client.builds().await?.builds;
     workers.sort_by_key(|worker| (worker.host.clone(), worker.pid));
     if json {
         return output::json(&json!({ "workers": workers, "builds": builds }));

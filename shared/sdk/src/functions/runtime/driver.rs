@@ -36,7 +36,7 @@ const MIXED_GRACE: Duration = Duration::from_secs(2);
 /// How long such code may take to make a recorded call.
 const MISSING_GRACE: Duration = Duration::from_secs(10);
 
-/// The server and worker as a function sees them. The test kit provides them in memory.
+/// The server and worker as a function sees them. An offline replay provides a recording.
 pub(crate) trait Host: Sync {
     fn is_draining(&self) -> bool {
         false
@@ -337,8 +337,10 @@ impl Driver<'_> {
     /// Returns the action to take instead of sending a call.
     fn check(&self, spec: &CallSpec) -> Option<Action> {
         let message = match (&spec.target, self.is_root) {
-            (Target::Continuation, None) => return Some(Action::Sync(SyncRequest::default())),
-            (Target::Continuation, Some(false)) => {
+            (Target::Continuation { .. }, None) => {
+                return Some(Action::Sync(SyncRequest::default()));
+            }
+            (Target::Continuation { .. }, Some(false)) => {
                 "`continue_as_new` is not available in a child task or a larger plan".to_owned()
             }
             (Target::Step, _) if spec.step["queue"].is_null() && self.body(spec).is_none() => {
