@@ -7,8 +7,6 @@ import { Rig, until } from "./rig.js";
 import { FILE, HANGING, Interpreter, type Json } from "./scenarios.js";
 
 const SCENARIOS = FILE.scenarios.map((it, number): Json => ({ ...it, task: `scenario${number}` }));
-const needsOperator = ({ server_only, events = [] }: Json) =>
-  server_only || events.some((it: Json) => it.answer);
 /** A crash test reruns the task twice for each call. */
 const CRASHED_CALLS_MAX = 20;
 
@@ -46,7 +44,7 @@ function script(events: Json[]): Json {
 }
 
 describe("in the kit", () => {
-  for (const scenario of SCENARIOS.filter((it) => !needsOperator(it))) {
+  for (const scenario of SCENARIOS.filter((it) => !it.server_only)) {
     const { name, options = {}, events = [], expect: expected } = scenario;
     test(name, async () => {
       const code = new Interpreter();
@@ -155,7 +153,7 @@ describe("on a server", () => {
     }
   }
 
-  for (const scenario of SCENARIOS.filter(needsOperator)) {
+  for (const scenario of SCENARIOS.filter((it) => it.server_only)) {
     const { name, options, cached, events = [], expect: expected } = scenario;
     const task = code.define(scenario.task, { ...options, ...(cached && { queue: "cached" }) });
     test(name, async () => {
