@@ -91,6 +91,8 @@ export class ReverseProxy {
   bodyBytesMax = Infinity;
   /** Forwards the next request for this path and drops its response. */
   loseResponse: string | undefined;
+  /** Replaces the protocol version of requests. */
+  protocol: string | undefined;
   readonly paths: string[] = [];
   upgrades = 0;
   openRequests = 0;
@@ -100,6 +102,7 @@ export class ReverseProxy {
     const server = createServer((incoming, outgoing) => {
       const { method, headers, url = "" } = incoming;
       this.paths.push(url);
+      if (this.protocol) headers["standfast-protocol"] = this.protocol;
       const status = Number(headers["content-length"]) > this.bodyBytesMax ? 413 : this.outage;
       if (status) return void outgoing.writeHead(status).end("<html></html>");
       const forwarded = request(upstream + url, { method, headers }, (response) => {

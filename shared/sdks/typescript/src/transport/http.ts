@@ -122,7 +122,7 @@ export class Http {
       return await exchange(origin, { ...request, path: target.pathname + target.search });
     } catch (error) {
       request.signal?.throwIfAborted();
-      if (error instanceof FileError) throw error;
+      if (error instanceof FileError || error instanceof ProtocolMismatch) throw error;
       this.locator.invalidate();
       const cause = error as NodeJS.ErrnoException;
       const message = `cannot reach ${origin.origin}: ${cause.message.trim() || cause.code}`;

@@ -4,6 +4,7 @@ import { createReadStream, createWriteStream } from "node:fs";
 import * as http from "node:http";
 import * as https from "node:https";
 import { eventDataParser } from "../sse.js";
+import { olderServerError, PROTOCOL_HEADER } from "./protocol.js";
 
 /** Idle connections are closed before servers and proxies typically close them. */
 const POOL = { keepAlive: true, timeout: 4000 };
@@ -67,6 +68,8 @@ export function exchange(origin: URL, request: Request): Promise<Response> {
   return new Promise((resolve, reject) => {
     signal?.throwIfAborted();
     const outgoing = (isTls ? https : http).request(options, (incoming) => {
+      const mismatch = headers?.[PROTOCOL_HEADER] && olderServerError(origin, incoming);
+      if (mismatch) return fail(mismatch);
       const status = incoming.statusCode ?? 0;
       const chunks: Buffer[] = [];
       if (request.saveTo && status === 200) {

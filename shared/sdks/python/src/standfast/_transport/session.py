@@ -195,6 +195,7 @@ class Session:
             ) as response:
                 if response.status >= 300:
                     raise await self._rejection(endpoint, response)
+                protocol.refuse_older_server(endpoint.url, response.status, response.headers)
                 yield response
                 self._confirmed = endpoint
         except NETWORK_ERRORS as error:
