@@ -30,7 +30,7 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    /// Returns `None` at the end of the input, which may be in the middle of a killed kit's message.
+    /// Returns `None` at the end of the input, even in the middle of a killed kit's message.
     pub fn read(input: &mut impl BufRead) -> io::Result<Option<Self>> {
         let (mut line, mut body) = (String::new(), Vec::new());
         input.read_line(&mut line)?;

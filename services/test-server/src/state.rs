@@ -1,7 +1,6 @@
 //! Reads what a namespace waits for from its indexes.
 
 use serde::Serialize;
-use standfast_domain::flow::LimitKind;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::rules::TimerKind;
 use standfast_domain::state::hold::{Hold, HoldClass, HoldReason};
@@ -44,10 +43,9 @@ struct OpenHold {
 }
 
 pub(crate) async fn read(installation: &Installation) -> Result<NamespaceState, EngineError> {
-    let now = installation.clock.now();
     Ok(NamespaceState {
-        now_ms: now,
-        next_ms: changes_at(installation).filter(|due| *due > now).min(),
+        now_ms: installation.clock.now(),
+        next_ms: next_change(installation).await?,
         ready: ready_steps(installation).await?,
         holds: holds(installation).await?,
     })
@@ -76,14 +74,17 @@ pub(crate) async fn step_state(
     })
 }
 
-/// Returns the times at which a task may change. Reminders and the checks of concurrency limits
+/// Returns the next time at which a task may change. Reminders and the periodic checks of limits
 /// would recur for ever, and so hide that a task is stuck.
-fn changes_at(installation: &Installation) -> impl Iterator<Item = Time> {
-    let all = members(installation, |name| [TIMERS, LIMITS].contains(&name));
-    all.into_iter().filter_map(|(member, index)| match index.as_str() {
-        TIMERS => timer(&member).filter(|it| it.kind != TimerKind::Remind).map(|it| it.due),
-        _ => parse_limit_member(&member).filter(|it| it.1.kind == LimitKind::Rate).map(|it| it.0),
-    })
+async fn next_change(installation: &Installation) -> Result<Option<Time>, EngineError> {
+    let (now, members) =
+        (installation.clock.now(), |index| members(installation, |it| it == index));
+    let timers = members(TIMERS).into_iter().filter_map(|(member, _)| timer(&member));
+    let timers = timers.filter(|it| it.kind != TimerKind::Remind).map(|it| it.due);
+    let ids = members(LIMITS).into_iter().filter_map(|(member, _)| parse_limit_member(&member));
+    let limits = installation.engine.read_limits(&Vec::from_iter(ids)).await?;
+    let admissions = limits.iter().filter_map(|it| it.limit.next_admission(now));
+    Ok(timers.chain(admissions).filter(|due| *due > now).min())
 }
 
 /// Parses a timer, unless it is one of retention, which a namespace does not apply.

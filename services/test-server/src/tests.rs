@@ -161,16 +161,9 @@ fn a_rate_is_waited_for_and_a_free_slot_is_passed_on_at_once() {
 
     let task = kit.submit(pair("rate", json!({ "key": "k", "limit": 1, "per": "1h" })));
     kit.succeed();
-    let mut skips = 0;
-    let second = loop {
-        match kit.claim() {
-            Value::Null if skips < 5 => (_, skips) = (kit.skip(), skips + 1),
-            claim => break claim,
-        }
-    };
-    let waited = kit.state()["now_ms"].as_i64().unwrap() - START;
-    assert!((HOUR..HOUR + 1000).contains(&waited), "{waited}");
-    kit.complete(&second, json!({ "status": "succeeded" }));
+    assert_eq!(kit.claim(), Value::Null);
+    assert_eq!(kit.skip(), HOUR + 250, "a period and its margin");
+    kit.succeed();
     assert_eq!(kit.status(&task), "completed");
 }
 

@@ -429,13 +429,8 @@ fn apply_decision(
 ) -> Result<(), DecideError> {
     let header = view.knows(&Key::Header).then(|| view.header().ok()).flatten();
     let now = event_time(header, context.now);
-    let given = DecisionContext {
-        now,
-        actor: actor.clone(),
-        changes_max: context.changes_max,
-        pause: context.pause,
-        jitter: context.jitter,
-    };
+    let BatchContext { changes_max, pause, jitter, .. } = *context;
+    let given = DecisionContext { now, actor: actor.clone(), changes_max, pause, jitter };
     let Decision { changes, payloads } = decide(view, command, &given)?;
     let ahead = matches!(command, Command::Submit(submission) if submission.prewritten);
     for (key, record) in payloads {

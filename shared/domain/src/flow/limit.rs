@@ -295,6 +295,15 @@ impl Limit {
         self.window.iter_mut().for_each(RateWindow::refill);
     }
 
+    /// Returns the earliest time at which a rate could admit one of its waiting steps.
+    pub fn next_admission(&self, now: Time) -> Option<Time> {
+        let Some(Terms::Rate(terms)) = self.terms().filter(|_| self.waiting > 0) else {
+            return None;
+        };
+        let opens = self.window.clone().unwrap_or_default().earliest(self.opens_at(now), &terms, 1);
+        Some(opens).max(self.due)
+    }
+
     /// Starts a periodic check, if one is due.
     pub fn upkeep(&mut self, now: Time) -> Upkeep {
         if self.due.is_some_and(|due| due > now) {

@@ -272,9 +272,8 @@ impl Actor {
 }
 
 /// Parses a member of [`LIMITS`].
-pub fn parse_limit_member(member: &str) -> Option<(Time, LimitId)> {
-    let (due, field) = member.split_once(SEPARATOR)?;
-    Some((Time(due.parse().ok()?), LimitId::from_field(field)?))
+pub fn parse_limit_member(member: &str) -> Option<LimitId> {
+    LimitId::from_field(member.split_once(SEPARATOR)?.1)
 }
 
 pub(crate) fn load_request(id: &LimitId) -> LoadRequest {

@@ -230,7 +230,7 @@ impl Engine {
             ..IndexRange::first_page(*partition, LIMITS)
         };
         let pages = self.store().poll_ranges(&Vec::from_iter(partitions.iter().map(due))).await?;
-        let ids = pages.iter().flatten().filter_map(|member| Some(parse_limit_member(member)?.1));
+        let ids = pages.iter().flatten().filter_map(|member| parse_limit_member(member));
         let checks: Vec<_> =
             ids.map(|id| self.core.limiter.call(id, LimitOperation::Check)).collect();
         futures::future::join_all(checks).await.into_iter().try_for_each(|result| result.map(drop))
@@ -265,8 +265,7 @@ impl Engine {
     pub async fn list_limits(&self) -> Result<(u64, Vec<LimitStatus>), EngineError> {
         let pages: Vec<_> = Partition::all().map(|it| IndexRange::first_page(it, LIMITS)).collect();
         let members = self.store().read_ranges(&pages).await?;
-        let ids = members.iter().flatten().filter_map(|it| Some(parse_limit_member(it)?.1));
-        let ids = Vec::from_iter(ids);
+        let ids = Vec::from_iter(members.iter().flatten().filter_map(|it| parse_limit_member(it)));
         let index = |partition| (IndexScope::Partition(partition), LIMITS.to_owned());
         let counts =
             self.store().count_entries(&Vec::from_iter(Partition::all().map(index))).await?;
