@@ -19,7 +19,7 @@ use crate::commands::inspect::{
     artifacts, check, checkpoints, children, cost, effects, events, explain, inbox, list, logs,
     queues, report, signals, status, steps, workers,
 };
-use crate::commands::serve::{api, dev, scheduler, test_server, worker};
+use crate::commands::serve::ServeCommand;
 use crate::commands::start::{function, init, plan, result, run, submit};
 
 /// Durable tasks for long-running agents.
@@ -158,16 +158,8 @@ pub enum CliCommand {
     Doctor(doctor::DoctorArgs),
     /// Benchmark throughput and latency
     Bench(bench::BenchArgs),
-    /// Start a local development server with a web console and a worker
-    Dev(dev::DevArgs),
-    /// Start the HTTP API server (requires Redis and RabbitMQ)
-    Api(api::ApiArgs),
-    /// Start a scheduler for timers, retries, crash recovery and AMQP submissions
-    Scheduler(scheduler::SchedulerArgs),
-    /// Start a worker for the built-in `exec` and `http` handlers
-    Worker(worker::WorkerArgs),
-    /// Serve the SDKs' test kits on standard input and output, in memory and in virtual time
-    TestServer(test_server::TestServerArgs),
+    #[command(flatten)]
+    Serve(ServeCommand),
     /// Check whether a server process is ready
     Health(health::HealthArgs),
     /// Print a shell completion script

@@ -16,7 +16,7 @@ use crate::commands::inspect::{
     artifacts, check, checkpoints, children, cost, effects, events, explain, inbox, list, logs,
     queues, report, signals, status, steps, workers,
 };
-use crate::commands::serve::{api, dev, scheduler, test_server, worker};
+use crate::commands::serve;
 use crate::commands::start::{function, init, plan, result, run, submit};
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -49,7 +49,6 @@ pub fn refuse(error: &clap::Error) -> Exit {
     Exit::of_parsing(error)
 }
 
-#[expect(clippy::too_many_lines, reason = "one line for each command")]
 async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
     match command {
         CliCommand::Init(args) => init::execute(&args),
@@ -114,11 +113,7 @@ async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
         CliCommand::Recovery(args) => interruptible(recovery::execute(args)).await,
         CliCommand::Import(args) => interruptible(transfer::import(args)).await,
         CliCommand::Doctor(args) => interruptible(doctor::execute(args)).await,
-        CliCommand::Dev(args) => dev::execute(args).await,
-        CliCommand::Api(args) => api::execute(args).await,
-        CliCommand::Scheduler(args) => scheduler::execute(args).await,
-        CliCommand::Worker(args) => worker::execute(args).await,
-        CliCommand::TestServer(_) => test_server::execute().await,
+        CliCommand::Serve(command) => serve::execute(command).await,
         CliCommand::Bench(args) => interruptible(bench::execute(args)).await,
         CliCommand::Health(args) => interruptible(health::execute(args)).await,
     }

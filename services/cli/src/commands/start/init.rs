@@ -62,7 +62,7 @@ const PYTHON: Project = Project {
         (".gitignore", ".standfast/\n.venv/\n__pycache__/\n.env\n"),
     ],
     next_steps: "  standfast dev -- python app.py    # runs the server, the worker and one task
-  python -m unittest                # tests the task without a server",
+  python -m unittest                # tests the task in skipped time",
 };
 
 // The `.mts` extension works whatever module type an existing package.json declares.
