@@ -2185,8 +2185,8 @@ export interface components {
             again_ms: number;
             /** @description The authenticated principal. */
             principal: string;
-            /** @description Whether the API accepts WebSocket connections from workers. */
-            websocket?: boolean;
+            /** @description Whether the server accepts WebSocket connections. That of `standfast check` does not. */
+            websocket: boolean;
         };
         /** @description A handler registered on a worker. */
         AnnouncedHandler: {
@@ -5987,7 +5987,6 @@ export interface components {
              * @description The number of events verified.
              */
             events: number;
-            fault?: components["schemas"]["VerifyFault"] | null;
             /** @description All inconsistencies, with those in events first. */
             faults?: components["schemas"]["VerifyFault"][];
             /** @description Whether the event chain is intact and replaying it reproduces the stored records. */

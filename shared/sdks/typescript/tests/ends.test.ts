@@ -20,6 +20,8 @@ type Answer = [number, object] | undefined;
 async function api(answer: (path: string, body: string) => Answer | Promise<Answer>) {
   const server = createServer((request: IncomingMessage, response: ServerResponse) => {
     const { pathname } = new URL(request.url ?? "", "http://x");
+    response.setHeader("standfast-protocol", "1");
+    if (pathname.endsWith("/connect")) return void response.writeHead(404).end();
     text(request).then(async (told) => {
       const [status, body] = (await answer(pathname, told)) ?? [];
       if (status) response.writeHead(status).end(JSON.stringify(body));

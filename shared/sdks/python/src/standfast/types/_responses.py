@@ -683,7 +683,6 @@ class VerifyReport(TypedDict):
     """The result of verifying a task."""
 
     events: int
-    fault: NotRequired[VerifyFault]
     faults: NotRequired[list[VerifyFault]]
     ok: bool
 
