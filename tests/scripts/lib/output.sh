@@ -44,7 +44,7 @@ run_phase() { # "STAGES [| STAGES]"
     local statuses log="$REPORT/lane.log"
     # The commands of a pipeline run at the same time and, unlike background jobs, receive Ctrl-C.
     set +e
-    { lane "${1#*|}" >"$log" 2>&1; } | { lane "${1%|*}" </dev/null; }
+    { exec >"$log" 2>&1; lane "${1#*|}"; } | { lane "${1%|*}" </dev/null; }
     statuses=("${PIPESTATUS[@]}")
     set -e
     # A failure must be at the end of the output, which may be all that a CI system keeps.
