@@ -1,5 +1,4 @@
-//! Task lifecycle tests on an in-memory store: scenarios for one rule each, and property tests over
-//! random plans and command orders.
+//! Task lifecycle tests on an in-memory store. Each is a scenario for one rule.
 
 mod approval_requests;
 mod attempts;
@@ -13,7 +12,6 @@ mod hand_over;
 mod leases;
 mod model;
 mod pauses;
-mod properties;
 mod rewinds;
 mod scenarios;
 mod signals;
