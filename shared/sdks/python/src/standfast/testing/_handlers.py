@@ -1,15 +1,15 @@
-"""Runs one attempt of a handler in a unit test, without a server."""
+"""Runs one attempt of a handler in a unit test."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import json
 import os
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from fnmatch import fnmatchcase
 from fractions import Fraction
 from pathlib import Path
 from typing import Any
@@ -23,8 +23,9 @@ from .._handlers import Handler
 from .._transport.loops import Mailbox, background_loop, settle
 from .._worker.invocation import Executor, Invocation
 from .._worker.state import AttemptState, Headroom, Perform, Returned
-from ..errors import AttemptEnded, LimitReached, Permanent
+from ..errors import AttemptEnded, Permanent
 from ..types import Json
+from ._budget import LeasedClaim
 
 UNWIND_SECONDS = 1.0
 """How long a cancelled handler may take to end before it is abandoned."""
@@ -88,6 +89,8 @@ def run_handler(
 ) -> HandlerRun:
     """Runs one attempt of a synchronous or `async` handler, the way a worker would.
 
+    The options `limits` and `data` need the `standfast` command, like `run_task`.
+
     ```python
     first = run_handler(pay, {"cents": 500})
     retry = run_handler(pay, {"cents": 500}, receipts=first.receipts, requests=first.effects)
@@ -106,8 +109,12 @@ async def run_handler_async(
     check_options(options, RunOptions)
     target, state = Handler.of(handler), LocalAttempt(input, options)
     state.claim |= claim_fields(scripted_delegation(options))
-    with tempfile.TemporaryDirectory(prefix="standfast-") as folder:
+    async with contextlib.AsyncExitStack() as stack:
+        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="standfast-"))
         state.workspace = Path(options.get("workspace", folder)).absolute()
+        if terms := {name: it for name, it in options.items() if name in ("limits", "data")}:
+            state.lease = LeasedClaim(encode(terms, "options"))
+            stack.push_async_callback(state.lease.namespace.close)
         returned = await invoke(target, state)
     run = state.run
     run.error, run.cost = returned.error, state.costs.total()
@@ -146,10 +153,10 @@ async def invoke(target: Handler, state: AttemptState) -> Returned:
 class LocalAttempt(AttemptState):
     """Records what a worker would send to the server, and responds as the options say."""
 
+    lease: LeasedClaim | None = None
+
     def __init__(self, value: Any, options: RunOptions) -> None:
         self._artifacts = options.get("input_artifacts", {})
-        self._limits = options.get("limits", {})
-        self._data = options.get("data", ["*"])
         self._requests: Json = encode(options.get("requests", {}), "requests")
         claim = {
             "task": "test",
@@ -157,7 +164,7 @@ class LocalAttempt(AttemptState):
             "round": 1,
             "attempt": options.get("number", 1),
             "input": encode(value, "input"),
-            "limited": sorted(self._limits),
+            "limited": sorted(options.get("limits", {})),
             "last_details": options.get("last_progress"),
             "inputs": [_describe(*key, content) for key, content in self._artifacts.items()],
         }
@@ -178,22 +185,21 @@ class LocalAttempt(AttemptState):
         self.run.chunks.append(json.loads(chunk))
 
     async def source(self, name: str, version: str) -> None:
-        if not any(fnmatchcase(name, pattern) for pattern in self._data):
-            raise LimitReached(f"the lease does not allow the data source {name}")
+        if self.lease:
+            self.lease.ask("sources", name=name, version=version)
         self.run.sources[name] = version
 
     async def reserve(self, more: dict[str, Fraction]) -> None:
         if self.cancelled:
             raise AttemptEnded("the attempt was cancelled")
-        for meter, amount in self.costs.total(more).items():
-            if amount > self._limits.get(meter, amount):
-                raise LimitReached(f"{amount} {meter} exceeds the limit of {self._limits[meter]}")
+        if self.lease:
+            self.lease.ask("reserve", cost=self.costs.total(more))
 
     async def headroom(self, more: dict[str, Fraction]) -> Headroom:
-        total = self.costs.total(more)
-        unspent = {meter: round(limit * 1_000_000) for meter, limit in self._limits.items()}
-        wanted = {meter: round(total.get(meter, 0) * 1_000_000) for meter in unspent}
-        return Headroom({meter: min(it, unspent[meter]) for meter, it in wanted.items()}, unspent)
+        if not self.lease:
+            return Headroom({}, {})
+        room = self.lease.ask("headroom", cost=self.costs.total(more))
+        return Headroom(room["reserved_micros"], room["unspent_micros"])
 
     async def upload(self, name: str, content: bytes) -> Json:
         self.run.artifacts[name] = content
