@@ -117,6 +117,8 @@ async def outcome(api: Api, task: str, folder: Path) -> Case:
         "status"
     ] == "pending":
         pass
+    report = await api.request(f"/tasks/{task}/verify")
+    assert report["ok"], report
     lines = [line.split() for line in (folder / "ledger").read_text("utf-8").splitlines()]
     return {
         "result": {field: result.get(field) for field in ("status", "output", "error")},
