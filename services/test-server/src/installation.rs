@@ -22,6 +22,7 @@ use standfast_stores::memory::MemoryStore;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
+use crate::call_order::CallOrder;
 use crate::clock::{ManualClock, RepeatableRandom};
 use crate::messages::{Failure, Request, Response};
 
@@ -37,6 +38,7 @@ pub(crate) struct Installation {
     pub registry: Arc<WorkerRegistry>,
     pub handlers: Arc<dyn HandlerCatalog>,
     pub scheduler: Scheduler,
+    pub call_order: CallOrder,
     router: Router,
 }
 
@@ -68,7 +70,8 @@ impl Installation {
         let router = Api::new(parts, CancellationToken::new()).router();
         let id = WorkerId::new("scheduler").map_err(Failure::internal)?;
         let scheduler = Scheduler::new(engine.clone(), blobs, SchedulerSettings::new(id));
-        Ok(Self { clock, store, engine, registry, handlers, scheduler, router })
+        let call_order = CallOrder::default();
+        Ok(Self { clock, store, engine, registry, handlers, scheduler, call_order, router })
     }
 
     /// Passes a request to the API, as the local user.

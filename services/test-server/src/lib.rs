@@ -4,6 +4,7 @@
 //! requests, so a test's outcome does not depend on the speed of the machine.
 
 mod answers;
+mod call_order;
 mod clock;
 mod installation;
 mod messages;

@@ -11,6 +11,7 @@ use standfast_engine::queries::records::find_task;
 use standfast_engine::queries::step_status::open_hold;
 use standfast_engine::{Engine, EngineError, LIMITS, parse_limit_member};
 
+use crate::call_order::CallPath;
 use crate::installation::Installation;
 
 #[derive(Serialize)]
@@ -96,16 +97,17 @@ fn timer(member: &str) -> Option<TimerEntry> {
 async fn ready_steps(installation: &Installation) -> Result<Vec<ReadyStep>, EngineError> {
     let (engine, mut ready) = (&installation.engine, Vec::new());
     for (member, name) in members(installation, |name| name.starts_with(READY_PREFIX)) {
-        let Some((_, task, step)) = index::parse_ready_member(&member) else { continue };
+        let Some((since, task, step)) = index::parse_ready_member(&member) else { continue };
+        let path = installation.call_order.path(engine, &task, &step).await?;
         let attempt = step_state(engine, &task, &step).await?.map_or(1, |it| it.attempt);
         let gate = match record(engine, &task, Key::Gate).await? {
             Some(Record::Gate(gate)) => gate,
             _ => Gate::default(),
         };
         let queue = name[READY_PREFIX.len()..].to_owned();
-        ready.push(ReadyStep { task, step, queue, attempt, epoch: gate.epoch });
+        ready.push(((since, path), ReadyStep { task, step, queue, attempt, epoch: gate.epoch }));
     }
-    Ok(ready)
+    Ok(in_order(ready))
 }
 
 async fn holds(installation: &Installation) -> Result<Vec<OpenHold>, EngineError> {
@@ -114,7 +116,11 @@ async fn holds(installation: &Installation) -> Result<Vec<OpenHold>, EngineError
         let Some((since, task, step)) = index::parse_held_member(&member) else { continue };
         let found = open_holds(engine, &task, step.as_ref()).await?;
         let is_listed = |hold: &Hold| hold.since == since && index::held_index(hold.reason) == name;
-        open.extend(found.into_iter().filter(is_listed).map(|hold| OpenHold {
+        let path = match &step {
+            Some(step) => installation.call_order.path(engine, &task, step).await?,
+            None => CallPath::new(),
+        };
+        let listed = found.into_iter().filter(is_listed).map(|hold| OpenHold {
             task: task.clone(),
             step: step.clone(),
             reason: hold.reason,
@@ -125,9 +131,15 @@ async fn holds(installation: &Installation) -> Result<Vec<OpenHold>, EngineError
             message: hold.message,
             since_ms: since,
             signal: hold.signal.map(|signal| signal.name),
-        }));
+        });
+        open.extend(listed.map(|hold| ((since, path.clone()), hold)));
     }
-    Ok(open)
+    Ok(in_order(open))
+}
+
+fn in_order<T>(mut items: Vec<((Time, CallPath), T)>) -> Vec<T> {
+    items.sort_by(|one, other| one.0.cmp(&other.0));
+    items.into_iter().map(|(_, item)| item).collect()
 }
 
 /// Returns the holds of a step, or the task's own. A task that is ending leaves stale ones behind.

@@ -205,6 +205,21 @@ fn a_task_that_is_ending_no_longer_waits() {
 }
 
 #[test]
+fn steps_of_the_same_age_are_listed_as_they_were_planned() {
+    let mut kit = Kit::new();
+    let child = json!({ "kind": "child", "steps": [{ "id": "a", "uses": "work" }] });
+    let ids = Vec::from_iter((1..=12).map(|number| format!("call-{number}")));
+    let start = |id: &String| json!({ "id": id, "uses": "task", "with": { "plan": child } });
+    kit.submit(ids.iter().map(start).collect());
+    let ready = kit.state()["ready"].take();
+    let callers = ready.as_array().unwrap().iter().map(|it| {
+        let path = format!("/v1/tasks/{}", it["task"].as_str().unwrap());
+        kit.ok("GET", &path, Value::Null)["parent"]["step"].take()
+    });
+    assert_eq!(Value::from_iter(callers), json!(ids));
+}
+
+#[test]
 fn a_signal_gets_the_key_and_sender_of_its_wait() {
     let mut kit = Kit::new();
     let with = json!({ "name": "paid", "key": "17", "by": "service:bank" });

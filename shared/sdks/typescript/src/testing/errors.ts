@@ -6,7 +6,9 @@ export class TaskStuck extends Error {
 }
 
 export function blocked(reason: string, cause?: unknown): TaskStuck {
-  return new TaskStuck(`the task is blocked: ${reason}`, cause === undefined ? {} : { cause });
+  const thrown = cause instanceof Error ? `\nits last attempt threw ${cause}` : "";
+  const message = `the task is blocked: ${reason}${thrown}`;
+  return new TaskStuck(message, cause === undefined ? {} : { cause });
 }
 
 export function notDefined(name: string): TaskStuck {

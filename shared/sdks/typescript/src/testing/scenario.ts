@@ -53,6 +53,15 @@ export function checkApprovals({ approvals = {} }: Scenario): void {
   }
 }
 
+export function checkFakes({ fakes = {} }: Scenario): void {
+  for (const [name, fake] of Object.entries(fakes)) {
+    if (fake === undefined || typeof undelayed(fake) === "function") continue;
+    throw new TypeError(
+      `\`fakes\` has ${inspect(fake)} for "${name}"; expected a function, such as () => result`,
+    );
+  }
+}
+
 function isApproval(value: unknown): boolean {
   if (typeof value !== "object" || value === null) return value === "approve" || value === "expire";
   return "reject" in value ? typeof value.reject === "string" : "modify" in value;

@@ -29,6 +29,7 @@ export class Script {
   private readonly callbacks = new Set<string>();
   /** The IDs and names of the steps that have started, and whether one did without approval. */
   private readonly started = new Map<string, boolean>();
+  private readonly handlers = new Set<string>();
   /** By `keyOf`, when the signals of waits were sent. */
   private readonly signalTimes = new Map<string, number>();
   private answers = 0;
@@ -41,6 +42,7 @@ export class Script {
   }
 
   noteStarted({ step, handler, approved }: Schemas["Claim"]): void {
+    this.handlers.add(handler);
     for (const key of [step, handler]) this.started.set(key, this.started.get(key) || !approved);
   }
 
@@ -91,7 +93,11 @@ export class Script {
     for (const table of ["fakes", "approvals"] as const) {
       for (const key of Object.keys(scenario[table] ?? {})) {
         const isId = table === "approvals" && (ids.has(key) || names.has(key.replace(/-\d+$/, "")));
-        if (isId || names.has(key) || this.started.has(key) || this.count(table, key)) continue;
+        if (isId || names.has(key) || this.count(table, key)) continue;
+        if (this.handlers.has(key)) continue;
+        if (ids.has(key)) {
+          throw new TypeError(`\`fakes\` has the call "${key}"; use the name of its step`, options);
+        }
         const message = `\`${table}\` has "${key}", but no step with that name was defined or called`;
         throw new TypeError(message, options);
       }

@@ -17,6 +17,7 @@ import type { Namespace } from "./namespace.js";
 import { Run } from "./run.js";
 import {
   checkApprovals,
+  checkFakes,
   type Scenario,
   type TaskRun,
   type TurnRun,
@@ -144,7 +145,9 @@ async function run<Output>(
   const { scenario } = world;
   const { registry, conversation } = definitionOf(subject);
   checkOptions(scenario, conversation ? [...SCENARIO, "state", "key", "messages"] : SCENARIO);
+  if (typeof scenario.cancel === "object") checkOptions(scenario.cancel, ["after", "mode"]);
   checkApprovals(scenario);
+  checkFakes(scenario);
   const script = new Script(world);
   const running = new Run(world, registry, script);
   const isChecked = world.crashAt === Infinity;

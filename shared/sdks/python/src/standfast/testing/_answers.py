@@ -78,6 +78,8 @@ class Answers:
     def check_unused(self) -> None:
         """Only warns if the outcome is right regardless, because tests often share a script."""
         unused = list(self.missed)
+        ids = (key for key in self.faked if re.search(r"-\d+$", key) and key not in self.called)
+        unused += [f"the fake of call {id}" for id in ids]
         for table in ("approvals", "signals", "inputs", "callbacks"):
             for key in self._tables[table]:
                 items = [it for it in self._unused(table, key) if it is not EXPIRE]

@@ -31,6 +31,7 @@ class KitAttempt(RunningAttempt):
     worker: KitWorker
     #: The time that its fake takes.
     delay_ms = 0
+    is_fake = False
     #: Whether its code may be running, rather than waiting for its turn or for the clock.
     is_active = False
     #: The namespace's clock and the loop's `waited` at its last progress.
@@ -86,6 +87,8 @@ class KitAttempt(RunningAttempt):
         """The run raises an exception that matters."""
 
     def _returned(self, completion: Json, error: BaseException | None) -> None:
+        if self.is_fake and isinstance(error, AssertionError):
+            self.worker.namespace.failure = error  # The task could catch it as a failed step.
         if error and not self.cancelled:
             self.worker.record.exceptions[self.key] = error
         if error and self.claim.get("is_faked_task"):

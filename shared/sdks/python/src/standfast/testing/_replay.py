@@ -20,7 +20,7 @@ from .._handlers import Handler
 from ..errors import CallError
 from ..types import Journal, Json
 from ._handlers import LocalAttempt, claim_fields, invoke, scripted_delegation
-from ._script import ReplayMismatch
+from ._script import ReplayMismatch, TaskRun
 from ._tasks import Testable, block, definition
 
 
@@ -39,6 +39,8 @@ async def replay_async(task: Testable, recorded: Journal | str | os.PathLike[str
         journal: Journal = json.loads(Path(recorded).read_bytes())
     elif isinstance(recorded, str):
         journal = await app.client._operations.journal(recorded)
+    elif isinstance(recorded, TaskRun):
+        raise TypeError("`replay` takes a journal; pass `run.journal`")
     else:
         journal = recorded
     if journal["function"] != task.name:

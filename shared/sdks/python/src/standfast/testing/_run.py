@@ -235,7 +235,9 @@ class Run:
                 return error or ReplayMismatch(id, f"does not match the journal: {message}")
             subject = f"step {hold['step']}" if hold["step"] else "the task"
             lines.append(f"{subject} needs an operator ({reason}): {message}")
-            cause = cause or self._record.exceptions.get(key)
+            if raised := self._record.exceptions.get(key):
+                lines.append(f"its last attempt raised {raised!r:.500}")
+            cause = cause or raised
         stuck = TaskStuck("\n".join(lines))
         stuck.__cause__ = cause
         return stuck

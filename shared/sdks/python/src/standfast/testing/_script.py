@@ -62,9 +62,10 @@ class Script(TypedDict, total=False):
     """
 
     #: Replaces steps and child tasks, with a function that takes the same arguments or with a list
-    #: of successive results. An exception in the list is raised.
+    #: of successive results. An exception in the list is raised. A failed `assert` ends the test.
     fakes: Mapping[Any, Any]
     #: `True`, `False`, `Reject`, `Modify` or `EXPIRE`, or a list of them for successive calls.
+    #: Each stands for the whole quorum.
     approvals: Mapping[Any, Any]
     #: The successive payloads of each signal. They match any key and any sender.
     signals: Mapping[str, Sequence[Any]]

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import inspect
 from collections.abc import Callable
 from typing import Any
 
@@ -29,10 +31,19 @@ class Fake(InlineHandler):
             bound.apply_defaults()
             for name in [name for name, it in bound.arguments.items() if it is INJECTED]:
                 del bound.arguments[name]
-            return functools.partial(self.function, *bound.args, **bound.kwargs)
+            return self._call(*bound.args, **bound.kwargs)
         if self._takes_arguments and not self._real:
-            return functools.partial(self.function, value)
+            return self._call(value)
         return self.function
+
+    def _call(self, /, *args: Any, **kwargs: Any) -> Callable[[], Any]:
+        try:
+            with contextlib.suppress(ValueError):  # Some built-in functions have no signature.
+                inspect.signature(self.function).bind(*args, **kwargs)
+        except TypeError as error:
+            problem = f"the fake of {self.name} must take the call's arguments by position: {error}"
+            return functools.partial(_produce, AssertionError(problem))
+        return functools.partial(self.function, *args, **kwargs)
 
     def output(self, value: Any, claim: Json) -> Any:
         if isinstance(self._real, TaskHandler):

@@ -94,19 +94,22 @@ class KitWorker:
         self._announce_at = self.namespace.now_ms + response["again_ms"]
 
     def claim(self, ready: list[Json]) -> bool:
-        """Starts one of the ready steps. Returns false if none can start."""
-        queues, names = list({it["queue"]: 0 for it in ready}), [*self._handlers, *self._foreign]
-        if all(it["step"] == "main" for it in ready):  # A poll's cost grows with its handlers.
-            names = [name for name in names if name in self._answers.called]
-        if new := [queue for queue in queues if queue not in self._queues]:
+        """Starts the first of the ready steps that can start. Returns false if there is none."""
+        if new := [it["queue"] for it in ready if it["queue"] not in self._queues]:
             self._queues, self._announce_at = self._queues | dict.fromkeys(new), 0
         self.announce()
-        poll = {"queues": queues, "handlers": names, "wait_ms": 0}
-        if claim := self.namespace.post(path("claims"), worker=self._link.worker, **poll):
-            claim["requested_at_ms"] = self._loop.time() * 1000
-            self._link.slots.take()
-            self._add(self._handlers.get(claim["handler"]), claim, None)
-        return bool(claim)
+        for found in ready:
+            names = [*self._handlers, *self._foreign]
+            if found["step"] == "main":  # A claim's cost grows with its handlers.
+                names = [name for name in names if name in self._answers.called]
+            step = {name: it for name, it in found.items() if name != "queue"}
+            request = {"queue": found["queue"], "handlers": names, "step": step}
+            if claim := self.namespace.post(path("claims"), worker=self._link.worker, **request):
+                claim["requested_at_ms"] = self._loop.time() * 1000
+                self._link.slots.take()
+                self._add(self._handlers.get(claim["handler"]), claim, None)
+                return True
+        return False
 
     def _add(self, real: Handler | None, claim: Json, done: Callable[[Json], None] | None) -> None:
         """`done` is set for a call that runs in its function's slot."""
@@ -124,6 +127,7 @@ class KitWorker:
         else:
             attempt = KitFunction(self._link, self._handlers, claim, ended, self.cache, self._add)
         attempt.worker, attempt.delay_ms, claim["is_delayed"] = self, delay_ms, bool(delay_ms)
+        attempt.is_fake = handler is not real
         self.attempts.append(attempt)
         self.turns.append(attempt.begin)
 
