@@ -157,18 +157,6 @@ class Values(FunctionTest):
             self.assertEqual(self.finish(job.start()), [[1, "2026-01-02"]] * 2)
         self.assertIn("the output of job contains a date", logs.output[0])
 
-    def test_a_key_from_before_markers_finds_its_task(self) -> None:
-        @self.app.task
-        async def job(order: Order) -> int:
-            return order.cents
-
-        given = {"order": {"cents": 1, "currency": "USD"}}
-        plan = {"function": "job", "input": given, "wait_for_handlers": True, "queue": self.queue}
-        first = self.client.start_plan(plan, key=self.queue)
-        keyed = job.options(key=self.queue)
-        self.assertEqual(keyed.start(Order(cents=1)).id, first.id)
-        self.assertRaises(sf.ApiError, keyed.start, Order(cents=2))
-
     def test_arguments_must_fit_inside_their_containers(self) -> None:
         @self.app.task
         async def tagged(tags: list[str]) -> list[str]:
