@@ -53,6 +53,8 @@ pub struct FunctionContext {
     pub is_root: bool,
     /// When its task was created.
     pub created_at: Time,
+    name: String,
+    labels: BTreeMap<String, String>,
     queue: Queue,
     steps: AddedStepsContext,
 }
@@ -77,6 +79,17 @@ impl FunctionContext {
         };
         Ok(NewCall { plan, templated: false, call, delta })
     }
+
+    /// Keeps the queue and labels of a function that continues as, or starts, a task of its name.
+    fn pass_on_options(&self, step: &mut Value) {
+        if step["join"] == "none"
+            && step["with"]["plan"]["function"] == self.name
+            && let Value::Object(plan) = &mut step["with"]["plan"]
+        {
+            plan.entry("queue").or_insert_with(|| json!(self.queue));
+            plan.entry("labels").or_insert_with(|| json!(self.labels));
+        }
+    }
 }
 
 impl ClaimService {
@@ -93,7 +106,9 @@ impl ClaimService {
                 let meta = view.meta()?;
                 Ok(FunctionContext {
                     is_root: !meta.was_child() && view.names(&Key::Order(0))? == [step.clone()],
+                    name: view.definition(step)?.plan.uses.as_str().to_owned(),
                     created_at: meta.created_at,
+                    labels: meta.labels.clone(),
                     queue: view.definition(step)?.plan.queue.clone(),
                     steps: AddedStepsContext::new(step, meta),
                 })
@@ -125,6 +140,7 @@ impl ClaimService {
             let message = "a tool's context, defaults and schema must have at most 64 KiB together";
             return Err(invalid(id.as_str(), message));
         }
+        context.pass_on_options(&mut step);
         let (uses, is_inline) =
             (step["uses"].as_str().unwrap_or_default(), call.kind == CallKind::Inline);
         let is_built_in =
