@@ -102,7 +102,8 @@ async function localServer(folder: string): Promise<{ url: string; token: string
   // The file survives a crash and another program may have the port, so send no token yet.
   const health = { method: "GET", path: "/healthz", timeoutMs: HEALTH_MS };
   const { body } = await exchange(new URL(url), health);
-  if (typeof JSON.parse(String(body)).version === "string") return { url, token };
+  const { version } = JSON.parse(new TextDecoder().decode(body));
+  if (typeof version === "string") return { url, token };
   throw new Error(`${url} is not a Standfast server`);
 }
 

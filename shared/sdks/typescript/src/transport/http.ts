@@ -200,7 +200,7 @@ function keyHeader(key: string): string {
 
 function objectOf({ body }: Response): object | undefined {
   try {
-    const value = decode(body.toString());
+    const value = decode(new TextDecoder().decode(body));
     return typeof value === "object" && value !== null ? value : undefined;
   } catch {
     return undefined;

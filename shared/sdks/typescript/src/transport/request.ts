@@ -49,7 +49,7 @@ interface EventReader {
 export interface Response {
   status: number;
   location: string | undefined;
-  body: Buffer;
+  body: Uint8Array;
 }
 
 /** A local file could not be read or written. Unlike a network error, this is not retried. */
