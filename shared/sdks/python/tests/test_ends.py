@@ -37,10 +37,13 @@ class Ends(unittest.TestCase):
             def do_POST(self) -> None:
                 request = self.rfile.read(int(self.headers.get("Content-Length", "0")))
                 end = self.path.partition("?")[0].rpartition("/")[2]
+                if end == "connect":
+                    return self.send_error(404)
                 told((end, json.loads(request or "{}")))
                 status, body = answer(end)
                 text = json.dumps(body).encode()
                 self.send_response(status)
+                self.send_header("Standfast-Protocol", "1")
                 self.send_header("Content-Length", str(len(text)))
                 self.end_headers()
                 self.wfile.write(text)

@@ -11,8 +11,10 @@ import asyncio
 import contextlib
 import json
 import os
+import re
 import subprocess
 import tempfile
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -41,12 +43,19 @@ def worker(language: str, sdks: Path, folder: Path, environment: dict[str, str])
             process.kill()
 
 
+def as_if_recent(call: Case) -> Case:
+    """Restarts a native timeout, whose hint has its start. It would have expired since."""
+    if call["step"].get("uses") != "timer" or "hint" not in call:
+        return call
+    return call | {"hint": re.sub(r"\b\d{13}\b", str(time.time_ns() // 10**6), call["hint"])}
+
+
 class Restoration:
     """Acts as the released worker of one task. It makes each call just before that settles."""
 
     def __init__(self, api: Api, name: str, case: Case) -> None:
         self.api, self.name, self.case = api, name, case
-        self.calls = {call["step"]["id"]: call for call in case["calls"]}
+        self.calls = {call["step"]["id"]: as_if_recent(call) for call in case["calls"]}
         self.length = 0
 
     async def restore(self) -> str:

@@ -163,7 +163,7 @@ const agents: Record<string, Agent> = {
   },
   "an endpoint without a price": {
     script: () => ({}),
-    refused: /POST \/images\/generations (cannot be recorded|is unknown)/,
+    refused: /POST \/provider\/images\/generations (cannot be recorded|is unknown)/,
     run: ({ openai }) => openai.images.generate({ prompt: "A cat" }),
   },
   "a model without a price": {
