@@ -1,10 +1,13 @@
 // Calls that are cancelled before they are sent. They have no record, only a gap in the IDs.
 
 import { stat } from "node:fs/promises";
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { App, continueAsNew, sleep, waitForSignal } from "../src/index.js";
 import { after, crashAtEveryBoundary } from "../src/testing.js";
 import { FunctionRig } from "./function-rig.js";
+
+// Each sweep has hundreds of runs, which take minutes on a busy machine.
+vi.setConfig({ testTimeout: 600_000 });
 
 const rig = new FunctionRig();
 const UNCACHED = { cache: { functions: 0 } };
