@@ -9,7 +9,6 @@
 //! every expected state. `STANDFAST_TEST_LONG=1` checks all of them exhaustively.
 //! `STANDFAST_MODEL_DEPTH=2` raises each limit by one and `3` by two, without pinned sizes.
 
-#[expect(dead_code, reason = "only the `life` tests generate random plans")]
 #[path = "../life/model/plans.rs"]
 mod plans;
 
