@@ -3,7 +3,6 @@ import "./style.css";
 import { render } from "preact";
 import { App } from "./app";
 import { BASE } from "./lib/base";
-import { Approve } from "./pages/approve";
 
 // A held Enter would press a button, and then confirm the form that the button has opened.
 addEventListener("keydown", (event) => {
@@ -12,4 +11,7 @@ addEventListener("keydown", (event) => {
 });
 
 const root = document.getElementById("app");
-if (root) render(location.pathname === `${BASE}/approve` ? <Approve /> : <App />, root);
+if (root && location.pathname === `${BASE}/approve`) {
+  // Only this page needs the SDK's browser client.
+  void import("./pages/approve").then(({ Approve }) => render(<Approve />, root));
+} else if (root) render(<App />, root);

@@ -38,6 +38,7 @@ pub(crate) fn router() -> Router {
     let pages = PAGES.iter().fold(Router::new(), |router, path| router.route(path, get(page)));
     pages
         .route("/console/index.js", built!("console/index.js", "text/javascript"))
+        .route("/console/approve.js", built!("console/approve.js", "text/javascript"))
         .route("/console/layout.js", built!("console/layout.js", "text/javascript"))
         .route("/console/markdown.js", built!("console/markdown.js", "text/javascript"))
         .route("/console/yaml.js", built!("console/yaml.js", "text/javascript"))
