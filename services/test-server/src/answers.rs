@@ -1,4 +1,4 @@
-//! Gives a test's scripted answer as whoever is permitted to give it.
+//! Submits a test's scripted answer as a permitted approver or sender.
 
 use serde::Deserialize;
 use serde_json::Value;
