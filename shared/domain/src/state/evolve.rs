@@ -335,6 +335,10 @@ fn settle(view: &mut View, step: &StepId, status: StepStatus) -> Result<(), Deci
     leave_status(view, step, at)?;
     let has_succeeded = matches!(status, StepStatus::Succeeded { .. });
     enter_status(view, step, status)?;
+    if view.step(step)?.children.is_some() {
+        let turn = view.take_undo_turn(at)?;
+        view.edit_step(step, |state| state.late_undo_turn = turn)?;
+    }
     if let Some(of) = view.definition(step)?.undo_of.clone()
         && has_succeeded
         && view.header()?.phase == Phase::Main

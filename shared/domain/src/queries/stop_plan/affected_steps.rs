@@ -33,6 +33,8 @@ pub(super) struct AffectedSteps<'v> {
     places: BTreeMap<&'v StepId, usize>,
     /// The confirmation number of each undoable effect, by step, name and generation.
     confirmations: BTreeMap<(&'v StepId, &'v str, u32), u32>,
+    /// The undo turn of each confirmation, by its number.
+    undo_turns: BTreeMap<u32, Time>,
 }
 
 pub(super) struct StepRecords<'v> {
@@ -90,9 +92,10 @@ pub(super) fn load_affected_steps(view: &View) -> Result<AffectedSteps<'_>, Deci
         steps.push(StepRecords { step, definition, state, claim, effects, labels });
     }
     view.require((1..=header.confirmations).map(Key::Confirmation))?;
-    let mut confirmations = BTreeMap::new();
+    let (mut confirmations, mut undo_turns) = (BTreeMap::new(), BTreeMap::new());
     for number in 1..=header.confirmations {
         let confirmation = view.confirmation(number)?;
+        undo_turns.insert(number, confirmation.undo_turn());
         confirmations.insert(
             (&confirmation.step, confirmation.name.as_str(), confirmation.generation),
             number,
@@ -101,7 +104,16 @@ pub(super) fn load_affected_steps(view: &View) -> Result<AffectedSteps<'_>, Deci
     let places = steps.iter().enumerate().map(|(place, seen)| (seen.step, place)).collect();
     let (task, gate) = (view.task(), view.gate()?);
     let reused_from_source = reused_from_source(view, &steps)?;
-    Ok(AffectedSteps { task, reused_from_source, header, gate, steps, places, confirmations })
+    Ok(AffectedSteps {
+        task,
+        reused_from_source,
+        header,
+        gate,
+        steps,
+        places,
+        confirmations,
+        undo_turns,
+    })
 }
 
 fn reused_from_source(
@@ -225,6 +237,7 @@ impl AffectedSteps<'_> {
             let undo = self.find_step(&seen.step.undo_run(number));
             if mode == StopMode::Undo {
                 item.action = PlannedAction::Undone { position: number };
+                item.undo_turn = self.undo_turns.get(&number).copied();
             } else if undo.is_some_and(|undo| undo.running_attempt(moment).is_some()) {
                 item.action = PlannedAction::MayBeUndone;
             }

@@ -20,7 +20,7 @@ pub(crate) const UNSETTLED: Time = Time(253_402_300_799_999);
 /// Returns the time by which a step's child tasks are ordered among the effects that a stop undoes,
 /// the latest first.
 pub fn undo_turn(step: &StepState) -> Time {
-    step.status.settled_at().unwrap_or(UNSETTLED)
+    step.status.settled_at().map_or(UNSETTLED, |at| step.late_undo_turn.unwrap_or(at))
 }
 
 /// The effects of one child task and its descendants, as a stop with `undo` would treat them.
@@ -51,11 +51,11 @@ fn interleave<'a>(
     own: impl Iterator<Item = &'a mut PlanItem>,
     mut children: Vec<ChildEffects>,
 ) -> Vec<SettledItem> {
-    let mut own: Vec<_> = own.filter_map(|item| Some((item.since, position(item)?))).collect();
+    let mut own: Vec<_> = own.filter_map(|item| Some((item.undo_turn, position(item)?))).collect();
     own.sort_by_key(|(_, position)| **position);
     let (mut turns, mut at) = (Vec::new(), UNSETTLED);
-    for (since, position) in own {
-        at = since.unwrap_or(at).min(at);
+    for (turn, position) in own {
+        at = turn.unwrap_or(at).min(at);
         turns.push(((Reverse(at), 0, *position), position));
     }
     for (n, ChildEffects { turn, items }) in (1..).zip(&mut children) {

@@ -148,6 +148,9 @@ pub struct PlanItem {
     /// The digest of a confirmed effect's receipt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receipt_sha256: Option<String>,
+    /// Orders an effect that would be undone among those of child tasks.
+    #[serde(skip)]
+    pub(super) undo_turn: Option<Time>,
 }
 
 impl PlanItem {
@@ -171,6 +174,7 @@ impl PlanItem {
             sent_by: None,
             request_sha256: None,
             receipt_sha256: None,
+            undo_turn: None,
         }
     }
 

@@ -92,8 +92,8 @@ fn restart_open_undos(view: &View, given: &DecisionContext) -> Result<Vec<Change
     Ok(changes)
 }
 
-/// Returns a time if the stop must first undo the child tasks of all steps that settled after it.
-/// That is when the task's own next effect was confirmed, so the tree is undone in reverse order.
+/// Returns a turn if the stop must first undo the child tasks of all steps with a later one.
+/// It is the turn of the task's own next effect, so the tree is undone in reverse order.
 pub fn awaited_children(view: &View) -> Result<Option<Time>, DecideError> {
     let header = view.header()?;
     let is_next = match header.phase {
@@ -108,7 +108,7 @@ pub fn awaited_children(view: &View) -> Result<Option<Time>, DecideError> {
         return Ok(None);
     }
     let next = match view.next_to_undo()? {
-        Some(number) => view.confirmation(number)?.at,
+        Some(number) => view.confirmation(number)?.undo_turn(),
         None => Time(0),
     };
     Ok(header.children_undone_after.is_none_or(|done| done > next).then_some(next))

@@ -30,7 +30,7 @@ pub enum TreeChange {
     },
     /// More child tasks are undone.
     ChildrenUndone {
-        /// Those of all steps that settled after this time.
+        /// Those of all steps with a later undo turn.
         after: Time,
     },
     /// A change that concerns continuations, detached tasks or replaced tasks.

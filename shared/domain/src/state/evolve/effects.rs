@@ -73,6 +73,7 @@ pub(super) fn effect_confirmed(view: &mut View, event: &Event) -> Result<(), Dec
         previous: 0,
         revised: view.definition(step)?.revised,
         inherited_key: take_over(view, step, name)?,
+        late_undo_turn: None,
     };
     let confirmation = confirmed(view, new)?;
     edit(view, step, name, |effect| {
@@ -289,10 +290,9 @@ fn confirmed(view: &mut View, confirmation: Confirmation) -> Result<Option<u32>,
     }
     let header = view.header()?;
     let (number, below) = (header.confirmations + 1, header.undo_top);
-    view.create(
-        Key::Confirmation(number),
-        Record::Confirmation(Confirmation { previous: below, ..confirmation }),
-    );
+    let late_undo_turn = view.take_undo_turn(confirmation.at)?;
+    let confirmation = Confirmation { previous: below, late_undo_turn, ..confirmation };
+    view.create(Key::Confirmation(number), Record::Confirmation(confirmation));
     view.edit_header(|header| {
         header.confirmations = number;
         header.undo_top = number;

@@ -239,9 +239,17 @@ pub struct Confirmation {
     /// Its idempotency key, if that names another task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherited_key: Option<String>,
+    /// Its undo turn, if that is later than `at`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub late_undo_turn: Option<Time>,
 }
 
 impl Confirmation {
+    /// Returns the time by which it is ordered among the task's undos, the latest first.
+    pub(crate) fn undo_turn(&self) -> Time {
+        self.late_undo_turn.unwrap_or(self.at)
+    }
+
     /// Returns the effect's idempotency key.
     pub(crate) fn key(&self, task: &TaskId) -> String {
         let own = || effect_key(task, &self.step, &self.name, self.generation);

@@ -260,9 +260,12 @@ pub struct Header {
     /// A change that has yet to reach all descendants.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cascade: Option<Cascade>,
-    /// During a stop with `undo`: child tasks of steps that settled after this time are undone.
+    /// During a stop with `undo`: child tasks of steps with a later undo turn are undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub children_undone_after: Option<Time>,
+    /// The latest undo turn of its confirmations and of its steps that ran child tasks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_undo_turn: Option<Time>,
     /// True for an attached child task. Its parent lists it, and it is retained as long as its
     /// parent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

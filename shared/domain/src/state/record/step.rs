@@ -254,6 +254,9 @@ pub struct StepState {
     /// The progress of its child tasks, once it has been released.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub children: Option<Box<ChildrenState>>,
+    /// The undo turn of its child tasks, if that is later than the time at which it settled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub late_undo_turn: Option<Time>,
     /// Its approval or input request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ask: Option<Box<ApprovalRequestState>>,
@@ -365,6 +368,7 @@ impl StepState {
             attempts: 0,
             cost_usd_micros: 0,
             children: None,
+            late_undo_turn: None,
             ask: None,
             amended: None,
             effects: 0,

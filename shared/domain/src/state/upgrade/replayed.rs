@@ -9,6 +9,14 @@ pub fn as_stored(mut replayed: Record, stored: Option<&Record>) -> Record {
         (Record::Header(header), Some(Record::Header(stored))) => {
             header.attempts_lost = stored.attempts_lost;
             header.people_ms = stored.people_ms;
+            header.last_undo_turn = stored.last_undo_turn;
+        }
+        // So do undo turns, which could tie.
+        (Record::Step(state), Some(Record::Step(stored))) => {
+            state.late_undo_turn = stored.late_undo_turn;
+        }
+        (Record::Confirmation(confirmation), Some(Record::Confirmation(stored))) => {
+            confirmation.late_undo_turn = stored.late_undo_turn;
         }
         (Record::Effects(effects), Some(Record::Effects(stored))) => {
             for (name, effect) in effects {

@@ -8,6 +8,7 @@ use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::state::record::{Definition, EffectClass, Key, Record, StepStatus, StopMode, sender_of};
 use crate::state::superseded::SupersededEffect;
+use crate::time::{Span, Time};
 
 /// Returns true if a cancellation with `undo` lets a running attempt of this step finish. An
 /// interrupted one would leave no receipt, without which its effect cannot be undone.
@@ -21,6 +22,15 @@ impl View {
         Ok(self.gate()?.stop.is_some_and(|stop| stop.mode == StopMode::Undo)
             && self.claim(step)?.is_some()
             && finishes_before_undo(self.definition(step)?))
+    }
+
+    /// Assigns the next undo turn to an event, and returns it if it is later than the event. A turn
+    /// is the event's time, but always follows the previous turn, so two never tie.
+    pub(crate) fn take_undo_turn(&mut self, at: Time) -> Result<Option<Time>, DecideError> {
+        let earliest = self.header()?.last_undo_turn.map(|last| last.after(Span::from_millis(1)));
+        let late = earliest.filter(|earliest| *earliest > at);
+        self.edit_header(|header| header.last_undo_turn = late.or(Some(at)))?;
+        Ok(late)
     }
 
     /// Like [`Self::undone_keys`], for entries of the ledger.

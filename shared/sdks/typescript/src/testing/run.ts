@@ -24,7 +24,6 @@ export class Run {
   isCancelled = false;
   /** Whether the task got as far as it can, so that it has made all its calls. */
   hasStopped = false;
-  private readonly children = new Set<string>();
 
   constructor(
     private readonly world: World,
@@ -55,7 +54,6 @@ export class Run {
     if (await timeline.fire()) return undefined;
     const { changes } = timeline;
     const state = await this.script.answer();
-    await this.separateChildren(state.ready);
     if (await this.worker.claim(state.ready)) return undefined;
     // A claim that was refused may have held the task, stopped it or set a timer.
     const isOutdated = async () => !isDeepStrictEqual(state, await this.script.answer());
@@ -79,15 +77,6 @@ export class Run {
   private async setClock(now_ms: number): Promise<void> {
     this.world.timeline.now = now_ms;
     await this.world.namespace.post("/test/clock", { now_ms });
-  }
-
-  /** The engine undoes a child task and its parent's effects in the order of their times. */
-  private async separateChildren(ready: State["ready"]): Promise<void> {
-    const { scenario, job, timeline } = this.world;
-    if (typeof scenario.cancel !== "object" || scenario.cancel.mode !== "undo") return;
-    const { size } = this.children;
-    for (const { task } of ready) if (job.roles.get(task) === "child") this.children.add(task);
-    if (this.children.size > size) await this.setClock(timeline.now + 1);
   }
 
   /** Returns the result of the latest generation. */

@@ -186,8 +186,6 @@ class Run:
             task = self._namespace.get(path("tasks", new))
             if parent := task.get("parent"):
                 worker.parents[new] = parent["step"]
-                if self._cancel and self._cancel.mode == "undo":
-                    self._set_clock(self._namespace.now_ms + 1)  # Undos are ordered by time.
             self._is_own[new] = bool(parent) or task.get("lineage", {}).get("first") == self._task
             if not self._is_own[new]:
                 self._namespace.post(path("tasks", new, "stop"))
