@@ -14,6 +14,7 @@ mod tests;
 
 use async_recursion::async_recursion as boxed;
 use std::io;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -117,10 +118,21 @@ pub struct ApiDependencies {
     pub settings: ApiSettings,
 }
 
-/// The shared state of an API server. Cheap to clone.
+/// An API server. Every layer of every request clones it, so it is a single reference.
 #[derive(Clone)]
-pub struct Api {
-    dependencies: Arc<ApiDependencies>,
+pub struct Api(Arc<ApiState>);
+
+impl Deref for Api {
+    type Target = ApiState;
+
+    fn deref(&self) -> &ApiState {
+        &self.0
+    }
+}
+
+/// What the requests of an [`Api`] share.
+pub struct ApiState {
+    dependencies: ApiDependencies,
     shutdown: CancellationToken,
     waits: Arc<Semaphore>,
     control_waits: Arc<Semaphore>,
@@ -139,8 +151,8 @@ impl Api {
     pub fn new(parts: ApiDependencies, shutdown: CancellationToken) -> Self {
         let name = format!("api-{}", uuid::Uuid::new_v4().simple());
         let dispatcher = Dispatcher::new(parts.claims.clone(), parts.registry.clone(), name);
-        Self {
-            dependencies: Arc::new(parts),
+        Self(Arc::new(ApiState {
+            dependencies: parts,
             shutdown,
             waits: Arc::new(Semaphore::new(WAITS_MAX)),
             control_waits: Arc::new(Semaphore::new(routes::workers::control::WAITING_MAX)),
@@ -150,7 +162,7 @@ impl Api {
             dispatcher: Arc::new(dispatcher),
             connections: TaskTracker::new(),
             left_workers: broadcast::Sender::new(LEFT_WORKERS_MAX),
-        }
+        }))
     }
 
     /// Returns all routes with their middleware.
