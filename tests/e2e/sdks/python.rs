@@ -75,11 +75,5 @@ macro_rules! shards {
 }
 
 shards!(installed_sdk, run_sdk, [shard_1, shard_2, shard_3, shard_4, shard_5, shard_6, shard_7]);
-shards!(
-    installed_agent_adapters,
-    run_adapters,
-    [
-        shard_1, shard_2, shard_3, shard_4, shard_5, shard_6, shard_7, shard_8, shard_9, shard_10,
-        shard_11
-    ]
-);
+// Each of these shards first spends seconds importing the frameworks.
+shards!(installed_agent_adapters, run_adapters, [shard_1, shard_2, shard_3, shard_4, shard_5]);

@@ -4,9 +4,14 @@ Run them with `python -m pytest tests/agents`. STANDFAST_TEST_LONG=1 adds those 
 which need a real model.
 """
 
+# ruff: noqa: E402
+
 from __future__ import annotations
 
 import gc
+
+gc.disable()  # Collections would double the time that the frameworks take to import.
+
 import os
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -33,6 +38,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_collection_finish() -> None:
     gc.freeze()  # Each full garbage collection would otherwise traverse all the frameworks.
+    gc.enable()
 
 
 @pytest.fixture(scope="session")
