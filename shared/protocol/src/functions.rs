@@ -65,12 +65,9 @@ pub struct SyncRequest {
     /// With `missing`: the ID of a new call, if the code is waiting for no recorded one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instead: Option<String>,
-    /// The IDs of calls with `may_differ` that the code has made with other arguments.
+    /// The calls with `may_differ` that the code has made with other arguments.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub changed: Vec<String>,
-    /// With `changed`: by ID, the new arguments of those calls and of new calls that follow them.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub arguments: BTreeMap<String, Value>,
+    pub changed: Vec<ChangedCall>,
     /// Ends the suspension that ended this attempt, because the code has continued. HTTP only.
     #[serde(default, skip_serializing_if = "is_false")]
     pub wake: bool,
@@ -81,6 +78,24 @@ pub struct SyncRequest {
     /// mailboxes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unread: Vec<String>,
+}
+
+/// A recorded call that the code has made with other arguments.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+#[serde(deny_unknown_fields)]
+pub struct ChangedCall {
+    /// The call's ID.
+    pub step: String,
+    /// Whether it asks a model, so that its whole request may change.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub is_model_call: bool,
+    /// The parameters that may change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub editable: Vec<String>,
+    /// The new arguments of all other parameters.
+    #[serde(default)]
+    pub args: Value,
 }
 
 /// A call that a function makes.

@@ -236,7 +236,7 @@ async fn only_the_result_of_another_builds_call_without_an_effect_can_be_kept() 
         let entries = new.send(&main, "sync", json!({})).await["entries"].take();
         let allowed = [0, 1].map(|index| entries[index]["may_differ"] == true);
         assert_eq!(allowed, [false, build == "v2"]);
-        let report = json!({ "from": 2, "changed": [changed] });
+        let report = json!({ "from": 2, "changed": [{ "step": changed, "is_model_call": true }] });
         assert_eq!(new.send(&main, "sync", report).await["status"], status, "{build} {changed}");
     }
 }
@@ -271,7 +271,8 @@ async fn an_open_call_keeps_its_arguments_unless_the_code_passes_a_new_one() {
         let new = Worker(&task, "v2");
         new.announce().await;
         let main = new.claim("main").await;
-        new.send(&main, "sync", json!({ "changed": ["draft"] })).await;
+        let changed = json!({ "step": "draft", "editable": ["prompt", "to"], "args": {} });
+        new.send(&main, "sync", json!({ "changed": [changed] })).await;
         let response = new.send(&main, "sync", draft(args)).await;
         let input = is_kept.then(|| json!({ "prompt": "a" }));
         assert_eq!(response["claims"][0]["input"], json!(input), "{response}");

@@ -17,7 +17,7 @@ APP = """
 import os, standfast as sf
 app = sf.App({url})
 
-@app.step
+@app.step(editable={editable})
 async def draft(prompt: str) -> str:
     if os.path.exists("outage"):
         raise sf.Permanent("the model is down")
@@ -76,7 +76,7 @@ class DevProject(unittest.TestCase):
 
     def save(self, file: str = "app.py", **changes: str) -> None:
         fields = {"url": "", "cron": "None", "name": "support", "inserted": "", "parent": "batch"}
-        fields |= {"prompt": "'Be kind'", "index": "0", "first": "", **changes}
+        fields |= {"prompt": "'Be kind'", "index": "0", "first": "", "editable": "[]", **changes}
         (self.folder / file).write_text(APP.format(**fields))
 
     def holds(self, reason: str, count: int) -> None:
@@ -141,7 +141,9 @@ class DevProject(unittest.TestCase):
         self.assertFalse((self.folder / "ran").exists())
         self.assertNotIn("support", self.cli("schedule", "list"))
 
-        self.assertIn("arguments of `draft`; old results: 2 calls", self.check(code=0, prompt="''"))
+        self.assertIn("in the step's `editable`", self.check(code=2, prompt="''"))
+        report = self.check(code=0, prompt="''", editable="['prompt']")
+        self.assertIn("arguments of `draft`; old results: 2 calls", report)
         self.assertIn("neither workers nor open tasks", self.check("--build=typo", code=1))
         self.assertIn("add --ignore support", self.check(code=2, name="assist", parent="many"))
         self.check("--ignore=support", "--ignore=batch", code=0, name="assist")
@@ -169,6 +171,18 @@ class DevProject(unittest.TestCase):
         for task in self.tasks:
             task.result(PATIENCE_SECONDS)
         self.assertEqual((self.folder / "ran").read_text(), "check check refund refund ")
+
+    def test_the_bulk_remedy_of_a_changed_argument_keeps_the_results(self) -> None:
+        self.save(prompt="'Be brief'")
+        self.holds("replay_mismatch", 2)
+        remedy = "answer keep --waiting replay_mismatch --step draft-1"
+        self.logged(f"`standfast {remedy}`")
+        self.cli(*remedy.split(), "--yes")
+        self.holds("replay_mismatch", 0)
+        self.cli("answer", "approve", "--waiting=approval", "--yes")
+        for task in self.tasks:
+            task.result(PATIENCE_SECONDS)
+        self.assertEqual((self.folder / "ran").read_text(), "refund refund ")
 
     def test_a_bulk_retry_leaves_other_tasks_and_says_why(self) -> None:
         (self.folder / "outage").touch()

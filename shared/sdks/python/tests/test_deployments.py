@@ -35,12 +35,13 @@ class Deployments(FunctionTest):
         code: Callable[[dict[str, Step]], Awaitable[Any]],
         payer: str = "refund",
         pinned: bool = False,
+        editable: Sequence[str] = ("value",),
     ) -> Worker:
         app = App(self.server.url, self.server.token, queue=self.queue, build=build)
         self.addCleanup(app.client.close)
 
         def define(name: str, **options: Any) -> Step:
-            async def run(value: Any) -> Any:
+            async def run(value: Any, currency: str = "JPY") -> Any:
                 if build == "failing":
                     raise ConnectionError("the model is down")
                 self.ran.append((build, name, value))
@@ -48,7 +49,7 @@ class Deployments(FunctionTest):
 
             return app.step(name=name, **options)(run)
 
-        steps = {name: define(name) for name in ("draft", "check")}
+        steps = {"draft": define("draft", editable=editable), "check": define("check")}
         steps["refund"] = define(payer, effect="irreversible", approval=True)
 
         @app.task(name="job", pinned=pinned)
@@ -89,7 +90,7 @@ class Deployments(FunctionTest):
 
             return code
 
-        old = self.deploy("v1", drafting("a"))
+        old = self.deploy("v1", drafting("a"), editable=())
         handle = self.start("refund-1")
         self.retire(old)
         self.deploy("v2", drafting("b"))
@@ -226,27 +227,46 @@ class Deployments(FunctionTest):
                 self.assertIn("changed on replay", self.mismatch(handle))
                 self.assertEqual(self.refunds(), [])
 
-    def test_a_call_that_was_moved_and_edited_does_not_get_the_result_of_another(self) -> None:
-        def drafting(*prompts: str) -> Any:
+    def test_only_editable_arguments_can_change(self) -> None:
+        def pricing(item: str, currency: str, fails: bool = False) -> Any:
             async def code(steps: dict[str, Step]) -> None:
-                for prompt in prompts:
-                    await steps["draft"](f"{prompt}: the order is late")
+                await steps["draft"](item, currency)
+                if fails:
+                    raise ValueError("the price is implausible")
                 await steps["refund"](5)
 
             return code
 
-        first = drafting("Summarize", "List risks")
-        for build, waits_for, changed in [
-            ("v1", "refund-1", drafting("List all risks", "Summarize briefly")),
-            ("failing", "draft-1", drafting("Sort by urgency", "Summarize briefly")),
+        currency = '`args.currency` was "JPY" and is now "USD"'
+        for build, waits_for, changed, editable, difference in [
+            ("v1", "refund-1", pricing("desk", "JPY"), (), '`args.value` was "lamp"'),
+            ("v1", "refund-1", pricing("desk", "USD"), ["value"], currency),
+            ("v1", "refund-1", pricing("desk", "USD", fails=True), ["value"], currency),
+            ("failing", "draft-1", pricing("desk", "USD"), ["value"], currency),
         ]:
-            with self.subTest(waits_for):
+            with self.subTest(waits_for=waits_for, editable=editable):
                 self.queue += "x"
-                old = self.deploy(build, first)
+                old = self.deploy(build, pricing("lamp", "JPY"))
                 handle = self.start(waits_for)
                 self.retire(old)
-                self.deploy("v2", changed)
-                self.assertIn("inserted or reordered", self.mismatch(handle))
+                self.deploy("v2", changed, editable=editable)
+                message = self.mismatch(handle)
+                self.assertIn(difference, message)
+                self.assertIn("`editable`, or run `standfast answer keep --waiting", message)
+                self.assertEqual(self.kept(handle), [])
+
+    def test_editable_is_refused_where_it_cannot_apply(self) -> None:
+        async def ask(prompt: str) -> None: ...
+
+        refused: list[tuple[Any, str]] = [
+            ({"editable": "prompt"}, "must be a list"),
+            ({"editable": ["promt"]}, r"lists 'promt', .* are \['prompt'\]"),
+            ({"editable": ["prompt"], "effect": "idempotent"}, "cannot be `editable`"),
+            ({"editable": ["prompt"], "approval": True}, "cannot be `editable`"),
+        ]
+        for options, message in refused:
+            with self.subTest(options), self.assertRaisesRegex(TypeError, message):
+                self.app.step(**options)(ask)
 
     def test_a_child_task_does_not_pay_without_a_check_inserted_into_its_parent(self) -> None:
         children: list[str] = []

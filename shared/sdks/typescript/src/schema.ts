@@ -2429,6 +2429,17 @@ export interface components {
             /** @description The reason to record in the task's history. At most 1 KiB. */
             reason?: string | null;
         };
+        /** @description A recorded call that the code has made with other arguments. */
+        ChangedCall: {
+            /** @description The new arguments of all other parameters. */
+            args?: unknown;
+            /** @description The parameters that may change. */
+            editable?: string[];
+            /** @description Whether it asks a model, so that its whole request may change. */
+            is_model_call?: boolean;
+            /** @description The call's ID. */
+            step: string;
+        };
         /** @description An artifact recorded in the history. A later round may have replaced it. */
         CheckpointArtifact: {
             /**
@@ -5580,10 +5591,6 @@ export interface components {
         SyncRequest: {
             /** @description The IDs of calls that have lost a race, and whose results the code has not read. */
             abandon?: string[];
-            /** @description With `changed`: by ID, the new arguments of those calls and of new calls that follow them. */
-            arguments?: {
-                [key: string]: unknown;
-            };
             /**
              * Format: int32
              * @description The function's attempt number.
@@ -5593,8 +5600,8 @@ export interface components {
             calls?: components["schemas"]["FunctionCall"][];
             /** @description The IDs of calls to cancel. */
             cancel?: string[];
-            /** @description The IDs of calls with `may_differ` that the code has made with other arguments. */
-            changed?: string[];
+            /** @description The calls with `may_differ` that the code has made with other arguments. */
+            changed?: components["schemas"]["ChangedCall"][];
             /** @description The names of the app's cleanup steps. Absent if the SDK cannot run a cleanup. */
             cleanup?: string[] | null;
             /** @description Cancels waiting calls, because the code has returned. */

@@ -12,7 +12,7 @@ import { until } from "./rig.js";
 
 const rig = new FunctionRig();
 
-type Step = <T>(value: T) => Promise<T>;
+type Step = <T>(value: T, others?: object) => Promise<T>;
 type Code = (steps: Record<"draft" | "check" | "refund", Step>) => Promise<unknown>;
 
 let queues = 0;
@@ -23,6 +23,7 @@ class Deployment {
   /** The build, step and argument of each run of a step. */
   readonly ran: [string, string, unknown][] = [];
   pinned = false;
+  editable = ["value"];
 
   get refunds(): unknown[] {
     return this.ran.filter(([, name]) => name !== "draft" && name !== "check");
@@ -37,10 +38,11 @@ class Deployment {
         return value;
       };
       const step = app.step(name, run, options);
-      return ((value) => step({ value })) as Step;
+      return ((value, others) => step({ value, ...others })) as Step;
     };
     const refund = define(payer, { effect: "irreversible", approval: true });
-    const steps = { draft: define("draft"), check: define("check"), refund };
+    const draft = define("draft", { editable: this.editable });
+    const steps = { draft, check: define("check"), refund };
     app.task("job", () => code(steps), { queue: this.queue, pinned: this.pinned });
     const stop = rig.serve(app, { queues: [this.queue] });
     await until(async () => {
@@ -120,22 +122,55 @@ test.each(["xab", "axb", "bc", "ba"])("the calls %s do not get the results of ab
   expect(site.refunds).toEqual([]);
 });
 
+const CURRENCY = '`args.currency` was "JPY" and is now "USD"';
+
 test.each([
-  ["v1", "refund-1", "List all risks"],
-  ["failing", "draft-1", "Sort by urgency"],
-])("an edited call on %s does not get the result of another", async (build, waitsFor, first) => {
-  const drafting =
-    (...prompts: string[]): Code =>
+  ["v1", "refund-1", [], '`args.value` was "lamp"', false],
+  ["v1", "refund-1", ["currency"], '`args.value` was "lamp"', false],
+  ["v1", "refund-1", ["value"], CURRENCY, true],
+  ["failing", "draft-1", ["value"], CURRENCY, false],
+])("on %s at %s, only %j can change", async (build, waitsFor, editable, difference, fails) => {
+  const pricing =
+    (item: string, currency: string): Code =>
     async ({ draft, refund }) => {
-      for (const prompt of prompts) await draft(`${prompt}: the order is late`);
+      await draft(item, { currency });
+      if (fails && item === "desk") throw new Error("the price is implausible");
       await refund(5);
     };
-  const site = new Deployment();
-  const stop = await site.deploy(build, drafting("Summarize", "List risks"));
+  const site = Object.assign(new Deployment(), { editable });
+  const stop = await site.deploy(build, pricing("lamp", "JPY"));
   const task = await site.start(waitsFor);
   await stop();
-  await site.deploy("v2", drafting(first, "Summarize briefly"));
-  expect((await rig.held(task.id, "main")).hold.message).toContain("inserted or reordered");
+  await site.deploy("v2", pricing("desk", "USD"));
+  const { message } = (await rig.held(task.id, "main")).hold;
+  expect(message).toContain(difference);
+  expect(message).toContain("`editable`, or run `standfast answer keep --waiting");
+  expect(site.ran.filter(([build]) => build === "v2")).toEqual([]);
+});
+
+test("a deployment can make a field editable as it changes that field's type", async () => {
+  const drafting =
+    (value: unknown): Code =>
+    async ({ draft, refund }) => {
+      await draft(value, { at: new Date(0) });
+      return refund(5);
+    };
+  const site = Object.assign(new Deployment(), { editable: [] as string[] });
+  const stop = await site.deploy("v1", drafting("soon"));
+  const task = await site.start("refund-1");
+  await stop();
+  site.editable = ["value"];
+  await site.deploy("v2", drafting(new Date(1)));
+  await rig.answer(task.id, "refund-1", "approve");
+  expect(await rig.result(task)).toBe(5);
+});
+
+test.each<[object, string]>([
+  [{ editable: "prompt" }, "expected an array"],
+  [{ editable: ["prompt"], effect: "idempotent" }, "cannot have it"],
+  [{ editable: ["prompt"], approval: true }, "cannot have it"],
+])("%j is refused", (options, message) => {
+  expect(() => new App().step("ask", () => {}, options)).toThrow(message);
 });
 
 test("an open call finishes with its recorded prompt", async () => {

@@ -43,7 +43,7 @@ def define(change: str) -> None:
         record("refund", order.id)
 
     write.__annotations__["order"] = pay.__annotations__["order"] = model
-    draft = app.step(name=f"draft_{change}")(write)
+    draft = app.step(name=f"draft_{change}", editable=["prompt"])(write)
     name = "pay_back" if is_changed and change == "renamed" else f"refund_{change}"
     refund = app.step(name=name, effect="irreversible", approval=True)(pay)
 

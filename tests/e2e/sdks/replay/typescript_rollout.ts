@@ -19,7 +19,9 @@ const check = app.step("check", (order: Order) => record("check", order));
 
 for (const change of ["patched", "field", "prompt", "inserted", "renamed"]) {
   const has = (name: string) => name === change && changes.includes(name);
-  const draft = app.step(`draft_${change}`, ({ prompt }: Order & { prompt: string }) => prompt);
+  const draft = app.step(`draft_${change}`, ({ prompt }: Order & { prompt: string }) => prompt, {
+    editable: ["prompt"],
+  });
   const refund = app.step(
     has("renamed") ? "pay_back" : `refund_${change}`,
     (order: Order) => record("refund", order),

@@ -11,7 +11,7 @@ use standfast_domain::ids::{HandlerName, StepId, TaskId};
 use standfast_domain::plan::definition::{Definitions, HandlerSet};
 use standfast_domain::queries::journal::{CallIdentity, describe_calls};
 use standfast_domain::rules::functions::{
-    CALLS_MAX, ChangedCalls, Cleanup, FunctionAction, FunctionRequest, SdkSupport, read_publication,
+    CALLS_MAX, ChangedCall, Cleanup, FunctionAction, FunctionRequest, SdkSupport, read_publication,
 };
 use standfast_domain::state::record::{
     Call, CallKind as Kind, ContinueOptions, Covered, Runtime, TurnCall,
@@ -176,7 +176,6 @@ pub(super) fn other_action(request: &SyncRequest) -> Result<Option<FunctionActio
         ("/abandon", request.abandon.len()),
         ("/changed", changed.len()),
         ("/unread", request.unread.len()),
-        ("/arguments", request.arguments.len()),
     ];
     if let Some((field, found)) = lengths.into_iter().find(|(_, length)| *length > CALLS_MAX) {
         return Err(bad_parameter(field, format!("expected at most {CALLS_MAX}, found {found}")));
@@ -184,18 +183,23 @@ pub(super) fn other_action(request: &SyncRequest) -> Result<Option<FunctionActio
     let ids = |pointer, ids: &[String]| {
         ids.iter().map(|id| step_id(pointer, id)).collect::<Result<Vec<_>, _>>()
     };
-    let (cancel, changed) = (ids("/cancel", cancel)?, ids("/changed", changed)?);
+    let cancel = ids("/cancel", cancel)?;
     let abandon = ids("/abandon", &request.abandon)?;
-    let arguments = request.arguments.iter();
-    let arguments = arguments.map(|(id, it)| Ok((step_id("/arguments", id)?, it.clone())));
-    let arguments = arguments.collect::<Result<_, ApiError>>()?;
+    let changed = changed.iter().map(|call| {
+        Ok(ChangedCall {
+            step: step_id("/changed", &call.step)?,
+            is_model_call: call.is_model_call,
+            editable: call.editable.clone(),
+            args: call.args.clone(),
+        })
+    });
+    let changed = changed.collect::<Result<Vec<_>, ApiError>>()?;
     let missing = missing.as_ref().map(|id| step_id("/missing", id)).transpose()?;
     let instead = request.instead.as_ref().map(|id| step_id("/instead", id)).transpose()?;
     let actions = [
         (!cancel.is_empty()).then_some(FunctionAction::Cancel(cancel)),
         (!abandon.is_empty()).then_some(FunctionAction::Abandon(abandon)),
-        (!changed.is_empty())
-            .then_some(FunctionAction::Changed(ChangedCalls { calls: changed, arguments })),
+        (!changed.is_empty()).then_some(FunctionAction::Changed(changed)),
         wake.then_some(FunctionAction::Wake),
         close.then_some(FunctionAction::Close),
         suspend.then_some(FunctionAction::Suspend(*from)),

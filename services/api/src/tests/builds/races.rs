@@ -39,7 +39,8 @@ async fn a_call_inserted_before_it_leaves_the_task_to_the_old_build() {
 
 #[tokio::test]
 async fn a_build_that_makes_it_again_receives_its_result() {
-    for (first, prompt) in [(json!({}), "a"), (json!({ "changed": ["draft"] }), "b")] {
+    let changed = json!({ "changed": [{ "step": "draft", "editable": ["prompt"], "args": {} }] });
+    for (first, prompt) in [(json!({}), "a"), (changed, "b")] {
         let (task, main) = overtaken(first).await;
         let new = Worker(&task, "v2");
         let response = new.send(&main, "sync", json!({ "calls": [draft(prompt)] })).await;

@@ -32,13 +32,36 @@ pub(super) fn changed(
     input: &Value,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    let found = difference("args", Some(&*view.defined_input(view.definition(id)?)?), Some(input));
-    // The new arguments are not stored, so readers could not mask them.
-    let is_sensitive = view.header()?.sensitive_in.is_some();
-    let found = found.map(|it| if is_sensitive { "its arguments differ".to_owned() } else { it });
-    let found = found.unwrap_or_else(|| "its target or prompt differs".to_owned());
-    let problem = format!("changed on replay: {found}");
+    let problem = describe_change(view, &*view.defined_input(view.definition(id)?)?, input)?;
     hand_back(view, function, claim, id, incompatibility(claim, problem), given)
+}
+
+/// Ends an attempt that has changed arguments which are not editable.
+pub(super) fn not_editable(
+    view: &View,
+    function: &Definition,
+    claim: &Claim,
+    id: &StepId,
+    old: &Value,
+    new: &Value,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let problem = format!(
+        "{}. If the recorded result still holds, list the parameter in the step's `editable`, or \
+         run `standfast answer keep --waiting replay_mismatch --step {id}`",
+        describe_change(view, old, new)?
+    );
+    hand_back(view, function, claim, id, incompatibility(claim, problem), given)
+}
+
+fn describe_change(view: &View, old: &Value, new: &Value) -> Result<String, DecideError> {
+    let found = match difference("args", Some(old), Some(new)) {
+        // The new arguments are not stored, so readers could not mask them.
+        Some(_) if view.header()?.sensitive_in.is_some() => "its arguments differ".to_owned(),
+        Some(found) => found,
+        None => "its target or prompt differs".to_owned(),
+    };
+    Ok(format!("changed on replay: {found}"))
 }
 
 /// Ends an attempt that did not repeat a call, and may have made another one `instead`.
@@ -83,22 +106,6 @@ pub(super) fn inserted(
     }
     let found = incompatibility(claim, format!("{NOT_REPEATED}; it made `{new}`"));
     hand_back(view, function, claim, call, Incompatibility { is_open_call, ..found }, given)
-}
-
-/// Ends an attempt that seems to make a recorded call, edited, under the ID `place`.
-pub(super) fn moved(
-    view: &View,
-    function: &Definition,
-    claim: &Claim,
-    call: &StepId,
-    place: &StepId,
-    given: &DecisionContext,
-) -> Result<Decision, DecideError> {
-    let problem = format!(
-        "changed on replay, and its old arguments resemble the new ones of `{place}`, so calls \
-         seem to have been inserted or reordered"
-    );
-    hand_back(view, function, claim, call, incompatibility(claim, problem), given)
 }
 
 /// Ends the attempt of a build that cannot replay the parent task.

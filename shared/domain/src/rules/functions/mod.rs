@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 use self::adoption::Progress;
 pub use self::calls::{CALLS_MAX, NewCall};
-pub use self::changed_calls::ChangedCalls;
+pub use self::changed_calls::ChangedCall;
 pub use self::cleanup::Cleanup;
 use self::connected::ConnectedBuilds;
 pub use self::publications::read_publication;
@@ -95,7 +95,7 @@ pub enum FunctionAction {
     /// Like `Missing`, because the code has raised this error.
     Raised(StepId, String),
     /// Reports the calls whose results the code uses for other arguments.
-    Changed(ChangedCalls),
+    Changed(Vec<ChangedCall>),
     /// Ends the suspension that ended this attempt, because the code has continued.
     Wake,
 }

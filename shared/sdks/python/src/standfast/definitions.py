@@ -163,11 +163,17 @@ class Step(_Definition[P, R]):
     def __init__(self, app: App, handler: DefinedStep, options: Json) -> None:
         super().__init__(app, handler, {})
         self._configure(handler.checked(options))
+        if options.get("editable") and effect_of(self._fields) != "none":
+            raise TypeError(
+                f"step {self.name} has an `effect` or `approval`, so its arguments cannot be "
+                "`editable`; guard a change to them with `patched`"
+            )
 
     def _configure(self, options: Json) -> None:
         self._options, self._fields = options, step_fields(options)
         if self._handler.is_cleanup:
             check_cleanup(self.name, self._fields)
+        self._handler.check_parameters("editable", options.get("editable", ()))
         if self._handler.is_of_task:
             self._refuse_guards()
         if options.get("approval") is not None:
@@ -239,6 +245,7 @@ class Step(_Definition[P, R]):
             call.local = handler
         call.is_cleanup = self._handler.is_cleanup
         call.is_interruptible = self._options.get("interruptible", False)
+        call.editable = self._options.get("editable", ())
         return call
 
     def _as_step(self) -> Json:

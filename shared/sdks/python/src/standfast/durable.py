@@ -304,6 +304,7 @@ def call(
     step = {"uses": handler, "args": given, **step_fields(options)}
     named = Call(handler, handler, given, step, external_decoder(result_type))
     named.is_interruptible = bool(options.get("interruptible"))
+    named.editable = options.get("editable", ())
     return _make(named)
 
 

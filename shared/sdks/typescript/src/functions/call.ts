@@ -65,6 +65,8 @@ export interface CallSpec {
   needsRoot?: true;
   /** Whether cancelling the call also ends its running attempt. */
   isInterruptible?: boolean | undefined;
+  /** The fields of `args` that a deployment may change. */
+  editable?: readonly string[] | undefined;
   /** Whether the call still runs after its task was cancelled or has failed. */
   isCleanup?: boolean | undefined;
   signal?: AbortSignal | undefined;
@@ -138,6 +140,11 @@ export class Call {
   /** Whether the call does no work, so that nothing is lost if it is dropped. */
   get isWait(): boolean {
     return this.spec.kind === "value" || ["timer", "signal"].includes(this.spec.step.uses ?? "");
+  }
+
+  /** Whether it asks a model through an adapter, so that a deployment may change its request. */
+  get isModelCall(): boolean {
+    return this.spec.target.startsWith("model:");
   }
 
   /** Whether it may wait for an approval. A lease, which workers cannot see, can require one. */

@@ -1,31 +1,31 @@
-// Lets a new build use a recorded result although the call's arguments have changed.
+// Reports the calls that a new build makes with other arguments than those of their records.
+//
+// The code receives their results at once. Before it can act on them, the server compares the
+// arguments, and ends the attempt unless only editable ones have changed.
 
+import { decodeSnapshot } from "../codec.js";
 import type { Call } from "./call.js";
 import { stemOf } from "./identity.js";
-import { BATCH_MAX, type Description, type SyncRequest } from "./protocol.js";
+import { BATCH_MAX, type ChangedCall, type Description } from "./protocol.js";
 import { Trace } from "./recorded.js";
+import { sizeOf } from "./sharing.js";
 
-/** The size of the changed arguments that one replay sends. A loop's later calls add little. */
-const COMPARED_BYTES_MAX = 2 << 20;
+/** A report takes no further call that would make it larger than this. */
+const REPORT_BYTES_MAX = 1 << 20;
 
 /** The calls that other builds have recorded, and those that this code makes differently. */
 export class ChangedCalls {
   /** A call that has taken the result of a later one, because it was inserted before that. */
   inserted: Call | undefined;
+  /** Whether an unreported call has nothing editable, so that the replay is about to end. */
+  isUrgent = false;
 
   private readonly builds = new Map<string, string>();
   private readonly recorded = new Set<string>();
   private readonly open = new Map<string, Description>();
   /** The changed calls by their recorded arguments. */
   private readonly displaced = new Map<string, Call>();
-  /** The changed calls that the server has yet to be told about, and new ones to compare. */
-  private readonly unreported: Call[] = [];
-  /** The latest changed call of each step, until a new call of that step follows it. */
-  private readonly latest = new Map<string, Call>();
-  private readonly kept = new Set<Call>();
-  /** The calls whose arguments are sent with their report. */
-  private readonly compared = new Set<Call>();
-  private room = COMPARED_BYTES_MAX;
+  private readonly unreported: ChangedCall[] = [];
 
   note(id: string, description: Description): void {
     const { fingerprint, other_build } = description;
@@ -45,11 +45,10 @@ export class ChangedCalls {
     const isOrdered = !call.trace.isUnordered && !Trace.parse(entry.hint).isUnordered;
     // These arguments belong to another entry, so calls were inserted, removed or reordered.
     const isShifted = this.recorded.has([entry.other_build, call.stem, call.fingerprint].join(" "));
-    if (!entry.may_differ || !isOrdered || isShifted) return false;
+    if (!entry.may_differ || call.isWait || !isOrdered || isShifted) return false;
     this.displaced.set(`${call.stem} ${entry.fingerprint}`, call);
-    this.latest.set(call.stem, call);
-    this.kept.add(call);
-    this.add(call);
+    this.unreported.push(reportOf(call));
+    this.isUrgent ||= !call.isModelCall && !call.spec.editable?.length;
     return true;
   }
 
@@ -65,31 +64,27 @@ export class ChangedCalls {
   checkNew(call: Call): void {
     if (this.displaced.size === 0) return;
     this.inserted ??= this.displaced.get(`${call.stem} ${call.fingerprint}`);
-    const latest = this.latest.get(call.stem);
-    this.latest.delete(call.stem);
-    if (!latest || !this.compared.has(latest)) return;
-    if (!this.unreported.includes(latest)) this.unreported.push(latest);
-    this.add(call);
   }
 
-  /** Returns a request with the next calls. The server compares those of the same step. */
-  nextReport(): Pick<SyncRequest, "changed" | "arguments"> | undefined {
+  nextReport(): { changed: ChangedCall[] } | undefined {
     const { unreported } = this;
     if (unreported.length === 0) return undefined;
-    unreported.sort((a, b) => Number(a.stem > b.stem) - Number(a.stem < b.stem));
-    const calls = unreported.slice(0, BATCH_MAX);
-    // Batches overlap, so that neighbours are always compared.
-    unreported.splice(0, unreported.length > BATCH_MAX ? BATCH_MAX - 1 : BATCH_MAX);
-    const changed = calls.filter((call) => this.kept.has(call)).map((call) => call.id);
-    const compared = calls.filter((call) => this.compared.has(call));
-    const entries = compared.map((call) => [call.id, call.spec.args]);
-    return changed.length > 0 ? { changed, arguments: Object.fromEntries(entries) } : undefined;
+    let bytes = 0;
+    const end = unreported.findIndex((call, index) => {
+      bytes += sizeOf(call);
+      return index === BATCH_MAX || (index > 0 && bytes > REPORT_BYTES_MAX);
+    });
+    this.isUrgent &&= end >= 0;
+    return { changed: unreported.splice(0, end < 0 ? unreported.length : end) };
   }
+}
 
-  private add(call: Call): void {
-    this.unreported.push(call);
-    if (!call.spec.isHandler || call.bytes > this.room) return;
-    this.room -= call.bytes;
-    this.compared.add(call);
-  }
+function reportOf({ id: step, spec, isModelCall }: Call): ChangedCall {
+  if (isModelCall) return { step, is_model_call: true };
+  const args = spec.args ? decodeSnapshot(spec.args) : null;
+  if (!spec.editable?.length || Array.isArray(args) || args !== Object(args)) return { step, args };
+  // The table of types also describes the editable fields.
+  const editable = [...spec.editable, "$types"];
+  const fixed = Object.entries(args as object).filter(([name]) => !editable.includes(name));
+  return { step, editable, args: Object.fromEntries(fixed) };
 }

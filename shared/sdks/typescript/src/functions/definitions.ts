@@ -5,7 +5,7 @@ import type { KeptSignalOptions, Key } from "../client/messages.js";
 import { type Decoded, type Exact, Snapshot } from "../codec.js";
 import type { ConversationSettings } from "../conversations/definition.js";
 import { EncodingError, Permanent } from "../errors.js";
-import { callOptions } from "../floor.js";
+import { callOptions, effectOf } from "../floor.js";
 import { type RootFlow, type ScheduleOptions, STEP_FLOW, type StepFlow } from "../flow.js";
 import type { Handler, HandlerDefinition } from "../handler.js";
 import { checkOptions } from "../options.js";
@@ -98,6 +98,12 @@ export interface StepOptions<Output = never> extends StepFieldOptions {
   throwOnFailure?: boolean;
   /** Stops the running step when its caller cancels it. A step with an `effect` still finishes. */
   interruptible?: boolean;
+  /**
+   * The fields of the input that a deployment may change, such as `["prompt"]`. A call that an open
+   * task has already made keeps its old input and result. Any other change needs the old build. A
+   * step with an `effect` or `approval` has none.
+   */
+  editable?: readonly string[];
 }
 
 export interface StepDefinitionOptions<Output = never> extends StepOptions<Output> {
@@ -321,7 +327,7 @@ export const TASK_OPTIONS = [
   ...STEP_FLOW,
   ...PLAN_OPTIONS,
 ];
-export const CALL_OPTIONS = [...STEP_OPTIONS, "throwOnFailure", "interruptible"];
+export const CALL_OPTIONS = [...STEP_OPTIONS, "throwOnFailure", "interruptible", "editable"];
 const SCHEDULE_OPTIONS = ["cron", "every", "timezone", "overlap", "catch_up", "jitter", "input"];
 
 const VALUE_OPTIONS = ["input", "output"];
@@ -377,6 +383,12 @@ export function splitCleanup(all: StepDefinitionOptions): {
   const { cleanup = false, ...options } = all;
   checkFlag("cleanup", cleanup);
   if (cleanup) checkCleanup(options);
+  if (options.editable?.length && (options.approval || effectOf(options) !== "none")) {
+    throw new TypeError(
+      "editable: a step with an `effect` or `approval` cannot have it; guard a change to its " +
+        "input with patched()",
+    );
+  }
   return { options, isCleanup: cleanup };
 }
 
@@ -399,8 +411,11 @@ export function stepFields(options: StepOptions): Record<string, unknown> {
     );
   }
   checkOptions(options, CALL_OPTIONS);
-  const { undo, throwOnFailure, interruptible = false, ...rest } = options;
+  const { undo, throwOnFailure, interruptible = false, editable = [], ...rest } = options;
   checkFlag("interruptible", interruptible);
+  if (!Array.isArray(editable) || editable.some((name) => typeof name !== "string")) {
+    throw new TypeError('editable: expected an array such as ["prompt"]');
+  }
   const fields = expandAll(rest);
   if (throwOnFailure) fields.on_failure = "continue";
   if (!undo) return fields;

@@ -213,6 +213,8 @@ export class Driver implements Runner {
     const { ending, calls, cleanup } = execution;
     const { inserted } = calls.changes;
     if (inserted) return this.reportMismatch(inserted.id, inserted);
+    const urgent = (calls.changes.isUrgent || ending) && calls.changes.nextReport();
+    if (urgent) return this.sync(urgent);
     const unmade = ending && "error" in ending && this.callOfOtherBuild();
     if (unmade) {
       const { type, message, stack } = describe(ending.error);
@@ -246,7 +248,7 @@ export class Driver implements Runner {
     if (this.isBehind || this.completions.size > 0) return this.sync({});
     if (calls.unmatched.size > 0) return this.matchOpenCalls();
     stalledReplays.delete(this);
-    const report = cleanup ? undefined : calls.changes.nextReport();
+    const report = calls.changes.nextReport();
     if (report) return this.sync(report);
     const cancelling = this.cancel();
     if (cancelling) return cancelling;

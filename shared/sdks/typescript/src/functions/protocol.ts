@@ -97,12 +97,12 @@ export interface SyncRequest {
   error?: string;
   /** With `missing`: a new call, if the code is waiting for no recorded one. */
   instead?: string;
-  /** The entries with `may_differ` that the code has received for other arguments. */
-  changed?: string[];
-  /** By ID, their new arguments, and those of new calls that follow them. */
-  arguments?: Record<string, unknown>;
+  /** The calls with `may_differ` that the code has made with other arguments. */
+  changed?: ChangedCall[];
   describe?: true;
 }
+
+export type ChangedCall = Schemas["ChangedCall"];
 
 export interface SyncResponse {
   status: "running" | "suspended" | "ended";

@@ -63,7 +63,8 @@ export function call<T = unknown>(
     const args = isForeign
       ? new Snapshot(input, `${name}.input`)
       : encodeInput(name, input, execution.runtime);
-    const control = { isCleanup, isInterruptible: options.interruptible, signal };
+    const { editable, interruptible: isInterruptible } = options;
+    const control = { isCleanup, isInterruptible, editable, signal };
     return { ...stepSpec(callee, options, execution), args, isForeign, ...control };
   });
 }
@@ -205,8 +206,8 @@ function namedStep(name: string, guard: string): string {
 function inline({ name, options = {} }: Callee, body: Handler): CallSpec {
   const uses = /^[A-Za-z0-9][\w.-]{0,63}$/.test(name) && !BUILT_IN.has(name) ? name : "inline";
   const step = { uses, ...stepFields(options) };
-  const isInterruptible = options.interruptible;
-  return { name, target: `inline:${name}`, kind: "inline", step, body, isInterruptible };
+  const { editable, interruptible: isInterruptible } = options;
+  return { name, target: `inline:${name}`, kind: "inline", step, body, isInterruptible, editable };
 }
 
 function stepCall<T>(callee: string, spec: (execution: Execution) => CallSpec): Promise<T> {

@@ -254,7 +254,7 @@ impl State {
             }
             ("compatible", None) => {
                 let changed = trial.request.requests.iter().flat_map(|it| &it.changed);
-                self.report.add_compatible(&trial.function, changed);
+                self.report.add_compatible(&trial.function, changed.map(|it| &it.step));
             }
             (_, None) => {}
         }

@@ -270,7 +270,7 @@ class Run:
 
         shown = {"model": models[0].name, **self._shown}
         call = _inline(id, MODEL, [id, self._prompt], shown, fields)
-        call.is_interruptible = options.get("interruptible", True)
+        call.is_interruptible, call.is_model_call = options.get("interruptible", True), True
         output = await _run_step(call, body)
         if parts is not None and (counted := counted_tokens(output)):
             self._counted[models] = parts, counted

@@ -90,6 +90,14 @@ class DefinedStep(StepHandler):
             ]
         super()._bind(parameters)
 
+    def check_parameters(self, option: str, names: Iterable[str]) -> None:
+        known = self.signature.parameters
+        if not self._rest and (unknown := [name for name in names if name not in known]):
+            raise TypeError(
+                f"`{option}` lists {unknown[0]!r}, but the parameters of step {self.name} are "
+                f"{list(known)}"
+            )
+
     def split(
         self, args: tuple[Any, ...], kwargs: Mapping[str, Any], wrapper: FrameType | None = None
     ) -> tuple[Json, dict[str, Any]]:

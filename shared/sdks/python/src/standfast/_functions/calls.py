@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from .._codec import dumps
@@ -85,6 +85,9 @@ class Call:
         self.fields: Json = {}
         #: Whether cancelling the call also ends its running attempt.
         self.is_interruptible = False
+        #: What a deployment may change: these parameters, or the whole request to a model.
+        self.editable: Sequence[str] = ()
+        self.is_model_call = False
         #: Whether the call can be made after the task was cancelled or has failed.
         self.is_cleanup = False
         #: The handler of a local call, which has the caller's context variables.

@@ -197,7 +197,7 @@ class Driver:
 
     async def _advance(self) -> Returned | None:
         """Takes the most urgent action. Returns the outcome once the attempt can complete."""
-        code = self.code
+        code, changes = self.code, self.code.replay.changes
         await code.idle()
         if code.runtime < Since.HINTS and code.entries and not code.returned:
             await self._pacing.finish_short_waits()
@@ -223,8 +223,10 @@ class Driver:
             pass
         elif self._ended:
             self._collect()
-        elif inserted := code.replay.changes.inserted:
+        elif inserted := changes.inserted:
             self._delivery.report(inserted.id, inserted)
+        elif changes.is_urgent or (changes.unreported and code.returned):
+            await self._sync(changes.next_report(BATCH_CALLS_MAX, BATCH_BYTES))
         elif code.returned and code.returned.error:
             self._delivery.check_failure(code.returned.error)
             self._delivery.match_records()  # To cancel a call whose timeout has ended the code.
@@ -247,9 +249,8 @@ class Driver:
             await self._sync({})
         elif code.is_catching_up or code.replay.unmatched:
             await self._delivery.match_open_calls()
-        elif code.replay.changes.unreported and not code.cleanup:
-            if report := code.replay.changes.next_report(BATCH_CALLS_MAX):
-                await self._sync(report)
+        elif changes.unreported:
+            await self._sync(changes.next_report(BATCH_CALLS_MAX, BATCH_BYTES))
         elif event := self._due_event():
             self._fire(event)
         elif code.cancelled:

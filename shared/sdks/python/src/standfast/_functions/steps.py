@@ -27,6 +27,7 @@ def step_fields(options: Mapping[str, Any]) -> Json:
     check_options(options, StepOptions)
     fields = expand_step(options)
     check_flag("interruptible", fields.pop("interruptible", False))
+    _check_editable(fields.pop("editable", ()))
     if fields.pop("raise_on_failure", False):
         fields["on_failure"] = "continue"
     if "undo" in fields:
@@ -42,6 +43,11 @@ def step_fields(options: Mapping[str, Any]) -> Json:
 def check_flag(name: str, value: object) -> None:
     if not isinstance(value, bool):
         raise TypeError(f"`{name}` must be True or False, not {value!r:.80}")
+
+
+def _check_editable(names: object) -> None:
+    if not isinstance(names, (list, tuple)) or not all(isinstance(it, str) for it in names):
+        raise TypeError(f'`editable` must be a list such as ["prompt"], not {names!r:.80}')
 
 
 def check_cleanup(name: str, fields: Json) -> None:

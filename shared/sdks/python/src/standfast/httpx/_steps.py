@@ -107,6 +107,7 @@ class RequestStep:
         # A replay tells calls with one identity apart by the values that their closures capture.
         call.closure = InlineHandler(functools.partial(send, _digest(http)), uses)
         call.is_interruptible = self._options.get("interruptible", bool(request.api))
+        call.is_model_call = bool(request.api)
         return call
 
     def _fields(self) -> Json:

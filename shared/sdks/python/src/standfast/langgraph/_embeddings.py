@@ -66,7 +66,7 @@ class _Request:
         slot = await Journal.current().slot("embedding", request=repr(self._texts))
         fields = step_fields({"retry": MODEL_ATTEMPTS, "raise_on_failure": True})
         call = inline(MODEL, [slot.id, self._texts], {"model": self._name}, fields)
-        call.is_interruptible = True
+        call.is_interruptible = call.is_model_call = True
         try:
             return await slot.step(call, self._attempt)
         except CallError as failure:

@@ -222,6 +222,7 @@ class _UnitCall:
         unit = self._unit
         call = inline(uses, slot.id if unit.args is None else unit.args, unit.args, self._fields)
         call.is_interruptible = unit.options.get("interruptible", False)
+        call.editable = unit.options.get("editable", ())
         execution, context = self._execution, self._context
         is_approved = needs_approval(call.step) or unit.reviewed is not None
         if is_approved or self._has_effect:

@@ -234,6 +234,10 @@ class StepOptions(_StepFields, total=False):
     #: Stop the running step when its caller cancels it or the task returns. A step with an effect
     #: still finishes. Agent adapters set this on model calls, unless their options turn it off.
     interruptible: bool
+    #: The parameters that a deployment may change, such as `["prompt"]`. A call that an open task
+    #: has already made keeps its old arguments and result. Any other change needs the old build.
+    #: A step with an `effect` or `approval` has none.
+    editable: Sequence[str]
 
 
 class AcceptanceOptions(TypedDict, total=False):
