@@ -3,6 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { type ConfirmChannel, type ConsumeMessage, connect } from "amqplib";
 import { type SendSignalOptions, signalFields } from "./client/messages.js";
+import { refuseInTask } from "./client/outside-tasks.js";
 import { outputOf, type ResultOptions, type Waiter, waitFor } from "./client/waiting.js";
 import { decode, encode } from "./codec.js";
 import { ApiError, ConfigurationError, Unreachable } from "./errors.js";
@@ -221,6 +222,7 @@ export class AmqpPublisher {
 
   /** Publishes until the broker has confirmed the message and any reply has arrived. */
   private send(kind: keyof Messages, message: object, delivery: Delivery): Promise<Buffer> {
+    refuseInTask();
     const { id, wantsReply, resultTo, correlationId = randomUUID() } = delivery;
     const content = Buffer.from(encode(message, kind === "submit" ? "plan" : kind));
     const token = this.#token;

@@ -23,6 +23,7 @@ try:
 except ImportError as error:
     raise ImportError(f"standfast.amqp needs pika: {install_command('amqp')}") from error
 
+from ._client.connections import refuse_in_task
 from ._client.continuations import successor
 from ._client.delegating import resolve
 from ._client.message_ids import message_id
@@ -228,6 +229,7 @@ class AmqpPublisher:
         )
 
     def _send(self, routing_key: str, body: Json, properties: Any) -> Json:
+        refuse_in_task()
         reply = block_on(self._session().publish(routing_key, dumps(body), properties))
         if reply is None:
             return {"message_id": properties.message_id}
@@ -259,6 +261,7 @@ class AmqpTaskHandle(Generic[R]):
 
         A result above 256 KiB raises `ApiError`. Read it with `client.task(id).result()`.
         """
+        refuse_in_task()
         message = block_on(self._receive(seconds(timeout)))
         if message is None:
             raise timed_out(self.id, seconds(timeout))

@@ -12,7 +12,7 @@ from typing_extensions import Self, Unpack
 
 from ._client.conversations import Mailbox
 from ._client.delegating import binds_at_call
-from ._client.message_ids import message_id, refuse_in_task
+from ._client.message_ids import message_id
 from ._client.operations import Operations
 from ._client.plans import function_fields
 from ._client.results import output_of
@@ -244,7 +244,6 @@ class Conversation(Generic[S, M, R]):
         return bound
 
     def _mailbox(self, key: Key) -> Mailbox:
-        refuse_in_task()
         return Mailbox(self._operations(), self.name, key, self._owner)
 
     def _state(self, found: Json) -> S:

@@ -27,14 +27,15 @@ import { type ActingOptions, delegationOf, idOf } from "../tenancy.js";
 import { activeTraceparent } from "../tracing.js";
 import type { Address } from "../transport/address.js";
 import { download } from "../transport/artifacts.js";
-import { type Call, Http, LONG_POLL_MS } from "../transport/http.js";
+import { type Call, LONG_POLL_MS } from "../transport/http.js";
 import { PATIENCE_MS } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
 import { encodePlain } from "../values/pack.js";
 import type { Cost } from "../worker/costs.js";
 import { type Connection, Connections, type Filter } from "./connection.js";
 import { type Held, StartingTask, TaskHandle } from "./handle.js";
-import { type Key, keyOf, refuseInTask, type SendSignalOptions, signalFields } from "./messages.js";
+import { type Key, keyOf, type SendSignalOptions, signalFields } from "./messages.js";
+import { ClientHttp } from "./outside-tasks.js";
 import { sum } from "./reports.js";
 import { Routes } from "./routes.js";
 import { readStream, type StreamEvent, type StreamOptions } from "./stream.js";
@@ -74,7 +75,8 @@ export class Client extends Routes {
     super();
     checkOptions(options, CLIENT_OPTIONS);
     const patienceMs = options.patienceMs ?? PATIENCE_MS;
-    this.connections = new Connections(this, new Http(options), patienceMs, delegationOf(options));
+    const http = new ClientHttp(options);
+    this.connections = new Connections(this, http, patienceMs, delegationOf(options));
   }
 
   /** @internal It depends on the caller's context, so read it before a generator's body runs. */
@@ -134,7 +136,6 @@ export class Client extends Routes {
     options: StartOrSignalOptions<[T] extends [TaskDefinition<infer Input>] ? Input : object> = {},
   ): StartingTask<FunctionResult<T>> {
     return this.starting(async () => {
-      refuseInTask("startOrSignal");
       const { input, id, keep, to, ...rest } = options;
       const plan = functionPlan(task, input, rest);
       const start = { ...plan, idempotency_key: String(rest.key ?? "").trim() || undefined };

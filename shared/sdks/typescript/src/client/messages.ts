@@ -4,8 +4,7 @@ import { randomUUID } from "node:crypto";
 import { inspect } from "node:util";
 import { encode } from "../codec.js";
 import { shared } from "../copies.js";
-import { Permanent } from "../errors.js";
-import { activeAttempt, activeTask } from "../functions/context.js";
+import { activeAttempt } from "../functions/context.js";
 import { digest } from "../functions/identity.js";
 import { type Duration, durationOf } from "../functions/operations.js";
 import { checkOptions } from "../options.js";
@@ -65,13 +64,6 @@ export function messageId(
   return `step-${hash}-${count}`;
 }
 
-export function refuseInTask(callee: string): void {
-  if (!activeTask()) return;
-  throw new Permanent(
-    `every replay of a task would repeat ${callee}(); call it in app.step() or runStep()`,
-  );
-}
-
 /** Returns a signal as it is sent. */
 export function signalFields(
   name: string,
@@ -84,6 +76,5 @@ export function signalFields(
   const fields = { ...options, name, keep };
   if (keep === undefined && !start)
     return { ...fields, id: keyOf("id", id ?? `ts-${randomUUID()}`) };
-  refuseInTask("signal");
   return { ...fields, id: messageId(id, [name, key, to, payload], sender) };
 }

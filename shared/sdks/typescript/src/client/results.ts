@@ -4,6 +4,7 @@ import { ApiError, ResultTimeout } from "../errors.js";
 import { type Call, type Http, LONG_POLL_MS } from "../transport/http.js";
 import { backoffMs, isTransient, pause } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
+import { refuseInTask } from "./outside-tasks.js";
 import { type ResultOptions, type Waiter, waitFor } from "./waiting.js";
 
 /** The API's limit on tasks per stream. */
@@ -42,6 +43,7 @@ export class Results {
 
   /** Waits until a task's job is no longer pending. The timeout includes the wait for its ID. */
   wait(task: string | Promise<string>, options: ResultOptions): Promise<Schemas["TaskResult"]> {
+    refuseInTask();
     if (options?.timeoutMs === 0) return this.check(task, options.signal);
     return waitFor(options, (waiter) => {
       if (typeof task === "string") this.watch(task, waiter);

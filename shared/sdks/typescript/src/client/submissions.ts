@@ -7,6 +7,7 @@ import { activeTraceparent } from "../tracing.js";
 import type { Http } from "../transport/http.js";
 import { backoffMs } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
+import { refuseInTask } from "./outside-tasks.js";
 
 /** The API's limit on tasks per batch. */
 const BATCH_TASKS_MAX = 1000;
@@ -35,6 +36,7 @@ export class Submissions {
 
   submit(plan: Plan | FunctionPlan, key: string | undefined): Promise<Schemas["Submitted"]> {
     return new Promise((resolve, reject) => {
+      refuseInTask();
       const chosen = submissionKey(plan, key);
       const item = {
         plan: new Snapshot(plan, "plan"),

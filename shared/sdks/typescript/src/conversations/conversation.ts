@@ -1,7 +1,7 @@
 // The object that `app.conversation` and `client.conversation` return.
 
 import type { Connection } from "../client/connection.js";
-import { type Key, keyOf, messageId, refuseInTask } from "../client/messages.js";
+import { type Key, keyOf, messageId } from "../client/messages.js";
 import type { Published, WatchOptions } from "../client/published.js";
 import type { TokenOptions } from "../client/tokens.js";
 import type { ResultOptions } from "../client/waiting.js";
@@ -71,7 +71,7 @@ export class Conversation<State = unknown, Message = unknown, Output = unknown> 
 
   /** Returns the state after the last finished turn. No worker is needed. */
   async state(key: Key): Promise<State> {
-    const { initial, state } = await this.#mailbox("state", key).state();
+    const { initial, state } = await this.#mailbox(key).state();
     if (!initial || !this.definition) return unpack(state, "state");
     return initialState(this.name, this.definition.conversation.initial) as State;
   }
@@ -82,7 +82,7 @@ export class Conversation<State = unknown, Message = unknown, Output = unknown> 
    * `number`, `task` and `state` of the latest turn.
    */
   async info(key: Key): Promise<Schemas["ConversationView"] | undefined> {
-    return this.#mailbox("info", key).info();
+    return this.#mailbox(key).info();
   }
 
   /**
@@ -90,7 +90,7 @@ export class Conversation<State = unknown, Message = unknown, Output = unknown> 
    * of the turn that the user saw, so that a late click cannot stop the next one.
    */
   async stop(key: Key, turn?: number): Promise<boolean> {
-    return this.#mailbox("stop", key).stop(turn);
+    return this.#mailbox(key).stop(turn);
   }
 
   /**
@@ -98,7 +98,7 @@ export class Conversation<State = unknown, Message = unknown, Output = unknown> 
    * key has no open conversation. A later message opens a new one.
    */
   async close(key: Key): Promise<boolean> {
-    return this.#mailbox("close", key).close();
+    return this.#mailbox(key).close();
   }
 
   /**
@@ -109,12 +109,12 @@ export class Conversation<State = unknown, Message = unknown, Output = unknown> 
     key: Key,
     options: ConversationStreamOptions = {},
   ): AsyncGenerator<ConversationEvent<Message, Chunk>> {
-    return this.#mailbox("stream", key).stream<Message, Chunk>(options);
+    return this.#mailbox(key).stream<Message, Chunk>(options);
   }
 
   /** Returns the values that the turns have published. No worker is needed. */
   async published<Values extends object = Published>(key: Key): Promise<Values> {
-    return this.#mailbox("published", key).published().read();
+    return this.#mailbox(key).published().read();
   }
 
   /** Waits until a turn has published `name`, and returns its value. */
@@ -123,7 +123,7 @@ export class Conversation<State = unknown, Message = unknown, Output = unknown> 
     name: string,
     options: ResultOptions = {},
   ): Promise<Value> {
-    return this.#mailbox("waitPublished", key).published().wait(name, options);
+    return this.#mailbox(key).published().wait(name, options);
   }
 
   /** Yields all published values now and after changes, until you stop. It can skip brief ones. */
@@ -131,7 +131,7 @@ export class Conversation<State = unknown, Message = unknown, Output = unknown> 
     key: Key,
     options: WatchOptions = {},
   ): AsyncGenerator<Values> {
-    return this.#mailbox("watchPublished", key).published().watch(options);
+    return this.#mailbox(key).published().watch(options);
   }
 
   /**
@@ -140,7 +140,7 @@ export class Conversation<State = unknown, Message = unknown, Output = unknown> 
    * @example await chat.token(ticket, { can: ["read", "stream", "send", "stop"], user: "u-17" })
    */
   async token(key: Key, options: TokenOptions = {}): Promise<string> {
-    return this.#mailbox("token", key).token(this.fields, options);
+    return this.#mailbox(key).token(this.fields, options);
   }
 
   /** Returns a copy that uses the keys of one of your groups. An admin can name any principal. */
@@ -174,14 +174,13 @@ export class Conversation<State = unknown, Message = unknown, Output = unknown> 
     return new Conversation(this.#connection, this.name, this.definition, overrides);
   }
 
-  #mailbox(method: string, key: Key): Mailbox {
-    refuseInTask(`${this.name}.${method}`);
+  #mailbox(key: Key): Mailbox {
     return new Mailbox(this.#connection(), this.name, keyOf("key", key), this.#overrides.owner);
   }
 
   async #send(key: Key, given: Message, options: SendOptions): Promise<Sent> {
     const { name, definition } = this;
-    const mailbox = this.#mailbox("send", key);
+    const mailbox = this.#mailbox(key);
     if (given === undefined) throw new TypeError(`expected ${name}.send(key, message)`);
     checkOptions(options, ["id"]);
     const path = `${name}.message`;

@@ -1,7 +1,6 @@
 // Typed handles of turns.
 
 import { TaskHandle } from "../client/handle.js";
-import { refuseInTask } from "../client/messages.js";
 import { outputOf, type ResultOptions, waitFor } from "../client/waiting.js";
 import { ResultTimeout } from "../errors.js";
 import type { Schemas } from "../types.js";
@@ -47,14 +46,12 @@ class TurnHandle<T> {
   /** Replaces the message, and runs its turn and all later ones again. */
   async edit(message: unknown): Promise<Schemas["RewindPlan"]> {
     const sent = await this.#sent;
-    refuseInTask("turn.edit");
     return sent.mailbox.edit(sent, await sent.encode(message));
   }
 
   /** Stops this turn, even before it starts. Returns false if it has already ended. */
   async stop(): Promise<boolean> {
     const { mailbox, number } = await this.#sent;
-    refuseInTask("turn.stop");
     return mailbox.stop(number);
   }
 

@@ -11,6 +11,9 @@ from .._delegation import Delegation
 from .._transport.endpoint import Target
 from .._transport.retries import Retries
 from .._transport.session import RESPONSE_SECONDS, Call, Session
+from .._worker.handoffs import owner
+from .._worker.state import AttemptState
+from ..errors import UsageError
 from .results import Results
 from .submissions import Submissions
 
@@ -22,6 +25,14 @@ LONG_POLLS_MAX = 500
 
 # Keeps the garbage collector from finalizing a session before it has been closed.
 _open: set[Connection] = set()
+
+
+def refuse_in_task() -> None:
+    if not isinstance(owner(), AttemptState | None):
+        raise UsageError(
+            "a task's own code cannot use a client, because every replay would repeat the request; "
+            "make it in an @app.step. To start an @app.task, call its own `start`"
+        )
 
 
 class Connection:
@@ -82,6 +93,7 @@ class Connections:
         ] = {}
 
     async def get(self) -> Connection:
+        refuse_in_task()
         loop = asyncio.get_running_loop()
         if loop not in self._by_loop:
             for other in list(self._by_loop):

@@ -9,7 +9,6 @@ from typing import Any
 
 from .._codec import dumps
 from .._worker.state import AttemptState, current
-from ..errors import UsageError
 from .plans import idempotency_key
 
 _sent: weakref.WeakKeyDictionary[AttemptState, Counter[str]] = weakref.WeakKeyDictionary()
@@ -17,7 +16,6 @@ _sent: weakref.WeakKeyDictionary[AttemptState, Counter[str]] = weakref.WeakKeyDi
 
 def message_id(given: object, content: Any, tenant: str | None) -> str:
     """In a step, the ID is the same in every attempt, so that a retry sends nothing twice."""
-    refuse_in_task()
     if given is not None or not isinstance(attempt := current.get(), AttemptState):
         return idempotency_key(given)
     claim, sent = attempt.claim, _sent.setdefault(attempt, Counter())
@@ -25,10 +23,3 @@ def message_id(given: object, content: Any, tenant: str | None) -> str:
     digest = hashlib.sha256(dumps([claim["task"], claim["step"], content])).hexdigest()[:32]
     sent[digest] += 1
     return f"step-{digest}-{sent[digest]}"
-
-
-def refuse_in_task() -> None:
-    if not isinstance(current.get(), AttemptState | None):
-        raise UsageError(
-            "every replay of a task would repeat this request; make it in an @app.step"
-        )
