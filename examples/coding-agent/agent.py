@@ -60,7 +60,7 @@ async def push(url: str, branch: str, revision: str, files: list[str]) -> None:
     await repository.git("push", "--", url, f"{revision}:refs/heads/{branch}")
 
 
-@app.step(retry=5)
+@app.step(retry=5, editable=["messages"])
 async def think(messages: list[dict]) -> dict:
     message, tokens = await model.complete(messages)
     current_attempt().cost(tokens=tokens)
