@@ -60,3 +60,30 @@ class StaleCacheTest(FunctionTest):
             return [await self.echo(1), await self.echo(2)]
 
         self.assertEqual(self.run_with_detour(middle), ([1, 2], 2))
+
+
+class ReplayingTest(FunctionTest):
+    def test_code_can_skip_what_a_replay_repeats(self) -> None:
+        passed: list[str] = []
+        lines: list[str] = []
+
+        def note(line: str) -> None:
+            passed.append(line)
+            if not sf.is_replaying():
+                lines.append(line)
+
+        @self.app.task
+        async def job() -> None:
+            note("accepted")
+            await sf.run_step("work", lambda: note("working"))
+            note("waiting")
+            await sf.wait_for_signal("go")
+            note("done")
+
+        self.serve(cache_size=0)
+        self.suspended(handle := job.start(), "signal.go-1")
+        handle.signal("go")
+        self.finish(handle)
+        note("outside")
+        self.assertEqual(passed.count("waiting"), 2)
+        self.assertEqual(lines, ["accepted", "working", "waiting", "done", "outside"])

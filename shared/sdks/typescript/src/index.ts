@@ -44,7 +44,7 @@ export { propose } from "./functions/acceptance.js";
 export type { CacheLimits } from "./functions/cache.js";
 export { type Callback, type CallbackOptions, callback } from "./functions/callback-urls.js";
 export { continueAsNew } from "./functions/children.js";
-export { currentAttempt } from "./functions/context.js";
+export { currentAttempt, isReplaying } from "./functions/context.js";
 export type {
   AcceptanceOptions,
   Cancellable,

@@ -4,6 +4,7 @@ import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import { expect, test } from "vitest";
 import { activeTask, executions } from "../src/functions/context.js";
+import { isReplaying, runStep, waitForSignal } from "../src/index.js";
 import { FunctionRig } from "./function-rig.js";
 import { until } from "./rig.js";
 
@@ -29,4 +30,29 @@ test("a cached function releases the attempt that suspended it, and resumes", as
   await rig.answer(handle.id, "refund-1", "approve");
   expect(await rig.result(handle)).toBe("refunded");
   expect(attempts).toHaveLength(1);
+});
+
+test("code can skip what a replay repeats", async () => {
+  const passed: string[] = [];
+  const lines: string[] = [];
+  const note = (line: string) => {
+    passed.push(line);
+    if (!isReplaying()) lines.push(line);
+  };
+  const app = rig.app();
+  const job = app.task("noting", async () => {
+    note("accepted");
+    await runStep("work", () => note("working"));
+    note("waiting");
+    await waitForSignal("go");
+    note("done");
+  });
+  rig.serve(app, { cache: { functions: 0 } });
+  const task = await job.start();
+  await rig.suspended(task.id, "signal.go-1");
+  await task.signal("go");
+  await rig.result(task);
+  note("outside");
+  expect(passed.filter((line) => line === "waiting")).toHaveLength(2);
+  expect(lines).toEqual(["accepted", "working", "waiting", "done", "outside"]);
 });

@@ -28,7 +28,7 @@ The package is not on PyPI, so [install its extras](../guides/installation.md) f
             types/StepOptions""",
         "Inside a task": """sleep sleep_until wait_for_signal request_input callback AsyncCallback
             run_step publish set_labels propose Feedback checkpoint now random uuid patched scope
-            continue_as_new in_task""",
+            continue_as_new in_task is_replaying""",
         "Inside a step": "current_attempt Attempt AsyncAttempt",
         "Synchronous tasks": "sync/* Callback",
         "Values": "CodecError",
@@ -66,7 +66,7 @@ Long types are shortened with `…`; your editor shows them in full.""",
             StepDefinitionOptions""",
         "Inside a task": """sleep sleepUntil waitForSignal requestInput WaitOptions callback
             Callback runStep publish setLabels propose Feedback checkpoint now random uuid patched
-            scope continueAsNew inTask directly""",
+            scope continueAsNew inTask isReplaying directly""",
         "Inside a step": "currentAttempt Attempt Effect",
         "Values": "ValueOptions Schema Decoded Sensitive",
         "Results and control": "TaskHandle StartingTask StartedTask",

@@ -1,7 +1,7 @@
 """Run Python functions as durable Standfast tasks."""
 
 from . import sync
-from .ambient import current_attempt, in_task
+from .ambient import current_attempt, in_task, is_replaying
 from .app import App
 from .attempt import AsyncAttempt, Attempt
 from .callbacks import AsyncCallback, Callback
@@ -118,6 +118,7 @@ __all__ = [
     "current_tenant",
     "current_user",
     "in_task",
+    "is_replaying",
     "new_messages",
     "now",
     "patched",

@@ -17,6 +17,15 @@ def in_task() -> bool:
     return owner() is not None
 
 
+def is_replaying() -> bool:
+    """Whether the caller is a task's own code, and repeats what an earlier attempt has done.
+
+    Use it to skip a metric or a `print`. It must not decide which calls the task makes, or its
+    result. It is false in a step and outside a task.
+    """
+    return getattr(owner(), "is_replaying", False)
+
+
 def current_attempt() -> AsyncAttempt:
     """Returns the attempt of the current step, for its cost, logs, artifacts and idempotency key.
 

@@ -70,6 +70,16 @@ export function activeTask(): TaskScope | undefined {
   return context && "execution" in context ? context : undefined;
 }
 
+/**
+ * Returns whether the caller is a task's own code, and repeats what an earlier attempt has done.
+ *
+ * Use it to skip a metric, or a line of a logger such as Pino. It must not decide which calls the
+ * task makes, or its result. It is false in a step and outside a task.
+ */
+export function isReplaying(): boolean {
+  return activeTask()?.execution.isReplaying ?? false;
+}
+
 /** Returns an error that is advice for the developer, which an agent must not pass to its model. */
 export function misuse(message: string): Permanent {
   const error = Object.assign(new Permanent(message), { $misuse: true });
