@@ -128,7 +128,8 @@ class WorkerHost implements FunctionHost {
   ): Promise<Completion | undefined> {
     const start = () =>
       this.pool.startCall(claim, handler, this.requestedAt, this.attempt.call.masker);
-    return isSpare ? this.pool.inSpareSlot(start) : start();
+    const run = () => (isSpare ? this.pool.inSpareSlot(start) : start());
+    return this.attempt.kept?.duringCall(run) ?? run();
   }
 
   log(line: string): void {

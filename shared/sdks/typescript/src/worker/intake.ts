@@ -181,6 +181,7 @@ export class Intake {
     const call = { method: "POST" as const, path: ["workers"], body: this.announcement(leaving) };
     const announced = await pool.http.once<Schemas["Announced"]>(call, signal);
     this.isAnnounced = !leaving;
+    if (!leaving) pool.keeper?.connect(await pool.http.locator.endpoint());
     return announced;
   }
 

@@ -10,6 +10,7 @@ import type { Http } from "../transport/http.js";
 import type { Schemas } from "../types.js";
 import { Workspaces } from "../workspace/workspaces.js";
 import { AutoSlots } from "./auto-slots.js";
+import type { ClaimKeeper } from "./claim-keeper.js";
 import { SYSTEM_CLOCK } from "./clock.js";
 import type { AttemptId, Connection } from "./connection.js";
 import { Functions } from "./functions.js";
@@ -37,6 +38,8 @@ export class Pool implements AttemptHost {
   /** The same attempts by key. A store failover can lose a claim and then issue it again. */
   private readonly running = new TransientMap<string, RunningAttempt>();
   connection: Connection | undefined;
+  /** Set once the worker runs. The test kit's claims need none, because its clock is virtual. */
+  keeper: ClaimKeeper | undefined;
   /** `draining` starts no attempts. `forced` also hands back the running ones. */
   state: "working" | "draining" | "forced" = "working";
 

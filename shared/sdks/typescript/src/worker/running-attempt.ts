@@ -25,6 +25,7 @@ import { Additions, Attempt, type AttemptBackend, type Effect } from "./attempt.
 import { AttemptLog } from "./attempt-log.js";
 import { AttemptWorkspace } from "./attempt-workspace.js";
 import { ChunkWriter } from "./chunk-writer.js";
+import type { ClaimKeeper, KeptClaim } from "./claim-keeper.js";
 import { type Clock, SYSTEM_CLOCK } from "./clock.js";
 import { type Cost, fromMicros, type Headroom, unlessEmpty } from "./costs.js";
 import { DeclaredEffect, HANDLER_EFFECT } from "./declared-effect.js";
@@ -57,6 +58,7 @@ export interface AttemptHost {
   readonly http: Http;
   readonly id: string;
   readonly workspaces: Workspaces;
+  readonly keeper?: ClaimKeeper | undefined;
   /** Sends a request over the socket. Returns `undefined` if HTTP must be used instead. */
   request(attempt: RunningAttempt, request: AttemptRequest): Promise<unknown> | undefined;
   /** Frees the attempt's slot. Idempotent. */
@@ -72,6 +74,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   private readonly label: string;
   private readonly machine: AttemptMachine;
   readonly call: HandlerCall;
+  readonly kept: KeptClaim | undefined;
   /** The effects in progress, by name. */
   private readonly effects = new Map<string, EffectExchange>();
   private readonly artifacts = new Set<string>();
@@ -113,6 +116,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     this.call = new HandlerCall(this.label, claim, masker);
     this.holder = { worker: host.id, attempt: claim.attempt, epoch: claim.epoch };
     const retry_jitter_permille = Math.floor(Math.random() * 250);
+    this.kept = host.keeper?.keep(claim, requestedAt);
     const terms = {
       requested_at_ms: requestedAt,
       expires_ms: claim.expires_ms,
@@ -137,6 +141,9 @@ export class RunningAttempt implements AttemptBackend, CallListener {
 
   /** Passes an event to the state machine and starts the resulting actions. */
   handle(input: Input): void {
+    // A call that has blocked the event loop has kept its function from reporting progress.
+    if (this.kept?.hasCalls && input.type !== "progress")
+      this.handle({ type: "progress", details: false });
     this.isCancelled ||= input.type === "cancel_notice";
     for (const action of this.machine.handle(this.clock.now(), input)) this.perform(action);
     const at = this.machine.nextWake();
@@ -273,6 +280,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
 
   progress(details: string): void {
     this.details = details;
+    this.kept?.progress(details);
     this.handle({ type: "progress", details: true });
   }
 
@@ -463,6 +471,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   }
 
   private end(): void {
+    this.kept?.release();
     this.cancelWake?.();
     clearTimeout(this.pollTimer);
     this.ended?.abort(new AttemptEnded("the attempt has ended"));
@@ -480,12 +489,13 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   private async heartbeat(progress: ProgressNews): Promise<void> {
     const details = progress === "details" ? this.details : undefined;
     const body = { ...this.holder, details, cost: unlessEmpty(this.additions.costs.total()) };
-    const timeoutMs = HEARTBEAT_MS;
+    const [timeoutMs, sentAt] = [HEARTBEAT_MS, this.clock.now()];
     let answer: HeartbeatAnswer;
     try {
       const sent = this.host.request(this, { type: "heartbeat", body, timeoutMs, release: false });
       const response = await (sent ?? this.post(["heartbeat"], body, timeoutMs));
       const { stop, expires_ms } = response as Schemas["HeartbeatAnswer"];
+      this.kept?.renewed(sentAt);
       answer = { status: stop ? "end_requested" : "renewed", expires_ms };
     } catch (error) {
       answer = { status: isFenced(error) ? "refused" : "unreachable" };
@@ -528,7 +538,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     if (answer === "fenced" && this.isCancelled && !this.claim.effect) return;
     const hint =
       answer === "fenced" && !this.signal.aborted && !this.holdsClaim
-        ? " The claim expired. If a handler blocks the event loop, move that work to a worker thread."
+        ? " The claim expired. With `node --permission`, a step that blocks needs `--allow-worker`."
         : "";
     const shown = answer === "refused" ? this.call.masker.error(error.message) : error.message;
     console.warn(`${this.label}: the outcome was not stored: ${shown}.${hint}`);

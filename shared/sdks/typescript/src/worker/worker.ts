@@ -9,6 +9,7 @@ import type { Address } from "../transport/address.js";
 import { Http } from "../transport/http.js";
 import { TIMER_MS_MAX } from "../transport/retry.js";
 import { chosenBuild, Sources } from "./build.js";
+import { ClaimKeeper } from "./claim-keeper.js";
 import { captureConsole } from "./console.js";
 import { withHandlerContext } from "./handler-context.js";
 import { Intake } from "./intake.js";
@@ -88,9 +89,11 @@ export interface ServeOptions {
  * own `uncaughtException` and `unhandledRejection` listeners always run, and may exit.
  *
  * **Steps that do not stop.** If a step ignores its aborted signal for 5 seconds, the attempt ends
- * with a warning, but keeps its slot until the code returns. A step that blocks the event loop
- * stops heartbeats, so after 20 to 30 seconds the worker's attempts can be retried elsewhere. Move
- * such work to `node:worker_threads` or a child process.
+ * with a warning, but keeps its slot until the code returns.
+ *
+ * **Steps that block.** While a step blocks the event loop, as `execSync` does, a thread renews the
+ * worker's claims until their attempts time out or are cancelled. The worker's other steps wait
+ * meanwhile. With `node --permission`, the thread needs `--allow-worker`.
  *
  * **Automatic concurrency.** With `concurrency: "auto"`, a worker starts with 32 slots. It doubles
  * them, up to 10,000, while they are in use, event loop lag is under 50 ms and memory is under 60%
@@ -219,6 +222,7 @@ export class Worker {
 
   private async work(mode: "run" | "serve"): Promise<void> {
     const { pool } = this;
+    pool.keeper = new ClaimKeeper(pool.id);
     const ownsProcess = mode === "run";
     const releases = ownsProcess ? [this.stopOnSignals()] : [];
     if (this.isGuarded ?? ownsProcess) releases.push(guardProcess(() => pool.attempts.size > 0));
@@ -230,6 +234,7 @@ export class Worker {
     } finally {
       if (pool.state === "working" && pool.attempts.size > 0) this.stop();
       await pool.until(() => pool.attempts.size === 0);
+      pool.keeper.close();
       await pool.workspaces.close();
       for (const release of releases) release();
     }
