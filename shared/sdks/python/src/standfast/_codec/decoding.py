@@ -39,6 +39,7 @@ from .encoding import Invalid, json_form
 from .markers import VALUE, Channel, Marker, has_markers, mark, unmark
 from .model_dumps import tidy_dump
 from .scalars import SCALARS, parse
+from .typescript import without_types
 from .warnings import quoted, warn_once
 
 FACTORIES = {cls.__name__: cls for cls in (list, dict, set, int, float, str)}
@@ -70,6 +71,7 @@ def decode(
     enforced. With `may_guess`, an object that fits several members of a union is the first.
     With `may_be_edited`, an unset field that differs from its default was set by an approver.
     """
+    data = data if channel is Channel.CALL else without_types(data)
     is_marked = has_markers(data)
     if annotation is Any and not is_marked:
         return data

@@ -14,6 +14,7 @@ from .._codec.field_defaults import field_defaults
 from .._codec.identity import identity_of
 from .._codec.markers import MARKER
 from .._codec.packing import Packer
+from .._codec.typescript import without_types
 from .._handlers import Handler
 from .._sensitive import Fields
 from .._worker.state import AttemptState, current
@@ -124,6 +125,8 @@ class StepHandler(Handler):
     def keywords(self, value: Any) -> Json:
         """Decodes the result of `arguments`."""
         value = {} if value is None else value
+        if type(value) is dict and "$types" in value:
+            value = without_types(value)
         try:
             if type(value) is not dict or value.keys() != self.signature.parameters.keys():
                 self.signature.bind(**value)
