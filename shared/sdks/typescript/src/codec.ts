@@ -17,7 +17,7 @@ export const SPECIAL = /[^ !#-[\]-\ud7ff]/;
 
 declare const EXACT: unique symbol;
 
-/** Marks the type of a result that is stored with its types, because of the option `output`. */
+/** Marks the type of a result that the option `output` has decided. */
 export interface Exact<T> {
   readonly [EXACT]: T;
 }
@@ -25,11 +25,12 @@ export interface Exact<T> {
 /** The keys that lead to a part of a value. */
 export type Path = readonly (string | number)[];
 
-/** Sees each part of a value before it is encoded, and may reject it by throwing. */
-export type Observer = (part: unknown, path: Path) => void;
+/** Returns what to encode for each part of a value, or rejects the part by throwing. */
+export type Converter = (part: unknown, path: Path) => unknown;
 
 /**
- * The type that a value of type `T` has after it was encoded and decoded.
+ * The type that a value of type `T` has as plain JSON: in a handler's input and result, or in a
+ * result with `output: "json"`.
  *
  * | Sent | Received |
  * | --- | --- |
@@ -84,8 +85,8 @@ const copies = new WeakMap<Snapshot, unknown>();
 export class Snapshot {
   readonly json: string;
 
-  constructor(value: unknown, name: string, observe?: Observer) {
-    this.json = encode(value, name, observe);
+  constructor(value: unknown, name: string, convert?: Converter) {
+    this.json = encode(value, name, convert);
   }
 
   static ofJson(json: string): Snapshot {
@@ -96,8 +97,8 @@ export class Snapshot {
    * Also keeps a decoded copy that shares the original's strings. An agent passes its history to
    * every call, and parsing would duplicate all of its text each time.
    */
-  static withCopy(value: unknown, name: string, observe?: Observer): Snapshot {
-    const encoder = new Encoder(observe, true);
+  static withCopy(value: unknown, name: string, convert?: Converter): Snapshot {
+    const encoder = new Encoder(convert, true);
     const snapshot = Snapshot.ofJson(encoder.run(value, name));
     if (snapshot.json.length >= COPY_CHARS_MIN) copies.set(snapshot, encoder.decoded);
     return snapshot;
@@ -117,8 +118,8 @@ function clone(decoded: unknown): unknown {
 }
 
 /** Encodes a value as one line of JSON. Throws `EncodingError` with a path that starts at `name`. */
-export function encode(value: unknown, name: string, observe?: Observer): string {
-  return new Encoder(observe, false).run(value, name);
+export function encode(value: unknown, name: string, convert?: Converter): string {
+  return new Encoder(convert, false).run(value, name);
 }
 
 /** Returns a value as its recipient would see it. */
@@ -140,7 +141,7 @@ class Encoder {
   private readonly ancestors: object[] = [];
 
   constructor(
-    private readonly observe: Observer | undefined,
+    private readonly convert: Converter | undefined,
     private readonly keepsCopy: boolean,
   ) {}
 
@@ -148,14 +149,15 @@ class Encoder {
     try {
       return this.value(value);
     } catch (error) {
-      // The error may also come from a getter or `toJSON`.
+      if (error instanceof EncodingError) throw error; // A converter has encoded a part itself.
+      // The error may also come from a getter, a codec or `toJSON`.
       const reason = types.isNativeError(error) ? error.message : "reading it failed";
       throw new EncodingError(pathOf(name, this.path), reason);
     }
   }
 
-  private value(value: unknown): string {
-    this.observe?.(value, this.path);
+  private value(given: unknown): string {
+    const value = this.convert ? this.convert(given, this.path) : given;
     this.decoded = value === 0 ? 0 : (value ?? null); // JSON has no `-0` or `undefined`.
     switch (typeof value) {
       case "string":

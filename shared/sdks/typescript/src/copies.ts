@@ -12,6 +12,7 @@ export function brand(type: abstract new (...args: never) => object, name: strin
   const symbol = Symbol.for(`standfast.class.${name}`);
   Object.defineProperty(type.prototype, symbol, { value: true });
   Object.defineProperty(type, Symbol.hasInstance, {
+    configurable: true,
     value(this: unknown, value: unknown): boolean {
       if (Function.prototype[Symbol.hasInstance].call(this, value)) return true;
       // An application's subclass inherits this method, and must not match its siblings.

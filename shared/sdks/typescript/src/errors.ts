@@ -89,8 +89,9 @@ export class QueueFull extends ApiError {
 export type ErrorData = Readonly<Record<string, unknown>>;
 
 function dataOf(error: object | null | undefined): ErrorData {
-  // `$python` holds the types that only Python can restore.
-  const { $python: _, ...data } = (error as { data?: ErrorData } | undefined)?.data ?? {};
+  // `$python` holds the types that only Python can restore, and `$class` the error's own class.
+  const stored = (error as { data?: ErrorData } | undefined)?.data ?? {};
+  const { $python: _, $class: __, ...data } = stored;
   return unpack(data, "data");
 }
 
@@ -184,7 +185,8 @@ export class Permanent extends Error {
  * A value cannot be encoded as JSON. In a handler, this fails the step without a retry.
  *
  * This applies to `NaN`, infinities, integers beyond 64 bits, invalid dates, lone surrogates,
- * cycles, functions, symbols, promises and opaque objects such as a `Response`. Logs, progress and
+ * cycles, functions, symbols, promises and opaque objects such as a `Response`. In steps, tasks and
+ * signals, it also applies to an instance whose class needs `registerCodec`. Logs, progress and
  * error messages are repaired and shortened instead.
  */
 export class EncodingError extends Permanent {
@@ -247,7 +249,13 @@ export class CallError extends Permanent {
   }
 }
 
-/** The code of a step or child task failed. */
+/**
+ * The code of a step or child task failed.
+ *
+ * If it threw a `TypeError`, `RangeError` or the like, or an error whose class has a codec, this is
+ * also an instance of that class. With a codec, the error's own message and fields take precedence.
+ * Testing it with `instanceof` for a thrown class that has no codec throws `Permanent`.
+ */
 export class CallFailed extends CallError {
   /** The failure class, such as `permanent` or `timeout`. */
   readonly reason: string | undefined;

@@ -1,6 +1,7 @@
 // Handler definitions, which carry input and output types from a worker to its callers.
 
 import type { Decoded } from "./codec.js";
+import type { Result } from "./functions/definitions.js";
 import type { Attempt } from "./worker/attempt.js";
 
 /** Runs a step: receives its input and returns its output. */
@@ -15,9 +16,13 @@ export interface HandlerDefinition<Input = never, Output = unknown, Name extends
 /** The input type of a handler definition, or `unknown` for any other type. */
 export type InputOf<T> = [T] extends [HandlerDefinition<infer Input>] ? Input : unknown;
 
-/** The result type of a handler definition. Any other type is itself the result type. */
+/** The result type of a step or handler definition. Any other type is itself the result type. */
 export type ResultOf<T> =
-  T extends HandlerDefinition<never, infer Output> ? Decoded<Awaited<Output>> : T;
+  T extends HandlerDefinition<never, infer Output>
+    ? T extends { options: object }
+      ? Result<Output>
+      : Decoded<Awaited<Output>>
+    : T;
 
 /** Identifies the handler to call: its definition or its name. */
 export type HandlerReference<T> =

@@ -86,6 +86,7 @@ export type { ApprovalTerms, FunctionPlan, LeaseTerms, Plan, StartOptions, Step 
 export { type ActingOptions, actingFor, currentTenant, currentUser } from "./tenancy.js";
 export type { Address } from "./transport/address.js";
 export type { Schemas } from "./types.js";
+export { type CodecOptions, registerCodec } from "./values/register-codec.js";
 export type { Schema } from "./values/schema.js";
 export type { Sensitive } from "./values/sensitive.js";
 export { Attempt, type Effect } from "./worker/attempt.js";

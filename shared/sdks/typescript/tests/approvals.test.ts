@@ -136,7 +136,7 @@ describe("defaults", () => {
     const job = app.task("job", () => Promise.all(steps.map((step) => step({}))));
     const run = await runTask(job, undefined, { approvals: { pay0: "approve", pay1: "approve" } });
     expect(run.output).toEqual([
-      { cents: "2", at: new Date(0).toJSON() },
+      { cents: "2", at: new Date(0) },
       { cents: 2, fee: 1 },
     ]);
   });

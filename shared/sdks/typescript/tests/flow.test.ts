@@ -85,7 +85,7 @@ test("a delayed task starts on time, or expires", async () => {
   ).rejects.toThrow(TaskCancelled);
   rig.serve(app);
   const start = new Date(Date.now() + 300);
-  expect(Date.parse(await rig.result(clock.start({}, { start })))).toBeGreaterThanOrEqual(+start);
+  expect(+(await rig.result(clock.start({}, { start })))).toBeGreaterThanOrEqual(+start);
 });
 
 test("a full queue rejects a task", async () => {

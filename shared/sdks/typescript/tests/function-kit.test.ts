@@ -41,12 +41,12 @@ test("outside a task, definitions are plain typed functions", async () => {
     return { at: new Date(ms) };
   });
   const job = app.task("job", async (input: { ms: number }) => (await stamp(input)).at);
-  expectTypeOf(stamp).returns.resolves.toEqualTypeOf<{ at: string }>();
-  expectTypeOf(() => job.start({ ms: 0 }).result()).returns.resolves.toBeString();
+  expectTypeOf(stamp).returns.resolves.toEqualTypeOf<{ at: Date }>();
+  expectTypeOf(() => job.start({ ms: 0 }).result()).returns.resolves.toEqualTypeOf<Date>();
   const byName = () => app.client.startFunction<typeof job>("job", { ms: 0 }).result();
-  expectTypeOf(byName).returns.resolves.toBeString();
+  expectTypeOf(byName).returns.resolves.toEqualTypeOf<Date>();
   expectTypeOf(job.start).parameter(0).toEqualTypeOf<{ ms: number }>();
-  expect(await job.function({ ms: 0 })).toBe("1970-01-01T00:00:00.000Z");
+  expect(await job.function({ ms: 0 })).toEqual(new Date(0));
   expect((await runHandler(stamp, { ms: 0 })).logs).toEqual(["stamping"]);
   // @ts-expect-error the input is checked
   await expect(stamp({ seconds: 0 })).rejects.toThrow(/output\.at/);
@@ -132,7 +132,7 @@ test("time is skipped across children, waits and continuations", async () => {
   });
   const scenario = { now: new Date("2030-01-01"), signals: { paid: [5] }, inputs: ["yes"] };
   expect(await crashAtEveryBoundary(job, {}, scenario)).toMatchObject({
-    output: [1, "Expired", 5, "yes", "2030-01-05T01:30:00.000Z"],
+    output: [1, "Expired", 5, "yes", new Date("2030-01-05T01:30:00.000Z")],
     started: [{ name: "nap" }],
     checkpoints: ["rested"],
   });

@@ -55,21 +55,6 @@ test("inputs and exact results keep their types through steps, children and repl
   expect(await child.function(RICH)).toEqual(RICH);
 });
 
-test("a result that loses its type is reported, or fails if it must be exact", async () => {
-  class Receipt {}
-  const app = rig.app();
-  const stamp = app.step("stamp", () => ({ at: new Date(0) }));
-  const receipt = app.step("receipt", () => ({ items: [new Receipt()] }), { output: "exact" });
-  const job = app.task("lossy", async () => [await stamp(), await receipt().catch(String)]);
-  rig.serve(app);
-  const task = await job.start();
-  expect(await rig.result(task)).toEqual([
-    { at: "1970-01-01T00:00:00.000Z" },
-    expect.stringContaining("output.items[0]: an instance of Receipt"),
-  ]);
-  expect(await rig.client.logs(task.id, "stamp-1")).toContain("stamp.output.at loses its type");
-});
-
 test("a version 1 journal is replayed with plain arguments", async () => {
   const app = rig.app();
   const save = app.step("save", (_: object) => 1);

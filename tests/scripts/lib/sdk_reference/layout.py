@@ -68,7 +68,7 @@ Long types are shortened with `…`; your editor shows them in full.""",
             Callback runStep publish setLabels propose Feedback checkpoint now random uuid patched
             scope continueAsNew inTask isReplaying directly""",
         "Inside a step": "currentAttempt Attempt Effect",
-        "Values": "ValueOptions Schema Decoded Sensitive",
+        "Values": "ValueOptions registerCodec CodecOptions Schema Decoded Sensitive",
         "Results and control": "TaskHandle StartingTask StartedTask",
         "Conversations": """App.conversation Conversation* Turn* StartingTurn newMessages
             conversationKey""",

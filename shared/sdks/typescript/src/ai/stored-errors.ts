@@ -1,11 +1,11 @@
 // Stores what a model or tool has thrown with its step's failure, and throws it again in the task.
 
-import { types } from "node:util";
 import { deflateRawSync, inflateRawSync } from "node:zlib";
 import { decode } from "../codec.js";
 import type { CallFailed } from "../errors.js";
 import { ERROR_HEADERS_BYTES_MAX, storedHeaders } from "../models/headers.js";
 import { classesOf } from "../values/classes.js";
+import { addFailure, isError } from "../values/error-classes.js";
 import { errorData } from "../values/error-data.js";
 import { isRecord, unpack } from "../values/unpack.js";
 import { jsonOf } from "./results.js";
@@ -13,6 +13,8 @@ import type { Changes } from "./state/changes.js";
 import type { Classes } from "./state/classes.js";
 import { applyEdit } from "./state/kinds.js";
 import { propertyOf } from "./state/liveness.js";
+
+export { isError };
 
 /** A failure's data holds 15 KiB, including the error's own fields. */
 const DATA_BYTES_MAX = 15_000;
@@ -113,24 +115,13 @@ export function rebuild(thrown: Thrown, classes: Classes): unknown {
   return error;
 }
 
-/** Adds the class and fields of our error to another, so that it is not retried if uncaught. */
+/** A model or tool may also throw a value that is no error, which stays as it is. */
 export function asFailure(error: unknown, failure: Error & Partial<CallFailed>): unknown {
-  if (!isError(error)) return error;
-  const brands = classesOf(failure).flatMap(Object.getOwnPropertySymbols);
-  for (const key of [...brands, ...Object.getOwnPropertyNames(failure)]) {
-    const value: unknown = Reflect.get(failure, key);
-    if (key in error) continue;
-    Object.defineProperty(error, key, { value, writable: true, configurable: true });
-  }
-  return Object.assign(error, { stack: failure.remoteStack ?? error.stack });
+  return isError(error) ? addFailure(error, failure) : error;
 }
 
 export function safeHeaders(headers: object, bytesMax?: number): Record<string, string> {
   return Object.fromEntries(storedHeaders(Object.entries(headers), bytesMax));
-}
-
-export function isError(value: unknown): value is Error {
-  return value instanceof Error || types.isNativeError(value);
 }
 
 function shortened(thrown: Thrown): Thrown {

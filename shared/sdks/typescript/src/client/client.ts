@@ -30,7 +30,6 @@ import { download } from "../transport/artifacts.js";
 import { type Call, LONG_POLL_MS } from "../transport/http.js";
 import { PATIENCE_MS } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
-import { encodePlain } from "../values/pack.js";
 import type { Cost } from "../worker/costs.js";
 import { type Connection, Connections, type Filter } from "./connection.js";
 import { type Held, StartingTask, TaskHandle } from "./handle.js";
@@ -41,8 +40,6 @@ import { Routes } from "./routes.js";
 import { readStream, type StreamEvent, type StreamOptions } from "./stream.js";
 import { type TaskFilter, taskQuery } from "./task-filter.js";
 
-const SIGNAL_ADVICE =
-  "Signals are plain JSON. Convert the value here, and restore it with the `schema` of waitForSignal().";
 const TASK_ID = /^[\w-]{1,64}$/;
 
 export interface ClientOptions extends Address, ActingOptions {
@@ -334,11 +331,7 @@ export class Client extends Routes {
     { task, ...more }: SendSignalOptions = {},
   ): Promise<Schemas["SignalResponse"] | Schemas["SignalTaskResponse"]> {
     const path = task ? ["tasks", task, "signals"] : ["signals"];
-    const payload =
-      more.payload === undefined
-        ? undefined
-        : encodePlain(more.payload, "payload", name, SIGNAL_ADVICE);
-    const body = signalFields(name, { ...more, payload }, this.connection.delegation);
+    const body = signalFields(name, more, this.connection.delegation);
     return this.send({ method: "POST", path, body, traceparent: activeTraceparent() });
   }
 

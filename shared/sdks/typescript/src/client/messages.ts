@@ -2,7 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import { inspect } from "node:util";
-import { encode } from "../codec.js";
+import { decode, encode } from "../codec.js";
 import { shared } from "../copies.js";
 import { activeAttempt } from "../functions/context.js";
 import { digest } from "../functions/identity.js";
@@ -10,6 +10,8 @@ import { type Duration, durationOf } from "../functions/operations.js";
 import { checkOptions } from "../options.js";
 import type { FunctionPlan, Plan } from "../plan.js";
 import type { Delegation } from "../tenancy.js";
+import { packResult } from "../values/pack.js";
+import { withoutTypes } from "../values/unpack.js";
 import type { Attempt } from "../worker/attempt.js";
 
 const ID_DIGITS = 32;
@@ -71,10 +73,14 @@ export function signalFields(
   sender: Delegation,
 ): { id: string } {
   checkOptions(options, ["id", "keep", "to", "task", "key", "payload", "start"]);
-  const { id, key, payload, start, to } = options;
+  const { id, key, start, to } = options;
+  const payload =
+    options.payload === undefined ? undefined : packResult(options.payload, "payload");
   const keep = options.keep === undefined ? undefined : durationOf(options.keep);
-  const fields = { ...options, name, keep };
+  const fields = { ...options, name, keep, payload };
   if (keep === undefined && !start)
     return { ...fields, id: keyOf("id", id ?? `ts-${randomUUID()}`) };
-  return { ...fields, id: messageId(id, [name, key, to, payload], sender) };
+  // A retry has the same ID, even if an SDK that sent no types made the first attempt.
+  const content = payload && withoutTypes(decode(payload.json));
+  return { ...fields, id: messageId(id, [name, key, to, content], sender) };
 }

@@ -10,16 +10,13 @@ import { callOptions, mergeOptions } from "../floor.js";
 import { taskFields } from "../functions/definitions.js";
 import { checkOptions } from "../options.js";
 import type { Schemas } from "../types.js";
-import { encodePlain, packInput } from "../values/pack.js";
+import { packExact } from "../values/pack.js";
 import { validate } from "../values/schema.js";
 import { unpack } from "../values/unpack.js";
 import { type ConversationDefinition, checkTurnOptions, type TurnOptions } from "./definition.js";
 import { type ConversationEvent, type ConversationStreamOptions, Mailbox } from "./mailbox.js";
 import { initialState } from "./state.js";
 import { type Sent, StartingTurn } from "./turn.js";
-
-const PLAIN_ADVICE =
-  "Messages sent by name are plain JSON. Convert the value here, and restore it with the `message` schema.";
 
 export interface SendOptions {
   /** The deduplication ID. In a step, the default is the same in every attempt. */
@@ -184,9 +181,7 @@ export class Conversation<State = unknown, Message = unknown, Output = unknown> 
     if (given === undefined) throw new TypeError(`expected ${name}.send(key, message)`);
     checkOptions(options, ["id"]);
     const path = `${name}.message`;
-    // No types are added for a function that may be in another language.
-    const pack = (value: unknown) =>
-      definition ? packInput(value, path) : encodePlain(value, "message", name, PLAIN_ADVICE);
+    const pack = (value: unknown) => packExact(value, path);
     const message = pack(given);
     const id = messageId(
       options.id,

@@ -36,7 +36,8 @@ export async function propose(result: unknown): Promise<Feedback | null> {
   if (!proposals)
     throw new Permanent("propose() needs a task with the option acceptance: { check }");
   const { contract } = scope.execution.definition;
-  const stored = contract?.output ? await checkOutput(contract, result) : result;
+  const checked = contract ? checkOutput(contract, result) : result;
+  const stored = contract?.output ? await checked : checked;
   return proposals.propose(scope, new Snapshot(stored, "result"));
 }
 

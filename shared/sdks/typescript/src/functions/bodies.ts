@@ -30,7 +30,7 @@ export function stepHandler(
         const parsed = schema ? await validate(schema, input, `${name}.input`) : input;
         if (schema && attempt.approved) checkDefaults(`${name}.input`, schema, input, parsed);
         hasStarted = true;
-        return checkOutput(contract, await body(parsed as never, attempt));
+        return checkOutput(contract, await body(parsed as never, attempt), attempt);
       };
       if (!registry?.middleware.length || !inTask()) return await run();
       const { task, step } = attempt;

@@ -15,6 +15,7 @@ import {
   taskFields,
   taskInput,
 } from "./definitions.js";
+import { typedReader } from "./outputs.js";
 import { CONTINUED_AS, type JournalEntry } from "./protocol.js";
 
 /** Finds the child's ID in the server's failure message. */
@@ -40,7 +41,8 @@ export function callChild(
   { signal, ...options }: ChildOptions & Cancellable,
 ): Promise<unknown> {
   const call = spec(execution, task, input, options, "child task");
-  return execution.call(prefix, Object.assign(call, { signal, read: result }));
+  const read = typedReader(execution, result);
+  return execution.call(prefix, Object.assign(call, { signal, read }));
 }
 
 /** Starts a detached task and returns its ID. */

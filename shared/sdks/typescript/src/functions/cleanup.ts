@@ -1,6 +1,7 @@
 // Decides which calls a cancelled or failed function may still make, and how its cleanup ends.
 
 import { CallError, Permanent, TaskCancelled } from "../errors.js";
+import { failureOf } from "../values/error-classes.js";
 import { afterMicrotasks } from "./activity.js";
 import type { CallSpec } from "./call.js";
 import type { Ending } from "./execution.js";
@@ -95,7 +96,7 @@ export class Cleanup {
   private isCancellation(error: unknown, depth = 0): boolean {
     if (error === this.error) return true;
     // A failure from the function's own journal may be why the task has ended.
-    if (error instanceof CallError) return !error.step.startsWith(`${this.step}.`);
+    if (error instanceof CallError) return !failureOf(error).step.startsWith(`${this.step}.`);
     if (!(error instanceof Error) || depth > 8) return false;
     const causes: unknown[] = error instanceof AggregateError ? error.errors : [error.cause];
     return causes.some((cause) => this.isCancellation(cause, depth + 1));

@@ -23,7 +23,7 @@ import {
 } from "../plan.js";
 import { declareDefaults } from "../values/defaults.js";
 import { messageParameters, parametersOf } from "../values/json-schema.js";
-import { packInput } from "../values/pack.js";
+import { packBuiltIn, packExact } from "../values/pack.js";
 import {
   checkSchema,
   isSchema,
@@ -122,21 +122,9 @@ export type OutputOption = Schema | "exact" | "json" | undefined;
 /**
  * How the input and result of a step or task are checked and stored.
  *
- * - An input keeps built-in types: `Date`, `Map`, `Set`, `bigint`, `URL`, `Buffer`, typed arrays
- *   and `-0`. A class instance becomes its data, with a warning, so create instances in the schema.
- * - A result keeps those types if `output` is `"exact"` or a schema, and so do the arguments and
- *   result of a method. There, a class instance throws `EncodingError`.
- * - Any other result is plain JSON, as `Decoded` describes. The first lost type logs a warning,
- *   unless `output` is `"json"`.
- * - Signals, receipts, and the values of handlers and of calls by name are plain JSON, so that
- *   every language can read them. Restore a signal's types with its `schema`.
- *
- * Fields that are `undefined` are omitted. An instance with a getter and no `toJSON` throws
- * `EncodingError`, because the getter would read as `undefined`.
- *
- * Where needed, types are stored beside the JSON:
- * `{ "at": "2030-01-01T00:00:00.000Z", "$types": { "/at": "Date" } }`. A value that is not an
- * object is then wrapped in `$value`. Tasks that began under an earlier SDK keep using plain JSON.
+ * A value arrives with its type, or throws `EncodingError` with its path. `Date`, the `Temporal`
+ * types, `Map`, `Set`, `bigint`, `URL`, `Buffer` and typed arrays are built in. Other classes need
+ * `registerCodec`. See [Values in TypeScript](typescript-values.md).
  */
 export interface ValueOptions<In extends Schema | undefined, Out extends OutputOption> {
   /**
@@ -147,8 +135,9 @@ export interface ValueOptions<In extends Schema | undefined, Out extends OutputO
    */
   input?: In;
   /**
-   * With `"exact"`, the result keeps types such as `Date` and `Map`, or else fails. A schema also
-   * validates and converts it. Otherwise it arrives as plain JSON; see `Decoded`.
+   * By default the result keeps its types, but `undefined` alone arrives as `null`, and `-0` as `0`.
+   * `"exact"` keeps those too. A schema also validates and converts the result. `"json"` converts it
+   * to plain JSON; see `Decoded`.
    */
   output?: Out;
 }
@@ -168,7 +157,9 @@ export type Stored<Output, Out> = Out extends Schema
   ? Exact<SchemaOutput<Out>>
   : Out extends "exact"
     ? Exact<Awaited<Output>>
-    : Output;
+    : Out extends "json"
+      ? Exact<Decoded<Awaited<Output>>>
+      : Output;
 
 /** How the values of a step or task are checked and stored. */
 export interface Contract {
@@ -229,7 +220,15 @@ export interface Registry {
 }
 
 /** The value that a caller receives from a body that returns `Output`. */
-export type Result<Output> = Decoded<Awaited<Output>>;
+export type Result<Output> = Received<Awaited<Output>>;
+
+type Received<T> = unknown extends T
+  ? T
+  : T extends Exact<infer Value>
+    ? Value
+    : T extends NonNullable<unknown>
+      ? T
+      : null;
 
 /** The input is optional unless the body requires one. */
 export type Arguments<Input, Options> = undefined extends Input
@@ -469,27 +468,21 @@ export function functionPlan(
 ): FunctionPlan {
   if (typeof task !== "string") {
     const all = callOptions(task.name, { waitForHandlers: true, ...task.options }, options);
-    return functionPlan(task.name, taskInput(task.name, input), all);
+    return functionPlan(task.name, input, all);
   }
   checkOptions(options, ["key", "waitForHandlers", ...TASK_OPTIONS]);
   const { key: _, waitForHandlers: wait_for_handlers, ...rest } = options;
-  // No types are added, because a function that is started by name may be in another language.
-  const json = objectInput(task, new Snapshot(input, `${task}.input`));
-  return { function: task, input: json, wait_for_handlers, ...expandAll(rest) };
+  return { function: task, input: taskInput(task, input), wait_for_handlers, ...expandAll(rest) };
 }
 
-/** Encodes the input of a step or task. The fingerprints in a version 1 journal cover plain JSON. */
+/** Encodes the input of a step or task, as the fingerprints of a replay version cover it. */
 export function encodeInput(name: string, input: unknown, runtime: number): Snapshot {
-  return runtime < SINCE.typedValues
-    ? new Snapshot(input, `${name}.input`)
-    : packInput(input, `${name}.input`);
+  if (runtime < SINCE.typedValues) return new Snapshot(input, `${name}.input`);
+  return (runtime < SINCE.typedResults ? packBuiltIn : packExact)(input, `${name}.input`);
 }
 
 export function taskInput(name: string, input: unknown = {}, runtime = RUNTIME): Snapshot {
-  return objectInput(name, encodeInput(name, input, runtime));
-}
-
-function objectInput(name: string, snapshot: Snapshot): Snapshot {
+  const snapshot = encodeInput(name, input, runtime);
   if (/^\{(?!"\$value":[^{].*"\$types":)/.test(snapshot.json)) return snapshot;
   throw new EncodingError(
     `${name}.input`,

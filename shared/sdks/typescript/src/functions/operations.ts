@@ -10,6 +10,7 @@ import type { Sensitive } from "../values/sensitive.js";
 import { type CallSpec, outputOf } from "./call.js";
 import { activeTask, callingTask, requireTask, runInTask, runOutsideTask } from "./context.js";
 import type { Cancellable } from "./definitions.js";
+import { payloadReader } from "./outputs.js";
 
 /** Milliseconds, or a string such as `30s`, `1h30m` or `2d`. */
 export type Duration = number | string;
@@ -82,7 +83,7 @@ export function waitForSignal<T = unknown>(
       sensitive,
     };
     const args = new Snapshot(key, "key");
-    const read = reader(schema, `${name}.payload`);
+    const read = payloadReader(schema, `${name}.payload`);
     return { name: `signal.${name}`, target: `signal:${name}`, args, step, read, signal };
   });
 }

@@ -5,7 +5,7 @@ import type { TaskOrigin } from "../tenancy.js";
 import type { Schemas } from "../types.js";
 
 /** The highest version of the replay rules that this SDK implements. */
-export const RUNTIME = 3;
+export const RUNTIME = 4;
 /** The limit on each list in a sync request. */
 export const BATCH_MAX = 25;
 /** The limit on a function's open calls. */

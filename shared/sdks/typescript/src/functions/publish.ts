@@ -8,12 +8,11 @@ import { type CallSpec, outputOf } from "./call.js";
 import { activeAttempt, activeTask, misuse } from "./context.js";
 import { isDirectCall } from "./direct-calls.js";
 import { durable } from "./operations.js";
-
-const ADVICE = "Published values are plain JSON. Convert the value first.";
+import { hasPlainResults } from "./outputs.js";
 
 /**
  * Sets a value that clients can read without a worker. `null` removes it. Values are plain JSON of
- * up to 64 KiB per task, and are never masked.
+ * up to 64 KiB per task, and are never masked. Any other value, such as a `Date`, is refused.
  *
  * A replay compares only the keys, so a deployment can reword a value. Steps and tools cannot
  * publish. They report progress with `Attempt.emit`.
@@ -25,7 +24,8 @@ export function publish(key: string, value: unknown): Promise<void> {
     if (typeof key !== "string" || !/^\P{Cc}+$/u.test(key)) {
       throw new Permanent("expected publish(key, value) with a non-empty string as the key");
     }
-    const values = { [key]: encodePlain(value ?? null, "value", "publish", ADVICE) };
+    const isConverted = hasPlainResults(activeTask()?.execution);
+    const values = { [key]: isConverted ? (value ?? null) : encodePlain(value, "value") };
     return publication(`publish.${key}`, "values", values);
   });
 }

@@ -6,7 +6,7 @@ import { Permanent } from "../errors.js";
 import { callOptions } from "../floor.js";
 import type { Handler, HandlerReference, ResultOf } from "../handler.js";
 import { type CallArguments, STEP_FIELDS } from "../plan.js";
-import { packExact, packInput } from "../values/pack.js";
+import { packExact } from "../values/pack.js";
 import { unpack } from "../values/unpack.js";
 import { Attempt } from "../worker/attempt.js";
 import { MemoryBackend } from "../worker/memory-backend.js";
@@ -31,7 +31,7 @@ import {
 import { checkOrigin, guardOf, LOCAL_TASK, unguarded } from "./direct-calls.js";
 import type { Execution } from "./execution.js";
 import { BUILT_IN, durable } from "./operations.js";
-import { resultOf } from "./outputs.js";
+import { resultOf, typedReader, underVersionOf } from "./outputs.js";
 
 /** What a call needs to know of a step's definition. */
 interface Callee {
@@ -185,7 +185,7 @@ export async function runPlain<T>(name: string, run: Handler, input: unknown = {
   const attempt = new Attempt(
     new MemoryBackend({}, { task: LOCAL_TASK + randomUUID(), step: name }),
   );
-  const output = await run(copy(packInput(input, `${name}.input`), "input"), attempt);
+  const output = await run(copy(packExact(input, `${name}.input`), "input"), attempt);
   return unpack(copy(output, "output"), "output");
 }
 
@@ -211,7 +211,10 @@ function inline({ name, options = {} }: Callee, body: Handler): CallSpec {
 }
 
 function stepCall<T>(callee: string, spec: (execution: Execution) => CallSpec): Promise<T> {
-  return durable(callee, () =>
-    Object.assign(spec(requireTask(callee).execution), { read: resultOf }),
-  );
+  return durable(callee, () => {
+    const { execution } = requireTask(callee);
+    const call = spec(execution);
+    if (call.body) call.body = underVersionOf(execution, call.body);
+    return Object.assign(call, { read: typedReader(execution, resultOf) });
+  });
 }

@@ -14,4 +14,9 @@ export const SINCE = {
   abandonedCalls: 2,
   /** The deltas of a model's stream are delivered one at a time. */
   pacedStreams: 3,
+  /**
+   * Results, signals and errors keep their types by default. `Temporal` values and registered
+   * classes have type tags, and other instances are refused. Before, all of these became JSON.
+   */
+  typedResults: 4,
 } as const;

@@ -1,5 +1,6 @@
 // The parts of error classification that all model clients share.
 
+import { brand } from "../copies.js";
 import { LimitReached, RateLimited } from "../errors.js";
 import type { Attempt } from "../worker/attempt.js";
 import { markMaybeSent } from "../worker/outcome.js";
@@ -8,6 +9,7 @@ import { markMaybeSent } from "../worker/outcome.js";
 export class ModelError extends Error {
   override name = "ModelError";
 }
+brand(ModelError, "ModelError");
 
 /**
  * `RateLimited` and `LimitReached` tell the worker that the step's effect was not sent. A model

@@ -4,10 +4,11 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { copy, type Decoded } from "../codec.js";
+import type { Result, StepFunction } from "../functions/definitions.js";
 import type { Handler, HandlerDefinition } from "../handler.js";
 import { checkOptions } from "../options.js";
 import { STEP_FIELDS } from "../plan.js";
-import { packInput } from "../values/pack.js";
+import { packExact } from "../values/pack.js";
 import { unpack } from "../values/unpack.js";
 import { Attempt } from "../worker/attempt.js";
 import { withHandlerContext } from "../worker/handler-context.js";
@@ -32,11 +33,22 @@ const TEST_OPTIONS = [
  * Runs one attempt of a handler. Rejects with the handler's own error, or an `EncodingError`. The
  * options `limits` and `data` need the `standfast` command, like `runTask`.
  */
-export async function runHandler<Input, Output>(
+export function runHandler<Input, Output>(
+  step: StepFunction<Input, Output>,
+  input?: Input,
+  options?: TestOptions,
+): Promise<TestRun<Result<Output>>>;
+/** The result of a handler that is no step is plain JSON. */
+export function runHandler<Input, Output>(
   handler: HandlerDefinition<Input, Output> | (Handler<Input, Output> & { run?: never }),
   input?: Input,
+  options?: TestOptions,
+): Promise<TestRun<Decoded<Awaited<Output>>>>;
+export async function runHandler(
+  handler: HandlerDefinition | (Handler & { run?: never }),
+  input?: unknown,
   options: TestOptions = {},
-): Promise<TestRun<Decoded<Awaited<Output>>>> {
+): Promise<TestRun<unknown>> {
   checkOptions(options, TEST_OPTIONS);
   const run = withHandlerContext(handler.run ?? handler);
   let temporary: string | undefined;
@@ -51,7 +63,7 @@ export async function runHandler<Input, Output>(
   let output: unknown;
   try {
     const given = input === undefined ? {} : input;
-    const sent = STEP_FIELDS in handler ? packInput(given, "input") : given;
+    const sent = STEP_FIELDS in handler ? packExact(given, "input") : given;
     output = await run(copy(sent, "input"), new Attempt(backend));
   } finally {
     backend.close();

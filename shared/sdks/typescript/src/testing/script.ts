@@ -4,6 +4,7 @@ import { ApiError } from "../errors.js";
 import type { Registry } from "../functions/definitions.js";
 import type { JournalEntry } from "../functions/protocol.js";
 import type { Schemas } from "../types.js";
+import { packResult } from "../values/pack.js";
 import { keyOf, type StepId } from "./calls.js";
 import { TaskStuck } from "./errors.js";
 import type { Hold, State } from "./namespace.js";
@@ -160,7 +161,7 @@ export class Script {
     const items = this.unused("signals", name);
     const [signal] = items;
     const at = signal instanceof After ? Math.ceil(startedAt + signal.ms) : timeline.now;
-    const fields = { answer: "signal", input: undelayed(signal) };
+    const fields = { answer: "signal", input: packResult(undelayed(signal), `${name}.payload`) };
     return items.length > 0 ? { at, fields } : undefined;
   }
 

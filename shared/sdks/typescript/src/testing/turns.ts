@@ -8,7 +8,7 @@ import { encodeState, initialState } from "../conversations/state.js";
 import { RUNTIME } from "../functions/protocol.js";
 import type { Call } from "../transport/http.js";
 import type { Schemas } from "../types.js";
-import { packInput } from "../values/pack.js";
+import { packExact } from "../values/pack.js";
 import { unpack } from "../values/unpack.js";
 import type { Namespace, State } from "./namespace.js";
 import { delayOf, type TurnScenario, undelayed } from "./scenario.js";
@@ -97,7 +97,7 @@ export class TestTurn {
       method: "POST",
       path: ["conversations", name, "messages"],
       query: { key: this.key },
-      body: { message: packInput(given, `${name}.message`), options },
+      body: { message: packExact(given, `${name}.message`), options },
     });
     return number as number;
   }

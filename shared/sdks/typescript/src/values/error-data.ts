@@ -3,6 +3,7 @@
 import type { Snapshot } from "../codec.js";
 import { CallFailed } from "../errors.js";
 import { packExact } from "./pack.js";
+import { temporalTypeOf } from "./temporal.js";
 import { isRecord } from "./unpack.js";
 
 /** The server drops larger data. The margin is for numbers that it writes differently. */
@@ -24,14 +25,14 @@ const URL_IN_TEXT = /\b([a-z][a-z0-9+]{0,20}:\/\/)([^\s/]*@)?([^\s?#"']*)([?#][^
 const AUTHORIZATION = /\b(Bearer|Basic) [\w.~+/=-]{12,}/g;
 
 /** Returns the error's own data fields as a JSON object, if it has any. */
-export function errorData(error: unknown): Snapshot | undefined {
+export function errorData(error: unknown, reservedBytes = 0): Snapshot | undefined {
   try {
     // A task that lets a failure through passes on the original fields.
     const source = error instanceof CallFailed ? error.data : error;
     if (typeof source !== "object" || source === null || Array.isArray(source)) return undefined;
     const keys = Object.keys(source).filter((key) => !DESCRIBED.has(key));
     const fields = new Selection().fields(source, keys, 0);
-    return Object.keys(fields).length > 0 ? withinLimit(fields) : undefined;
+    return Object.keys(fields).length > 0 ? withinLimit(fields, reservedBytes) : undefined;
   } catch {
     return undefined;
   }
@@ -73,9 +74,8 @@ class Selection {
       return exact(new Map(Array.from(value.keys(), (key) => [key, fields[key]])));
     }
     // Bytes may be a raw request, and other objects may be clients.
-    return typeof value !== "object" || value === null || value instanceof Date
-      ? exact(value)
-      : OMITTED;
+    if (typeof value !== "object" || value === null) return exact(value);
+    return value instanceof Date || temporalTypeOf(value) ? exact(value) : OMITTED;
   }
 }
 
@@ -91,11 +91,11 @@ function withoutCredentials(text: string): string {
 }
 
 /** Omits the largest fields until the rest fits. */
-function withinLimit(fields: Record<string, unknown>): Snapshot | undefined {
+function withinLimit(fields: Record<string, unknown>, reservedBytes: number): Snapshot | undefined {
   const bytes = (value: unknown) => Buffer.byteLength(packExact(value, "data").json);
   const sizes = Object.keys(fields).map((key) => ({ key, bytes: bytes(fields[key]) }));
   sizes.sort((one, other) => one.bytes - other.bytes);
-  while (bytes(fields) > DATA_BYTES_MAX) {
+  while (bytes(fields) + reservedBytes > DATA_BYTES_MAX) {
     const largest = sizes.pop();
     if (!largest || largest.bytes <= OMITTED.length + 2) return undefined;
     fields[largest.key] = OMITTED;

@@ -1,5 +1,6 @@
 // Validation with any Standard Schema (https://standardschema.dev), such as Zod, Valibot or ArkType.
 
+import { types } from "node:util";
 import { type Path, pathOf } from "../codec.js";
 import { ValidationError } from "../errors.js";
 import { isRecord } from "./unpack.js";
@@ -13,13 +14,13 @@ import { isRecord } from "./unpack.js";
  * ```
  *
  * An invalid value throws `ValidationError`, and an effect with invalid input counts as not sent.
- * With Zod and Valibot, a date, bigint, set or map also accepts its JSON form. If the library
- * provides a JSON Schema, the server uses it to convert the arguments of `standfast start` and to
- * check answers.
+ * With Zod and Valibot, a date, bigint, set or map also accepts its JSON form, and a string
+ * accepts a `Date`. If the library provides a JSON Schema, the server uses it to convert the
+ * arguments of `standfast start` and to check answers.
  *
  * A task records the defaults that its input schema adds. It also records the output of an
- * asynchronous input schema, unless that contains class instances. The schema of a signal or answer
- * runs again on replay, so it must return the same result each time.
+ * asynchronous input schema, unless that contains instances without a codec. The schema of a signal
+ * or answer runs again on replay, so it must return the same result each time.
  */
 export interface Schema<Input = unknown, Output = Input> {
   readonly "~standard": {
@@ -43,8 +44,9 @@ interface Issue {
 
 const ISO_DATE = /^\d{4}-\d\d-\d\d(T\d\d:\d\d(:\d\d(\.\d+)?)?(Z|[+-]\d\d:\d\d))?$/;
 
-/** By the type that a schema expects, the conversion from its JSON form. */
-const FROM_JSON = new Map<string, (json: unknown) => unknown>([
+/** By the type that a schema expects, the conversion between a value and its JSON form. */
+const CONVERSIONS = new Map<string, (json: unknown) => unknown>([
+  ["string", (value) => (types.isDate(value) ? value.toJSON() : value)],
   ["date", (json) => (isIsoDate(json) ? new Date(json) : json)],
   ["bigint", (json) => (Number.isSafeInteger(json) ? BigInt(json as number) : json)],
   ["set", (json) => (Array.isArray(json) ? new Set(json) : json)],
@@ -83,8 +85,8 @@ export function validate(schema: Schema, value: unknown, name: string): unknown 
 
 /** `expected` is not in the standard, but Zod and Valibot set it. */
 function convert(value: unknown, issue: Issue & { expected?: unknown }): unknown {
-  const fromJson = FROM_JSON.get(String(issue.expected).toLowerCase());
-  return fromJson ? replaceAt(value, keysOf(issue), fromJson) : value;
+  const conversion = CONVERSIONS.get(String(issue.expected).toLowerCase());
+  return conversion ? replaceAt(value, keysOf(issue), conversion) : value;
 }
 
 /** Returns a copy with one part replaced, or the value itself if that changes nothing. */

@@ -1,7 +1,13 @@
 // Restores the types that `pack` recorded beside a value's JSON.
 
-/** A type's name. That of a `Map` is followed by its keys, because JSON keeps neither their order nor type. */
-export type TypeTag = string | ["Map", ...(string | number)[]];
+import { CODECS } from "./codecs.js";
+import { decodeTemporal, TEMPORAL_TYPES } from "./temporal.js";
+
+/**
+ * A type's name. That of a `Map` is followed by its keys, because JSON keeps neither their order nor
+ * type. That of a codec is followed by the type of its data, if that needs one.
+ */
+export type TypeTag = string | ["Map", ...(string | number)[]] | [codec: string, data?: TypeTag];
 /** The field `$types`: by JSON Pointer, the types that JSON cannot express. */
 export type TypeTags = Record<string, TypeTag>;
 
@@ -9,6 +15,8 @@ type Fields = Record<string, unknown>;
 
 /** What the server shows instead of a sensitive value. */
 export const MASK = "[masked]";
+/** Precedes the name of a registered class. */
+export const CODEC_TAG = "codec:";
 
 const NUMBER_ARRAYS = {
   ...{ Int8Array, Uint8ClampedArray, Int16Array, Uint16Array, Int32Array, Uint32Array },
@@ -31,6 +39,7 @@ const TYPES = new Map<string, (json: unknown) => unknown>([
     const restore = (json: unknown) => Reflect.construct(type, [items(json)]);
     return [name, restore] as const;
   }),
+  ...TEMPORAL_TYPES.map((type) => [type, (json: unknown) => decodeTemporal(type, json)] as const),
 ]);
 
 export function isRestorable(type: string): boolean {
@@ -42,7 +51,7 @@ export function isPacked(value: unknown): value is Fields & { $types: TypeTags }
   if (!isRecord(value) || !isRecord(value.$types)) return false;
   const tags = Object.entries(value.$types);
   const isTag = (tag: unknown) =>
-    Array.isArray(tag) ? tag[0] === "Map" : TYPES.has(tag as string);
+    isCodec([tag].flat()[0]) || (Array.isArray(tag) ? tag[0] === "Map" : TYPES.has(tag as string));
   return tags.length > 0 && tags.every(([pointer, tag]) => /^(\/|$)/.test(pointer) && isTag(tag));
 }
 
@@ -57,6 +66,14 @@ export function isAnnotated(value: unknown): value is { $value: unknown; $typesc
  */
 export function unpack<T = unknown>(json: unknown, name: string): T {
   return (containsPacked(json) ? restore(json, {}, "", name) : json) as T;
+}
+
+/** Returns decoded JSON as it would be if no types had been recorded. */
+export function withoutTypes(json: unknown): unknown {
+  if (Array.isArray(json)) return json.map(withoutTypes);
+  if (!isPacked(json)) return json;
+  const { $types: _, ...fields } = json;
+  return "$value" in fields ? fields.$value : fields;
 }
 
 export function pointerTo(parent: string, key: string | number): string {
@@ -96,16 +113,49 @@ function restore(json: unknown, tags: TypeTags, pointer: string, path: string): 
   else if (isRecord(json)) {
     value = Object.fromEntries(Object.entries(json).map(([key, it]) => [key, child(it, key)]));
   }
-  const tag = tags[pointer];
-  if (tag === undefined || (value === null && tag !== "undefined")) return value;
+  const isUndefined = (key: string | number) => tags[pointerTo(pointer, key)] === "undefined";
+  return withType(value, tags[pointer], path, isUndefined);
+}
+
+function withType(
+  value: unknown,
+  tag: TypeTag | undefined,
+  path: string,
+  isUndefined: (key: string | number) => boolean,
+): unknown {
+  if (tag === undefined) return value;
+  const [type, ...rest] = typeof tag === "string" ? [tag] : tag;
+  if (value === null && type !== "undefined" && (tag === type || type === "Map")) return value;
   // Errors and streams can have masks, which are not valid dates or bytes.
-  const isContainer = tag === "Set" || Array.isArray(tag);
+  const isContainer = type === "Set" || type === "Map";
   if (!isContainer && [value, Object(value).data].flat().includes(MASK)) return MASK;
+  if (isCodec(type)) {
+    const data = withType(value, rest[0] as TypeTag | undefined, path, isUndefined);
+    return instance(type.slice(CODEC_TAG.length), data, path);
+  }
   try {
-    if (typeof tag === "string") return TYPES.get(tag)?.(value);
-    return map(value, tag.slice(1), (key) => tags[pointerTo(pointer, key)] === "undefined");
+    if (type === "Map") return map(value, rest as (string | number)[], isUndefined);
+    return TYPES.get(type)?.(value);
   } catch {
-    throw new TypeError(`${path}: expected the JSON form of a ${[tag].flat()[0]}`);
+    throw new TypeError(`${path}: expected the JSON form of a ${type}`);
+  }
+}
+
+function isCodec(type: unknown): boolean {
+  return typeof type === "string" && type.startsWith(CODEC_TAG);
+}
+
+function instance(name: string, data: unknown, path: string): unknown {
+  const codec = CODECS.byName.get(name);
+  if (!codec) {
+    throw new TypeError(
+      `${path}: this process has no codec named ${name}; call registerCodec() for that class`,
+    );
+  }
+  try {
+    return codec.decode(data);
+  } catch (cause) {
+    throw new TypeError(`${path}: the codec of ${name} failed with ${cause}`, { cause });
   }
 }
 

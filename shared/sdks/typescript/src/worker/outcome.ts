@@ -1,6 +1,6 @@
 // Converts a handler's return value or exception to an outcome.
 
-import { decode, Snapshot } from "../codec.js";
+import { decode, encode, Snapshot } from "../codec.js";
 import { shared } from "../copies.js";
 import {
   AttemptEnded,
@@ -11,6 +11,7 @@ import {
   RateLimited,
 } from "../errors.js";
 import type { Schemas } from "../types.js";
+import { classOfThrown, failureOf } from "../values/error-classes.js";
 import { errorData } from "../values/error-data.js";
 import { describe, diagnostic, MESSAGE_BYTES_MAX } from "./diagnostics.js";
 
@@ -73,13 +74,14 @@ export function returned(value: unknown): Outcome {
 }
 
 /** Returns the outcome of a handler that threw a value. */
-export function thrown(value: unknown): Failure {
+export function thrown(given: unknown): Failure {
   try {
+    const value = failureOf(given);
     const { message, ...details } = describe(value);
     if (value instanceof CallFailed && value.remoteType)
       details.cause = `${value.remoteType}: ${message}`;
-    const data = errorData(value);
-    const error = data ? { ...details, data: decode(data.json) as Record<string, never> } : details;
+    const data = dataOf(value);
+    const error = data ? { ...details, data } : details;
     const { type } = error;
     const isImplied =
       IMPLIED_TYPES.includes(type) || CONTROL_ERRORS.some((control) => value instanceof control);
@@ -93,6 +95,13 @@ export function thrown(value: unknown): Failure {
   } catch {
     return failed("retryable", "the handler threw a value that cannot be inspected");
   }
+}
+
+function dataOf(value: unknown): Record<string, never> | undefined {
+  const $class = classOfThrown(value);
+  const fields = errorData(value, $class ? Buffer.byteLength(encode($class, "error")) : 0);
+  const data = fields && (decode(fields.json) as object);
+  return ($class ? { ...data, $class } : data) as Record<string, never> | undefined;
 }
 
 function asNotSent(value: unknown): NotSent | undefined {

@@ -1,7 +1,7 @@
 // Applies the schedules that tasks declare with `cron`.
 
 import { ApiError } from "../errors.js";
-import type { TaskDefinition } from "../functions/definitions.js";
+import { type TaskDefinition, taskInput } from "../functions/definitions.js";
 import type { Http } from "../transport/http.js";
 
 const FORBIDDEN_ADVICE =
@@ -30,7 +30,8 @@ export class DeclaredSchedules {
     for (const [name, { task, http }] of this.pending) {
       const { queue = "default" } = task.options;
       const owner = this.app && { declared: true, app: this.app.name, queue, build };
-      const body = { ...task.schedule, function: task.name, ...owner };
+      const input = task.schedule?.input && taskInput(task.name, task.schedule.input);
+      const body = { ...task.schedule, input, function: task.name, ...owner };
       await http.once({ method: "PUT", path: ["schedules", name], body }, signal).catch((error) => {
         throw error instanceof ApiError && !error.passes ? rejection(task.name, error) : error;
       });

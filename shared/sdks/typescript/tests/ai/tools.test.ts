@@ -73,7 +73,7 @@ test("a tool gets its parsed input, and its output keeps its types", async () =>
     expect(result.output.at).toBeInstanceOf(Date);
     return result.output;
   });
-  expect(output).toEqual({ at, note: `\${{ 1 + 1 }}`, year: 2030 });
+  expect(output).toEqual({ at: new Date(at), note: `\${{ 1 + 1 }}`, year: 2030 });
   expect(await rig.calls(task.id)).toContain("tool.exec-1");
 });
 
