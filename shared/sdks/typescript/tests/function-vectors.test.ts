@@ -2,6 +2,7 @@
 
 import { readFileSync } from "node:fs";
 import { expect, test } from "vitest";
+import { copy } from "../src/codec.js";
 import { Driver, type FunctionHost } from "../src/functions/driver.js";
 import { CallIds, fingerprint } from "../src/functions/identity.js";
 import type { Shared } from "../src/functions/protocol.js";
@@ -79,7 +80,7 @@ test.each(vectors.replay)("replay: $name", async ({ script, entries, open, expec
     host,
     new App().task("script", () => run(script)),
   ).run();
-  expect(request ?? exit).toEqual(expected);
+  expect(request ?? copy(exit, "exit")).toEqual(expected);
 });
 
 async function run(script: Operation[]): Promise<unknown[]> {
