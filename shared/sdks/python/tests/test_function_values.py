@@ -226,12 +226,12 @@ class Values(FunctionTest):
                 try:
                     await call()
                 except sf.CallError as error:
-                    self.runs.append((type(error), error.type, error.data))
+                    self.runs.append((type(error).__name__, error.type, error.data))
 
         self.serve()
         self.finish(job.start())
         data = {"code": "low_balance", "amount": Decimal("1.10")}
-        expected = [(sf.StepFailed, "Declined", data), (sf.ChildFailed, "Declined", data)]
+        expected = [("StepFailed", "Declined", data), ("ChildFailed", "Declined", data)]
         self.assertEqual(self.runs[-2:], expected)
 
 
@@ -266,5 +266,4 @@ class ErrorData(unittest.TestCase):
         self.assertEqual(self.data(OSError(2, "missing", "a")), expected)
 
     def test_a_large_field_does_not_cost_the_others(self) -> None:
-        with self.assertLogs("standfast", "WARNING"):
-            self.assertEqual(self.data(ValueError(), code=1, page="x" * 20_000), {"code": 1})
+        self.assertEqual(self.data(ValueError(), code=1, page="x" * 20_000), {"code": 1})

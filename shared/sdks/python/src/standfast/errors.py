@@ -278,9 +278,9 @@ class CallError(Permanent):
     """A call in a task did not succeed. If the task does not catch this, it fails permanently.
 
     `data` holds the original exception's public data attributes. Beyond 16 KiB, the largest are
-    dropped. Records become dictionaries, and enums their values. To keep credentials out of the
-    store, it omits objects such as requests and responses (except for their `status_code`), fields
-    named like headers, cookies, tokens, passwords or keys, and the login and query of URLs.
+    dropped. Records become dictionaries, and enums their values. It omits objects such as requests
+    and responses (except for their `status_code`), fields named like headers, cookies, tokens,
+    passwords or keys, and the login and query of URLs.
     """
 
     def __init__(self, entry: dict[str, Any]) -> None:
@@ -306,7 +306,10 @@ class CallError(Permanent):
 
 
 class StepFailed(CallError):
-    """A step failed permanently, or exhausted its retries with `raise_on_failure=True`."""
+    """A step failed permanently, or exhausted its retries with `raise_on_failure=True`.
+
+    It is also an instance of the class that the step raised, so `except CardDeclined` catches it.
+    """
 
 
 class Rejected(CallError):
@@ -330,6 +333,7 @@ class ChildFailed(CallError):
     """A child task failed or was cancelled.
 
     If the child did not catch the failure of a call, `type` and `data` describe that failure.
+    Like `StepFailed`, it is also an instance of the original exception's class.
     """
 
     def __init__(self, entry: dict[str, Any]) -> None:

@@ -28,6 +28,7 @@ from collections.abc import Awaitable, Callable, Generator, Iterator
 from typing import Any
 
 from .._codec import dumps
+from .._codec.frames import is_tabular
 from .._codec.markers import mark, unmark
 from .._codec.warnings import warn_once
 from .._functions.calls import Call
@@ -36,7 +37,6 @@ from .._worker.state import current
 from ..errors import CallError, CodecError, IncompleteReceipt, NotSent, UsageError
 from ..types import Json
 from .closures import is_foreign, module_level_values, variables_of
-from .frames import is_tabular
 from .langchain_hook import fail_task
 from .objects import Reader, has_parts, innermost, is_application, note_task_package
 from .randomness import seed_of

@@ -15,6 +15,7 @@ from typing import Any
 from .._codec import dumps
 from .._codec.cards import Card, shortened
 from .._codec.encoding import Invalid
+from .._codec.frames import is_tabular
 from .._functions.calls import Call
 from .._functions.execution import Execution
 from .._functions.identity import canonical, digest
@@ -24,7 +25,6 @@ from ..errors import CodecError, UsageError
 from ..types import Json
 from .closures import task_variable
 from .contexts import revert_attempt
-from .frames import is_tabular
 from .objects import Writer
 from .snapshots import NUMBERS, Snapshot
 

@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterator, Mapping
 from email.utils import parsedate_to_datetime
 
 from .._codec.exceptions import FAILURE
+from .._codec.stored_errors import describe_error as describe_error
+from .._codec.stored_errors import rebuild_error as rebuild_error
 from .._worker.outcomes import mark_incidental
 from ..errors import (
     CallError,
@@ -21,8 +23,6 @@ from ..errors import (
     Skipped,
     StandfastError,
 )
-from .stored_errors import describe_error as describe_error
-from .stored_errors import rebuild_error as rebuild_error
 
 REFUSALS = (Rejected, Expired, Skipped)
 

@@ -22,10 +22,10 @@ from .._codec.classes import BUILT_IN, BUILT_IN_NAMES, _family, survives_restart
 from .._codec.comparison import is_same
 from .._codec.decoding import FACTORIES
 from .._codec.encoding import is_secret
+from .._codec.frames import is_tabular, pack_tabular, unpack_tabular
 from .._worker.state import current
 from ..errors import CodecError
 from ..types import Json
-from .frames import is_tabular, pack_tabular, unpack_tabular
 
 DEPTH_MAX = 18
 """Each level takes up to three of the 64 levels that the server allows in JSON."""

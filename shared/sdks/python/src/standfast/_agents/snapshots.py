@@ -18,9 +18,9 @@ from typing import Any, Literal, NamedTuple
 from .._codec.annotations import PRIMITIVES
 from .._codec.classes import BUILT_IN_NAMES
 from .._codec.comparison import is_same
+from .._codec.frames import checksum, is_tabular
 from .._codec.records import MISSING
 from ..types import Json
-from .frames import checksum, is_tabular
 from .objects import (
     Parts,
     Reader,

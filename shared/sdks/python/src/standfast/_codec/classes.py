@@ -22,6 +22,7 @@ from .records import origin_of
 
 _CONTAINERS = (list, tuple, set, frozenset, deque, dict, OrderedDict, defaultdict, Counter)
 _SCALARS = (datetime, date, time, timedelta, Decimal, Fraction, UUID, bytes, bytearray)
+_SCRIPTS = ("__main__", "__mp_main__")
 
 BUILT_IN: dict[str, Any] = {
     **{cls.__name__: cls for cls in (*PRIMITIVES, *_CONTAINERS, *_SCALARS)},
@@ -77,6 +78,23 @@ def find_class(name: str, base: type) -> type | None:
         return found
     # Pydantic creates `Page[int]` on first use, which this process may not have reached.
     return find_class(name.partition("[")[0], base) if "[" in name else None
+
+
+def error_classes(name: str) -> list[type]:
+    """Returns the exception classes of a name. A function may have defined several."""
+    module, _, path = name.partition(":")
+    declared = _declared(module, path)
+    return [
+        cls
+        for cls in _family(Exception)
+        if cls is declared or (is_named(cls, module, path) and survives_restart(cls))
+    ]
+
+
+def is_named(cls: type, module: str, path: str) -> bool:
+    """A script is `__main__` in one process, and has its own name in others."""
+    modules = {cls.__module__, module}
+    return cls.__qualname__ == path and (len(modules) == 1 or not modules.isdisjoint(_SCRIPTS))
 
 
 def _declared(module: str, path: str) -> Any:

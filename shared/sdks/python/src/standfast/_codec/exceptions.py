@@ -16,7 +16,6 @@ from .decoding import decode
 from .encoding import dumps, encode
 from .markers import MARKER, Channel, has_markers
 from .packing import pack
-from .warnings import warn_once
 
 DATA_BYTES_MAX = 16 << 10
 """The server drops more."""
@@ -26,6 +25,9 @@ DEPTH_MAX = 8
 
 FAILURE = "_standfast_failure"
 """The attribute of a library's exception, or the extension of its request, for `failure_of`."""
+
+DESCRIPTION = "$class"
+"""The entry of the data's marker from which the exception is rebuilt."""
 
 _SENSITIVE = re.compile(
     r"headers?$|^hdrs$|cookie|passw|passphrase|secret|credential|authorization|^auth$|^env(iron)?$"
@@ -49,7 +51,7 @@ def failure_of(error: BaseException) -> BaseException:
     return found if isinstance(found, BaseException) else error
 
 
-def data_of(error: BaseException) -> dict[str, Any]:
+def data_of(error: BaseException, bytes_max: int = DATA_BYTES_MAX) -> dict[str, Any]:
     """Returns the public attributes that are data, without those that tend to hold credentials.
 
     Objects such as an HTTP client's request and response are not data. Each field has its JSON
@@ -63,9 +65,8 @@ def data_of(error: BaseException) -> dict[str, Any]:
                 plain[name] = encode(value, name)
                 if has_markers(packed):
                     exact[name] = packed
-    while len(dumps(data := plain | ({MARKER: exact} if exact else {}))) > DATA_BYTES_MAX:
+    while len(dumps(data := plain | ({MARKER: exact} if exact else {}))) > bytes_max and plain:
         largest = max(plain, key=lambda name: len(dumps(plain[name])))
-        warn_once(f"`{largest}` of {type(error).__name__} is omitted: its data exceeds 16 KiB")
         del plain[largest]
         exact.pop(largest, None)
     return data
@@ -77,7 +78,8 @@ def read_data(stored: Any) -> dict[str, Any]:
     if isinstance(data.get(MARKER), dict):
         for name, packed in data.pop(MARKER).items():
             with contextlib.suppress(ValueError):
-                data[name] = decode(packed, Any, name, Channel.OUTPUT)
+                if name != DESCRIPTION:
+                    data[name] = decode(packed, Any, name, Channel.OUTPUT)
     return data
 
 

@@ -14,6 +14,7 @@ from .captures import Captures
 from .identity import canonical, digest
 from .patches import share_state
 from .sharing import SHARED_BYTES_MIN, Base, best_base, share
+from .values import typed_failure
 
 CALLBACK_SIGNAL = "standfast.callback"
 
@@ -162,4 +163,4 @@ class Call:
         if entry["status"] == "succeeded":
             return self.convert(entry.get("output"))
         failure = ChildFailed if self.step.get("uses") == "task" else StepFailed
-        raise _ERRORS.get(entry["status"], failure)(entry)
+        raise typed_failure(_ERRORS.get(entry["status"], failure)(entry))

@@ -1,4 +1,4 @@
-"""Chooses the codec's channel for the values that a function sends and receives."""
+"""Chooses the codec's channel for the values and errors that a function sends and receives."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ from typing import Any
 from .._codec import Channel, decode, pack
 from .._codec import Stored as Stored
 from .._codec.markers import has_markers
-from .._worker.state import current
+from .._codec.typed_errors import raised_classes, with_class
+from .._worker.state import Returned, current
+from ..errors import CallError, UsageError
 from ..types import Json
 from .versions import RUNTIME, Since
 
@@ -61,3 +63,20 @@ def external_decoder(result_type: Any) -> Callable[[Any], Any]:
 def external_input(value: Any, name: str) -> Any:
     """Packs the input of a handler that may be in any language."""
     return pack(value, Any, name, channel_here(Channel.OUTPUT))
+
+
+def typed_failure(failure: CallError) -> Exception:
+    """Returns the exception that a call raises in the task's code."""
+    code: Any = current.get()
+    if getattr(code, "runtime", 0) < Since.EXACT_VALUES:
+        return failure
+    inside_task = f":{getattr(code.definition.function, '__qualname__', '')}.<locals>."
+    for name in raised_classes(failure):
+        if inside_task in name:
+            error = UsageError(
+                f"step {failure.step} raised {name.rpartition('.')[2]}, whose class is defined "
+                "inside the task, so that each run has another; define it at module level"
+            )
+            code.finish(Returned(error=error))  # Otherwise `except Exception` would carry on.
+            return error
+    return with_class(failure)

@@ -1,6 +1,6 @@
 """The versions of the replay rules. A stored journal replays under the one that recorded it."""
 
-RUNTIME = 4
+RUNTIME = 5
 """The latest version."""
 
 
@@ -23,3 +23,5 @@ class Since:
     PACED_STREAMS = 3
     #: The start of every timer is stored.
     TIMER_STARTS = 4
+    #: A value keeps its type or is refused, and a failure has the class of its step's exception.
+    EXACT_VALUES = 5

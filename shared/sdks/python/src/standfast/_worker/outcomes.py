@@ -9,7 +9,8 @@ from datetime import timedelta
 from typing import Any
 
 from .._codec import clip
-from .._codec.exceptions import data_of, failure_of
+from .._codec.exceptions import failure_of
+from .._codec.typed_errors import failure_data
 from .._transport.protocol import ProtocolMismatch
 from ..errors import (
     ApiError,
@@ -67,13 +68,15 @@ def failed(kind: str, message: str) -> Json:
 
 def completion_of(error: BaseException) -> Json:
     """Returns the `outcome` and `error` fields that report a handler's exception."""
-    stack = _stack(error)
+    stack, raised = _stack(error), error
     # A task group wraps even a single exception, which should still decide about retries.
     while type(error).__name__ in ("ExceptionGroup", "BaseExceptionGroup"):
         members = getattr(error, "exceptions", [])
         if len({_class(member) for member in members}) != 1:
             break
         error = members[0]
+    if isinstance(error, CallError):  # It may also have the class and fields of the original.
+        error = failure_of(error)
     outcome = failed(_class(error), _summary(error))
     if isinstance(failure := failure_of(error), RateLimited):
         # The delay often comes straight from a header. If it is unusable, the backoff applies.
@@ -83,7 +86,7 @@ def completion_of(error: BaseException) -> Json:
             outcome["retry_after_ms"] = max(int(seconds * 1000), 0)
     details: Json = {"type": type(error).__name__, "stack": stack}
     with contextlib.suppress(Exception):  # Reading attributes runs user code.
-        if data := data_of(error):
+        if data := failure_data(error, raised):
             details["data"] = data
     cause = error.__cause__ if error.__suppress_context__ else error.__context__
     if isinstance(error, CallError) and error.type:  # `ChildFailed` reads the type from this.
@@ -127,7 +130,7 @@ def _stack(error: BaseException) -> str:
         parts = traceback.format_tb(frames)
     # An adapter raises a tool's stored exception again, without the tool's frames.
     failure = failure_of(error)
-    if failure is not error and isinstance(failure, CallError) and failure.traceback:
+    if not isinstance(error, CallError) and isinstance(failure, CallError) and failure.traceback:
         link = f"\n\nThe above failure of step `{failure.step}` was raised again in the task:\n\n"
         parts[:0] = failure.traceback.rstrip(), link
     text = "".join(parts).encode(errors="replace")

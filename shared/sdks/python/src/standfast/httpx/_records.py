@@ -15,9 +15,9 @@ from typing import Any
 import httpx2
 
 from .._agents.failures import restored
-from .._agents.stored_errors import ERROR_HEADERS_BYTES_MAX, safe_headers
 from .._codec import clip, encode
 from .._codec.exceptions import FAILURE
+from .._codec.stored_errors import ERROR_HEADERS_BYTES_MAX, safe_headers
 from .._functions.identity import canonical, digest
 from .._functions.streams import Stream
 from .._functions.versions import Since

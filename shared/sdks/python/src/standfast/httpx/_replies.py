@@ -10,8 +10,8 @@ import httpx2
 
 from .._agents.failures import StreamEnded, is_refused, model_failure, retry_delay
 from .._agents.metering import ModelCall
-from .._agents.stored_errors import ENCODING_HEADERS
 from .._codec.exceptions import FAILURE
+from .._codec.stored_errors import ENCODING_HEADERS
 from ..types import Json
 from ._requests import ProviderRequest, json_object
 

@@ -11,7 +11,7 @@ from langchain_core.language_models import BaseChatModel
 from langchain_core.messages import AIMessageChunk
 from langchain_core.outputs import ChatGeneration, ChatGenerationChunk, ChatResult
 
-from .._agents.stored_errors import safe_headers
+from .._codec.stored_errors import safe_headers
 from .._functions.identity import digest
 from ..types import Json
 from ._values import pack, unpack

@@ -6,12 +6,12 @@ import functools
 import json
 import re
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
-from .._codec import clip, dumps, encode
-from .._codec.exceptions import attributes_of, is_sensitive, safe_data
 from ..types import Json
+from .encoding import clip, dumps, encode
+from .exceptions import attributes_of, is_sensitive, safe_data
 
 BYTES_MAX = 7 << 10
 """A failure's data has at most 16 KiB, and escaping can double a description's size."""
@@ -19,7 +19,7 @@ BYTES_MAX = 7 << 10
 ERROR_HEADERS_BYTES_MAX = 4000
 """Leaves room for the body in a failure's data."""
 
-_DETAIL = ((4, 4096), (4, 512), (2, 256), (1, 64))
+DETAIL = ((4, 4096), (4, 512), (2, 256), (1, 64))
 """The depth of causes and the bytes per value, from the most detail to the least."""
 
 _HTTP_PACKAGES = ("httpx", "httpx2")
@@ -29,6 +29,8 @@ _CREDENTIAL_HEADER = re.compile(
 _AUTHORIZATION = re.compile(r"\b(Bearer|Basic) \S{8,}")
 ENCODING_HEADERS = ("content-encoding", "content-length", "transfer-encoding")
 """These do not apply to a body that has been decoded."""
+
+Store = Callable[[Any], Json | None]
 
 
 def safe_headers(headers: Mapping[str, str], bytes_max: int | None = None) -> dict[str, str]:
@@ -47,7 +49,7 @@ def safe_headers(headers: Mapping[str, str], bytes_max: int | None = None) -> di
 
 def describe_error(error: BaseException) -> Json:
     """Attributes that are not data, or that tend to hold credentials, become `None`."""
-    for depth, size in _DETAIL:
+    for depth, size in DETAIL:
         if len(dumps(described := _describe(error, depth, size))) <= BYTES_MAX:
             break
     return described
@@ -57,32 +59,33 @@ def rebuild_error(stored: Json) -> Exception | None:
     """Returns `None` unless the class is already imported. Its `__init__` is not called."""
     try:
         kind = _class(stored["name"], *map(_find, stored["classes"]))
-        args = tuple(map(_load, stored["args"]))
+        args = tuple(map(load, stored["args"]))
         error = kind.__new__(kind, *args)
         error.args = args
         for name, value in stored["attributes"].items():
-            if not name.startswith("__") and not _is_read_only(error, name):
-                object.__setattr__(error, name, _load(value))
-        error.__cause__ = _load(stored["cause"])
+            if not name.startswith("__") and not is_read_only(error, name):
+                object.__setattr__(error, name, load(value))
+        error.__cause__ = load(stored["cause"])
     except (AttributeError, LookupError, TypeError, ValueError):
         return None
     return error
 
 
-def _is_read_only(error: Exception, name: str) -> bool:
+def is_read_only(error: Exception, name: str) -> bool:
     is_group = any(it.__name__ == "BaseExceptionGroup" for it in type(error).__mro__)
     return is_group and name in ("message", "exceptions")
 
 
 def _describe(error: BaseException, depth: int, size: int) -> Json:
+    def nested_error(inner: Exception) -> Json | None:
+        return _describe(inner, depth - 1, size) if depth else None
+
     def store(value: Any, name: str = "") -> Json | None:
-        if isinstance(value, Exception):
-            return {"error": _describe(value, depth - 1, size)} if depth else None
-        if isinstance(value, (list, tuple)) and any(isinstance(it, Exception) for it in value):
-            return {"items": [store(it) for it in value]}
+        if nested := store_errors(value, nested_error, store):
+            return nested
         if name == "headers" and isinstance(value, Mapping):
             return {"data": _error_headers(value, size)}
-        return _store_http(value, size) or (None if is_sensitive(name) else _data(value, size))
+        return store_http(value, size) or (None if is_sensitive(name) else _data(value, size))
 
     return {
         "name": type(error).__name__,
@@ -91,6 +94,15 @@ def _describe(error: BaseException, depth: int, size: int) -> Json:
         "attributes": {name: store(it, name) for name, it in attributes_of(error).items()},
         "cause": store(error.__cause__),
     }
+
+
+def store_errors(value: Any, describe: Store, store: Store) -> Json | None:
+    """Returns `None` unless the value is an exception, or a sequence that has one."""
+    if isinstance(value, Exception):
+        return {"error": described} if (described := describe(value)) else None
+    if isinstance(value, (list, tuple)) and any(isinstance(it, Exception) for it in value):
+        return {"items": [store(it) for it in value]}
+    return None
 
 
 def _error_headers(headers: Mapping[str, str], size: int) -> dict[str, str]:
@@ -109,7 +121,7 @@ def _data(value: Any, size: int) -> Json | None:
     return None if value is None else {"data": clipped(encode(value, "error", lossy=True))}
 
 
-def _store_http(value: Any, size: int) -> Json | None:
+def store_http(value: Any, size: int) -> Json | None:
     if (package := type(value).__module__.partition(".")[0]) not in _HTTP_PACKAGES:
         return None
     http = sys.modules[package]
@@ -125,19 +137,19 @@ def _store_http(value: Any, size: int) -> Json | None:
     }
     try:
         text = clip(safe_data(value.text), size)
-        return stored | {"request": _store_http(value.request, size), "text": text}
+        return stored | {"request": store_http(value.request, size), "text": text}
     except RuntimeError:  # It was not read, or has no request.
         return stored
 
 
-def _load(stored: Any) -> Any:
+def load(stored: Any) -> Any:
     match stored:
         case {"data": value}:
             return value
         case {"error": error}:
             return rebuild_error(error)
         case {"items": items}:
-            return [_load(it) for it in items]
+            return [load(it) for it in items]
         case {"http": "httpx" | "httpx2" as package, "method": method, "url": url}:
             return sys.modules[package].Request(method, url)
         case {"http": "httpx" | "httpx2" as package, "status": status, "headers": headers}:
@@ -145,7 +157,7 @@ def _load(stored: Any) -> Any:
                 status,
                 headers=headers,
                 text=stored.get("text"),
-                request=_load(stored.get("request")),
+                request=load(stored.get("request")),
             )
     return None
 
